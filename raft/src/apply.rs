@@ -95,7 +95,7 @@ impl Applier {
             shared.set_applied_leader(last.leader_id.term, last.leader_id.node_id);
         }
         // State found on disk is durable, so it counts as a snapshot.
-        let snapshot = applied.last.is_some().then(|| meta(&applied));
+        let snapshot = applied.last.is_some().then(|| snapshot_meta(&applied));
         Ok(Applier {
             group,
             durability,
@@ -231,7 +231,7 @@ impl Applier {
         self.shared.set_applied(last.next_index());
         self.checkpointed = last;
         self.bytes_since_snapshot = 0;
-        *self.snapshot.lock() = Some(meta(&applied));
+        *self.snapshot.lock() = Some(snapshot_meta(&applied));
         self.applied = applied;
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Applier {
     }
 }
 
-fn meta(applied: &Applied) -> SnapshotMeta {
+fn snapshot_meta(applied: &Applied) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: applied.last,
         last_membership: applied.membership.clone(),
@@ -284,7 +284,7 @@ impl RaftStateMachine<Types> for Applier {
         let checkpoint = self.checkpoint().await;
         SnapshotBuilder {
             checkpoint,
-            meta: meta(&self.applied),
+            meta: snapshot_meta(&self.applied),
             durability: self.durability,
             flusher: self.flusher.clone(),
             shared: self.shared.clone(),

@@ -20,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::codec::{get_u64, get_version, versioned};
+use crate::codec::{get_u64, get_version, versioned_buffer};
 use crate::inbound::Member;
 use crate::network::Network;
 use crate::types::{NodeId, Raft};
@@ -30,7 +30,7 @@ const NOTICE_FORMAT_VERSION: u32 = 3;
 /// A full node repeats its notice every second.
 const NOTICE_TTL: Duration = Duration::from_millis(2500);
 /// The metadata group is small, and deleting any stream needs it: it is always replicated.
-const METADATA: GroupId = GroupId(0);
+const METADATA_GROUP: GroupId = GroupId(0);
 /// Bytes of log by which a follower may trail the commit index and still count as keeping up.
 pub const CAUGHT_UP_BYTES: u64 = 1 << 20;
 
@@ -68,12 +68,15 @@ impl Member {
     /// The leader may have sent a whole window before it learned that space is short. Refusing a request voids those after it
     /// and makes the leader reconsider. If it resends the same entries, they are needed, so they are accepted.
     pub fn should_defer(&self, group: GroupId, first: u64, bytes: u64) -> bool {
-        let (log, deferred) = (self.log.store(), self.shared.deferred.load(Ordering::Relaxed));
+        let (log, deferred) = (
+            self.log.store(),
+            self.shared.deferred_index.load(Ordering::Relaxed),
+        );
         let defers = bytes > log.free_space().spare_bytes.max(UNDEFERRED_BYTES)
             && first > deferred
             && self.log.durability() != Durability::Memory;
         if defers && deferred < log.bounds(group).next {
-            self.shared.deferred.store(first, Ordering::Relaxed);
+            self.shared.deferred_index.store(first, Ordering::Relaxed);
         }
         defers
     }
@@ -92,7 +95,7 @@ impl Member {
             .vote()
             .is_some_and(|vote| vote.leader_id.node_id == leader);
         if follows
-            && group != METADATA
+            && group != METADATA_GROUP
             && self.log.durability() != Durability::Memory
             && end > 0
             && needed.saturating_add(needed / 8) <= available
@@ -114,7 +117,7 @@ impl Network {
     /// Sends a peer the size of the snapshot that follows.
     pub fn announce_snapshot(&self, peer: NodeId, group: GroupId, bytes: u64) {
         if self.peers_support_notices() {
-            let mut notice = versioned(16);
+            let mut notice = versioned_buffer(16);
             notice.put_u32_le(group.0);
             notice.put_u64_le(bytes);
             // If this fails, so does the snapshot.
@@ -139,7 +142,7 @@ impl Network {
         if !self.peers_support_notices() {
             return;
         }
-        let mut notice = versioned(16);
+        let mut notice = versioned_buffer(16);
         notice.put_u64_le(log.free_space().spare_bytes);
         let notice = notice.freeze();
         for peer in self.transport.peers() {
@@ -170,7 +173,7 @@ impl Network {
         let Some(spare_bytes) = self.full_peers.spare_bytes(peer) else {
             return false;
         };
-        if group == METADATA || member.log.durability() == Durability::Memory {
+        if group == METADATA_GROUP || member.log.durability() == Durability::Memory {
             return false;
         }
         let log = member.log.store();

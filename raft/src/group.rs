@@ -24,7 +24,7 @@ use crate::inbound::Member;
 use crate::log_store::GroupLog;
 use crate::machine::Reply;
 use crate::peer::GroupNetwork;
-use crate::read::{ReadError, Reads};
+use crate::read::{ReadBarriers, ReadError};
 use crate::rejoin::{Rejoin, RejoinPeers};
 use crate::retention;
 use crate::role::{self, Role};
@@ -60,7 +60,7 @@ pub struct Group {
 /// The parts of a group that exist only while it participates in Raft.
 struct Running {
     raft: Raft,
-    reads: Arc<Reads>,
+    reads: Arc<ReadBarriers>,
     incoming: Arc<SnapshotReceiver>,
     network: GroupNetwork,
     /// The group was started standalone, so leadership and reads need no quorum.
@@ -93,9 +93,14 @@ impl Group {
         shared: Arc<Shared>,
     ) -> Group {
         let (sender, role) = watch::channel(role::current(&raft, &shared).0);
-        tokio::spawn(role::track(raft.clone(), shared.clone(), network.clone(), sender));
+        tokio::spawn(role::track_role(
+            raft.clone(),
+            shared.clone(),
+            network.clone(),
+            sender,
+        ));
         tokio::spawn(snapshot_loop(raft.clone(), shared.clone()));
-        let reads = Reads::new(raft.clone(), shared.clone(), network.clone());
+        let reads = ReadBarriers::new(raft.clone(), shared.clone(), network.clone());
         Group {
             id,
             running: Some(Running {
@@ -314,7 +319,7 @@ impl Group {
             Box::pin(async move { applier.export().await.map(|export| drop(send.send(export))) })
         })
         .await?;
-        exported.await.map_err(|_| self.stopped())
+        exported.await.map_err(|_| self.stopped_error())
     }
 
     /// Makes the applied state durable, then purges the log up to it or to the retention floor, whichever is lower.
@@ -323,7 +328,7 @@ impl Group {
         let Some(raft) = self.raft() else { return Ok(()) };
         let applied = self.shared.applied();
         if !ensure_snapshot(raft, applied).await {
-            return Err(self.stopped());
+            return Err(self.stopped_error());
         }
         self.purge(applied).await
     }
@@ -335,7 +340,10 @@ impl Group {
             return Ok(());
         };
         loop {
-            raft.trigger().purge_log(last).await.map_err(|_| self.stopped())?;
+            raft.trigger()
+                .purge_log(last)
+                .await
+                .map_err(|_| self.stopped_error())?;
             let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
             let purged = wait.metrics(|metrics| metrics.purged.next_index() > last, "the log is purged");
             match purged.await {
@@ -343,7 +351,7 @@ impl Group {
                 // The floor has dropped: another replica still needs these entries, so they are purged later.
                 Err(WaitError::Timeout(..)) if floor() <= last => return Ok(()),
                 Err(WaitError::Timeout(..)) => {}
-                Err(WaitError::ShuttingDown) => return Err(self.stopped()),
+                Err(WaitError::ShuttingDown) => return Err(self.stopped_error()),
             }
         }
     }
@@ -382,10 +390,12 @@ impl Group {
         F: for<'a> FnOnce(&'a mut Applier) -> ApplierFuture<'a> + Send + 'static,
     {
         let Some(raft) = self.raft() else { return Ok(()) };
-        raft.with_state_machine(work).await.map_err(|_| self.stopped())?
+        raft.with_state_machine(work)
+            .await
+            .map_err(|_| self.stopped_error())?
     }
 
-    fn stopped(&self) -> StorageError {
+    fn stopped_error(&self) -> StorageError {
         let failure = self.shared.failure().cloned();
         failure.unwrap_or_else(|| StorageError::Io(format!("group {} has stopped", self.id.0)))
     }

@@ -171,7 +171,8 @@ impl PendingGroup {
         let next = prepared.next;
         prepared.check_log_not_truncated()?;
         let id = prepared.id;
-        let config = config(id, true, true).map_err(|reason| StartError::Raft { group: id.0, reason })?;
+        let config =
+            raft_config(id, true, true).map_err(|reason| StartError::Raft { group: id.0, reason })?;
         let (raft, group) = prepared.run(config, true).await?;
         let node_id = *raft.node_id();
         shut_down_on_error(id, &raft, become_leader(&raft, node_id, next).await).await?;
@@ -208,7 +209,7 @@ impl PendingGroup {
         let initial_voters = peers.initial_voters.clone();
         let rejoin = Rejoin::new(lost_state, peers);
         let config =
-            config(id, false, !lost_state).map_err(|reason| StartError::Raft { group: id.0, reason })?;
+            raft_config(id, false, !lost_state).map_err(|reason| StartError::Raft { group: id.0, reason })?;
         let (raft, group) = prepared.run(config, false).await?;
         if let (Some(network), Some(member)) = (&network, group.as_member(&log, &rejoin)) {
             network.add(id, member);
@@ -238,7 +239,7 @@ impl PendingGroup {
         Ok(group)
     }
 
-    fn prepare(self, machine: Arc<dyn Machine>) -> Result<Prepared, StartError> {
+    fn prepare(self, machine: Arc<dyn Machine>) -> Result<PreparedGroup, StartError> {
         let PendingGroup {
             groups,
             id,
@@ -259,7 +260,7 @@ impl PendingGroup {
         })?;
         let next = log.last()?.next_index();
         check_state_not_stale(id, &applier, groups.log.bounds(id).first)?;
-        Ok(Prepared {
+        Ok(PreparedGroup {
             groups,
             id,
             shared,
@@ -271,7 +272,7 @@ impl PendingGroup {
 }
 
 /// A group whose Raft metadata and applied state have been loaded.
-struct Prepared {
+struct PreparedGroup {
     groups: Arc<Groups>,
     id: GroupId,
     shared: Arc<Shared>,
@@ -281,7 +282,7 @@ struct Prepared {
     next: u64,
 }
 
-impl Prepared {
+impl PreparedGroup {
     fn is_read_only(&self) -> bool {
         self.groups.is_read_only()
     }
@@ -326,7 +327,7 @@ impl Prepared {
         };
         let seed = self.groups.options.seed.unwrap_or_else(runtime::entropy);
         let starting = start_raft(node_id, config, network.clone(), self.log, self.applier);
-        let raft = runtime::seeded(seed ^ (node_id << 32) ^ u64::from(self.id.0), starting).await;
+        let raft = runtime::with_seed(seed ^ (node_id << 32) ^ u64::from(self.id.0), starting).await;
         let raft = raft.map_err(|error| StartError::Raft {
             group: self.id.0,
             reason: error.to_string(),
@@ -379,7 +380,7 @@ fn check_state_not_stale(id: GroupId, applier: &Applier, first: u64) -> Result<(
     Ok(())
 }
 
-fn config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<Arc<Config>, String> {
+fn raft_config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<Arc<Config>, String> {
     let config = Config {
         cluster_name: format!("group-{}", id.0),
         // A sole voter needs no timers: there are no heartbeats or competing candidates.

@@ -15,7 +15,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use crate::enqueue::{Enqueued, enqueue_now};
 use crate::log_store::GroupLog;
 use crate::network::Network;
-use crate::read::Reads;
+use crate::read::ReadBarriers;
 use crate::rejoin::{self, Rejoin, ReplicaStatus};
 use crate::rollback::{self, LeaderReport};
 use crate::shared::Shared;
@@ -33,7 +33,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct Member {
     pub raft: Raft,
     pub shared: Arc<Shared>,
-    pub reads: Arc<Reads>,
+    pub reads: Arc<ReadBarriers>,
     pub incoming: Arc<SnapshotReceiver>,
     pub log: GroupLog,
     pub rejoin: Arc<Rejoin>,
@@ -44,7 +44,8 @@ impl Member {
     fn append(&self, append: AppendRequest) -> Enqueued<PeerResult<AppendResponse>> {
         let raft = self.raft.clone();
         let has_entries = !append.entries.is_empty();
-        let enqueued = enqueue_now(async move { raft.append_entries(append).await.map_err(stopped) });
+        let enqueued =
+            enqueue_now(async move { raft.append_entries(append).await.map_err(to_stopped_refusal) });
         if has_entries {
             // Resume timers only after enqueuing the entries. Otherwise the quiescent period could trigger an election timeout.
             self.shared.quiescence.wake(&self.raft);
@@ -67,7 +68,7 @@ impl Member {
             let response = tokio::time::timeout(HEARTBEAT_TIMEOUT, response.wait()).await;
             let response = response.map_err(|_| Refusal::TimedOut)??;
             if response.is_success() {
-                shared.set_retention_floor(heartbeat.floor);
+                shared.set_retention_floor(heartbeat.retention_floor);
                 shared.quiescence.on_heartbeat();
             }
             Ok(response)
@@ -75,7 +76,7 @@ impl Member {
     }
 }
 
-fn stopped<E>(_error: RaftError<Types, E>) -> Refusal
+fn to_stopped_refusal<E>(_error: RaftError<Types, E>) -> Refusal
 where
     E: std::error::Error,
 {
@@ -228,7 +229,7 @@ fn handle_vote(
             } else {
                 raft.vote(request).await
             };
-            voted.map_err(stopped)
+            voted.map_err(to_stopped_refusal)
         };
         respond(responder, &vote.await);
     });

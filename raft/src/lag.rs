@@ -57,7 +57,7 @@ pub fn spawn_monitor(network: &Arc<Network>, log: &Arc<dyn LogStore>, options: O
 
         announced_floors: BTreeMap::new(),
         stalls: StallDetector::default(),
-        applied: 0,
+        applied_index_sum: 0,
     };
     tokio::spawn(async move {
         while let Some(interval) = monitor.check().await {
@@ -78,7 +78,7 @@ struct LagMonitor {
     announced_floors: BTreeMap<GroupId, u64>,
     stalls: StallDetector,
     /// The sum of all applied indexes at the last check.
-    applied: u64,
+    applied_index_sum: u64,
 }
 
 impl LagMonitor {
@@ -136,8 +136,8 @@ impl LagMonitor {
 
         self.announced_floors
             .retain(|group, _| members.contains_key(group));
-        let applied = members.values().map(|member| member.shared.applied()).sum();
-        let grows = std::mem::replace(&mut self.applied, applied) != applied;
+        let applied_index_sum = members.values().map(|member| member.shared.applied()).sum();
+        let grows = std::mem::replace(&mut self.applied_index_sum, applied_index_sum) != applied_index_sum;
         Some(if grows && log.free_space().is_low() {
             LOW_SPACE_CHECK_INTERVAL
         } else {
@@ -160,7 +160,7 @@ impl LagMonitor {
             vote: server.vote,
             prev: None,
             commit: None,
-            floor,
+            retention_floor: floor,
         };
         let own_id = *member.raft.node_id();
         for (id, _) in server.membership_config.nodes().filter(|(id, _)| **id != own_id) {
@@ -204,7 +204,7 @@ async fn replicas_over_limit(
     max_bytes: u64,
 ) -> ReplicaSet {
     let all = measure(&lags, |group, range| log.bytes(group, range));
-    if max_bytes == 0 || total(&all) <= max_bytes {
+    if max_bytes == 0 || total_backlog(&all) <= max_bytes {
         return ReplicaSet::default();
     }
     let log = log.clone();
@@ -258,14 +258,14 @@ fn max_backlog(replicas: &[ReplicaLag<u64>]) -> u64 {
     replicas.first().map_or(0, |(_, bytes)| *bytes)
 }
 
-fn total(lags: &LagByGroup<u64>) -> u64 {
+fn total_backlog(lags: &LagByGroup<u64>) -> u64 {
     lags.values().map(|replicas| max_backlog(replicas)).sum()
 }
 
 /// Selects replicas to abandon, largest backlog first, until at most `max_bytes` are retained.
 fn select_to_abandon(mut lags: LagByGroup<u64>, max_bytes: u64) -> ReplicaSet {
     let mut abandoned = ReplicaSet::default();
-    while total(&lags) > max_bytes {
+    while total_backlog(&lags) > max_bytes {
         let largest = lags.iter_mut().max_by_key(|(_, replicas)| max_backlog(replicas));
         let Some((group, replicas)) = largest else { break };
         let (id, _) = replicas.remove(0);
@@ -322,6 +322,6 @@ mod tests {
         )]);
         let measured = measure(&ranges, |_, range| range.end - range.start);
         assert_eq!(measured[&A], [(Some(4), 100), (Some(2), 10), (Some(3), 0)]);
-        assert_eq!(total(&measured), 100);
+        assert_eq!(total_backlog(&measured), 100);
     }
 }

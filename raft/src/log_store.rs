@@ -27,13 +27,13 @@ pub struct GroupLog {
     store: Arc<dyn LogStore>,
     group: GroupId,
     durability: Durability,
-    notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<RaftMetadata>>,
     shared: Arc<Shared>,
 }
 
 /// Cached Raft metadata of the group, including updates that are not yet durable.
 #[derive(Debug, Default)]
-struct Notes {
+struct RaftMetadata {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
@@ -50,11 +50,11 @@ impl GroupLog {
         durability: Durability,
         shared: Arc<Shared>,
     ) -> Result<GroupLog, StorageError> {
-        let mut notes = Notes::default();
+        let mut notes = RaftMetadata::default();
         // An in-memory group restarts with an empty log, so any stored metadata is obsolete.
         if durability != Durability::Memory {
             let read = |note| store.note(group, note);
-            let invalid = |error| invalid(group, error);
+            let invalid = |error| malformed_log_error(group, error);
             notes.vote = read(Note::Vote)?
                 .map(|b| codec::decode_vote(&b))
                 .transpose()
@@ -95,7 +95,8 @@ impl GroupLog {
             group: self.group.0,
             index: last,
         })?;
-        let id = codec::decode_entry_id(last, &entry.data).map_err(|error| invalid(self.group, error))?;
+        let id = codec::decode_entry_id(last, &entry.data)
+            .map_err(|error| malformed_log_error(self.group, error))?;
         Ok(Some(id))
     }
 
@@ -138,7 +139,7 @@ impl GroupLog {
         self.wait(|done| self.store.sync(self.group, done)).await
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
+    fn notes(&self) -> MutexGuard<'_, RaftMetadata> {
         self.notes.lock()
     }
 
@@ -178,7 +179,7 @@ impl GroupLog {
         }
     }
 
-    fn clip(&self, range: impl RangeBounds<u64>) -> Range<u64> {
+    fn clamp_to_log(&self, range: impl RangeBounds<u64>) -> Range<u64> {
         let bounds = self.store.bounds(self.group);
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -203,7 +204,7 @@ impl GroupLog {
     }
 }
 
-fn invalid(group: GroupId, error: Malformed) -> StorageError {
+fn malformed_log_error(group: GroupId, error: Malformed) -> StorageError {
     StorageError::Io(format!("cannot read the log of group {}: {error}", group.0))
 }
 
@@ -233,8 +234,8 @@ impl Entries {
             group: self.log.group.0,
             index,
         })?;
-        let entry =
-            codec::decode_entry(index, &stored.data).map_err(|error| invalid(self.log.group, error))?;
+        let entry = codec::decode_entry(index, &stored.data)
+            .map_err(|error| malformed_log_error(self.log.group, error))?;
         self.remaining.start += 1;
         Ok(Some(entry))
     }
@@ -257,7 +258,7 @@ impl RaftLogReader<Types> for GroupLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let range = self.clip(range);
+        let range = self.clamp_to_log(range);
         stream::iter(self.entries(range))
     }
 
@@ -265,7 +266,7 @@ impl RaftLogReader<Types> for GroupLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let range = self.clip(range);
+        let range = self.clamp_to_log(range);
         self.entries(range).collect()
     }
 
@@ -274,7 +275,7 @@ impl RaftLogReader<Types> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let range = self.clip(start..end);
+        let range = self.clamp_to_log(start..end);
         if range.start != start {
             // `start` was just purged. Later entries must not be returned in its place.
             return Ok(Vec::new());
@@ -292,7 +293,7 @@ impl RaftLogReader<Types> for GroupLog {
             .map(|entry| codec::decode_entry(entry.index, &entry.data));
         decoded
             .collect::<Result<_, _>>()
-            .map_err(|error| self.shared.fail(invalid(self.group, error)))
+            .map_err(|error| self.shared.fail(malformed_log_error(self.group, error)))
     }
 }
 

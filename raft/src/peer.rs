@@ -29,7 +29,7 @@ use crate::wire::{
 };
 
 /// Shortest and longest pause after a peer could not store a snapshot, usually for lack of space.
-const REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+const SNAPSHOT_REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// Lower bound on openraft's timeout for heartbeat and vote requests. It is slightly below the minimum timeout of
 /// [`Runtime`](crate::runtime::Runtime).
 const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(550);
@@ -150,7 +150,7 @@ impl Peer {
                     vote: append.vote,
                     prev: append.prev_log_id,
                     commit: append.leader_commit,
-                    floor: retention::retention_floor(&member.raft, &member.shared),
+                    retention_floor: retention::retention_floor(&member.raft, &member.shared),
                 };
                 let batcher = network.heartbeat_batcher(peer.target);
                 let response = batcher.send_heartbeat(heartbeat, timeout, false).await;
@@ -296,14 +296,15 @@ impl RaftNetworkV2<Types> for Peer {
             .await
             {
                 Ok(vote) => {
-                    retention.installed(member.log.store().bounds(group).next);
+                    retention.mark_installed(member.log.store().bounds(group).next);
                     Ok(SnapshotResponse::new(vote))
                 }
                 Err(error) => {
                     drop(retention);
                     if matches!(error, snapshot::SendError::Refused(Refusal::Stopped)) {
                         tokio::time::sleep(
-                            (4 * started.elapsed()).clamp(REFUSED_BACKOFF.0, REFUSED_BACKOFF.1),
+                            (4 * started.elapsed())
+                                .clamp(SNAPSHOT_REFUSED_BACKOFF.0, SNAPSHOT_REFUSED_BACKOFF.1),
                         )
                         .await;
                     }

@@ -87,7 +87,7 @@ impl Pipeline {
         let response = self.peer.append(&self.network, &append, APPEND_TIMEOUT);
         Either::Right(async move {
             let response = response.await?;
-            permit.acknowledged();
+            permit.on_response();
             to_stream_result(response, bounds)
         })
     }

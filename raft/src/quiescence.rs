@@ -90,11 +90,11 @@ impl Quiescence {
 }
 
 /// The leader's vote and last log ID.
-type State = (Vote, LogId);
+type LeaderState = (Vote, LogId);
 
 impl Member {
     /// Returns the common state and the followers, if this node is the leader and all replicas have its whole log.
-    fn converged_state(&self) -> Option<(State, Vec<NodeId>)> {
+    fn converged_state(&self) -> Option<(LeaderState, Vec<NodeId>)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_applied.filter(|_| metrics.state.is_leader())?;
@@ -138,14 +138,14 @@ pub fn spawn_monitor(network: &Arc<Network>, idle_time: Duration) {
             let Some(network) = network.upgrade() else { return };
             let idle_groups = check_groups(&network, idle_time, &mut led).await;
             if number % CHECKS_PER_REQUEST == 0 {
-                negotiate(&network, idle_groups).await;
+                negotiate_quiescence(&network, idle_groups).await;
             }
         }
     });
 }
 
 /// The state of each group that this node leads, and the time it last changed.
-type LedGroups = BTreeMap<GroupId, (State, Instant)>;
+type LedGroups = BTreeMap<GroupId, (LeaderState, Instant)>;
 /// An idle group led by this node, its quiesce request, and its followers.
 type IdleGroup = (Member, Heartbeat, Vec<NodeId>);
 
@@ -181,7 +181,7 @@ async fn check_groups(network: &Network, idle_time: Duration, led: &mut LedGroup
             vote: state.0,
             prev: Some(state.1),
             commit: Some(state.1),
-            floor: retention::retention_floor(raft, &member.shared),
+            retention_floor: retention::retention_floor(raft, &member.shared),
         };
         idle_groups.push((member.clone(), heartbeat, others));
     }
@@ -189,7 +189,7 @@ async fn check_groups(network: &Network, idle_time: Duration, led: &mut LedGroup
 }
 
 /// Asks the followers of idle groups to quiesce. Quiesces each group whose followers all agree, and wakes the others.
-async fn negotiate(network: &Network, idle_groups: Vec<IdleGroup>) {
+async fn negotiate_quiescence(network: &Network, idle_groups: Vec<IdleGroup>) {
     let mut requests: BTreeMap<NodeId, Vec<Heartbeat>> = BTreeMap::new();
     for (_, heartbeat, others) in &idle_groups {
         for other in others {

@@ -39,7 +39,7 @@ pub enum ReadError {
 }
 
 /// Serves a group's read barriers.
-pub struct Reads {
+pub struct ReadBarriers {
     raft: Raft,
     shared: Arc<Shared>,
     network: GroupNetwork,
@@ -49,9 +49,9 @@ pub struct Reads {
     confirmations: Arc<Coalescer<Option<u64>>>,
 }
 
-impl Reads {
-    pub fn new(raft: Raft, shared: Arc<Shared>, network: GroupNetwork) -> Arc<Reads> {
-        Arc::new(Reads {
+impl ReadBarriers {
+    pub fn new(raft: Raft, shared: Arc<Shared>, network: GroupNetwork) -> Arc<ReadBarriers> {
+        Arc::new(ReadBarriers {
             raft,
             shared,
             network,
@@ -99,7 +99,7 @@ impl Reads {
 
     /// Returns the read index, if this node is the leader and a quorum confirms that after the call.
     pub async fn local_index(&self) -> Option<u64> {
-        let confirmation = Confirmation {
+        let confirmation = LeadershipConfirmation {
             raft: self.raft.clone(),
             shared: self.shared.clone(),
             network: self.network.clone(),
@@ -116,13 +116,13 @@ impl Reads {
 /// Openraft's own confirmation is unsafe here: it accepts the response to an earlier request for a later empty request at the
 /// same log position. A deposed leader could thus be confirmed by responses that predate the read.
 #[derive(Clone)]
-struct Confirmation {
+struct LeadershipConfirmation {
     raft: Raft,
     shared: Arc<Shared>,
     network: GroupNetwork,
 }
 
-impl Confirmation {
+impl LeadershipConfirmation {
     /// Returns the read index, or `None` if this node is not the leader or no quorum confirms it.
     async fn confirm(self) -> Option<u64> {
         let server = self.raft.server_metrics().borrow_watched().clone();
@@ -152,7 +152,7 @@ impl Confirmation {
             vote,
             prev: None,
             commit: None,
-            floor: retention::retention_floor(&self.raft, &self.shared),
+            retention_floor: retention::retention_floor(&self.raft, &self.shared),
         };
         let network = self.network.network.as_ref()?;
         let others: BTreeSet<NodeId> = sets

@@ -201,7 +201,7 @@ impl RejoinTask {
             }
             rounds += 1;
             if rounds == WARN_AFTER_ROUNDS {
-                let others = self.others();
+                let others = self.peer_voter_sets();
                 tracing::warn!(
                     group = self.group.0,
                     ?others,
@@ -242,7 +242,7 @@ impl RejoinTask {
             tokio::time::sleep(POLL_INTERVAL).await;
             polls += 1;
             if polls % POLLS_PER_PROBE == 0 {
-                let others = self.others();
+                let others = self.peer_voter_sets();
                 let statuses = self.collect_statuses(&others).await;
                 let is_lost = is_lost(&statuses, &others, needed);
                 lost_rounds = if is_lost { lost_rounds + 1 } else { 0 };
@@ -286,7 +286,7 @@ impl RejoinTask {
         let _ = self.raft.vote(request).await;
     }
 
-    fn others(&self) -> Vec<BTreeSet<NodeId>> {
+    fn peer_voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
         let mut sets = self.rejoin.peers().voter_sets;
         for set in &mut sets {
             set.remove(self.raft.node_id());
@@ -296,7 +296,7 @@ impl RejoinTask {
 
     /// Queries all peers once. Returns `None` if the responses are not yet conclusive.
     async fn query_peers(&self) -> Option<ReplicaStatus> {
-        let others = self.others();
+        let others = self.peer_voter_sets();
         combine_statuses(&self.collect_statuses(&others).await, &others)
     }
 

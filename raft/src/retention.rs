@@ -15,10 +15,10 @@ use crate::types::{NodeId, Raft};
 
 /// Log retention state for a group's followers, in addition to openraft's replication progress.
 #[derive(Debug, Default)]
-pub struct FollowerRetention(Mutex<Inner>);
+pub struct FollowerRetention(Mutex<RetentionState>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct RetentionState {
     /// Followers for which the log is no longer retained.
     abandoned: BTreeSet<NodeId>,
     /// Set on a follower that lacks the disk space to honor the leader's floor.
@@ -66,7 +66,7 @@ impl Follower {
 }
 
 impl FollowerRetention {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, RetentionState> {
         self.0.lock()
     }
 
@@ -107,7 +107,7 @@ pub struct SnapshotTransfer<'a> {
 
 impl SnapshotTransfer<'_> {
     /// Records that the follower has installed the snapshot. `end` is the leader's current next log index.
-    pub fn installed(self, end: u64) {
+    pub fn mark_installed(self, end: u64) {
         if let Some(snapshot) = self.followers.lock().snapshots.get_mut(&self.id) {
             snapshot.end = end;
         }
@@ -193,7 +193,7 @@ mod tests {
         for matched in [None, Some(10)] {
             assert_eq!(retained(matched, 55, &followers), Some((60, IN_TRANSFER)));
         }
-        transfer.installed(200);
+        transfer.mark_installed(200);
         // The matched index is updated only some time after the installation.
         assert_eq!(retained(Some(10), 55, &followers), Some((60, 200)));
         assert_eq!(retained(Some(120), 60, &followers), Some((120, 200)));

@@ -30,7 +30,7 @@ pub struct Role {
 }
 
 /// Keeps `role` up to date until the group stops.
-pub async fn track(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role: watch::Sender<Role>) {
+pub async fn track_role(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role: watch::Sender<Role>) {
     let mut server = raft.server_metrics();
     let mut suppressor = HeartbeatSuppressor::new(raft.clone(), shared.clone(), network);
     loop {

@@ -27,7 +27,7 @@ tokio::task_local! {
 
 /// Runs `start` with a seed from which all tasks that it spawns derive their randomness. Equal seeds and scheduling give equal
 /// results.
-pub async fn seeded<F: Future>(seed: u64, start: F) -> F::Output {
+pub async fn with_seed<F: Future>(seed: u64, start: F) -> F::Output {
     SEED.scope(Cell::new(seed), start).await
 }
 
@@ -91,7 +91,7 @@ impl AsyncRuntime for Runtime {
         T::Output: OptionalSend + 'static,
     {
         match next_random() {
-            Some(seed) => TokioRuntime::spawn(seeded(seed, future)),
+            Some(seed) => TokioRuntime::spawn(with_seed(seed, future)),
             None => TokioRuntime::spawn(future),
         }
     }
@@ -178,7 +178,7 @@ mod tests {
     #[tokio::test]
     async fn same_seed_gives_the_same_random_numbers() {
         let drawn = |seed| {
-            seeded(seed, async {
+            with_seed(seed, async {
                 let own = Runtime::thread_rng().next_u64();
                 let spawned = Runtime::spawn(async { Runtime::thread_rng().next_u64() });
                 [own, spawned.await.unwrap(), Runtime::thread_rng().next_u64()]

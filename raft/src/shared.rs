@@ -30,7 +30,7 @@ pub struct Shared {
     /// none.
     pub superseded_by: AtomicU64,
     /// The first index of the append that was last deferred for lack of space.
-    pub deferred: AtomicU64,
+    pub deferred_index: AtomicU64,
     /// Log retention for followers, used while this node is the leader.
     pub followers: FollowerRetention,
     pub quiescence: Quiescence,
@@ -53,7 +53,7 @@ impl Shared {
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
             superseded_by: AtomicU64::new(0),
-            deferred: AtomicU64::new(0),
+            deferred_index: AtomicU64::new(0),
             followers: FollowerRetention::default(),
             quiescence: Quiescence::default(),
             applied_leader: Mutex::new(None),

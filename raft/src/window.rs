@@ -11,20 +11,20 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const TARGET_LATENCY: Duration = Duration::from_secs(1);
-const MIN_BYTES: usize = 256 << 10;
+const MIN_WINDOW_BYTES: usize = 256 << 10;
 /// Maximum bytes in flight to one peer. A larger request is sent alone.
-const MAX_BYTES: usize = 16 << 20;
+const MAX_WINDOW_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 pub struct Window {
     /// Senders are admitted in order, so that a large request is not starved.
     admission: tokio::sync::Mutex<()>,
-    state: Mutex<State>,
+    state: Mutex<WindowState>,
     released: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct WindowState {
     size: usize,
     in_flight: usize,
 }
@@ -39,7 +39,7 @@ pub struct Permit {
 }
 
 impl Window {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WindowState> {
         self.state.lock()
     }
 
@@ -60,7 +60,8 @@ impl Window {
 
     fn try_acquire(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
         let mut state = self.lock();
-        let fits = state.in_flight < state.size.max(MIN_BYTES) && state.in_flight + bytes <= MAX_BYTES;
+        let fits =
+            state.in_flight < state.size.max(MIN_WINDOW_BYTES) && state.in_flight + bytes <= MAX_WINDOW_BYTES;
         (fits || state.in_flight == 0).then(|| {
             state.in_flight += bytes;
             Permit {
@@ -76,7 +77,7 @@ impl Window {
 impl Permit {
     /// Adjusts the window size to the latency of the peer's response. A quick response shows only a lower bound of the link's
     /// rate, so it never shrinks the window.
-    pub fn acknowledged(self) {
+    pub fn on_response(self) {
         let latency = self.sent_at.elapsed().max(Duration::from_millis(1));
         let carried = (self.in_flight as f64 * TARGET_LATENCY.div_duration_f64(latency)) as usize;
         let mut state = self.window.lock();
@@ -106,11 +107,11 @@ mod tests {
         for (ms_per_mib, admitted) in [(250, 4), (1, 16), (2_000, 1), (500, 2)] {
             let permit = window.acquire(MIB).await;
             tokio::time::advance(Duration::from_millis(ms_per_mib)).await;
-            permit.acknowledged();
+            permit.on_response();
             let permits: Vec<_> = std::iter::from_fn(|| window.try_acquire(MIB)).collect();
             assert_eq!(permits.len(), admitted);
         }
-        let _oversized = window.acquire(4 * MAX_BYTES).await;
+        let _oversized = window.acquire(4 * MAX_WINDOW_BYTES).await;
         assert!(window.try_acquire(1).is_none());
     }
 }

@@ -18,14 +18,14 @@ use mainstem_storage::{Completion, Durability, Entry, GroupId, Liveness, LogStor
 use parking_lot::Mutex;
 
 const GROUPS: u32 = 24;
-const RECORD: usize = 1 << 10;
-const RECORDS: usize = 16;
+const RECORD_BYTES: usize = 1 << 10;
+const RECORDS_PER_ENTRY: usize = 16;
 const MB: u64 = 1 << 20;
 /// Distance between the purge point and the end of the log, as left by a group's snapshots.
-const UNPURGED: u64 = 128 * MB;
-const CLEAN_EVERY: u64 = 128 * MB;
+const UNPURGED_BYTES: u64 = 128 * MB;
+const CLEAN_INTERVAL_BYTES: u64 = 128 * MB;
 /// Maximum concurrent appends.
-const IN_FLIGHT: usize = 2;
+const MAX_IN_FLIGHT: usize = 2;
 
 /// A deterministic xorshift generator.
 struct Xorshift(u64);
@@ -60,7 +60,7 @@ impl Liveness for LiveRecords {
             .iter()
             .map(|mask| u64::from(mask.count_ones()))
             .sum::<u64>();
-        live * RECORD as u64
+        live * RECORD_BYTES as u64
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
@@ -69,11 +69,14 @@ impl Liveness for LiveRecords {
         let present = u16::from_le_bytes([entry[0], entry[1]]);
         let mut stripped = BytesMut::from(&mask.to_le_bytes()[..]);
         let mut at = 2;
-        for bit in (0..RECORDS).map(|k| 1u16 << k).filter(|bit| present & bit != 0) {
+        for bit in (0..RECORDS_PER_ENTRY)
+            .map(|k| 1u16 << k)
+            .filter(|bit| present & bit != 0)
+        {
             if mask & bit != 0 {
-                stripped.extend_from_slice(&entry[at..at + RECORD]);
+                stripped.extend_from_slice(&entry[at..at + RECORD_BYTES]);
             }
-            at += RECORD;
+            at += RECORD_BYTES;
         }
         (mask != 0).then(|| stripped.freeze())
     }
@@ -141,7 +144,7 @@ impl Load {
     }
 
     fn clean(&mut self) {
-        if self.written - self.cleaned_at >= CLEAN_EVERY {
+        if self.written - self.cleaned_at >= CLEAN_INTERVAL_BYTES {
             self.cleaned_at = self.written;
             self.log().clean(&mut || Ok(())).unwrap();
         }
@@ -173,7 +176,7 @@ impl Load {
     }
 }
 
-fn queue(dir: &Path, total: u64) {
+fn measure_queue(dir: &Path, total: u64) {
     let mut load = Load::new(dir);
     (0..GROUPS).for_each(|group| load.log().open_group(GroupId(group), Durability::Synced).unwrap());
     let retained = total / 4;
@@ -183,7 +186,7 @@ fn queue(dir: &Path, total: u64) {
         for group in 0..GROUPS {
             let data = load.rng.fill(entry);
             load.append(GroupId(group), vec![Entry { index: next, data }]);
-            load.wait(4 * IN_FLIGHT);
+            load.wait(4 * MAX_IN_FLIGHT);
         }
         next += 1;
         let retained_entries = retained / u64::from(GROUPS) / entry as u64;
@@ -219,7 +222,7 @@ impl Records {
     fn append(&mut self) {
         let entries = (0..4).map(|k| {
             let mut data = BytesMut::from(&u16::MAX.to_le_bytes()[..]);
-            data.extend_from_slice(&self.load.rng.fill(RECORD * RECORDS));
+            data.extend_from_slice(&self.load.rng.fill(RECORD_BYTES * RECORDS_PER_ENTRY));
             self.live_records.0.lock().push(u16::MAX);
             Entry {
                 index: self.next + k,
@@ -229,8 +232,8 @@ impl Records {
         let entries = entries.collect();
         self.next += 4;
         self.load.append(GroupId(1), entries);
-        self.load.wait(IN_FLIGHT);
-        let unpurged = UNPURGED / (RECORD * RECORDS) as u64;
+        self.load.wait(MAX_IN_FLIGHT);
+        let unpurged = UNPURGED_BYTES / (RECORD_BYTES * RECORDS_PER_ENTRY) as u64;
         if self.next.is_multiple_of(1024) && self.next > unpurged {
             self.load.purge(GroupId(1), self.next - unpurged);
         }
@@ -243,15 +246,15 @@ impl Records {
     }
 }
 
-fn mixed(dir: &Path, total: u64) {
+fn measure_mixed(dir: &Path, total: u64) {
     let mut records = Records::new(dir);
-    let short = (1 << 30) / (RECORD * RECORDS) as u64;
+    let short = (1 << 30) / (RECORD_BYTES * RECORDS_PER_ENTRY) as u64;
     let mut expired = 0;
     while records.load.written < total {
         records.append();
         while expired + short < records.next {
             let mut mask = 0;
-            for bit in 0..RECORDS {
+            for bit in 0..RECORDS_PER_ENTRY {
                 mask |= u16::from(records.load.rng.next().is_multiple_of(10)) << bit;
             }
             records.live_records.0.lock()[expired as usize] = mask;
@@ -261,15 +264,15 @@ fn mixed(dir: &Path, total: u64) {
     records.report("mixed", dir);
 }
 
-fn kv(dir: &Path, total: u64) {
+fn measure_kv(dir: &Path, total: u64) {
     let mut records = Records::new(dir);
-    let keys = total / 10 / RECORD as u64;
+    let keys = total / 10 / RECORD_BYTES as u64;
     let mut locations: Vec<Option<(u32, u8)>> = vec![None; keys as usize];
     while records.load.written < total {
         let first = records.next;
         records.append();
         for index in first..records.next {
-            for bit in 0..RECORDS as u8 {
+            for bit in 0..RECORDS_PER_ENTRY as u8 {
                 let key = (records.load.rng.next() % keys) as usize;
                 if let Some((entry, bit)) = locations[key].replace((index as u32, bit)) {
                     records.live_records.0.lock()[entry as usize] &= !(1 << bit);
@@ -323,9 +326,9 @@ fn main() {
     println!("|---|---|---|---|---|---|---|---|---|---|---|---|");
     for name in &names {
         match name.as_str() {
-            "queue" => queue(&dir, total),
-            "mixed" => mixed(&dir, total),
-            "kv" => kv(&dir, total),
+            "queue" => measure_queue(&dir, total),
+            "mixed" => measure_mixed(&dir, total),
+            "kv" => measure_kv(&dir, total),
             other => println!("{other} is no work"),
         }
     }

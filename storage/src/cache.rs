@@ -18,12 +18,12 @@ pub struct FrameCache {
 
 #[derive(Default)]
 struct Frames {
-    by_key: BTreeMap<Key, Cached>,
+    by_key: BTreeMap<Key, CachedFrame>,
     eviction_queue: VecDeque<Key>,
     bytes: usize,
 }
 
-struct Cached {
+struct CachedFrame {
     frame: Frame,
     used: bool,
 }
@@ -56,7 +56,7 @@ impl FrameCache {
         let mut frames = self.lock();
         let key = (group, segment, generation, frame.first());
         let size = frame.size();
-        match frames.by_key.insert(key, Cached { frame, used: false }) {
+        match frames.by_key.insert(key, CachedFrame { frame, used: false }) {
             Some(old) => frames.bytes -= old.frame.size(),
             None => frames.eviction_queue.push_back(key),
         }

@@ -40,7 +40,7 @@ impl DataDir {
     }
 
     /// Opens a directory that must already hold a store.
-    pub fn existing(path: &Path) -> Result<DataDir, StorageError> {
+    pub fn open_existing(path: &Path) -> Result<DataDir, StorageError> {
         let data_dir = DataDir(path.into());
         if data_dir.is_new()? {
             return Err(StorageError::Io(format!(
@@ -97,10 +97,10 @@ impl DataDir {
         let path = self.0.join("FORMAT");
         match fs::read_to_string(&path) {
             Ok(format) if format == FORMAT => Ok(false),
-            Ok(format) => Err(damaged(&path, format!("unknown format: {format:?}"))),
+            Ok(format) => Err(damaged_error(&path, format!("unknown format: {format:?}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.has_data() {
-                    return Err(damaged(
+                    return Err(damaged_error(
                         &path,
                         "the file is missing, but the directory contains data".into(),
                     ));
@@ -108,9 +108,9 @@ impl DataDir {
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(damaged(&path, "not valid UTF-8".into()))
+                Err(damaged_error(&path, "not valid UTF-8".into()))
             }
-            Err(error) if is_unreadable(&error) => Err(damaged(&path, error.to_string())),
+            Err(error) if is_unreadable(&error) => Err(damaged_error(&path, error.to_string())),
             Err(error) => Err(io_error(&path, &error)),
         }
     }
@@ -167,7 +167,7 @@ pub fn io_error(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }
 
-pub fn damaged(path: &Path, detail: String) -> StorageError {
+pub fn damaged_error(path: &Path, detail: String) -> StorageError {
     StorageError::Damaged {
         file: path.into(),
         offset: 0,
@@ -183,11 +183,11 @@ mod tests {
     fn lock_is_exclusive() {
         let data_dir = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(data_dir.path()).unwrap();
-        let lock = data_dir.lock();
+        let lock = data_dir.lock().unwrap();
         assert!(matches!(data_dir.lock(), Err(StorageError::Locked(_))));
         let _inherited = lock.0.try_clone().unwrap();
         drop(lock);
-        data_dir.lock();
+        data_dir.lock().unwrap();
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::data_dir::DataDir;
-use crate::inspect::{check_manifests, check_staged, mismatches, missing_writes, read_watermark};
+use crate::inspect::{check_manifests, check_staged, find_mismatches, find_missing_writes, read_watermark};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 use crate::rocks::db::{Access, LogDb};
 use crate::rocks::recover::{Recovered, recover};
 use crate::rocks::salvage::check_repair_finished;
 use crate::rocks::state::RocksState;
-use crate::rocks::verify::{Extent, verify};
+use crate::rocks::verify::{VerifyScope, verify};
 
 /// One instance of corruption.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl Report {
         self.damage.is_empty()
     }
 
-    fn add(&mut self, error: StorageError) {
+    fn add_damage(&mut self, error: StorageError) {
         if self
             .damage
             .iter()
@@ -78,45 +78,45 @@ impl fmt::Display for Report {
 /// # Errors
 /// The directory is in use or holds no store. Corruption is not an error: it is listed in the report.
 pub fn check(dir: &Path, options: &Options) -> Result<Report, StorageError> {
-    let dir = DataDir::existing(dir)?;
+    let dir = DataDir::open_existing(dir)?;
     let _lock = dir.lock()?;
 
     let mut report = Report::default();
     if let Err(error) = check_repair_finished(&dir) {
-        report.add(error);
+        report.add_damage(error);
     }
     let recovered = check_log(&dir, options, &mut report)
-        .map_err(|error| report.add(error))
+        .map_err(|error| report.add_damage(error))
         .unwrap_or_default();
     let rows = RocksState::open(&dir.state(), Access::Read, options, None).and_then(|state| {
         let rows = state.verify()?;
         check_staged(&state, &recovered)?;
-        mismatches(&dir, &state, &recovered, options)
+        find_mismatches(&dir, &state, &recovered, options)
             .into_iter()
-            .for_each(|error| report.add(error));
+            .for_each(|error| report.add_damage(error));
         Ok(rows)
     });
     match rows {
         Ok(rows) => report.rows = rows,
-        Err(error) => report.add(error),
+        Err(error) => report.add_damage(error),
     }
     Ok(report)
 }
 
 fn check_log(dir: &DataDir, options: &Options, report: &mut Report) -> Result<Recovered, StorageError> {
     let durable = read_watermark(dir)
-        .map_err(|error| report.add(error))
+        .map_err(|error| report.add_damage(error))
         .unwrap_or_default();
     if let Err(error) = check_manifests(dir, &durable.1) {
-        report.add(error);
+        report.add_damage(error);
     }
     let db = LogDb::open(dir, Access::Read, options)?;
     let recovered = recover(&db)?;
     report.groups = recovered.groups.len() as u64;
-    missing_writes(dir, &db, &recovered, &durable)
+    find_missing_writes(dir, &db, &recovered, &durable)
         .into_iter()
-        .for_each(|error| report.add(error));
-    let verified = verify(&db, &recovered, Extent::All)?;
+        .for_each(|error| report.add_damage(error));
+    let verified = verify(&db, &recovered, VerifyScope::All)?;
     report.frames = verified.frames;
     for lost in verified.lost {
         report.damage.push(Damage {

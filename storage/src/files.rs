@@ -14,16 +14,16 @@ const OPEN_TABLES: std::ops::RangeInclusive<u64> = 20..=512;
 /// Returns the store's share of the process's descriptor `limit`: a quarter, within fixed bounds. Other users, such as
 /// connections, must leave this many free.
 pub const fn open_files(limit: u64) -> u64 {
-    (tables(limit) + NON_TABLE_FILES) * DATABASES
+    (tables_per_database(limit) + NON_TABLE_FILES) * DATABASES
 }
 
 /// Maximum open tables per database, given this process's limit.
 pub(crate) fn open_tables() -> i32 {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    i32::try_from(tables(limit)).unwrap_or(i32::MAX)
+    i32::try_from(tables_per_database(limit)).unwrap_or(i32::MAX)
 }
 
-const fn tables(limit: u64) -> u64 {
+const fn tables_per_database(limit: u64) -> u64 {
     let share = (limit / 4 / DATABASES).saturating_sub(NON_TABLE_FILES);
     let (min, max) = (*OPEN_TABLES.start(), *OPEN_TABLES.end());
     if share < min {
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_takes_a_quarter_within_bounds() {
+    fn store_uses_a_quarter_of_the_descriptor_limit_within_bounds() {
         for (limit, files) in [(0, 99), (256, 99), (1024, 255), (4096, 1023), (u64::MAX, 1575)] {
             assert_eq!(open_files(limit), files, "{limit}");
         }

@@ -15,7 +15,7 @@ use crate::log::GroupId;
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
-const ABSENT: u32 = 1 << 31;
+const ABSENT_FLAG: u32 = 1 << 31;
 
 pub const KEY_BYTES: usize = 20;
 
@@ -63,7 +63,7 @@ pub fn encode(group: GroupId, first: u64, entries: &[Option<Bytes>], out: &mut V
                 end += data.len() as u32;
                 end
             }
-            None => end | ABSENT,
+            None => end | ABSENT_FLAG,
         };
         out.extend_from_slice(&end_offset.to_le_bytes());
     }
@@ -107,7 +107,7 @@ impl Frame {
             .ok_or("entries exceed the frame length")?;
         let mut end = 0;
         for position in 0..frame.count {
-            let next = frame.end(position) & !ABSENT;
+            let next = frame.end_offset(position) & !ABSENT_FLAG;
             if next < end || next as usize > length {
                 return Err("entries exceed the frame length");
             }
@@ -140,20 +140,20 @@ impl Frame {
             return None;
         }
         let position = (index - self.first) as u32;
-        let end = self.end(position);
-        if end & ABSENT != 0 {
+        let end = self.end_offset(position);
+        if end & ABSENT_FLAG != 0 {
             return None;
         }
         let start = if position == 0 {
             0
         } else {
-            self.end(position - 1) & !ABSENT
+            self.end_offset(position - 1) & !ABSENT_FLAG
         };
         let data = HEADER_BYTES + self.count as usize * ENTRY_OVERHEAD;
         Some(self.value.slice(data + start as usize..data + end as usize))
     }
 
-    fn end(&self, position: u32) -> u32 {
+    fn end_offset(&self, position: u32) -> u32 {
         read_u32(&self.value, HEADER_BYTES + position as usize * ENTRY_OVERHEAD)
     }
 }

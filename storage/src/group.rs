@@ -13,7 +13,7 @@ use crate::pins::Pins;
 use crate::segment_index::{Run, Runs};
 
 /// Entries sampled to estimate the size of a range in an in-memory group.
-const SAMPLES: u64 = 1024;
+const SIZE_SAMPLES: u64 = 1024;
 /// Maximum notes per group.
 const MAX_NOTES: usize = 8;
 
@@ -43,7 +43,7 @@ pub struct State {
     /// The lowest index at which an entry may still be restored.
     pub next_restorable: u64,
     /// Incremented on each truncation, to invalidate cached frames that may contain removed entries.
-    pub generation: u64,
+    pub truncation_generation: u64,
     /// The segments that hold the entries on disk, by index range. Only the log writer changes this.
     pub runs: Runs,
     tail: VecDeque<Bytes>,
@@ -228,7 +228,11 @@ impl State {
         if self.memory.is_empty() {
             return self.runs.bytes(range);
         }
-        let step = range.end.saturating_sub(range.start).div_ceil(SAMPLES).max(1);
+        let step = range
+            .end
+            .saturating_sub(range.start)
+            .div_ceil(SIZE_SAMPLES)
+            .max(1);
         let sampled = range.step_by(usize::try_from(step).unwrap_or(usize::MAX));
         let lengths = sampled
             .filter_map(|index| self.memory.get(&index))
@@ -239,7 +243,7 @@ impl State {
     fn location_in_run(&self, mut run: Run) -> Location {
         // From the start of the tail on, the run may hold truncated entries that the writer has not removed yet.
         run.last = run.last.min(self.tail_first() - 1);
-        Location::OnDisk(run, self.generation)
+        Location::OnDisk(run, self.truncation_generation)
     }
 
     /// Removes the entries from `from` on.
@@ -287,7 +291,7 @@ impl State {
     /// Completes the oldest pending truncation, which is now on disk. `runs` are the remaining runs.
     pub fn end_truncation(&mut self, runs: Runs) {
         self.pending_truncations.pop_front();
-        self.generation += 1;
+        self.truncation_generation += 1;
         self.runs = runs;
     }
 

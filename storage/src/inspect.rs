@@ -2,7 +2,7 @@
 //!
 //! They run before anything is opened for writing, because RocksDB then discards whatever looks like a torn write.
 
-use crate::data_dir::{DataDir, damaged};
+use crate::data_dir::{DataDir, damaged_error};
 use crate::group::RecoveredGroup;
 use crate::log::{Bounds, GroupId, Note, StorageError};
 use crate::options::Options;
@@ -10,7 +10,7 @@ use crate::rocks::db::{Access, LogDb};
 use crate::rocks::recover::{Recovered, recover};
 use crate::rocks::salvage::check_repair_finished;
 use crate::rocks::state::RocksState;
-use crate::rocks::verify::{Extent, verify};
+use crate::rocks::verify::{VerifyScope, verify};
 use crate::state::StateStore;
 use crate::watermark::{DatabaseMarks, Marks, Watermark};
 
@@ -40,17 +40,17 @@ pub fn inspect(dir: &DataDir, options: &Options) -> Result<(Recovered, Option<St
     let state = RocksState::open(&dir.state(), Access::Read, options, None)?;
     let recovered = recover(&db)?;
     check_staged(&state, &recovered)?;
-    let mut damage = missing_writes(dir, &db, &recovered, &(marks, databases));
+    let mut damage = find_missing_writes(dir, &db, &recovered, &(marks, databases));
     if state.table_bytes() <= VERIFIED_STATE_BYTES {
         match state.verify() {
             Err(error @ StorageError::Damaged { .. }) => damage.push(error),
             verified => drop(verified?),
         }
     }
-    damage.extend(mismatches(dir, &state, &recovered, options));
+    damage.extend(find_mismatches(dir, &state, &recovered, options));
     if damage.is_empty() {
         damage.extend(
-            verify(&db, &recovered, Extent::Unpurged)?
+            verify(&db, &recovered, VerifyScope::Unpurged)?
                 .lost
                 .into_iter()
                 .map(|lost| lost.error),
@@ -85,7 +85,7 @@ pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), Sto
 }
 
 /// Reports durable writes that the log no longer has.
-pub fn missing_writes(
+pub fn find_missing_writes(
     dir: &DataDir,
     db: &LogDb,
     recovered: &Recovered,
@@ -96,7 +96,7 @@ pub fn missing_writes(
         .saturating_sub(db.raw().latest_sequence_number());
     let lost_notes = || {
         (lost > 0).then(|| {
-            damaged(
+            damaged_error(
                 &dir.log(),
                 format!("the last {lost} synced writes are missing, which may include a Raft vote"),
             )
@@ -110,7 +110,7 @@ pub fn missing_writes(
 }
 
 /// Reports groups whose rows and log are inconsistent.
-pub fn mismatches(
+pub fn find_mismatches(
     dir: &DataDir,
     state: &RocksState,
     recovered: &Recovered,
@@ -128,7 +128,7 @@ pub fn mismatches(
             next: log.next(),
         };
         Some(match (options.check_group)(state, *group, bounds).err()? {
-            Mismatch::State(detail) => damaged(&dir.state(), detail),
+            Mismatch::State(detail) => damaged_error(&dir.state(), detail),
             Mismatch::Log { next } => StorageError::Truncated {
                 group: group.0,
                 last: bounds.next.saturating_sub(1),

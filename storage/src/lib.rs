@@ -37,5 +37,5 @@ pub use log::{
 pub use options::Options;
 pub use pins::{Pin, Pins};
 pub use rocks::salvage::LostRows;
-pub use state::{Batch, Replacement, Rows, StateStore, scan};
+pub use state::{Batch, RowReplacement, Rows, StateStore, scan};
 pub use store::Storage;

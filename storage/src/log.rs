@@ -99,7 +99,7 @@ pub enum StorageError {
     #[error("the log of group {group} ends at {last}, but was durable up to {watermark}")]
     Truncated { group: u32, last: u64, watermark: u64 },
     /// Free space is below the minimum. New writes are refused until space is freed.
-    #[error("the disk is full{}", shortfall(*.free_bytes, *.min_free_bytes))]
+    #[error("the disk is full{}", format_shortfall(*.free_bytes, *.min_free_bytes))]
     Full { free_bytes: u64, min_free_bytes: u64 },
     /// The store was opened read-only because it is damaged.
     #[error("the store is read-only: {0}")]
@@ -121,7 +121,7 @@ pub enum StorageError {
 
 /// Formats the free and required space. A minimum of 1 means that they are unknown: the error came from RocksDB, or concerns a
 /// peer's disk.
-fn shortfall(free_bytes: u64, min_free_bytes: u64) -> String {
+fn format_shortfall(free_bytes: u64, min_free_bytes: u64) -> String {
     match min_free_bytes {
         1 => String::new(),
         _ => {
@@ -183,7 +183,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// Removes a note. Durable when `done` is called.
     fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         let _ = (group, note);
-        done(Err(unsupported()));
+        done(Err(unsupported_error()));
     }
 
     fn note(&self, group: GroupId, note: Note) -> Result<Option<Bytes>, StorageError>;
@@ -214,7 +214,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// durable when `done` is called.
     fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
         let _ = (group, next, note);
-        done(Err(unsupported()));
+        done(Err(unsupported_error()));
     }
 
     /// Inserts snapshot entries below the log's first index, after a [`reset`](LogStore::reset) or a [`purge`](LogStore::purge)
@@ -226,7 +226,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// after the reset, until the group's [`Liveness`] knows the entries. Otherwise the cleaner considers them dead.
     fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         let _ = (group, entries);
-        done(Err(unsupported()));
+        done(Err(unsupported_error()));
     }
 
     /// Protects all indexes below the group's current end from cleaning until the pin is dropped, including entries
@@ -247,7 +247,7 @@ pub trait LogStore: Send + Sync + 'static {
         max_bytes: usize,
     ) -> Result<LiveEntries, StorageError> {
         let _ = (group, range, max_bytes);
-        Err(unsupported())
+        Err(unsupported_error())
     }
 
     /// Approximate size of the entries in a range, or 0 if unknown. This is cheap: it uses neither the disk nor [`Liveness`].
@@ -283,7 +283,7 @@ pub trait LogStore: Send + Sync + 'static {
     ) -> Result<CleanStats, StorageError>;
 }
 
-fn unsupported() -> StorageError {
+fn unsupported_error() -> StorageError {
     StorageError::Io("this store does not support snapshots".into())
 }
 

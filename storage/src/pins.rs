@@ -43,7 +43,7 @@ impl Pins {
     }
 
     /// The number of the newest pin, even if it has been dropped.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(crate) fn newest_number(&self) -> u64 {
         self.lock().last_number
     }
 

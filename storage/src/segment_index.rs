@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Flag in the number of a cold segment, which holds entries copied by the cleaner.
-pub const COLD: u64 = 1 << 63;
+pub const COLD_FLAG: u64 = 1 << 63;
 
 /// Consecutive indexes of one group in one segment. Entries below the group's purge point may be absent, as is common in cold
 /// segments.
@@ -20,7 +20,7 @@ pub struct Run {
 
 impl Run {
     pub fn is_cold(&self) -> bool {
-        self.segment & COLD != 0
+        self.segment & COLD_FLAG != 0
     }
 
     pub fn range(&self) -> Range<u64> {
@@ -200,29 +200,29 @@ mod tests {
     fn neighboring_runs_in_a_cold_segment_are_merged() {
         let mut runs = Runs::default();
         let all = [
-            run(0, 4, COLD),
-            run(6, 9, COLD),
+            run(0, 4, COLD_FLAG),
+            run(6, 9, COLD_FLAG),
             run(12, 13, 3),
-            run(15, 15, COLD),
-            run(17, 18, COLD),
-            run(20, 22, COLD),
+            run(15, 15, COLD_FLAG),
+            run(17, 18, COLD_FLAG),
+            run(20, 22, COLD_FLAG),
         ];
         all.into_iter().for_each(|run| runs.insert(run));
-        runs.merge(COLD, 17);
+        runs.merge(COLD_FLAG, 17);
         let merged = Run {
             bytes: 9,
-            ..run(0, 9, COLD)
+            ..run(0, 9, COLD_FLAG)
         };
         let later = Run {
             bytes: 3,
-            ..run(15, 18, COLD)
+            ..run(15, 18, COLD_FLAG)
         };
         let left = runs.iter().copied().collect::<Vec<_>>();
-        assert_eq!(left, [merged, run(12, 13, 3), later, run(20, 22, COLD)]);
+        assert_eq!(left, [merged, run(12, 13, 3), later, run(20, 22, COLD_FLAG)]);
     }
 
     #[test]
-    fn a_range_takes_its_share_of_each_run() {
+    fn range_size_is_prorated_over_runs() {
         let mut runs = Runs::default();
         let large = Run {
             bytes: 1000,
@@ -238,7 +238,7 @@ mod tests {
     proptest! {
         /// Compares against a model that maps each index to its segment.
         #[test]
-        fn the_newest_run_wins(ops in prop::collection::vec((0u64..60, 1u64..20, any::<bool>()), 0..30)) {
+        fn inserted_run_replaces_overlapping_runs(ops in prop::collection::vec((0u64..60, 1u64..20, any::<bool>()), 0..30)) {
             let mut runs = Runs::default();
             let mut model = BTreeMap::new();
             for (segment, (first, count, cut)) in ops.into_iter().enumerate() {

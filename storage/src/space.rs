@@ -18,7 +18,7 @@ use crate::env::{Disk, DiskFree};
 use crate::log::{FreeSpace, StorageError};
 
 /// Minimum free inodes. Flushing and reopening the store create files.
-const MIN_FILES: u64 = 48;
+const MIN_FREE_INODES: u64 = 48;
 
 /// Staged snapshot chunks below this size, such as the header and the end marker, may use more of the reserved space than
 /// others.
@@ -107,7 +107,7 @@ impl SpaceMonitor {
     pub fn prepare_open(&self) {
         // A ballast of a different size was created for a different volume.
         let size = fs::metadata(&self.ballast).map_or(0, |meta| meta.len());
-        if size != self.ballast_bytes || self.free().is_some_and(|free| self.is_low(free)) {
+        if size != self.ballast_bytes || self.measure_free().is_some_and(|free| self.is_low(free)) {
             self.release_ballast();
         }
     }
@@ -119,7 +119,7 @@ impl SpaceMonitor {
         let Some(_guard) = self.check_lock.try_lock() else {
             return;
         };
-        let Some(free) = self.free() else { return };
+        let Some(free) = self.measure_free() else { return };
         let had_ballast = self.has_ballast.load(Ordering::Relaxed);
         if !had_ballast {
             self.restore_ballast(free);
@@ -131,13 +131,13 @@ impl SpaceMonitor {
         let current = if has_ballast == had_ballast {
             free
         } else {
-            self.free().unwrap_or(free)
+            self.measure_free().unwrap_or(free)
         };
         self.free_bytes.store(current.bytes, Ordering::Relaxed);
         self.set_full(!has_ballast, free);
     }
 
-    fn free(&self) -> Option<DiskFree> {
+    fn measure_free(&self) -> Option<DiskFree> {
         let free = self.disk.free(&self.dir);
         free.inspect_err(|error| {
             tracing::warn!(
@@ -149,7 +149,7 @@ impl SpaceMonitor {
     }
 
     fn is_low(&self, free: DiskFree) -> bool {
-        free.bytes < self.min_free_bytes || free.files < MIN_FILES
+        free.bytes < self.min_free_bytes || free.files < MIN_FREE_INODES
     }
 
     fn set_full(&self, is_full: bool, free: DiskFree) {
@@ -162,7 +162,7 @@ impl SpaceMonitor {
             let wanted = self.min_free_bytes;
             tracing::error!(
                 "the disk is full: {bytes} bytes and {files} inodes free, {wanted} bytes \
-                 (`streams.min_free`) and {MIN_FILES} inodes required; rejecting new writes"
+                 (`streams.min_free`) and {MIN_FREE_INODES} inodes required; rejecting new writes"
             );
         } else {
             tracing::info!("disk space recovered: {bytes} bytes free");
@@ -182,7 +182,7 @@ impl SpaceMonitor {
     fn restore_ballast(&self, free: DiskFree) {
         let wanted = self.min_free_bytes + self.min_free_bytes / 8 + self.ballast_bytes;
         if free.bytes < wanted
-            || free.files < 2 * MIN_FILES
+            || free.files < 2 * MIN_FREE_INODES
             || self.blocked_writes.load(Ordering::Relaxed) > 0
         {
             return;
@@ -202,7 +202,7 @@ impl SpaceMonitor {
         let dir = self.dir.join("probe");
         let files = || -> io::Result<()> {
             fs::create_dir_all(&dir)?;
-            let files = (0..MIN_FILES).map(|number| File::create(dir.join(number.to_string())));
+            let files = (0..MIN_FREE_INODES).map(|number| File::create(dir.join(number.to_string())));
             // Keep them all open at once, to test the descriptor limit too.
             files.collect::<io::Result<Vec<_>>>()?;
             allocate(&dir.join("0"), self.ballast_bytes / 4 * 3)
@@ -213,7 +213,7 @@ impl SpaceMonitor {
 
     /// Checks that `count` more files can be created and held open.
     pub fn check_files_available(&self, count: usize) -> io::Result<()> {
-        if self.free().is_some_and(|free| free.files < count as u64) {
+        if self.measure_free().is_some_and(|free| free.files < count as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let opened = (0..count).map(|_| File::open(&self.dir));
@@ -310,7 +310,7 @@ mod tests {
             self.space.is_full().is_some()
         }
 
-        fn ballast(&self) -> u64 {
+        fn ballast_size(&self) -> u64 {
             fs::metadata(self.dir.path().join("ballast")).map_or(0, |meta| meta.len())
         }
     }
@@ -319,24 +319,24 @@ mod tests {
     fn store_stays_full_until_the_ballast_fits_with_a_margin() {
         let fixture = Fixture::new(8_000, 4_096);
         assert!(!fixture.is_full_at(100_000));
-        assert_eq!(fixture.ballast(), 4_096);
+        assert_eq!(fixture.ballast_size(), 4_096);
         assert!(!fixture.is_full_at(8_000));
         assert!(fixture.is_full_at(7_999));
         // The released ballast does not count as space for new writes.
-        assert_eq!(fixture.ballast(), 0);
+        assert_eq!(fixture.ballast_size(), 0);
         assert!(fixture.is_full_at(12_095));
         assert!(fixture.is_full_at(13_095));
         assert!(!fixture.is_full_at(13_096));
-        assert_eq!(fixture.ballast(), 4_096);
+        assert_eq!(fixture.ballast_size(), 4_096);
     }
 
     #[test]
     fn disk_without_inodes_is_full() {
         let fixture = Fixture::new(8_000, 4_096);
         assert!(!fixture.is_full_at(100_000));
-        fixture.disk.1.store(MIN_FILES - 1, Ordering::Relaxed);
+        fixture.disk.1.store(MIN_FREE_INODES - 1, Ordering::Relaxed);
         assert!(fixture.is_full_at(100_000));
-        fixture.disk.1.store(2 * MIN_FILES, Ordering::Relaxed);
+        fixture.disk.1.store(2 * MIN_FREE_INODES, Ordering::Relaxed);
         assert!(!fixture.is_full_at(100_000));
     }
 
@@ -347,7 +347,7 @@ mod tests {
         let space = SpaceMonitor::new(fixture.dir.path(), fixture.disk.clone(), 100, 1_024);
         space.prepare_open();
         space.check();
-        assert_eq!(fixture.ballast(), 1_024);
+        assert_eq!(fixture.ballast_size(), 1_024);
     }
 
     #[test]
@@ -357,7 +357,7 @@ mod tests {
         fixture.space.begin_blocked_write();
         fixture.space.release_ballast();
         assert!(fixture.is_full_at(100_000));
-        assert_eq!(fixture.ballast(), 0);
+        assert_eq!(fixture.ballast_size(), 0);
         fixture.space.end_blocked_write();
         assert!(!fixture.is_full_at(100_000));
         assert!(fixture.space.has_space_to_open());

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::data_dir::{damaged, io_error};
+use crate::data_dir::{damaged_error, io_error};
 use crate::log::StorageError;
 
 /// The directory `staging`. It is created when it is first needed.
@@ -53,7 +53,7 @@ impl Staging {
             Some((value, checksum)) if *checksum == crc32c::crc32c(value).to_le_bytes() => {
                 Ok(Some(file.slice_ref(value)))
             }
-            _ => Err(damaged(&path, "checksum mismatch".into())),
+            _ => Err(damaged_error(&path, "checksum mismatch".into())),
         }
     }
 

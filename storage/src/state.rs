@@ -154,18 +154,21 @@ pub fn scan(
 /// Replaces all rows of a key range, in batches of bounded size. This is not atomic: until it is
 /// [finished](RowReplacement::finish), a crash can leave old or partial new rows. The caller must first set a durable marker
 /// such as [`crate::Note::Installing`], remove it afterwards, and start over if it finds the marker at startup.
-pub struct Replacement<'a> {
+pub struct RowReplacement<'a> {
     state: &'a dyn StateStore,
     batch: Batch,
 }
 
-impl<'a> Replacement<'a> {
+impl<'a> RowReplacement<'a> {
     /// Deletes the existing rows in the range.
-    pub fn begin(state: &'a dyn StateStore, range: Range<Vec<u8>>) -> Result<Replacement<'a>, StorageError> {
+    pub fn begin(
+        state: &'a dyn StateStore,
+        range: Range<Vec<u8>>,
+    ) -> Result<RowReplacement<'a>, StorageError> {
         let mut batch = Batch::default();
         batch.delete_range(range.start, range.end);
         state.write(batch)?;
-        Ok(Replacement {
+        Ok(RowReplacement {
             state,
             batch: Batch::default(),
         })

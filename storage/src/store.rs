@@ -10,7 +10,7 @@ use rocksdb::WriteBatch;
 use rocksdb::statistics::Ticker;
 
 use crate::data_dir::{DataDir, DirLock};
-use crate::inspect::{check_staged, inspect, mismatches};
+use crate::inspect::{check_staged, find_mismatches, inspect};
 use crate::log::{GroupId, LogStore, Note, StorageError};
 use crate::metrics::{Snapshot, WrittenBytes};
 use crate::options::Options;
@@ -22,7 +22,7 @@ use crate::rocks::meta;
 use crate::rocks::recover::{Recovered, recover_skipping_damage};
 use crate::rocks::salvage::{LostRows, remove_quarantined, salvage};
 use crate::rocks::state::RocksState;
-use crate::rocks::verify::{Extent, verify};
+use crate::rocks::verify::{VerifyScope, verify};
 use crate::space::SpaceMonitor;
 use crate::state::StateStore;
 use crate::watermark::{DatabaseMarks, Marks, Watermark};
@@ -35,7 +35,7 @@ pub struct Storage {
     rocks_state: Arc<RocksState>,
     dir: DataDir,
     lost_rows: Vec<LostRows>,
-    durable: Marks,
+    durable_at_open: Marks,
 }
 
 impl Storage {
@@ -81,14 +81,14 @@ impl Storage {
             state,
             watermark,
             recovered,
-            durable,
+            durable: durable_at_open,
         } = opened?;
         if access == Access::Write {
             space.check();
         }
         let state = Arc::new(state);
         let parts = LogParts {
-            frozen_marks: options.accept_loss.then(|| durable.clone()),
+            frozen_marks: options.accept_loss.then(|| durable_at_open.clone()),
             dir: dir.clone(),
             db,
             options,
@@ -107,7 +107,7 @@ impl Storage {
             rocks_state: state,
             dir,
             lost_rows,
-            durable,
+            durable_at_open,
         })
     }
 
@@ -118,7 +118,7 @@ impl Storage {
 
     /// For each group, the index after the last entry that was known to be durable when the store was opened.
     pub fn durable_at_open(&self) -> &BTreeMap<GroupId, u64> {
-        &self.durable
+        &self.durable_at_open
     }
 
     /// The reason that the store is permanently read-only, if it is.
@@ -236,9 +236,9 @@ fn discard_lost_entries(
     if !options.accept_loss {
         return Ok(recovered);
     }
-    let meta = db.family(db::META)?;
+    let meta = db.family(db::META_FAMILY)?;
     let mut batch = WriteBatch::default();
-    for lost in verify(db, &recovered, Extent::All)?.lost {
+    for lost in verify(db, &recovered, VerifyScope::All)?.lost {
         let (group, indexes) = (lost.group.0, &lost.indexes);
         tracing::warn!(
             group,
@@ -307,7 +307,7 @@ fn repair(dir: &DataDir, options: &Options) -> Result<(Recovered, Vec<LostRows>)
     let stale = state.check(&dir.state()).err().or_else(|| {
         let state = RocksState::open(&dir.state(), Access::Read, options, None).ok()?;
         state.verify().ok()?;
-        mismatches(dir, &state, &recovered, options)
+        find_mismatches(dir, &state, &recovered, options)
             .into_iter()
             .find(|error| matches!(error, StorageError::Damaged { .. }))
     });
@@ -333,7 +333,7 @@ fn start_new_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, 
     if !recovered.is_active_used {
         return Ok(recovered);
     }
-    let meta = db.family(db::META)?;
+    let meta = db.family(db::META_FAMILY)?;
     let mut batch = WriteBatch::default();
     for (group, log) in &recovered.groups {
         let runs = log.runs.in_segment(recovered.active);
@@ -346,7 +346,7 @@ fn start_new_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, 
         }
     }
     recovered.active += 1;
-    batch.put_cf(meta, [meta::ACTIVE], recovered.active.to_le_bytes());
+    batch.put_cf(meta, [meta::ACTIVE_SEGMENT_TAG], recovered.active.to_le_bytes());
     db.write_synced(batch).map_err(|error| db.error(&error))?;
     Ok(recovered)
 }

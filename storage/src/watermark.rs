@@ -97,7 +97,9 @@ impl Watermark {
             inner: Mutex::new(Inner { file, generation: 0 }),
             databases: Mutex::default(),
         };
-        watermark.fill().map_err(|error| io_error(path, &error))?;
+        watermark
+            .fill_with_zeros()
+            .map_err(|error| io_error(path, &error))?;
         // Write both slots, so that one survives if the other is corrupted later.
         watermark.write(Marks::new)?;
         watermark.write(Marks::new)?;
@@ -108,7 +110,7 @@ impl Watermark {
     pub fn open(path: &Path, is_writable: bool) -> Result<(Watermark, Marks), StorageError> {
         let file = OpenOptions::new().read(true).write(is_writable).open(path);
         let file = file.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => damaged(path, "the file is missing"),
+            ErrorKind::NotFound => damaged_error(path, "the file is missing"),
             _ => io_error(path, &error),
         })?;
         let slots = [0, 1].map(|slot| read_slot(&file, slot));
@@ -117,7 +119,7 @@ impl Watermark {
             .flatten()
             .max_by_key(|(generation, ..)| *generation);
         let (generation, marks, databases) =
-            newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
+            newest.ok_or_else(|| damaged_error(path, "no valid watermark slot"))?;
         evict_page_cache(&file);
         Ok((
             Watermark {
@@ -170,7 +172,7 @@ impl Watermark {
         self.databases.lock()
     }
 
-    fn fill(&self) -> std::io::Result<()> {
+    fn fill_with_zeros(&self) -> std::io::Result<()> {
         let inner = self.lock();
         inner.file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0)?;
         inner.file.sync_data()?;
@@ -248,7 +250,7 @@ fn io_error(path: &Path, error: &std::io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }
 
-fn damaged(path: &Path, detail: &str) -> StorageError {
+fn damaged_error(path: &Path, detail: &str) -> StorageError {
     StorageError::Damaged {
         file: path.into(),
         offset: 0,
@@ -276,7 +278,7 @@ mod tests {
     }
 
     /// The kernel's count of bytes in the pages that this thread has dirtied.
-    fn written() -> u64 {
+    fn dirtied_bytes() -> u64 {
         let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
         line.unwrap().parse().unwrap()
@@ -287,13 +289,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("watermark");
         let check = |watermark: Watermark| {
-            let before = written();
+            let before = dirtied_bytes();
             for generation in 0..10 {
                 watermark
                     .write(|| Marks::from([(GroupId(1), generation)]))
                     .unwrap();
             }
-            assert!(written() - before <= 10 * 8192);
+            assert!(dirtied_bytes() - before <= 10 * 8192);
         };
         check(Watermark::create(&path).unwrap());
         check(Watermark::open(&path, true).unwrap().0);

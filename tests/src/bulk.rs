@@ -21,7 +21,7 @@ pub fn config(replicas: usize, max_msgs: i64) -> Value {
 }
 
 /// An acknowledged message.
-pub struct Stored {
+pub struct StoredMessage {
     pub stream: &'static str,
     pub sequence: u64,
     pub payload: Vec<u8>,
@@ -31,7 +31,7 @@ pub struct Stored {
 ///
 /// # Errors
 /// A message is never acknowledged.
-pub async fn store(api: &mut Api, stream: &'static str, count: u64, bytes: usize) -> Result<Stored> {
+pub async fn store(api: &mut Api, stream: &'static str, count: u64, bytes: usize) -> Result<StoredMessage> {
     let (subject, mut sequence) = (format!("{stream}.a"), 0);
     let payload = Random::new(count).bytes(bytes);
     for number in 1..=count {
@@ -42,14 +42,14 @@ pub async fn store(api: &mut Api, stream: &'static str, count: u64, bytes: usize
         })
         .await?;
     }
-    Ok(Stored {
+    Ok(StoredMessage {
         stream,
         sequence,
         payload,
     })
 }
 
-impl Stored {
+impl StoredMessage {
     /// Waits until a direct get from the node returns the message.
     ///
     /// # Errors

@@ -133,7 +133,7 @@ pub fn start_broker() -> Result<Server> {
 /// # Errors
 /// The CLI is not installed.
 pub fn natscli(url: &str) -> Result<Command> {
-    let mut command = installed(&install_dir()?.join("natscli/nats"))?;
+    let mut command = command_at_path(&install_dir()?.join("natscli/nats"))?;
     command.args(["--server", url, "--no-context", "--timeout", "10s"]);
     Ok(command)
 }
@@ -334,7 +334,7 @@ fn install_dir() -> Result<PathBuf> {
     Ok(cache.join("mainstem").join("clients"))
 }
 
-fn installed(program: &Path) -> Result<Command> {
+fn command_at_path(program: &Path) -> Result<Command> {
     ensure!(
         program.exists(),
         "no {}: run `make clients`, or set {DIR_VARIABLE}",
@@ -359,7 +359,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`check`].
-    pub fn passes(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
+    pub fn run_checks(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
         verify_report(&self.program(name)?.args(arguments).output()?, checks)
     }
 
@@ -382,7 +382,7 @@ impl Client {
             Self::Go => ("go/client", None),
             Self::Rust => ("rust/debug/client", None),
         };
-        let mut command = installed(&dir.join(program))?;
+        let mut command = command_at_path(&dir.join(program))?;
         command.args(argument.map(|argument| dir.join(argument)));
         Ok(command)
     }

@@ -48,7 +48,7 @@ impl Client {
 
     /// Sets or replaces a header.
     #[must_use]
-    pub fn with(&self, name: &str, value: &str) -> Self {
+    pub fn with_header(&self, name: &str, value: &str) -> Self {
         let mut client = self.clone();
         client
             .headers
@@ -60,7 +60,7 @@ impl Client {
     #[must_use]
     pub fn login(&self, user: &str, password: &str) -> Self {
         let pair = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());
-        self.with("authorization", &format!("Basic {pair}"))
+        self.with_header("authorization", &format!("Basic {pair}"))
     }
 
     pub fn get(&self, path: &str) -> Result<Response> {
@@ -69,13 +69,13 @@ impl Client {
 
     /// Sends JSON, as `application/json` unless a content type is set.
     pub fn json(&self, method: &str, path: &str, body: &Value) -> Result<Response> {
-        let kind = find(&self.headers, "content-type").unwrap_or("application/json");
-        self.with("content-type", kind)
+        let kind = find_header(&self.headers, "content-type").unwrap_or("application/json");
+        self.with_header("content-type", kind)
             .send(method, path, body.to_string().as_bytes())
     }
 
     pub fn send(&self, method: &str, path: &str, body: &[u8]) -> Result<Response> {
-        self.open(method, path, body)?.response()
+        self.open(method, path, body)?.read_response()
     }
 
     /// Sends a request without reading the response.
@@ -98,8 +98,8 @@ impl Client {
                 .iter()
                 .map(|(name, value)| format!("{name}: {value}\r\n")),
         );
-        if find(&self.headers, "content-length")
-            .or(find(&self.headers, "transfer-encoding"))
+        if find_header(&self.headers, "content-length")
+            .or(find_header(&self.headers, "transfer-encoding"))
             .is_none()
         {
             head += &format!("content-length: {}\r\n", body.len());
@@ -120,10 +120,15 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// Reads the status line and headers, leaving the body unread.
-    pub fn head(&mut self) -> Result<Response> {
-        let status = self.line()?.split(' ').nth(1).context("no status")?.parse()?;
+    pub fn read_head(&mut self) -> Result<Response> {
+        let status = self
+            .read_line()?
+            .split(' ')
+            .nth(1)
+            .context("no status")?
+            .parse()?;
         let mut headers = Vec::new();
-        while let Some((name, value)) = self.line()?.split_once(':') {
+        while let Some((name, value)) = self.read_line()?.split_once(':') {
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
         Ok(Response {
@@ -134,27 +139,27 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// The next chunk of a chunked body; `None` at its end.
-    pub fn chunk(&mut self) -> Result<Option<Vec<u8>>> {
-        let mut chunk = vec![0; usize::from_str_radix(&self.line()?, 16)?];
+    pub fn read_chunk(&mut self) -> Result<Option<Vec<u8>>> {
+        let mut chunk = vec![0; usize::from_str_radix(&self.read_line()?, 16)?];
         self.0.read_exact(&mut chunk)?;
-        self.line()?;
+        self.read_line()?;
         Ok((!chunk.is_empty()).then_some(chunk))
     }
 
-    pub fn response(&mut self) -> Result<Response> {
-        let mut response = self.head()?;
+    pub fn read_response(&mut self) -> Result<Response> {
+        let mut response = self.read_head()?;
         if let Some(length) = response.header("content-length") {
             response.body = vec![0; length.parse()?];
             self.0.read_exact(&mut response.body)?;
         } else if response.header("transfer-encoding").is_some() {
-            while let Some(chunk) = self.chunk()? {
+            while let Some(chunk) = self.read_chunk()? {
                 response.body.extend(chunk);
             }
         }
         Ok(response)
     }
 
-    fn line(&mut self) -> Result<String> {
+    fn read_line(&mut self) -> Result<String> {
         let mut line = Vec::new();
         ensure!(
             self.0.read_until(b'\n', &mut line)? > 0,
@@ -166,7 +171,7 @@ impl<S: Read + Write> Connection<S> {
 
 impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
-        find(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
     pub fn text(&self) -> String {
@@ -188,7 +193,7 @@ impl Response {
     }
 }
 
-fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let (_, value) = headers
         .iter()
         .find(|(other, _)| other.eq_ignore_ascii_case(name))?;

@@ -77,7 +77,7 @@ pub fn addresses(nodes: &[Server]) -> Result<Vec<SocketAddr>> {
 
 /// Formats addresses as a `bootstrap.servers` value.
 #[must_use]
-pub fn bootstrap(addresses: &[SocketAddr]) -> String {
+pub fn bootstrap_servers(addresses: &[SocketAddr]) -> String {
     addresses
         .iter()
         .map(SocketAddr::to_string)
@@ -89,7 +89,7 @@ pub fn bootstrap(addresses: &[SocketAddr]) -> String {
 ///
 /// # Errors
 /// The test's error, with the nodes' logs attached.
-pub fn on_one_and_three(test: impl Fn(&[Server]) -> Result<()>) -> Result<()> {
+pub fn on_standalone_and_cluster(test: impl Fn(&[Server]) -> Result<()>) -> Result<()> {
     [vec![start("")?], start_cluster()?].iter().try_for_each(|nodes| {
         let logs = || nodes.iter().map(Server::log).collect::<Vec<_>>().join("\n");
         test(nodes).with_context(|| format!("{} nodes wrote:\n{}", nodes.len(), logs()))

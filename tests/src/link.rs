@@ -12,15 +12,15 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum idle time credited to the rate limiter, to compensate for timers that fire late.
-const BURST: Duration = Duration::from_millis(20);
+const MAX_BURST_CREDIT: Duration = Duration::from_millis(20);
 
 /// A proxy for one port. Traffic toward that port shares one rate limit across all connections; responses are not limited.
 #[derive(Debug)]
 pub struct Link {
     pub address: SocketAddr,
     rate: AtomicU64,
-    carried: AtomicU64,
-    due: Mutex<Instant>,
+    forwarded_bytes: AtomicU64,
+    next_send_at: Mutex<Instant>,
 }
 
 impl Link {
@@ -38,8 +38,8 @@ impl Link {
         let link = Arc::new(Link {
             address: listener.local_addr()?,
             rate: AtomicU64::new(Self::UNLIMITED),
-            carried: AtomicU64::new(0),
-            due: Mutex::new(Instant::now()),
+            forwarded_bytes: AtomicU64::new(0),
+            next_send_at: Mutex::new(Instant::now()),
         });
         let shared = Arc::clone(&link);
         tokio::spawn(async move {
@@ -51,14 +51,14 @@ impl Link {
     }
 
     /// Sets the rate limit in bytes per second, and resets [`Link::forwarded_bytes`].
-    pub fn limit(&self, rate: u64) {
-        self.carried.store(0, Relaxed);
+    pub fn set_rate(&self, rate: u64) {
+        self.forwarded_bytes.store(0, Relaxed);
         self.rate.store(rate, Relaxed);
     }
 
     /// Returns the bytes forwarded toward the target port since the rate was last set.
-    pub fn carried(&self) -> u64 {
-        self.carried.load(Relaxed)
+    pub fn forwarded_bytes(&self) -> u64 {
+        self.forwarded_bytes.load(Relaxed)
     }
 
     async fn forward(self: Arc<Self>, mut client: TcpStream, port: u16) -> Result<()> {
@@ -72,12 +72,12 @@ impl Link {
             while let count @ 1.. = from_client.read(&mut buffer).await? {
                 let rate = self.rate.load(Relaxed);
                 if rate != Self::UNLIMITED {
-                    let mut due = self.due.lock().await;
-                    *due = (*due).max(Instant::now() - BURST)
+                    let mut due = self.next_send_at.lock().await;
+                    *due = (*due).max(Instant::now() - MAX_BURST_CREDIT)
                         + Duration::from_secs_f64(count as f64 / rate as f64);
                     sleep_until(*due).await;
                 }
-                self.carried.fetch_add(count as u64, Relaxed);
+                self.forwarded_bytes.fetch_add(count as u64, Relaxed);
                 to_server.write_all(&buffer[..count]).await?;
             }
             Ok(())

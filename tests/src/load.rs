@@ -230,12 +230,14 @@ async fn publish_once(context: &Context, stream: &str, publisher: usize, number:
 pub async fn until_healthy(cluster: &Cluster, number: usize) -> Result<()> {
     let address = cluster.node(number).nats_address()?.to_string();
     let advertises = |node| {
-        let varz = watch::json(cluster.node(node), "/varz").unwrap_or_default();
+        let varz = watch::get_json(cluster.node(node), "/varz").unwrap_or_default();
         let urls = varz["connect_urls"].as_array();
         urls.is_some_and(|urls| urls.iter().any(|url| *url == address))
     };
     let polling = async {
-        while watch::json(cluster.node(number), "/healthz").is_err() || !(0..cluster.len()).all(advertises) {
+        while watch::get_json(cluster.node(number), "/healthz").is_err()
+            || !(0..cluster.len()).all(advertises)
+        {
             sleep(RETRY_DELAY).await;
         }
     };

@@ -27,7 +27,7 @@ impl Mount {
         Ok(Mount(mount_point))
     }
 
-    pub fn free(&self) -> Result<u64> {
+    pub fn free_bytes(&self) -> Result<u64> {
         let stat = rustix::fs::statvfs(&self.0)?;
         Ok(stat.f_bavail * stat.f_frsize)
     }
@@ -54,7 +54,7 @@ impl Mount {
         let mut filled = 0;
         // Retry, because the broker's concurrent writes can use up the space just measured.
         for _ in 0..100 {
-            let more = self.free()?.saturating_sub(leave);
+            let more = self.free_bytes()?.saturating_sub(leave);
             if more == 0 {
                 break;
             }
@@ -67,14 +67,14 @@ impl Mount {
         Ok(())
     }
 
-    pub fn clear(&self) -> Result<()> {
+    pub fn remove_filler(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.0.join("filler"))?)
     }
 }
 
 impl Mount {
     /// Creates empty files until the file system runs out of inodes.
-    pub fn fill_with_files(&self) -> Result<()> {
+    pub fn exhaust_inodes(&self) -> Result<()> {
         let dir = self.0.join("fillers");
         std::fs::create_dir(&dir)?;
         for number in 0.. {
@@ -87,7 +87,7 @@ impl Mount {
         Ok(())
     }
 
-    pub fn clear_files(&self) -> Result<()> {
+    pub fn remove_filler_files(&self) -> Result<()> {
         Ok(std::fs::remove_dir_all(self.0.join("fillers"))?)
     }
 }

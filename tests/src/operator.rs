@@ -59,7 +59,7 @@ pub async fn run_binary(
 ) -> Result<()> {
     let mut cluster = start(program, nodes).await?;
     // A cluster bootstraps with its first nodes as voters, and tolerates no failure until more are promoted.
-    let voting = until_voting(&cluster).await;
+    let voting = until_three_voters(&cluster).await;
     voting.map_err(|error| cluster.attach_logs(error))?;
     let tested = test(&mut cluster).await;
     tested.map_err(|error| cluster.attach_logs(error))
@@ -69,7 +69,7 @@ pub async fn run_binary(
 ///
 /// # Errors
 /// The wait times out.
-pub async fn until_voting(cluster: &Cluster) -> Result<()> {
+pub async fn until_three_voters(cluster: &Cluster) -> Result<()> {
     until("three nodes vote", async || {
         let status = status(cluster, 0)?;
         let nodes = status["nodes"].as_array().context("nodes")?;
@@ -128,7 +128,7 @@ pub fn run_command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
 ///
 /// # Errors
 /// The command succeeds, or prints another reason.
-pub fn refused(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result<()> {
+pub fn expect_command_failure(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result<()> {
     let output = command(cluster, at, args)?.output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
@@ -208,18 +208,18 @@ const REQUIRED_PASSES: usize = 2;
 ///
 /// # Errors
 /// The wait times out.
-pub async fn until_spread(cluster: &Cluster, at: usize, nodes: &[&str]) -> Result<()> {
+pub async fn until_replicas_on(cluster: &Cluster, at: usize, nodes: &[&str]) -> Result<()> {
     let what = format!("all groups are on {nodes:?}");
     let mut passes = 0;
     until(&what, async || {
-        let result = status(cluster, at).and_then(|status| check_spread(&status, nodes));
+        let result = status(cluster, at).and_then(|status| check_replica_placement(&status, nodes));
         passes = if result.is_ok() { passes + 1 } else { 0 };
         result.map(|()| (passes == REQUIRED_PASSES).then_some(()))
     })
     .await
 }
 
-fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
+fn check_replica_placement(status: &Value, nodes: &[&str]) -> Result<()> {
     let groups = status["groups"].as_array().context("groups")?;
     let shared = groups.iter().filter(|group| {
         let name = group["name"].as_str().unwrap_or_default();
@@ -248,7 +248,7 @@ fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
 ///
 /// # Errors
 /// The node is unreachable.
-pub async fn context(cluster: &Cluster, at: usize) -> Result<Context> {
+pub async fn connect_jetstream(cluster: &Cluster, at: usize) -> Result<Context> {
     let url = cluster.urls()?.swap_remove(at);
     let options = ConnectOptions::new().request_timeout(Some(PUBLISH_TIMEOUT));
     Ok(jetstream::new(options.connect(url).await?))
@@ -266,7 +266,7 @@ impl Publisher {
     /// # Errors
     /// The node is unreachable.
     pub async fn start(cluster: &Cluster, at: usize, name: &'static str) -> Result<Self> {
-        let context = context(cluster, at).await?;
+        let context = connect_jetstream(cluster, at).await?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
@@ -311,7 +311,7 @@ pub async fn publish(
     name: &str,
     count: usize,
 ) -> Result<BTreeMap<u64, String>> {
-    let context = context(cluster, at).await?;
+    let context = connect_jetstream(cluster, at).await?;
     let mut acknowledged = BTreeMap::new();
     for number in 0..count {
         let payload = format!("{name}-{number}");
@@ -331,8 +331,8 @@ pub async fn publish(
 ///
 /// # Errors
 /// A message is missing or differs.
-pub async fn check(cluster: &Cluster, at: usize, acknowledged: &BTreeMap<u64, String>) -> Result<()> {
-    let context = context(cluster, at).await?;
+pub async fn check_stored(cluster: &Cluster, at: usize, acknowledged: &BTreeMap<u64, String>) -> Result<()> {
+    let context = connect_jetstream(cluster, at).await?;
     for (sequence, payload) in acknowledged {
         let found = until("a message is read", async || {
             let stream = context.get_stream_no_info("s").await?;

@@ -99,7 +99,7 @@ pub struct Client {
     stream: BufReader<TcpStream>,
     /// Messages received while waiting for a receipt.
     messages: Vec<Frame>,
-    receipts: usize,
+    last_receipt_number: usize,
 }
 
 impl Client {
@@ -114,7 +114,7 @@ impl Client {
         Ok(Self {
             stream: BufReader::new(stream),
             messages: Vec::new(),
-            receipts: 0,
+            last_receipt_number: 0,
         })
     }
 
@@ -175,8 +175,8 @@ impl Client {
     /// # Errors
     /// Another frame arrives, or the read times out.
     pub fn send_with_receipt(&mut self, command: &str, headers: &[(&str, &str)], body: &str) -> Result<()> {
-        self.receipts += 1;
-        let receipt = format!("r{}", self.receipts);
+        self.last_receipt_number += 1;
+        let receipt = format!("r{}", self.last_receipt_number);
         self.send(command, &[headers, &[("receipt", &receipt)]].concat(), body)?;
         loop {
             let frame = self.frame()?;
@@ -205,7 +205,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::message`].
-    pub fn bodies(&mut self, count: usize) -> Result<Vec<String>> {
+    pub fn next_bodies(&mut self, count: usize) -> Result<Vec<String>> {
         (0..count).map(|_| Ok(self.message()?.body)).collect()
     }
 
@@ -216,10 +216,10 @@ impl Client {
     pub fn frame(&mut self) -> Result<Frame> {
         let mut frame = Frame::default();
         while frame.command.is_empty() {
-            frame.command = self.line().context("no frame came")?;
+            frame.command = self.read_line().context("no frame came")?;
         }
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             let Some((name, value)) = line.split_once(':') else {
                 break;
             };
@@ -234,7 +234,7 @@ impl Client {
         Ok(frame)
     }
 
-    fn line(&mut self) -> Result<String> {
+    fn read_line(&mut self) -> Result<String> {
         let mut line = String::new();
         ensure!(self.stream.read_line(&mut line)? > 0, "the connection ended");
         line.pop();
@@ -245,7 +245,7 @@ impl Client {
     ///
     /// # Errors
     /// Another frame arrives, or the connection stays open.
-    pub fn error(&mut self) -> Result<Frame> {
+    pub fn expect_error(&mut self) -> Result<Frame> {
         let frame = self.frame()?;
         ensure!(frame.command == "ERROR", "{frame:?}");
         self.expect_close()?;
@@ -269,7 +269,7 @@ impl Client {
 
     /// # Errors
     /// Data arrives or the connection closes within `time`.
-    pub fn stays_silent(&mut self, time: Duration) -> Result<()> {
+    pub fn expect_silence(&mut self, time: Duration) -> Result<()> {
         self.stream.get_ref().set_read_timeout(Some(time))?;
         let received = self.stream.fill_buf().map(|bytes| bytes.len());
         self.stream.get_ref().set_read_timeout(Some(WAIT_TIMEOUT))?;

@@ -17,7 +17,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// The binary is missing or fails to start.
-pub fn start(config: &str) -> Result<Server> {
+pub fn start_monitored_broker(config: &str) -> Result<Server> {
     Launch::nats_server(&binaries::broker()?, &format!("http: \"127.0.0.1:-1\"\n{config}"))?.start()
 }
 
@@ -25,7 +25,7 @@ pub fn start(config: &str) -> Result<Server> {
 ///
 /// # Errors
 /// The binary is missing or fails to start.
-pub fn serve(yaml: &str) -> Result<Server> {
+pub fn start_with_yaml(yaml: &str) -> Result<Server> {
     Launch::serve(&binaries::broker()?, yaml)?.start()
 }
 
@@ -33,15 +33,15 @@ pub fn serve(yaml: &str) -> Result<Server> {
 ///
 /// # Errors
 /// The request fails, or the body is not JSON.
-pub fn json(server: &Server, path: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&text(server, path)?)?)
+pub fn get_json(server: &Server, path: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&get_text(server, path)?)?)
 }
 
 /// Fetches the body of the monitoring endpoint `path`.
 ///
 /// # Errors
 /// The request fails, or the status is not 200.
-pub fn text(server: &Server, path: &str) -> Result<String> {
+pub fn get_text(server: &Server, path: &str) -> Result<String> {
     let address = server
         .address("monitoring")
         .or_else(|_| server.logged_address("http monitor on "))?;
@@ -63,7 +63,7 @@ pub fn text(server: &Server, path: &str) -> Result<String> {
 /// # Errors
 /// The document has no such field.
 pub fn read_stat(server: &Server, path: &str, name: &str) -> Result<u64> {
-    let document = json(server, path)?;
+    let document = get_json(server, path)?;
     document[name]
         .as_u64()
         .with_context(|| format!("{path} has no {name}: {document}"))
@@ -76,7 +76,7 @@ pub fn read_stat(server: &Server, path: &str, name: &str) -> Result<u64> {
 pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let document = json(server, path)?;
+        let document = get_json(server, path)?;
         if holds(&document) {
             return Ok(document);
         }
@@ -93,7 +93,7 @@ pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let name = line.split([' ', '{']).next().unwrap_or_default();
     loop {
-        let metrics = text(server, "/metrics")?;
+        let metrics = get_text(server, "/metrics")?;
         if metrics.lines().any(|candidate| candidate == line) {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::Launch;
 use mainstem_tests::watch::{
-    memory, open_files, read_stat, start, until, until_no_clients, until_open_files,
+    memory, open_files, read_stat, start_monitored_broker, until, until_no_clients, until_open_files,
 };
 use mainstem_tests::wire::{Frame, Wire, encode_publish};
 use mainstem_tests::{binaries, faultfs};
@@ -45,8 +45,8 @@ async fn ping_pong(address: SocketAddr, fields: &'static str, stop: Arc<AtomicBo
     Ok(rounds)
 }
 
-async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
-    let server = start("")?;
+async fn check_subscription_flood(subject: impl Fn(u64) -> String) -> Result<()> {
+    let server = start_monitored_broker("")?;
     let address = server.nats_address()?;
     let before = read_stat(&server, "/subsz", "num_subscriptions")?;
     let mut flooding = Wire::login(address, "").await?;
@@ -78,22 +78,22 @@ async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
 
 #[tokio::test]
 async fn a_flood_of_distinct_subscriptions_leaves_nothing_behind() -> Result<()> {
-    flood(|number| format!("flood.{}.{number}", number % 100)).await
+    check_subscription_flood(|number| format!("flood.{}.{number}", number % 100)).await
 }
 
 #[tokio::test]
 async fn a_flood_of_subscriptions_to_one_subject_leaves_nothing_behind() -> Result<()> {
-    flood(|_| "flood".to_owned()).await
+    check_subscription_flood(|_| "flood".to_owned()).await
 }
 
 #[tokio::test]
 async fn a_flood_of_queue_members_leaves_nothing_behind() -> Result<()> {
-    flood(|_| "flood group".to_owned()).await
+    check_subscription_flood(|_| "flood group".to_owned()).await
 }
 
 #[tokio::test]
 async fn subscriptions_of_one_connection_are_bounded() -> Result<()> {
-    let server = start("max_subscriptions: 3")?;
+    let server = start_monitored_broker("max_subscriptions: 3")?;
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     wire.send("SUB a 1\r\nSUB b 2\r\nSUB c 3\r\nSUB d 4\r\n").await?;
     assert_eq!(
@@ -113,7 +113,7 @@ async fn subscriptions_of_one_connection_are_bounded() -> Result<()> {
 /// could discard the error.
 #[tokio::test]
 async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
-    let server = start("max_payload: 1000")?;
+    let server = start_monitored_broker("max_payload: 1000")?;
     let mut stream = TcpStream::connect(server.nats_address()?).await?;
     stream.write_all(b"CONNECT {}\r\nPUB a 1000000\r\n").await?;
     // Wait until the server has sent the error and started closing the connection.
@@ -131,7 +131,7 @@ async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
 const SHORT_AUTH_TIMEOUT: &str = "authorization { user: u, password: p, timeout: 2 }";
 /// Like `SHORT_AUTH_TIMEOUT`, but long enough that a slow login never times out.
 const LONG_AUTH_TIMEOUT: &str = "authorization { user: u, password: p, timeout: 60 }";
-const USER: &str = r#""user":"u","pass":"p""#;
+const LOGIN_FIELDS: &str = r#""user":"u","pass":"p""#;
 
 /// Idle clients open as many connections as they can. Further clients get an error, and the descriptors reserved for storage
 /// stay available.
@@ -172,7 +172,7 @@ async fn file_descriptors_are_reserved_for_storage() -> Result<()> {
     assert_eq!(errors, ["maximum connections exceeded"]);
     ensure!(idle.len() > 100, "the soft limit is not raised: {}", idle.len());
     api.stream("s", json!({})).await?;
-    api.stored("s.a", "stored").await?;
+    api.publish_stored("s.a", "stored").await?;
     drop(idle);
     until_accepted(server.nats_address()?).await
 }
@@ -187,13 +187,13 @@ async fn until_accepted(address: SocketAddr) -> Result<()> {
 
 #[tokio::test]
 async fn a_client_without_connect_is_closed_after_the_auth_timeout() -> Result<()> {
-    let server = start(SHORT_AUTH_TIMEOUT)?;
+    let server = start_monitored_broker(SHORT_AUTH_TIMEOUT)?;
     let address = server.nats_address()?;
     let mut silent = Vec::new();
     for _ in 0..50 {
         silent.push(Wire::open(address).await?);
     }
-    let mut good = Wire::login(address, USER).await?;
+    let mut good = Wire::login(address, LOGIN_FIELDS).await?;
     for mut wire in silent {
         assert_eq!(wire.await_close().await?, ["Authentication Timeout"]);
     }
@@ -204,7 +204,7 @@ async fn a_client_without_connect_is_closed_after_the_auth_timeout() -> Result<(
 
 #[tokio::test]
 async fn trickled_bytes_do_not_extend_the_auth_timeout() -> Result<()> {
-    let server = start(SHORT_AUTH_TIMEOUT)?;
+    let server = start_monitored_broker(SHORT_AUTH_TIMEOUT)?;
     let mut wire = Wire::open(server.nats_address()?).await?;
     wire.info().await?;
     let mut endless = br#"CONNECT {"name":""#.to_vec();
@@ -227,7 +227,7 @@ async fn trickled_bytes_do_not_extend_the_auth_timeout() -> Result<()> {
 
 #[tokio::test]
 async fn a_command_sent_byte_by_byte_is_processed() -> Result<()> {
-    let server = start("")?;
+    let server = start_monitored_broker("")?;
     let mut slow = Wire::login(server.nats_address()?, "").await?;
     let mut other = Wire::login(server.nats_address()?, "").await?;
     slow.send("SUB a 1\r\n").await?;
@@ -243,7 +243,7 @@ async fn a_command_sent_byte_by_byte_is_processed() -> Result<()> {
 
 #[tokio::test]
 async fn a_client_that_ignores_pings_is_closed_as_stale() -> Result<()> {
-    let server = start("ping_interval: \"1s\"\nping_max: 2")?;
+    let server = start_monitored_broker("ping_interval: \"1s\"\nping_max: 2")?;
     let address = server.nats_address()?;
     // This socket is never read, so it never answers a PING.
     let unresponsive = TcpStream::connect(address).await?;
@@ -268,7 +268,7 @@ async fn a_client_that_ignores_pings_is_closed_as_stale() -> Result<()> {
 
 #[tokio::test]
 async fn a_half_closed_socket_ends_the_connection() -> Result<()> {
-    let server = start("")?;
+    let server = start_monitored_broker("")?;
     let mut half = Wire::login(server.nats_address()?, "").await?;
     half.send("SUB a 1\r\n").await?;
     half.round_trip().await?;
@@ -313,7 +313,7 @@ async fn churn_connections(address: SocketAddr, numbers: std::ops::Range<u64>) -
 
 #[tokio::test]
 async fn connection_churn_leaks_no_resources() -> Result<()> {
-    let server = start("")?;
+    let server = start_monitored_broker("")?;
     let address = server.nats_address()?;
     let subscriptions = read_stat(&server, "/subsz", "num_subscriptions")?;
     let files = open_files(&server)?;
@@ -350,7 +350,7 @@ const MALFORMED_INPUTS: [(&[u8], &[&str]); 12] = [
 
 /// Publishes consecutive numbers on "steady" until `stop` is set, then "end". Returns how many numbers it sent.
 async fn publish_numbers(address: SocketAddr, stop: Arc<AtomicBool>) -> Result<u64> {
-    let mut wire = Wire::login(address, USER).await?;
+    let mut wire = Wire::login(address, LOGIN_FIELDS).await?;
     let mut next = 0;
     while !stop.load(Ordering::Relaxed) {
         let batch: Vec<u8> = (next..next + 100)
@@ -379,9 +379,9 @@ async fn read_numbers(mut wire: Wire<TcpStream>) -> Result<u64> {
 
 #[tokio::test]
 async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
-    let server = start(LONG_AUTH_TIMEOUT)?;
+    let server = start_monitored_broker(LONG_AUTH_TIMEOUT)?;
     let address = server.nats_address()?;
-    let mut reader = Wire::login(address, USER).await?;
+    let mut reader = Wire::login(address, LOGIN_FIELDS).await?;
     reader.send("SUB steady 1\r\n").await?;
     reader.round_trip().await?;
     let reading = tokio::spawn(read_numbers(reader));
@@ -393,7 +393,7 @@ async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
     let long: (&[u8], &[&str]) = (&line_too_long, &["maximum control line exceeded"]);
     for _ in 0..10 {
         for (bytes, errors) in MALFORMED_INPUTS.into_iter().chain([long]) {
-            let mut wire = Wire::login(address, USER).await?;
+            let mut wire = Wire::login(address, LOGIN_FIELDS).await?;
             wire.send("SUB mine 1\r\n").await?;
             wire.round_trip().await?;
             // The write may fail, because the server closes partway through an overlong line.
@@ -417,7 +417,9 @@ async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
 #[tokio::test]
 async fn messages_flushed_before_unsub_are_delivered_by_a_stalled_worker() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "limits: { workers: 2 }")?;
-    let server = launch.env("LD_PRELOAD", faultfs::library("preempted")?).start()?;
+    let server = launch
+        .env("LD_PRELOAD", faultfs::preload_library("preempted")?)
+        .start()?;
     let mut subscriber = Wire::login(server.nats_address()?, "").await?;
     let mut publisher = Wire::login(server.nats_address()?, "").await?;
     subscriber.send("SUB a 1\r\n").await?;

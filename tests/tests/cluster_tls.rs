@@ -8,14 +8,14 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use common::Authority;
+use common::CertificateAuthority;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use serde_json::json;
 
 #[tokio::test]
 async fn mutual_tls_cluster_forms_and_rejects_plaintext_peers() -> Result<()> {
-    let authority = Authority::new()?;
+    let authority = CertificateAuthority::new()?;
     let cluster = Cluster::start_with_cluster_block(3, &authority.tls_block("verify: true")).await?;
     let result = check_cluster(&cluster).await;
     result.map_err(|error| cluster.attach_logs(error))

@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 
 use mainstem_tests::binaries;
 
-fn mainstem(args: &[&str]) -> Command {
+fn mainstem_command(args: &[&str]) -> Command {
     let mut command = Command::new(binaries::broker().unwrap());
     let inherited = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("MAINSTEM_"));
     for (name, _) in inherited {
@@ -34,7 +34,7 @@ fn run(mut command: Command) -> (i32, String, String) {
 
 fn serve_in_dir(dir: &Path, yaml: &str, args: &[&str]) -> (i32, String, String) {
     std::fs::write(dir.join("m.yaml"), yaml).unwrap();
-    let mut command = mainstem(&["serve", "--config", "m.yaml"]);
+    let mut command = mainstem_command(&["serve", "--config", "m.yaml"]);
     command.args(args).current_dir(dir);
     run(command)
 }
@@ -68,20 +68,20 @@ fn the_configuration_is_checked_before_any_port_is_bound() {
 
 #[test]
 fn invalid_flags_exit_64() {
-    let (code, _, err) = run(mainstem(&["serve", "--nats-port", "x"]));
+    let (code, _, err) = run(mainstem_command(&["serve", "--nats-port", "x"]));
     assert_eq!(code, 64);
     assert_eq!(
         err,
         "--nats-port: nats.port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off\n"
     );
-    let (code, _, err) = run(mainstem(&["serve", "--nats-prot", "1"]));
+    let (code, _, err) = run(mainstem_command(&["serve", "--nats-prot", "1"]));
     assert_eq!(code, 64);
     assert!(err.contains("--nats-prot"), "{err}");
 }
 
 #[test]
 fn invalid_environment_variables_exit_78() {
-    let mut command = mainstem(&["serve", "--check-config"]);
+    let mut command = mainstem_command(&["serve", "--check-config"]);
     command.env("MAINSTEM_NATS_PORT", "x");
     let (code, _, err) = run(command);
     assert_eq!(code, 78);
@@ -93,7 +93,7 @@ fn invalid_environment_variables_exit_78() {
 
 #[test]
 fn missing_config_file_is_named_in_the_error() {
-    let (code, _, err) = run(mainstem(&["serve", "--config", "/nowhere/m.yaml"]));
+    let (code, _, err) = run(mainstem_command(&["serve", "--config", "/nowhere/m.yaml"]));
     assert_eq!(code, 78);
     let expected =
         "/nowhere/m.yaml: cannot read the configuration file: No such file or directory (os error 2)\n";
@@ -103,7 +103,7 @@ fn missing_config_file_is_named_in_the_error() {
 #[test]
 fn config_variable_selects_the_file_unless_empty() {
     for (value, code) in [("", 0), ("/nowhere/m.yaml", 78)] {
-        let mut command = mainstem(&["serve", "--check-config"]);
+        let mut command = mainstem_command(&["serve", "--check-config"]);
         command.env("MAINSTEM_CONFIG", value);
         assert_eq!(run(command).0, code, "{value:?}");
     }
@@ -141,7 +141,7 @@ fn print_config_round_trips() {
 
 #[test]
 fn unwritable_log_file_exits_73() {
-    let (code, _, err) = run(mainstem(&[
+    let (code, _, err) = run(mainstem_command(&[
         "serve",
         "--log-file",
         "/nowhere/log",
@@ -155,7 +155,7 @@ fn unwritable_log_file_exits_73() {
 
 #[test]
 fn unwritable_log_file_exits_1_in_nats_server_mode() {
-    let (code, _, err) = run(mainstem(&[
+    let (code, _, err) = run(mainstem_command(&[
         "nats-server",
         "-l",
         "/nowhere/log",
@@ -172,7 +172,7 @@ fn unwritable_log_file_exits_1_in_nats_server_mode() {
 
 #[test]
 fn empty_client_password_is_reported() {
-    let mut command = mainstem(&["cluster", "status"]);
+    let mut command = mainstem_command(&["cluster", "status"]);
     command.env("NATS_PASSWORD", "");
     let (code, _, err) = run(command);
     assert_eq!(code, 64);
@@ -195,7 +195,7 @@ fn user_command_creates_and_edits_the_users_file() {
     let user = |args: &[&str], password: &str| {
         let input = dir.path().join("password");
         std::fs::write(&input, password).unwrap();
-        let mut command = mainstem(&["user"]);
+        let mut command = mainstem_command(&["user"]);
         command.args(args).stdin(std::fs::File::open(input).unwrap());
         command.env("MAINSTEM_AUTH_USERS_FILE", &file);
         run(command)
@@ -230,7 +230,7 @@ fn user_command_creates_and_edits_the_users_file() {
 
 #[test]
 fn config_reference_goes_to_stdout() {
-    let (code, out, err) = run(mainstem(&["help", "config"]));
+    let (code, out, err) = run(mainstem_command(&["help", "config"]));
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(out.contains("`MAINSTEM_NATS_PORT`"), "{out}");
 }
@@ -240,7 +240,7 @@ fn program_name_or_subcommand_selects_nats_server_mode() {
         ("nats-server", vec!["--version"]),
         ("mainstem", vec!["nats-server", "--version"]),
     ] {
-        let mut command = mainstem(&args);
+        let mut command = mainstem_command(&args);
         command.arg0(format!("/some/where/{name}"));
         let (code, out, err) = run(command);
         assert_eq!(code, 0, "{err}");

@@ -27,12 +27,12 @@ struct IntactStore {
     dir: TempDir,
     messages: BTreeMap<u64, String>,
     /// The log was purged, so the state cannot be rebuilt from it.
-    is_cleaned: bool,
+    is_log_purged: bool,
 }
 
 /// The broker's reaction to a damaged store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
+enum StartupOutcome {
     /// Nothing was lost: the damaged data was unused or redundant.
     Intact,
     /// The broker refuses to start and reports the damage.
@@ -90,9 +90,13 @@ fn start(dir: &Path) -> Result<Server> {
 
 /// Publishes test messages mixed with short-lived ones, until log cleaning has copied surviving messages to a new SST file in
 /// `cold/`.
-async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, dir: &Path) -> Result<()> {
+async fn publish_until_log_cleaning(
+    api: &mut Api,
+    messages: &mut BTreeMap<u64, String>,
+    dir: &Path,
+) -> Result<()> {
     let newest = || -> Result<_> {
-        let cold = files(&store_dir(dir).join("jetstream/cold"))?;
+        let cold = list_files(&store_dir(dir).join("jetstream/cold"))?;
         Ok(cold
             .into_iter()
             .rfind(|file| file.extension().is_some_and(|end| end == "sst")))
@@ -108,17 +112,17 @@ async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, dir: &Path) 
 }
 
 /// Builds a store with every kind of file: some closed by a clean stop, some left open by a kill.
-async fn build_store(is_cleaned: bool) -> Result<IntactStore> {
+async fn build_store(is_log_purged: bool) -> Result<IntactStore> {
     let live = tempfile::tempdir()?;
     // A small disk has small segments, and purges its log early.
-    let _disk = is_cleaned.then(|| Mount::new(live.path(), 64)).transpose()?;
+    let _disk = is_log_purged.then(|| Mount::new(live.path(), 64)).transpose()?;
     let mut server = start(live.path())?;
     let mut messages = BTreeMap::new();
     Api::open(&server).await?.stream(STREAM, json!({})).await?;
     for _ in 0..2 {
         publish(&mut Api::open(&server).await?, &mut messages, 1000).await?;
-        if is_cleaned {
-            churn(&mut Api::open(&server).await?, &mut messages, live.path()).await?;
+        if is_log_purged {
+            publish_until_log_cleaning(&mut Api::open(&server).await?, &mut messages, live.path()).await?;
         }
         server.restart(Signal::TERM)?;
     }
@@ -131,7 +135,7 @@ async fn build_store(is_cleaned: bool) -> Result<IntactStore> {
     Ok(IntactStore {
         dir,
         messages,
-        is_cleaned,
+        is_log_purged,
     })
 }
 
@@ -150,12 +154,12 @@ fn file_kind(file: &Path) -> Option<String> {
     Some(format!("{dir}/{kind}"))
 }
 
-fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            all.extend(files(&path)?)
+            all.extend(list_files(&path)?)
         } else {
             all.push(path)
         }
@@ -167,7 +171,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Returns the largest file of each kind.
 fn largest_of_each_kind(dir: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let mut kinds: BTreeMap<String, (u64, PathBuf)> = BTreeMap::new();
-    for file in files(dir)? {
+    for file in list_files(dir)? {
         let Some(kind) = file_kind(&file) else { continue };
         let size = std::fs::metadata(&file)?.len();
         let largest = kinds.entry(kind).or_default();
@@ -225,7 +229,7 @@ fn corrupt(file: &Path, corruption: Corruption, random: &mut Random) -> Result<u
 }
 
 /// Reads every message by sequence and checks that none is altered. Returns the sequences whose read failed.
-async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
+async fn find_missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
     let mut missing = Vec::new();
     for (sequence, stored) in messages {
         let response = api
@@ -246,9 +250,9 @@ async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<
 }
 
 /// The name, size and checksum of every file.
-type Contents = BTreeSet<(PathBuf, u64, u32)>;
+type FileFingerprints = BTreeSet<(PathBuf, u64, u32)>;
 
-fn contents(dir: &Path) -> Result<Contents> {
+fn fingerprint_files(dir: &Path) -> Result<FileFingerprints> {
     let describe = |file: PathBuf| {
         let size = std::fs::metadata(&file)?.len();
         let checksum = match file.ends_with("ballast") {
@@ -257,19 +261,19 @@ fn contents(dir: &Path) -> Result<Contents> {
         };
         Ok((file, size, checksum))
     };
-    files(dir)?.into_iter().map(describe).collect()
+    list_files(dir)?.into_iter().map(describe).collect()
 }
 
-fn check_unchanged(dir: &Path, before: &Contents) -> Result<()> {
-    let after = contents(dir)?;
+fn check_unchanged(dir: &Path, before: &FileFingerprints) -> Result<()> {
+    let after = fingerprint_files(dir)?;
     let changed: Vec<_> = before.symmetric_difference(&after).collect();
     ensure!(changed.is_empty(), "files changed: {changed:?}");
     Ok(())
 }
 
 /// Starts a broker on the damaged store, checks its behavior and classifies the outcome.
-async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Result<Outcome> {
-    let before = contents(dir)?;
+async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Result<StartupOutcome> {
+    let before = fingerprint_files(dir)?;
     let mut server = match start(dir) {
         Ok(server) => server,
         Err(error) => {
@@ -281,7 +285,7 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
                 "it does not say why: {text}"
             );
             check_unchanged(dir, &before).context(text)?;
-            return Ok(Outcome::Refused);
+            return Ok(StartupOutcome::Refused);
         }
     };
     let log = server.await_log("Server is ready")?;
@@ -290,7 +294,7 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
         .next()
         .is_some_and(|log| log.contains("read-only"));
     let mut api = Api::open(&server).await?;
-    let missing = missing(&mut api, &original.messages).await?.len();
+    let missing = find_missing(&mut api, &original.messages).await?.len();
     let published = api.request(&format!("{STREAM}.new"), &[], b"new").await?;
     let ack: serde_json::Value = serde_json::from_slice(&published.payload).unwrap_or_default();
     server.signal(Signal::TERM)?;
@@ -300,7 +304,7 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
     if ack["seq"].is_u64() && ack["error"].is_null() {
         ensure!(missing == 0, "{missing} messages are silently lost: {log}");
         ensure!(ack["seq"] == original.messages.len() + 1, "{ack}: {log}");
-        return Ok(Outcome::Intact);
+        return Ok(StartupOutcome::Intact);
     }
     ensure!(
         log.contains("read-only"),
@@ -309,14 +313,14 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
     // Damage to the files of purged log entries is found only when they are read, after a normal start has already changed the
     // store.
     let is_segment = ["log/*.sst", "log/*.blob", "cold/*.sst", "cold/*.blob"].contains(&kind);
-    if starts_read_only || !(original.is_cleaned && is_segment) {
+    if starts_read_only || !(original.is_log_purged && is_segment) {
         check_unchanged(dir, &before).context(log)?;
     }
-    Ok(Outcome::ReadOnly)
+    Ok(StartupOutcome::ReadOnly)
 }
 
 /// Returns whether a line of the loss report covers `sequence` of the test stream.
-fn covers(line: &str, sequence: u64) -> bool {
+fn report_line_covers(line: &str, sequence: u64) -> bool {
     let number = |label| line.split_once(label)?.1.split(' ').next()?.parse::<u64>().ok();
     let range = number(": sequences ").zip(number(" to "));
     line.starts_with(&format!("stream {STREAM} "))
@@ -337,7 +341,7 @@ async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<
             .output()
             .context("doctor")
     };
-    let before = contents(dir)?;
+    let before = fingerprint_files(dir)?;
     let found = doctor(&[])?;
     ensure!(
         !found.status.success(),
@@ -354,16 +358,17 @@ async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<
     }
     let server = start(dir)?;
     let mut api = Api::open(&server).await?;
-    let lost = missing(&mut api, &original.messages).await?;
+    let lost = find_missing(&mut api, &original.messages).await?;
     let count = lost.len();
     // If the log was never purged, damaged state is rebuilt from it, so no message may be lost.
     ensure!(
-        count == 0 || original.is_cleaned || !kind.starts_with("state/"),
+        count == 0 || original.is_log_purged || !kind.starts_with("state/"),
         "{count} are gone: {report}"
     );
     if api.state(STREAM).await.is_err() {
         // The stream's name may be lost too, in which case the report cannot name it.
-        let is_reported = |line: &str| covers(line, 1) || line.contains("streams created by those entries");
+        let is_reported =
+            |line: &str| report_line_covers(line, 1) || line.contains("streams created by those entries");
         ensure!(
             report.lines().any(is_reported),
             "the stream is silently lost: {report}"
@@ -372,15 +377,15 @@ async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<
     }
     for sequence in lost {
         ensure!(
-            report.lines().any(|line| covers(line, sequence)),
+            report.lines().any(|line| report_line_covers(line, sequence)),
             "{count} are lost, and {sequence} is not reported: {report}"
         );
     }
-    let next = api.stored(&format!("{STREAM}.new"), "new").await?;
+    let next = api.publish_stored(&format!("{STREAM}.new"), "new").await?;
     ensure!(next > 0, "publishes are refused: {report}{}", server.log());
     let is_announced = report
         .lines()
-        .any(|line| covers(line, next) && line.contains("reused"));
+        .any(|line| report_line_covers(line, next) && line.contains("reused"));
     ensure!(
         is_announced || !original.messages.contains_key(&next),
         "sequence {next} is silently reused: {report}"
@@ -415,7 +420,7 @@ async fn check_corruptions(original: &IntactStore, part: &str, corruptions: &[Co
             );
             let result = async {
                 anyhow::Ok(match classify_startup(kind, damaged.path(), original).await? {
-                    Outcome::Intact => "intact".to_owned(),
+                    StartupOutcome::Intact => "intact".to_owned(),
                     outcome => format!(
                         "{outcome:?}, {}",
                         check_repair(kind, damaged.path(), original).await?

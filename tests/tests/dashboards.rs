@@ -14,13 +14,13 @@ use mainstem_tests::server::Server;
 use mainstem_tests::{amqp, binaries, kafka, package_dir, watch};
 use serde_json::{Value, json};
 
-fn checkout() -> PathBuf {
+fn repository_root() -> PathBuf {
     package_dir().join("..")
 }
 
-fn dashboards() -> Result<Vec<(PathBuf, String)>> {
+fn read_dashboards() -> Result<Vec<(PathBuf, String)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(checkout().join("deploy/chart/monitoring/dashboards"))? {
+    for entry in fs::read_dir(repository_root().join("deploy/chart/monitoring/dashboards"))? {
         let path = entry?.path();
         let text = fs::read_to_string(&path)?;
         found.push((path, text));
@@ -29,9 +29,9 @@ fn dashboards() -> Result<Vec<(PathBuf, String)>> {
     Ok(found)
 }
 
-fn alerts() -> Result<String> {
+fn read_alerts() -> Result<String> {
     Ok(fs::read_to_string(
-        checkout().join("deploy/chart/monitoring/alerts.yaml"),
+        repository_root().join("deploy/chart/monitoring/alerts.yaml"),
     )?)
 }
 
@@ -42,7 +42,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-fn cli(server: &Server, line: &str) -> Result<String> {
+fn run_cli(server: &Server, line: &str) -> Result<String> {
     let mut command = Command::new(fs::canonicalize(binaries::broker()?)?);
     let url = format!("nats://{}", server.nats_address()?);
     command
@@ -65,12 +65,15 @@ async fn scrape_with_backlogs() -> Result<String> {
         "topic create orders --partitions 1",
         "topic produce orders a",
     ] {
-        cli(&server, line)?;
+        run_cli(&server, line)?;
     }
     // Publish through AMQP so that the exchange metrics have samples too.
     let mut publisher = amqp::Client::connect(amqp::address(&server)?).await?;
-    publisher.confirm().await?;
-    ensure!(publisher.put("jobs.eu", "b").await?, "the publish was rejected");
+    publisher.enable_confirms().await?;
+    ensure!(
+        publisher.publish_confirmed("jobs.eu", "b").await?,
+        "the publish was rejected"
+    );
     kafka::kcat(
         &server,
         &[
@@ -85,7 +88,7 @@ async fn scrape_with_backlogs() -> Result<String> {
     )?;
     kafka::kcat(&server, &["-P", "-t", "orders"], "b\nc\n")?;
     until("the backlogs are reported", async || {
-        let scrape = watch::text(&server, "/metrics")?;
+        let scrape = watch::get_text(&server, "/metrics")?;
         for sample in [
             r#"mainstem_queue_depth{account="$G",queue="jobs.eu"} 2"#,
             r#"mainstem_queue_attached_consumers{account="$G",queue="jobs.eu"} 0"#,
@@ -116,13 +119,13 @@ async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
         let mut api = Api::open(cluster.node(0)).await?;
         api.consumer("ORDERS", "worker", json!({"ack_policy": "explicit"}))
             .await?;
-        let mut texts = dashboards()?;
-        texts.push(("alerts.yaml".into(), alerts()?));
+        let mut texts = read_dashboards()?;
+        texts.push(("alerts.yaml".into(), read_alerts()?));
         // Only a group's leader reports its consumers, and a new group transfers leadership to its preferred leader.
         until("every metric is served", async || {
             let mut served = backlogs.clone();
             for node in 0..cluster.len() {
-                served += &watch::text(cluster.node(node), "/metrics")?;
+                served += &watch::get_text(cluster.node(node), "/metrics")?;
             }
             // Count only metrics with samples: a name in a `# HELP` or `# TYPE` line may have none.
             let served: BTreeSet<&str> = served
@@ -144,7 +147,7 @@ async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
 #[test]
 fn dashboard_and_panel_ids_are_unique() -> Result<()> {
     let mut uids = BTreeSet::new();
-    for (path, text) in dashboards()? {
+    for (path, text) in read_dashboards()? {
         let dashboard: Value = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
         let uid = dashboard["uid"].as_str().context("a dashboard has a uid")?;
         ensure!(uids.insert(uid.to_owned()), "{uid} is there twice");
@@ -157,7 +160,7 @@ fn dashboard_and_panel_ids_are_unique() -> Result<()> {
 
 #[test]
 fn every_alert_has_an_action_and_a_valid_doc_link() -> Result<()> {
-    let alerts = alerts()?;
+    let alerts = read_alerts()?;
     let lines = |key: &str| -> Vec<String> {
         let values = alerts.lines().filter_map(|line| line.trim().strip_prefix(key));
         values.map(str::to_owned).collect()
@@ -169,7 +172,7 @@ fn every_alert_has_an_action_and_a_valid_doc_link() -> Result<()> {
     for page in pages {
         let (file, anchor) = page.split_once('#').unwrap_or((&page, ""));
         ensure!(
-            has_heading(&checkout().join(file), anchor)?,
+            has_heading(&repository_root().join(file), anchor)?,
             "{page} leads nowhere"
         );
     }

@@ -3,26 +3,26 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use mainstem_tests::faultfs::{Loss, Power};
+use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
 use mainstem_tests::random::Random;
 use tempfile::TempDir;
 
 /// A directory subject to simulated power failures.
 struct Disk {
     dir: TempDir,
-    power: Power,
+    power: PowerFailureSimulator,
 }
 
 impl Disk {
     fn new() -> Result<Disk> {
         let dir = tempfile::tempdir()?;
-        let power = Power::new(&dir.path().join("data"), dir.path())?;
+        let power = PowerFailureSimulator::new(&dir.path().join("data"), dir.path())?;
         Ok(Disk { dir, power })
     }
 
     /// Runs a shell script in the directory. Scripts write files with `put` and `add` (append), because shell redirection writes
     /// through stdio, which faultfs does not intercept.
-    fn run(&self, script: &str) -> Result<()> {
+    fn run_script(&self, script: &str) -> Result<()> {
         let helpers = r"
             put() { dd of=$1 status=none; }
             add() { dd of=$1 oflag=append conv=notrunc status=none; }
@@ -37,7 +37,7 @@ impl Disk {
         Ok(())
     }
 
-    fn text(&self, name: &str) -> Option<String> {
+    fn read_text(&self, name: &str) -> Option<String> {
         std::fs::read_to_string(self.dir.path().join("data").join(name)).ok()
     }
 }
@@ -45,65 +45,72 @@ impl Disk {
 #[test]
 fn unsynced_file_is_lost() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("printf hello | put a")?;
-    assert_eq!(disk.text("a").as_deref(), Some("hello"));
-    let lost = disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    assert_eq!(disk.text("a"), None);
-    assert_eq!((lost.files, lost.names), (1, 1));
+    disk.run_script("printf hello | put a")?;
+    assert_eq!(disk.read_text("a").as_deref(), Some("hello"));
+    let lost = disk
+        .power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a"), None);
+    assert_eq!((lost.files, lost.directory_changes), (1, 1));
     Ok(())
 }
 
 #[test]
 fn synced_data_survives() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("printf hello | put a; sync a; sync .; printf more | add a")?;
-    disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    assert_eq!(disk.text("a").as_deref(), Some("hello"));
+    disk.run_script("printf hello | put a; sync a; sync .; printf more | add a")?;
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a").as_deref(), Some("hello"));
     Ok(())
 }
 
 #[test]
 fn data_is_lost_when_the_disk_ignores_fsync() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("printf hello | put a; sync a; sync .")?;
+    disk.run_script("printf hello | put a; sync a; sync .")?;
     disk.power.fake_syncs()?;
-    disk.run("printf more | add a; sync a; sync .")?;
-    disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    assert_eq!(disk.text("a").as_deref(), Some("hello"));
+    disk.run_script("printf more | add a; sync a; sync .")?;
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a").as_deref(), Some("hello"));
     Ok(())
 }
 
 #[test]
 fn file_is_lost_unless_its_directory_is_synced() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("printf hello | put a; sync a")?;
-    disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    assert_eq!(disk.text("a"), None);
+    disk.run_script("printf hello | put a; sync a")?;
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a"), None);
     Ok(())
 }
 
 #[test]
 fn unsynced_overwrites_are_undone() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("printf 0123456789 | put a; sync a; sync .")?;
+    disk.run_script("printf 0123456789 | put a; sync a; sync .")?;
     disk.power.reset_journal()?;
-    disk.run(
+    disk.run_script(
         "printf XX | dd of=a bs=1 seek=3 conv=notrunc status=none; truncate -s 6 a; printf abc | put b",
     )?;
-    assert_eq!(disk.text("a").as_deref(), Some("012XX5"));
-    disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    assert_eq!(disk.text("a").as_deref(), Some("0123456789"));
+    assert_eq!(disk.read_text("a").as_deref(), Some("012XX5"));
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a").as_deref(), Some("0123456789"));
     Ok(())
 }
 
 #[test]
 fn unsynced_directory_changes_are_undone() -> Result<()> {
     let disk = Disk::new()?;
-    disk.run("for name in a b c; do printf $name | put $name; sync $name; done; sync .")?;
+    disk.run_script("for name in a b c; do printf $name | put $name; sync $name; done; sync .")?;
     disk.power.reset_journal()?;
-    disk.run("mv a b; rm c; mkdir d; printf x | put d/x; printf new | put c")?;
-    disk.power.fail(Loss::Everything, &mut Random::new(1))?;
-    let texts = ["a", "b", "c", "d/x"].map(|name| disk.text(name));
+    disk.run_script("mv a b; rm c; mkdir d; printf x | put d/x; printf new | put c")?;
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    let texts = ["a", "b", "c", "d/x"].map(|name| disk.read_text(name));
     let some = |text: &str| Some(text.to_owned());
     assert_eq!(texts, [some("a"), some("b"), some("c"), None]);
     Ok(())
@@ -114,9 +121,9 @@ fn partial_loss_keeps_a_random_subset_of_unsynced_sectors() -> Result<()> {
     let mut kept = std::collections::BTreeSet::new();
     for seed in 0..20 {
         let disk = Disk::new()?;
-        disk.run("fill 2048 a | put a; sync a; sync .; fill 4096 b | add a")?;
-        disk.power.fail(Loss::Some, &mut Random::new(seed))?;
-        let text = disk.text("a").unwrap_or_default();
+        disk.run_script("fill 2048 a | put a; sync a; sync .; fill 4096 b | add a")?;
+        disk.power.simulate_failure(Loss::Some, &mut Random::new(seed))?;
+        let text = disk.read_text("a").unwrap_or_default();
         assert!(text.starts_with(&"a".repeat(2048)), "synced bytes are gone");
         let sectors = text
             .as_bytes()

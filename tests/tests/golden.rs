@@ -4,7 +4,7 @@
 //! --release -p mainstem-tests --bin golden -- record --server PATH`.
 
 use mainstem_tests::binaries;
-use mainstem_tests::golden::library::Library;
+use mainstem_tests::golden::library::TranscriptLibrary;
 use mainstem_tests::golden::replay::{ReplayTarget, replay};
 
 /// Scenarios in which the broker deliberately differs from nats-server, each with the reason.
@@ -38,7 +38,7 @@ const DEVIATIONS: &[(&str, &str)] = &[
 #[test]
 fn broker_matches_nats_server_transcripts() -> anyhow::Result<()> {
     let filter = std::env::var("GOLDEN").unwrap_or_default();
-    let mut library = Library::load(&Library::default_dir(), &filter)?;
+    let mut library = TranscriptLibrary::load(&TranscriptLibrary::default_dir(), &filter)?;
     library.exclude(|name| DEVIATIONS.iter().any(|(deviation, _)| name == *deviation));
     let report = replay(&library, &binaries::broker()?, ReplayTarget::Broker);
     println!("{report}");

@@ -28,7 +28,7 @@ const LAYERS: [&str; 16] = [
 /// Crates in `broker/fronts` that are shared libraries. Every other crate there serves a protocol.
 const FRONTEND_LIBRARIES: [&str; 4] = ["common", "http-common", "queues", "clients"];
 
-fn layer(directory: &Path) -> Result<usize> {
+fn layer_index(directory: &Path) -> Result<usize> {
     LAYERS
         .iter()
         .position(|layer| directory.starts_with(layer))
@@ -39,9 +39,12 @@ fn is_frontend(directory: &Path) -> bool {
     directory.starts_with("broker/fronts") && !FRONTEND_LIBRARIES.iter().any(|name| directory.ends_with(name))
 }
 
-fn check(from: &Path, to: &Path) -> Result<()> {
+fn check_dependency(from: &Path, to: &Path) -> Result<()> {
     let edge = format!("{} depends on {}", from.display(), to.display());
-    ensure!(layer(to)? <= layer(from)?, "{edge}, which is in a later layer");
+    ensure!(
+        layer_index(to)? <= layer_index(from)?,
+        "{edge}, which is in a later layer"
+    );
     ensure!(
         !(from.starts_with("broker/ops") && is_frontend(to)),
         "{edge}: move the rule into broker/services"
@@ -68,13 +71,13 @@ fn dependencies_point_to_earlier_layers() -> Result<()> {
             .strip_prefix(root)?
             .parent()
             .context("no directory")?;
-        layer(from)?;
+        layer_index(from)?;
         let dependencies = package["dependencies"].as_array().context("no dependencies")?;
         for to in dependencies
             .iter()
             .filter_map(|dependency| dependency["path"].as_str())
         {
-            check(from, Path::new(to).strip_prefix(root)?)?;
+            check_dependency(from, Path::new(to).strip_prefix(root)?)?;
             edges += 1;
         }
     }
@@ -84,7 +87,7 @@ fn dependencies_point_to_earlier_layers() -> Result<()> {
 
 #[test]
 fn forbidden_dependencies_are_detected() {
-    let is_allowed = |from: &str, to: &str| check(from.as_ref(), to.as_ref()).is_ok();
+    let is_allowed = |from: &str, to: &str| check_dependency(from.as_ref(), to.as_ref()).is_ok();
     assert!(is_allowed("broker/fronts/mqtt", "broker/services/routing"));
     assert!(is_allowed("broker/ops/management", "broker/fronts/http-common"));
     assert!(!is_allowed("broker/services/queues", "broker/fronts/common"));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use mainstem_tests::watch::{start, until};
+use mainstem_tests::watch::{start_monitored_broker, until};
 use mainstem_tests::wire::Wire;
 use tokio::task::JoinSet;
 
@@ -30,7 +30,7 @@ async fn expect_refused_login(address: SocketAddr) -> Result<()> {
 
 #[tokio::test]
 async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let address = server.nats_address()?;
     let mut requester = Wire::login(address, PLAIN_USER).await?;
     let mut responder = Wire::login(address, PLAIN_USER).await?;
@@ -73,7 +73,7 @@ async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
 
 #[tokio::test]
 async fn commands_pipelined_after_a_slow_login_are_not_lost() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let address = server.nats_address()?;
     let mut reader = Wire::login(address, PLAIN_USER).await?;
     reader.send("SUB a 1\r\n").await?;
@@ -100,7 +100,7 @@ async fn commands_pipelined_after_a_slow_login_are_not_lost() -> Result<()> {
 
 #[tokio::test]
 async fn disconnecting_during_a_password_check_leaks_no_connection() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let address = server.nats_address()?;
     for _ in 0..20 {
         let mut wire = Wire::open(address).await?;
@@ -121,7 +121,7 @@ async fn auth_required_is_set_by_a_system_account_but_not_with_no_auth_user() ->
     let system = "accounts { $SYS { users: [{user: s, pass: s}] } }";
     let guest = "no_auth_user: g\naccounts { A { users: [{user: g}] } }";
     for (config, auth_required) in [(system, true), (guest, false)] {
-        let server = start(config)?;
+        let server = start_monitored_broker(config)?;
         let mut wire = Wire::open(server.nats_address()?).await?;
         let info = wire.connect("").await?;
         assert_eq!(info["auth_required"] == true, auth_required, "{config}");

@@ -11,7 +11,7 @@ use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-const VARZ: &str = include_str!("../../broker/fronts/nats/src/monitor/golden/varz.json");
+const NATS_SERVER_VARZ: &str = include_str!("../../broker/fronts/nats/src/monitor/golden/varz.json");
 
 fn start(config: &str) -> Result<Server> {
     Launch::nats_server(&binaries::broker()?, &format!("http: \"127.0.0.1:-1\"\n{config}"))?.start()
@@ -47,16 +47,16 @@ fn get(server: &Server, path: &str) -> Result<(String, String)> {
     ))
 }
 
-fn json(server: &Server, path: &str) -> Result<Value> {
+fn get_json(server: &Server, path: &str) -> Result<Value> {
     let (status, body) = get(server, path)?;
     ensure!(status.contains("200 OK"), "{path}: {status}: {body}");
     Ok(serde_json::from_str(&body)?)
 }
 
 /// Polls `/connz` until it lists connection `cid` as closed, and returns its entry.
-async fn closed_connection(server: &Server, cid: u64) -> Result<Value> {
+async fn await_closed_connection(server: &Server, cid: u64) -> Result<Value> {
     loop {
-        let connz = json(server, &format!("/connz?state=closed&cid={cid}"))?;
+        let connz = get_json(server, &format!("/connz?state=closed&cid={cid}"))?;
         if connz["num_connections"] == 1 {
             return Ok(connz["connections"][0].clone());
         }
@@ -65,11 +65,11 @@ async fn closed_connection(server: &Server, cid: u64) -> Result<Value> {
 }
 
 /// Replaces each value with its type name, so that responses can be compared by structure.
-fn shape(value: &Value) -> Value {
+fn json_shape(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, value)| (name.clone(), shape(value)))
+            .map(|(name, value)| (name.clone(), json_shape(value)))
             .collect(),
         Value::Array(_) => "array".into(),
         Value::String(_) => "string".into(),
@@ -91,8 +91,8 @@ async fn varz_has_nats_servers_fields_and_the_clients_traffic() -> Result<()> {
     subscriber.next().await.context("a message")?;
     round_trip(&client).await?;
 
-    let mut recorded: Value = serde_json::from_str(VARZ)?;
-    let mut ours = json(&server, "/varz")?;
+    let mut recorded: Value = serde_json::from_str(NATS_SERVER_VARZ)?;
+    let mut ours = get_json(&server, "/varz")?;
     for varz in [&mut recorded, &mut ours] {
         let fields = varz.as_object_mut().context("an object")?;
         // Ignore nats-server's internal flags, and fields that depend on the host or the build.
@@ -100,7 +100,7 @@ async fn varz_has_nats_servers_fields_and_the_clients_traffic() -> Result<()> {
             fields.remove(optional);
         }
     }
-    assert_eq!(shape(&ours), shape(&recorded));
+    assert_eq!(json_shape(&ours), json_shape(&recorded));
     // The request of `round_trip` counts as the fourth incoming message.
     assert_eq!(
         (&ours["connections"], &ours["total_connections"]),
@@ -117,7 +117,7 @@ async fn connz_follows_a_connection_from_open_to_closed() -> Result<()> {
     let _subscriber = client.queue_subscribe("orders.*", "workers".into()).await?;
     round_trip(&client).await?;
 
-    let connz = json(&server, "/connz?subs=detail&auth=1")?;
+    let connz = get_json(&server, "/connz?subs=detail&auth=1")?;
     assert_eq!(
         (&connz["num_connections"], &connz["total"]),
         (&json!(1), &json!(1))
@@ -145,7 +145,7 @@ async fn connz_follows_a_connection_from_open_to_closed() -> Result<()> {
 
     let cid = connection["cid"].as_u64().context("an id")?;
     client.drain().await?;
-    let closed = timeout(WAIT_TIMEOUT, closed_connection(&server, cid)).await??;
+    let closed = timeout(WAIT_TIMEOUT, await_closed_connection(&server, cid)).await??;
     assert_eq!(closed["reason"], "Client Closed");
     assert!(closed["stop"].is_string());
     Ok(())
@@ -158,7 +158,7 @@ async fn subsz_lists_and_tests_subscriptions() -> Result<()> {
     let _one = client.subscribe("test.*.a").await?;
     let _other = client.subscribe("test.b").await?;
     round_trip(&client).await?;
-    let subsz = json(&server, "/subsz?subs=1&acc=$G&test=test.x.a")?;
+    let subsz = get_json(&server, "/subsz?subs=1&acc=$G&test=test.x.a")?;
     let subjects: Vec<_> = subsz["subscriptions_list"]
         .as_array()
         .into_iter()
@@ -202,7 +202,7 @@ async fn accounts_count_their_own_traffic() -> Result<()> {
     let client = options.connect(server.nats_address()?.to_string()).await?;
     client.publish("x", "12345".into()).await?;
     round_trip(&client).await?;
-    let statz = json(&server, "/accstatz")?;
+    let statz = get_json(&server, "/accstatz")?;
     let accounts = statz["account_statz"].as_array().context("accounts")?;
     let a = accounts
         .iter()
@@ -213,7 +213,7 @@ async fn accounts_count_their_own_traffic() -> Result<()> {
         (&json!(1), &json!(2), &json!(5))
     );
     assert!(accounts.iter().all(|account| account["acc"] != "B"));
-    let connz = json(&server, "/connz?acc=A&auth=1")?;
+    let connz = get_json(&server, "/connz?acc=A&auth=1")?;
     assert_eq!(connz["connections"][0]["authorized_user"], "a");
     assert_eq!(connz["connections"][0]["account"], "A");
     Ok(())

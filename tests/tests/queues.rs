@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
-use mainstem_tests::watch::serve;
+use mainstem_tests::watch::start_with_yaml;
 use mainstem_tests::wire::{Message, WAIT_TIMEOUT, Wire};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -20,7 +20,7 @@ const TWO_WORKERS: &str = "limits:\n  workers: 2\n";
 const MEMBERS: u64 = 6;
 const MESSAGES: u64 = 10_000;
 /// Number of messages that the publisher sends between two PING/PONG round trips.
-const BATCH: u64 = 100;
+const MESSAGES_PER_ROUND_TRIP: u64 = 100;
 
 /// The outcome of one published request, with the request's number.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ enum MemberOutcome {
 }
 
 /// Reports the messages that a member received as delivered.
-async fn report(outcomes: &mpsc::Sender<MemberOutcome>, messages: Vec<Message>) -> Result<()> {
+async fn report_delivered(outcomes: &mpsc::Sender<MemberOutcome>, messages: Vec<Message>) -> Result<()> {
     for message in messages {
         let number = String::from_utf8(message.payload)?.parse()?;
         outcomes.send(MemberOutcome::Delivered(number)).await?;
@@ -52,12 +52,12 @@ async fn join_and_leave(
     while !stop.load(Ordering::Relaxed) {
         wire.send("SUB work group 1\r\n").await?;
         for _ in 0..=cycles % (member + 1) {
-            report(&outcomes, wire.round_trip().await?).await?;
+            report_delivered(&outcomes, wire.round_trip().await?).await?;
         }
         wire.send("UNSUB 1\r\n").await?;
-        report(&outcomes, wire.round_trip().await?).await?;
+        report_delivered(&outcomes, wire.round_trip().await?).await?;
         // A message still in flight from another worker arrives before a second PONG, or not at all.
-        report(&outcomes, wire.round_trip().await?).await?;
+        report_delivered(&outcomes, wire.round_trip().await?).await?;
         cycles += 1;
         if member.is_multiple_of(2) && cycles.is_multiple_of(8) {
             wire = Wire::login(address, "").await?;
@@ -69,17 +69,17 @@ async fn join_and_leave(
 /// Acts as a permanent member of the queue group, reporting each message that it receives until the test ends.
 async fn stay_subscribed(mut wire: Wire<TcpStream>, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
     while let Ok(message) = wire.message().await {
-        report(&outcomes, vec![message]).await?;
+        report_delivered(&outcomes, vec![message]).await?;
     }
     Ok(())
 }
 
 /// Publishes all messages with a reply subject, and reports those that get a no-responders reply.
-async fn request(address: SocketAddr, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
+async fn publish_requests(address: SocketAddr, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
     let mut wire = Wire::login(address, "").await?;
     wire.send("SUB answers.* 1\r\n").await?;
-    for first in (0..MESSAGES).step_by(BATCH as usize) {
-        let batch: String = (first..first + BATCH)
+    for first in (0..MESSAGES).step_by(MESSAGES_PER_ROUND_TRIP as usize) {
+        let batch: String = (first..first + MESSAGES_PER_ROUND_TRIP)
             .map(|number| {
                 format!(
                     "PUB work answers.{number} {}\r\n{number}\r\n",
@@ -134,7 +134,7 @@ async fn collect_outcomes(outcomes: &mut mpsc::Receiver<MemberOutcome>) -> Resul
 
 /// Runs the publisher while queue group members join and leave. Returns how many requests were delivered and how many got "no
 /// responders".
-async fn churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64)> {
+async fn run_membership_churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64)> {
     let address = server.nats_address()?;
     let (sender, mut outcomes) = mpsc::channel(1024);
     let stop = Arc::new(AtomicBool::new(false));
@@ -149,7 +149,7 @@ async fn churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64
     for member in 0..MEMBERS {
         members.spawn(join_and_leave(address, member, sender.clone(), Arc::clone(&stop)));
     }
-    others.spawn(request(address, sender));
+    others.spawn(publish_requests(address, sender));
     let counts = collect_outcomes(&mut outcomes).await?;
     stop.store(true, Ordering::Relaxed);
     let mut cycles = 0;
@@ -165,7 +165,7 @@ async fn churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_is_delivered_once_or_refused() -> Result<()> {
-    let (delivered, refused) = churn(&serve(TWO_WORKERS)?, false).await?;
+    let (delivered, refused) = run_membership_churn(&start_with_yaml(TWO_WORKERS)?, false).await?;
     assert_eq!(delivered + refused, MESSAGES);
     assert!(delivered > 0, "none delivered");
     Ok(())
@@ -173,7 +173,7 @@ async fn each_request_is_delivered_once_or_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_one_member_stays_no_request_is_refused() -> Result<()> {
-    let (delivered, refused) = churn(&serve(TWO_WORKERS)?, true).await?;
+    let (delivered, refused) = run_membership_churn(&start_with_yaml(TWO_WORKERS)?, true).await?;
     assert_eq!((delivered, refused), (MESSAGES, 0));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
-use mainstem_tests::watch::{json, memory, read_stat, start, until};
+use mainstem_tests::watch::{get_json, memory, read_stat, start_monitored_broker, until};
 use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -15,7 +15,7 @@ const USER_B: &str = r#""user":"b","pass":"p""#;
 
 const PAYLOAD_BYTES: usize = 32 << 10;
 /// Number of messages in flight to a reading subscriber. Their total size is below `max_pending`.
-const WINDOW: usize = 32;
+const MESSAGES_IN_FLIGHT: usize = 32;
 
 /// Connects a subscriber that never reads. Its receive buffer is small, so the kernel absorbs little data.
 async fn stalled_subscriber(server: &Server, fields: &str, subject: &str) -> Result<Wire<TcpStream>> {
@@ -29,9 +29,15 @@ async fn stalled_subscriber(server: &Server, fields: &str, subject: &str) -> Res
 }
 
 /// Publishes `count` numbered messages on "feed" and reads them from `reader`, one window at a time.
-async fn stream(publisher: &mut Wire<TcpStream>, reader: &mut Wire<TcpStream>, count: usize) -> Result<()> {
-    for first in (0..count).step_by(WINDOW) {
-        let sent: Vec<Vec<u8>> = (first..first + WINDOW).map(numbered).collect();
+async fn publish_and_read(
+    publisher: &mut Wire<TcpStream>,
+    reader: &mut Wire<TcpStream>,
+    count: usize,
+) -> Result<()> {
+    for first in (0..count).step_by(MESSAGES_IN_FLIGHT) {
+        let sent: Vec<Vec<u8>> = (first..first + MESSAGES_IN_FLIGHT)
+            .map(numbered_payload)
+            .collect();
         let batch: Vec<u8> = sent
             .iter()
             .flat_map(|payload| encode_publish("feed", payload))
@@ -47,7 +53,7 @@ async fn stream(publisher: &mut Wire<TcpStream>, reader: &mut Wire<TcpStream>, c
     Ok(())
 }
 
-fn numbered(number: usize) -> Vec<u8> {
+fn numbered_payload(number: usize) -> Vec<u8> {
     let mut payload = number.to_string().into_bytes();
     payload.resize(PAYLOAD_BYTES, b'.');
     payload
@@ -55,7 +61,7 @@ fn numbered(number: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn only_slow_consumers_are_disconnected() -> Result<()> {
-    let server = start(&format!("max_pending: 4MB\n{ACCOUNTS}"))?;
+    let server = start_monitored_broker(&format!("max_pending: 4MB\n{ACCOUNTS}"))?;
     let address = server.nats_address()?;
     let mut stalled = Vec::new();
     // More subscribers than workers, so some share the publisher's worker and some do not.
@@ -71,7 +77,7 @@ async fn only_slow_consumers_are_disconnected() -> Result<()> {
     other_account.round_trip().await?;
 
     let before = memory(&server)?.resident;
-    stream(&mut publisher, &mut reader, 4096).await?;
+    publish_and_read(&mut publisher, &mut reader, 4096).await?;
     let grown = memory(&server)?.peak - before;
     // Of the 128 MiB published, four clients may buffer 4 MiB each; the rest of the allowance is for read buffers.
     ensure!(grown < 48 << 20, "grew by {grown} bytes");
@@ -80,7 +86,7 @@ async fn only_slow_consumers_are_disconnected() -> Result<()> {
         varz["slow_consumers"] == 4 && varz["connections"] == 3
     })
     .await?;
-    let closed = json(&server, "/connz?state=closed")?;
+    let closed = get_json(&server, "/connz?state=closed")?;
     for connection in closed["connections"].as_array().context("connections")? {
         assert_eq!(
             connection["reason"], "Slow Consumer (Pending Bytes)",
@@ -103,7 +109,7 @@ async fn only_slow_consumers_are_disconnected() -> Result<()> {
 
 #[tokio::test]
 async fn a_full_socket_is_closed_at_the_write_deadline() -> Result<()> {
-    let server = start("write_deadline: \"2s\"")?;
+    let server = start_monitored_broker("write_deadline: \"2s\"")?;
     let stalled = stalled_subscriber(&server, "", "feed").await?;
     let address = server.nats_address()?;
     let mut publisher = Wire::login(address, "").await?;
@@ -111,7 +117,7 @@ async fn a_full_socket_is_closed_at_the_write_deadline() -> Result<()> {
     reader.send("SUB feed 1\r\n").await?;
     reader.round_trip().await?;
     // More than the kernel buffers, but less than the broker's 64 MiB `max_pending`.
-    stream(&mut publisher, &mut reader, 640).await?;
+    publish_and_read(&mut publisher, &mut reader, 640).await?;
     let closed = until(&server, "/connz?state=closed", |connz| {
         connz["num_connections"] == 1
     })
@@ -122,15 +128,15 @@ async fn a_full_socket_is_closed_at_the_write_deadline() -> Result<()> {
     );
     assert_eq!(read_stat(&server, "/varz", "slow_consumers")?, 1);
     drop(stalled);
-    stream(&mut publisher, &mut reader, WINDOW).await
+    publish_and_read(&mut publisher, &mut reader, MESSAGES_IN_FLIGHT).await
 }
 
 #[tokio::test]
 async fn a_client_that_never_reads_its_own_messages_is_disconnected() -> Result<()> {
-    let server = start("max_pending: 1MB\nwrite_deadline: \"500ms\"")?;
+    let server = start_monitored_broker("max_pending: 1MB\nwrite_deadline: \"500ms\"")?;
     let mut stalled = stalled_subscriber(&server, "", "echo").await?;
     let mut other = Wire::login(server.nats_address()?, "").await?;
-    let echo = encode_publish("echo", numbered(0));
+    let echo = encode_publish("echo", numbered_payload(0));
     // The client publishes to itself until the broker disconnects it.
     let flood = async { while stalled.send(&echo).await.is_ok() {} };
     timeout(WAIT_TIMEOUT, flood).await.context("it is still served")?;
@@ -141,7 +147,7 @@ async fn a_client_that_never_reads_its_own_messages_is_disconnected() -> Result<
 
 /// Repeats `commands` without reading the responses, and expects the broker to disconnect the client with bounded memory use.
 async fn flood_without_reading(config: &str, setup: &str, commands: &str) -> Result<()> {
-    let server = start(&format!("max_pending: 1MB\nwrite_deadline: \"500ms\"\n{config}"))?;
+    let server = start_monitored_broker(&format!("max_pending: 1MB\nwrite_deadline: \"500ms\"\n{config}"))?;
     let address = server.nats_address()?;
     let mut other = Wire::login(address, USER_A).await?;
     let mut stalled = stalled_subscriber(&server, USER_A, "unused").await?;

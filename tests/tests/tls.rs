@@ -3,9 +3,9 @@
 mod common;
 
 use anyhow::{Context, Result, ensure};
-use common::{Authority, TlsWire};
+use common::{CertificateAuthority, TlsWire};
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::watch::{json, open_files, start, until, until_open_files};
+use mainstem_tests::watch::{get_json, open_files, start_monitored_broker, until, until_open_files};
 use mainstem_tests::wire::Wire;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const PARTIAL_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
 /// Sends a message in each direction between two clients.
-async fn exchange<A, B>(one: &mut Wire<A>, other: &mut Wire<B>) -> Result<()>
+async fn exchange_messages<A, B>(one: &mut Wire<A>, other: &mut Wire<B>) -> Result<()>
 where
     A: AsyncRead + AsyncWrite,
     B: AsyncRead + AsyncWrite,
@@ -32,8 +32,8 @@ where
     Ok(())
 }
 
-fn user_of(server: &Server, name: &str) -> Result<String> {
-    let connz = json(server, "/connz?auth=1")?;
+fn authorized_user_of(server: &Server, name: &str) -> Result<String> {
+    let connz = get_json(server, "/connz?auth=1")?;
     let connections = connz["connections"].as_array().context("connections")?;
     let found = connections.iter().find(|connection| connection["name"] == name);
     let user = found.with_context(|| format!("no {name} in {connz}"))?["authorized_user"].as_str();
@@ -42,8 +42,8 @@ fn user_of(server: &Server, name: &str) -> Result<String> {
 
 #[tokio::test]
 async fn tls_starts_after_info() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block(""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let mut plain = Wire::open(address).await?;
     let info = plain.info().await?;
@@ -51,7 +51,7 @@ async fn tls_starts_after_info() -> Result<()> {
     let mut one: TlsWire = Wire::new(authority.connect_tls(plain.into_stream(), None).await?);
     one.send_connect("").await?;
     let mut other = authority.login(address, None, "").await?;
-    exchange(&mut one, &mut other).await?;
+    exchange_messages(&mut one, &mut other).await?;
     // A client that sends plaintext instead of a handshake is not served.
     let mut clear = Wire::open(address).await?;
     clear.info().await?;
@@ -60,13 +60,13 @@ async fn tls_starts_after_info() -> Result<()> {
         !matches!(clear.next().await, Ok(Some(mainstem_tests::wire::Frame::Pong))),
         "served in clear text"
     );
-    exchange(&mut one, &mut other).await
+    exchange_messages(&mut one, &mut other).await
 }
 
 #[tokio::test]
 async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block(""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let files = open_files(&server)?;
     let mut slow = Vec::new();
@@ -81,7 +81,7 @@ async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
     }
     let mut one = authority.login(address, None, "").await?;
     let mut other = authority.login(address, None, "").await?;
-    exchange(&mut one, &mut other).await?;
+    exchange_messages(&mut one, &mut other).await?;
     // The slow connections have not timed out, so all of them are still open.
     let held = open_files(&server)?;
     ensure!(
@@ -94,8 +94,8 @@ async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
 
 #[tokio::test]
 async fn a_slow_handshake_times_out() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block("timeout: 2").replace("timeout: 30, ", ""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block("timeout: 2").replace("timeout: 30, ", ""))?;
     let address = server.nats_address()?;
     let mut silent = Wire::open(address).await?;
     silent.info().await?;
@@ -106,11 +106,11 @@ async fn a_slow_handshake_times_out() -> Result<()> {
 
 #[tokio::test]
 async fn verify_requires_a_certificate_from_the_ca() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block("verify: true"))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block("verify: true"))?;
     let address = server.nats_address()?;
     let good = authority.issue("good", None)?;
-    let stranger = Authority::new()?.issue("good", None)?;
+    let stranger = CertificateAuthority::new()?.issue("good", None)?;
     let mut inside = authority.login(address, Some(&good), "").await?;
     ensure!(
         authority.login(address, None, "").await.is_err(),
@@ -127,8 +127,8 @@ async fn verify_requires_a_certificate_from_the_ca() -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_disconnects_clients_with_unpinned_certificates() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block("verify: true"))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block("verify: true"))?;
     let bob = authority.issue("bob", None)?;
     let mut inside = authority.login(server.nats_address()?, Some(&bob), "").await?;
     let pins = format!("verify: true, pinned_certs: [{:?}]", "0".repeat(64));
@@ -141,8 +141,8 @@ async fn a_reload_disconnects_clients_with_unpinned_certificates() -> Result<()>
 
 #[tokio::test]
 async fn verify_and_map_makes_the_certificate_a_user() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&format!(
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&format!(
         "{}\nauthorization {{ users [ \
             {{user: \"anna@example.com\", permissions: {{ publish: allowed }} }}, \
             {{user: \"CN=bert\"}} ] }}",
@@ -158,8 +158,8 @@ async fn verify_and_map_makes_the_certificate_a_user() -> Result<()> {
     let mut bert = authority
         .login(address, Some(&bert), r#""name":"by subject""#)
         .await?;
-    assert_eq!(user_of(&server, "by e-mail")?, "anna@example.com");
-    assert_eq!(user_of(&server, "by subject")?, "CN=bert");
+    assert_eq!(authorized_user_of(&server, "by e-mail")?, "anna@example.com");
+    assert_eq!(authorized_user_of(&server, "by subject")?, "CN=bert");
     bert.send("SUB > 1\r\n").await?;
     bert.round_trip().await?;
     anna.publish("forbidden", "x").await?;
@@ -175,8 +175,8 @@ async fn verify_and_map_makes_the_certificate_a_user() -> Result<()> {
 
 #[tokio::test]
 async fn handshake_first_sends_no_plaintext() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block("handshake_first: true"))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block("handshake_first: true"))?;
     let address = server.nats_address()?;
     let mut wires = Vec::new();
     for _ in 0..2 {
@@ -190,25 +190,25 @@ async fn handshake_first_sends_no_plaintext() -> Result<()> {
     let [one, other] = &mut wires[..] else {
         unreachable!("two")
     };
-    exchange(one, other).await
+    exchange_messages(one, other).await
 }
 
 #[tokio::test]
 async fn handshake_first_with_a_delay_serves_both_kinds() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block("handshake_first: \"100ms\""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block("handshake_first: \"100ms\""))?;
     let address = server.nats_address()?;
     let first = TcpStream::connect(address).await?;
     let mut first = Wire::new(authority.connect_tls(first, None).await?);
     first.connect("").await?;
     let mut after_info = authority.login(address, None, "").await?;
-    exchange(&mut first, &mut after_info).await
+    exchange_messages(&mut first, &mut after_info).await
 }
 
 #[tokio::test]
 async fn allow_non_tls_serves_both_on_one_port() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&format!("allow_non_tls: true\n{}", authority.tls_block("")))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&format!("allow_non_tls: true\n{}", authority.tls_block("")))?;
     let address = server.nats_address()?;
     let mut clear = Wire::open(address).await?;
     let info = clear.connect("").await?;
@@ -217,13 +217,13 @@ async fn allow_non_tls_serves_both_on_one_port() -> Result<()> {
         (&true.into(), &serde_json::Value::Null)
     );
     let mut secured = authority.login(address, None, "").await?;
-    exchange(&mut clear, &mut secured).await
+    exchange_messages(&mut clear, &mut secured).await
 }
 
 #[tokio::test]
 async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&format!("{}\nmax_payload: 1000", authority.tls_block("")))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&format!("{}\nmax_payload: 1000", authority.tls_block("")))?;
     let mut wire = authority.login(server.nats_address()?, None, "").await?;
     wire.send("PUB a 1000000\r\n").await?;
     until(&server, "/varz", |varz| varz["connections"] == 0).await?;
@@ -234,8 +234,8 @@ async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
 
 #[tokio::test]
 async fn broken_records_end_their_own_connection() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&authority.tls_block(""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start_monitored_broker(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let mut one = authority.login(address, None, "").await?;
     let mut other = authority.login(address, None, "").await?;
@@ -250,5 +250,5 @@ async fn broken_records_end_their_own_connection() -> Result<()> {
         while let Ok(Some(_)) = raw.next().await {}
     }
     until(&server, "/varz", |varz| varz["connections"] == 2).await?;
-    exchange(&mut one, &mut other).await
+    exchange_messages(&mut one, &mut other).await
 }

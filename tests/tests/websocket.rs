@@ -7,31 +7,31 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 
-const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+const UPGRADE_REQUEST: &str = "GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 /// First byte of a binary WebSocket frame: the FIN bit and the opcode.
-const BINARY: u8 = 0x82;
+const BINARY_FRAME: u8 = 0x82;
 /// First byte of a close frame: the FIN bit and the opcode.
-const CLOSE: u8 = 0x88;
+const CLOSE_FRAME: u8 = 0x88;
 /// Clients must mask their frames (RFC 6455, 5.2). An all-zero mask leaves the payload unchanged.
 const MASKED: u8 = 0x80;
-const NO_MASK: [u8; 4] = [0; 4];
+const ZERO_MASK: [u8; 4] = [0; 4];
 /// The longest payload whose length fits in one byte. Longer ones in these tests fit in two.
 const MAX_SHORT_PAYLOAD: u8 = 125;
 
 fn connect(server: &Server) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(server.address("websocket")?)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-    stream.write_all(UPGRADE.as_bytes())?;
+    stream.write_all(UPGRADE_REQUEST.as_bytes())?;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        head.push(byte(&mut stream)?);
+        head.push(read_byte(&mut stream)?);
     }
     ensure!(head.starts_with(b"HTTP/1.1 101 "), "not upgraded");
     Ok(stream)
 }
 
-fn byte(stream: &mut TcpStream) -> Result<u8> {
+fn read_byte(stream: &mut TcpStream) -> Result<u8> {
     let mut one = [0];
     stream.read_exact(&mut one)?;
     Ok(one[0])
@@ -41,16 +41,16 @@ fn send(stream: &mut TcpStream, text: &str) -> Result<()> {
     let len = u8::try_from(text.len())
         .ok()
         .filter(|len| *len <= MAX_SHORT_PAYLOAD);
-    stream.write_all(&[BINARY, MASKED | len.context("a short message")?])?;
-    stream.write_all(&NO_MASK)?;
+    stream.write_all(&[BINARY_FRAME, MASKED | len.context("a short message")?])?;
+    stream.write_all(&ZERO_MASK)?;
     Ok(stream.write_all(text.as_bytes())?)
 }
 
 fn receive(stream: &mut TcpStream) -> Result<String> {
-    ensure!(byte(stream)? == BINARY, "not a binary message");
-    let len = match byte(stream)? {
+    ensure!(read_byte(stream)? == BINARY_FRAME, "not a binary message");
+    let len = match read_byte(stream)? {
         short @ ..=MAX_SHORT_PAYLOAD => u16::from(short),
-        _ => u16::from_be_bytes([byte(stream)?, byte(stream)?]),
+        _ => u16::from_be_bytes([read_byte(stream)?, read_byte(stream)?]),
     };
     let mut payload = vec![0; len.into()];
     stream.read_exact(&mut payload)?;
@@ -84,6 +84,6 @@ fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     assert_eq!(receive(&mut stream)?, "-ERR 'Maximum Payload Violation'\r\n");
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest)?;
-    ensure!(rest.starts_with(&[CLOSE]), "no close frame: {rest:?}");
+    ensure!(rest.starts_with(&[CLOSE_FRAME]), "no close frame: {rest:?}");
     Ok(())
 }

@@ -7,9 +7,9 @@ use clap::Subcommand;
 use crate::address::{Address, UrlParser};
 use crate::amqp::args::Amqp;
 use crate::compare;
+use crate::jetstream::Limits;
 use crate::kafka::args::Kafka;
-use crate::mqtt::{Qos, WINDOW, parse_qos};
-use crate::stored::Limits;
+use crate::mqtt::{DEFAULT_WINDOW, Qos, parse_qos};
 use crate::units::{ClientCounts, parse_bytes, parse_duration};
 
 /// Measure a broker of NATS, MQTT, AMQP or Kafka with a load that costs less than the broker.
@@ -241,7 +241,7 @@ pub(crate) enum Mqtt {
         #[arg(
             long,
             value_name = "count",
-            default_value_t = WINDOW,
+            default_value_t = DEFAULT_WINDOW,
             value_parser = clap::value_parser!(u16).range(1..)
         )]
         window: u16,

@@ -30,12 +30,13 @@ impl Background {
             return Ok(None);
         }
         let count = self.connections.clamp(1, self.subscriptions);
-        let connections: Result<Vec<Connection>> =
-            (0..count).map(|first| self.open(target, first, count)).collect();
+        let connections: Result<Vec<Connection>> = (0..count)
+            .map(|first| self.open_subscribed_connection(target, first, count))
+            .collect();
         ConnectionHolder::hold(connections?).map(Some)
     }
 
-    fn open(self, target: &Target, first: usize, step: usize) -> Result<Connection> {
+    fn open_subscribed_connection(self, target: &Target, first: usize, step: usize) -> Result<Connection> {
         const CHUNK: usize = 1000;
         let mut connection = Connection::open(target.address(first), b"")?;
         let all: Vec<usize> = (first..self.subscriptions).step_by(step).collect();

@@ -63,7 +63,7 @@ impl RunCounters {
     }
 
     /// Sets the total number of deliveries to wait for.
-    pub fn expect(&self, deliveries: u64) {
+    pub fn set_expected(&self, deliveries: u64) {
         self.expected.store(deliveries, Relaxed);
     }
 
@@ -107,12 +107,12 @@ impl RunCounters {
     /// Deliveries stall.
     pub fn await_capacity(&self) -> Result<()> {
         const POLL_INTERVAL: Duration = Duration::from_micros(100);
-        if !self.is_full() {
+        if !self.is_window_full() {
             return Ok(());
         }
         let mut delivered = self.delivered();
         let mut since = Instant::now();
-        while self.is_full() && !self.is_aborted() {
+        while self.is_window_full() && !self.is_aborted() {
             sleep(POLL_INTERVAL);
             if self.delivered() != delivered {
                 delivered = self.delivered();
@@ -127,7 +127,7 @@ impl RunCounters {
 
     /// Whether the outstanding deliveries exceed the window.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub fn is_window_full(&self) -> bool {
         self.published().saturating_mul(self.fanout) > self.delivered().saturating_add(self.window)
     }
 }
@@ -143,9 +143,9 @@ mod tests {
         counters.add_published(10);
         counters.await_capacity().unwrap();
         counters.add_published(1);
-        assert!(counters.is_full());
+        assert!(counters.is_window_full());
         counters.add_delivered(10);
-        assert!(!counters.is_full());
+        assert!(!counters.is_window_full());
     }
 
     #[test]
@@ -157,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn complete_is_known_only_when_all_is_published() {
+    fn completion_requires_the_expected_count() {
         let counters = RunCounters::new(1, 0);
         counters.add_delivered(5);
         assert!(!counters.is_complete() && !counters.is_expected_known());
-        counters.expect(6);
+        counters.set_expected(6);
         assert!(!counters.is_complete() && counters.is_expected_known());
         counters.add_delivered(1);
         assert!(counters.is_complete());

@@ -12,8 +12,8 @@ use crate::meter::Meter;
 use crate::mqtt::poll_delay::AckPollDelay;
 use crate::poll::{Interest, Poll, sleep};
 use crate::progress::Progress;
-use crate::receive::Received;
-use crate::threads::{await_all, per_thread};
+use crate::receive::ReceiverCounts;
+use crate::threads::{join_all, sockets_per_thread};
 
 /// State shared by the threads of a run.
 #[derive(Clone, Copy)]
@@ -34,10 +34,10 @@ impl FlowRunner<'_> {
         senders: &mut [S],
         receivers: &mut [R],
         send: impl Fn(&mut S) -> Result<u64> + Sync,
-        receive: impl Fn(&mut [R]) -> Result<Received> + Sync,
-    ) -> Result<(Meter, Vec<u64>, Vec<Received>)> {
+        receive: impl Fn(&mut [R]) -> Result<ReceiverCounts> + Sync,
+    ) -> Result<(Meter, Vec<u64>, Vec<ReceiverCounts>)> {
         let counters = self.counters;
-        let per_receiver = per_thread(receivers.len());
+        let per_receiver = sockets_per_thread(receivers.len());
         let show = || self.progress.set_position(counters.delivered());
         let (send, receive) = (&send, &receive);
         thread::scope(|scope| {
@@ -50,10 +50,10 @@ impl FlowRunner<'_> {
                 .iter_mut()
                 .map(|sender| scope.spawn(move || counters.abort_on_error(send(sender))))
                 .collect();
-            let published = await_all(sending, show);
-            counters.expect(counters.published() * counters.fanout());
+            let published = join_all(sending, show);
+            counters.set_expected(counters.published() * counters.fanout());
             // Report a receiver's error first: a disconnected receiver also makes the senders fail.
-            let received = await_all(receiving, show)?;
+            let received = join_all(receiving, show)?;
             Ok((meter, published?, received))
         })
     }
@@ -73,14 +73,14 @@ pub fn receive_all<C>(
     counters: &RunCounters,
     stream: impl Fn(&C) -> &TcpStream,
     mut read: impl FnMut(&mut C) -> Result<u64>,
-) -> Result<Received> {
+) -> Result<ReceiverCounts> {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     let count = clients.len();
     let mut poll = Poll::new()?;
     for (index, client) in clients.iter().enumerate() {
         poll.add(stream(client), index, Interest::Read)?;
     }
-    let mut received = Received {
+    let mut received = ReceiverCounts {
         counts: vec![0; count],
         last_at: Instant::now(),
     };

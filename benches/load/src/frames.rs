@@ -27,7 +27,7 @@ pub struct Message<'a> {
 }
 
 /// The largest message that is accepted, in bytes.
-pub const MAX_BYTES: usize = 64 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Parses the first frame of `buf` and returns it with its size, or `None` if it is incomplete.
 ///
@@ -83,7 +83,7 @@ fn parse_message<'a>(
         (Some(reply), Some(_), Some(subject), None) => (subject, reply),
         _ => bail!(bad()),
     };
-    if header_len > total || total > MAX_BYTES {
+    if header_len > total || total > MAX_MESSAGE_BYTES {
         bail!(bad());
     }
     let end = after_line + total;

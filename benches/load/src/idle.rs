@@ -12,10 +12,10 @@ use crate::kafka;
 use crate::meter::Meter;
 use crate::mqtt::{Client, Qos};
 use crate::poll::{sleep, sleep_until};
-use crate::progress::{Progress, TICK};
+use crate::progress::{PROGRESS_INTERVAL, Progress};
 use crate::protocol::Protocol;
 use crate::report::{self, Report, Unit};
-use crate::units::thousands;
+use crate::units::format_thousands;
 use crate::usage::resident_bytes;
 
 /// Measures the broker resources that idle connections use.
@@ -35,7 +35,7 @@ impl Idle {
     /// # Errors
     /// A connection cannot be opened.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
-        let before = memory(target)?;
+        let before = total_resident_bytes(target)?;
         let work = self.title();
         progress.begin(&work, Some(self.connections as u64));
         let started = Instant::now();
@@ -44,8 +44,8 @@ impl Idle {
         let meter = Meter::start(&target.server_pids)?;
         let until = meter.started + self.duration;
         progress.begin("holding", None);
-        while Instant::now() + TICK < until {
-            sleep(TICK);
+        while Instant::now() + PROGRESS_INTERVAL < until {
+            sleep(PROGRESS_INTERVAL);
             progress.set_position((self.connections - holder.closed_count()) as u64);
         }
         sleep_until(until);
@@ -63,7 +63,7 @@ impl Idle {
             held,
             open_seconds,
             resident_bytes_each: before
-                .zip(memory(target)?)
+                .zip(total_resident_bytes(target)?)
                 .map(|(before, after)| growth_per_item(before, after, held)),
         });
         Ok(report)
@@ -104,7 +104,7 @@ impl Idle {
     /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
-        format!("{} idle connections", thousands(self.connections as u64))
+        format!("{} idle connections", format_thousands(self.connections as u64))
     }
 }
 
@@ -112,7 +112,7 @@ impl Idle {
 ///
 /// # Errors
 /// A process has exited.
-pub fn memory(target: &Target) -> Result<Option<u64>> {
+pub fn total_resident_bytes(target: &Target) -> Result<Option<u64>> {
     let nodes: Result<Vec<u64>> = target.server_pids.iter().copied().map(resident_bytes).collect();
     Ok(Some(nodes?)
         .filter(|nodes| !nodes.is_empty())

@@ -37,7 +37,7 @@ impl Input {
     /// The read fails or the stream has ended.
     pub fn fill(&mut self, mut from: impl Read) -> io::Result<()> {
         if self.filled == self.bytes.len() {
-            let wanted = (self.bytes.len() * 2).clamp(1 << 10, 2 * frames::MAX_BYTES);
+            let wanted = (self.bytes.len() * 2).clamp(1 << 10, 2 * frames::MAX_MESSAGE_BYTES);
             self.bytes.resize(wanted, 0);
         }
         match from.read(&mut self.bytes[self.filled..])? {

@@ -6,21 +6,21 @@ use crate::Target;
 use crate::amqp;
 use crate::flow::Flow;
 use crate::idle::Idle;
+use crate::jetstream::JetStreamBenchmark;
 use crate::kafka;
 use crate::latency::FixedRateLatency;
 use crate::listen::Listen;
 use crate::mqtt;
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::request::Requests;
-use crate::stored::Stored;
+use crate::request::RequestReply;
 
 /// A configured benchmark.
 #[derive(Clone, Debug)]
 pub enum Job {
     Flow(Flow),
     Mqtt(mqtt::Flow),
-    MqttCross(mqtt::CrossProtocol),
+    MqttCrossProtocol(mqtt::CrossProtocol),
     MqttOffline(mqtt::Offline),
     Amqp(amqp::Flow),
     AmqpBacklog(amqp::Backlog),
@@ -28,10 +28,10 @@ pub enum Job {
     AmqpIdleQueues(amqp::IdleQueues),
     Kafka(kafka::Flow),
     Listen(Listen),
-    Requests(Requests),
+    Requests(RequestReply),
     Latency(FixedRateLatency),
     Idle(Idle),
-    Stored(Stored),
+    JetStream(JetStreamBenchmark),
 }
 
 impl Job {
@@ -43,7 +43,7 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.run(target, progress),
             Self::Mqtt(flow) => flow.run(target, progress),
-            Self::MqttCross(cross) => cross.run(target, progress),
+            Self::MqttCrossProtocol(cross) => cross.run(target, progress),
             Self::MqttOffline(offline) => offline.run(target, progress),
             Self::Amqp(flow) => flow.run(target, progress),
             Self::AmqpBacklog(backlog) => backlog.run(target, progress),
@@ -54,7 +54,7 @@ impl Job {
             Self::Requests(requests) => requests.run(target, progress),
             Self::Latency(latency) => latency.run(target, progress),
             Self::Idle(idle) => idle.run(target, progress),
-            Self::Stored(stored) => stored.run(target, progress),
+            Self::JetStream(stored) => stored.run(target, progress),
         }
     }
 
@@ -64,7 +64,7 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.title(),
             Self::Mqtt(flow) => flow.title(),
-            Self::MqttCross(cross) => cross.title(),
+            Self::MqttCrossProtocol(cross) => cross.title(),
             Self::MqttOffline(offline) => offline.title(),
             Self::Amqp(flow) => flow.title(),
             Self::AmqpBacklog(backlog) => backlog.title(),
@@ -75,7 +75,7 @@ impl Job {
             Self::Requests(requests) => requests.title(),
             Self::Latency(latency) => latency.title(),
             Self::Idle(idle) => idle.title(),
-            Self::Stored(stored) => stored.title(),
+            Self::JetStream(stored) => stored.title(),
         }
     }
 }

@@ -19,11 +19,11 @@ use crate::frames::Frame;
 use crate::input::LARGE_INPUT_BYTES;
 use crate::meter::Meter;
 use crate::poll::{Interest, Poll, sleep, sleep_until};
-use crate::progress::{Progress, TICK};
+use crate::progress::{PROGRESS_INTERVAL, Progress};
 use crate::publish::Stop;
 use crate::report::{Latency, Report, histogram};
 use crate::routes;
-use crate::units::{saturating_nanos, thousands};
+use crate::units::{format_thousands, saturating_nanos};
 
 /// Measures publish-to-delivery latency at a fixed rate.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub struct FixedRateLatency {
 }
 
 /// Size of the timestamp at the start of the payload.
-const STAMP_BYTES: usize = 8;
+const TIMESTAMP_BYTES: usize = 8;
 
 impl FixedRateLatency {
     /// Runs the benchmark once.
@@ -51,8 +51,8 @@ impl FixedRateLatency {
     /// The server refuses or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         ensure!(
-            self.payload_bytes >= STAMP_BYTES,
-            "latency needs a payload of at least {STAMP_BYTES} B"
+            self.payload_bytes >= TIMESTAMP_BYTES,
+            "latency needs a payload of at least {TIMESTAMP_BYTES} B"
         );
         ensure!(
             self.publishers > 0 && self.subscribers > 0,
@@ -66,8 +66,8 @@ impl FixedRateLatency {
         let subscribe = format!("SUB {} 1\r\n", self.subject).into_bytes();
         let mut subscribers = Connection::open_many(target, self.subscribers, |_| subscribe.clone(), |_| ())?;
         let mut publishers = Connection::open_many(target, self.publishers, |_| vec![], |_| ())?;
-        routes::await_all(target)?;
-        let each = self.messages_each();
+        routes::await_propagation(target)?;
+        let each = self.messages_per_publisher();
         let expected = each * (self.publishers * self.subscribers) as u64;
         let mut report = Report {
             work: self.title(),
@@ -78,7 +78,7 @@ impl FixedRateLatency {
         };
         progress.begin(&report.work, Some(expected));
         let counters = RunCounters::new(self.subscribers as u64, u64::MAX);
-        counters.expect(expected);
+        counters.set_expected(expected);
         let meter = Meter::start(&target.server_pids)?;
         let epoch = meter.started;
         let (delays, received) = thread::scope(|scope| {
@@ -96,7 +96,7 @@ impl FixedRateLatency {
                 })
                 .collect();
             while !listener.is_finished() {
-                sleep(TICK);
+                sleep(PROGRESS_INTERVAL);
                 progress.set_position(counters.delivered());
             }
             let received = listener.join().map_err(|_| anyhow!("a thread panicked"))?;
@@ -123,7 +123,7 @@ impl FixedRateLatency {
             payload_bytes,
             ..
         } = self;
-        let rate = thousands(self.rate);
+        let rate = format_thousands(self.rate);
         format!("latency {publishers}:{subscribers}, {payload_bytes} B at {rate}/s")
     }
 
@@ -131,7 +131,7 @@ impl FixedRateLatency {
         Duration::from_secs(self.publishers as u64) / u32::try_from(self.rate).unwrap_or(u32::MAX)
     }
 
-    fn messages_each(&self) -> u64 {
+    fn messages_per_publisher(&self) -> u64 {
         match self.stop {
             Stop::AfterMessages(messages) => messages,
             Stop::After(time) => (saturating_nanos(time) / saturating_nanos(self.interval()).max(1)).max(1),
@@ -150,9 +150,9 @@ impl FixedRateLatency {
             epoch,
             offset,
             interval: self.interval(),
-            count: self.messages_each(),
+            count: self.messages_per_publisher(),
             message,
-            stamp_at,
+            timestamp_offset: stamp_at,
         }
     }
 }
@@ -165,7 +165,7 @@ struct Schedule {
     interval: Duration,
     count: u64,
     message: Vec<u8>,
-    stamp_at: usize,
+    timestamp_offset: usize,
 }
 
 impl Schedule {
@@ -175,9 +175,10 @@ impl Schedule {
     }
 
     fn append(&self, number: u64, out: &mut Vec<u8>) {
-        let start = out.len() + self.stamp_at;
+        let start = out.len() + self.timestamp_offset;
         out.extend_from_slice(&self.message);
-        out[start..start + STAMP_BYTES].copy_from_slice(&saturating_nanos(self.due(number)).to_le_bytes());
+        out[start..start + TIMESTAMP_BYTES]
+            .copy_from_slice(&saturating_nanos(self.due(number)).to_le_bytes());
     }
 }
 
@@ -236,7 +237,7 @@ fn listen(subscribers: &mut [Connection], epoch: Instant, counters: &RunCounters
             input.drain(|frame| {
                 match frame {
                     Frame::Message(message) => {
-                        let due = read_stamp(message.payload)
+                        let due = read_timestamp(message.payload)
                             .context("received a message from outside this benchmark")?;
                         received.samples.saturating_record(now.saturating_sub(due));
                     }
@@ -254,9 +255,9 @@ fn listen(subscribers: &mut [Connection], epoch: Instant, counters: &RunCounters
     Ok(received)
 }
 
-fn read_stamp(payload: &[u8]) -> Option<u64> {
+fn read_timestamp(payload: &[u8]) -> Option<u64> {
     payload
-        .first_chunk::<STAMP_BYTES>()
+        .first_chunk::<TIMESTAMP_BYTES>()
         .map(|stamp| u64::from_le_bytes(*stamp))
 }
 
@@ -287,7 +288,7 @@ mod tests {
     #[test]
     fn publishers_share_the_rate_and_are_staggered() {
         let benchmark = benchmark(4, 1000);
-        assert_eq!(benchmark.messages_each(), 500);
+        assert_eq!(benchmark.messages_per_publisher(), 500);
         let epoch = Instant::now();
         let due = |index, number| benchmark.schedule(epoch, index).due(number);
         assert_eq!(due(0, 0), Duration::ZERO);
@@ -301,8 +302,8 @@ mod tests {
         let mut out = Vec::new();
         benchmark.schedule(Instant::now(), 0).append(7, &mut out);
         let payload = out.strip_prefix(b"PUB s 10\r\n").unwrap();
-        assert_eq!(read_stamp(payload), Some(7_000_000));
+        assert_eq!(read_timestamp(payload), Some(7_000_000));
         assert_eq!(payload.len(), 12);
-        assert_eq!(read_stamp(b"short"), None);
+        assert_eq!(read_timestamp(b"short"), None);
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::report::{BrokerUse, GeneratorUse, Report};
+use crate::report::{BrokerUsage, GeneratorUsage, Report};
 use crate::usage;
 
 /// Baseline readings from the start of a measurement.
@@ -68,13 +68,13 @@ impl Meter {
         report.seconds = seconds;
         report.per_second = count as f64 / seconds;
         report.megabytes_per_second = report.per_second * report.payload_bytes as f64 / 1e6;
-        report.generator = GeneratorUse {
+        report.generator = GeneratorUsage {
             cpu_ns_each: each(generator),
             cores: generator.as_secs_f64() / seconds,
         };
         if !self.broker.is_empty() {
-            let used = self.used()?;
-            report.broker = Some(BrokerUse {
+            let used = self.usage_since_start()?;
+            report.broker = Some(BrokerUsage {
                 nodes: self.broker.len() as u64,
                 cpu_ns_each: each(used.cpu),
                 cores: used.cpu.as_secs_f64() / seconds,
@@ -85,7 +85,7 @@ impl Meter {
         Ok(())
     }
 
-    fn used(&self) -> Result<TotalUsage> {
+    fn usage_since_start(&self) -> Result<TotalUsage> {
         let mut sum = TotalUsage {
             written_bytes: Some(0),
             ..TotalUsage::default()
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_meter_divides_by_the_count() {
+    fn rates_are_computed_from_count_and_duration() {
         let meter = Meter::start(&[]).unwrap();
         let mut report = Report {
             payload_bytes: 100,

@@ -54,4 +54,4 @@ impl Progress {
 }
 
 /// Interval between progress updates.
-pub const TICK: Duration = Duration::from_millis(50);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);

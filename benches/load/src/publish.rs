@@ -53,7 +53,7 @@ impl Publisher {
     }
 
     /// Lowers the byte limit so that publishing stops at the end of the partly written message.
-    fn stop_soon(&mut self) {
+    fn stop_at_message_boundary(&mut self) {
         let messages = self.sent_bytes.div_ceil(self.batch.message_len());
         self.limit_bytes = self.limit_bytes.min(messages * self.batch.message_len());
     }
@@ -105,7 +105,9 @@ pub fn run(publishers: &mut [Publisher], stop: Stop, counters: &RunCounters) -> 
     let mut busy = publishers.len();
     while busy > 0 && !counters.is_aborted() {
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            publishers.iter_mut().for_each(Publisher::stop_soon);
+            publishers
+                .iter_mut()
+                .for_each(Publisher::stop_at_message_boundary);
         }
         counters.await_capacity()?;
         let mut done = Vec::new();

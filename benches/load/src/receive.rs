@@ -51,7 +51,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The counts of one thread's subscribers.
 #[derive(Debug)]
-pub struct Received {
+pub struct ReceiverCounts {
     /// Bytes or messages per subscriber, depending on what the receiver counts.
     pub counts: Vec<u64>,
     /// Time of the last received data.
@@ -63,13 +63,13 @@ pub struct Received {
 ///
 /// # Errors
 /// The server closed a connection.
-pub fn count(
+pub fn count_bytes(
     streams: &[&TcpStream],
     message_len: u64,
     keep_alive_bytes: &[u8],
     max_delay: Duration,
     counters: &RunCounters,
-) -> Result<Received> {
+) -> Result<ReceiverCounts> {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     let mut poll = Poll::new()?;
     for (index, stream) in streams.iter().enumerate() {
@@ -77,7 +77,7 @@ pub fn count(
         poll.add(stream, index, Interest::Read)?;
     }
     let mut sink = vec![0; SINK_BYTES];
-    let mut received = Received {
+    let mut received = ReceiverCounts {
         counts: vec![0; streams.len()],
         last_at: Instant::now(),
     };
@@ -132,14 +132,14 @@ fn keep_alive(streams: &[&TcpStream], keep_alive_bytes: &[u8]) -> Result<()> {
 
 /// Delivered, lost and surplus messages of one or more subscribers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct DeliveryTally {
     pub delivered: u64,
     pub lost: u64,
     /// Deliveries beyond the expected number.
     pub surplus: u64,
 }
 
-impl Tally {
+impl DeliveryTally {
     /// Builds a tally from `bytes` received, given the size of a message and the `expected` message count. Server PINGs among
     /// the bytes are rounded away, as long as they total less than one message.
     #[must_use]
@@ -181,15 +181,15 @@ mod tests {
 
     #[test]
     fn tally_counts_loss_and_surplus_and_ignores_pings() {
-        let tally = |delivered, lost, surplus| Tally {
+        let tally = |delivered, lost, surplus| DeliveryTally {
             delivered,
             lost,
             surplus,
         };
-        assert_eq!(Tally::from_bytes(300, 30, 10), tally(10, 0, 0));
-        assert_eq!(Tally::from_bytes(306, 30, 10), tally(10, 0, 0));
-        assert_eq!(Tally::from_bytes(276, 30, 10), tally(9, 1, 0));
-        assert_eq!(Tally::from_bytes(336, 30, 10), tally(11, 0, 1));
+        assert_eq!(DeliveryTally::from_bytes(300, 30, 10), tally(10, 0, 0));
+        assert_eq!(DeliveryTally::from_bytes(306, 30, 10), tally(10, 0, 0));
+        assert_eq!(DeliveryTally::from_bytes(276, 30, 10), tally(9, 1, 0));
+        assert_eq!(DeliveryTally::from_bytes(336, 30, 10), tally(11, 0, 1));
         assert_eq!(tally(1, 2, 3).merge(tally(4, 5, 6)), tally(5, 7, 9));
     }
 }

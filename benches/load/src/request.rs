@@ -15,7 +15,7 @@ use crate::counters::{RunCounters, STALL_TIMEOUT};
 use crate::frames::Frame;
 use crate::meter::Meter;
 use crate::poll::sleep;
-use crate::progress::{Progress, TICK};
+use crate::progress::{PROGRESS_INTERVAL, Progress};
 use crate::publish::Stop;
 use crate::report::{Latency, Report, Unit, histogram};
 use crate::routes;
@@ -23,7 +23,7 @@ use crate::units::saturating_nanos;
 
 /// Measures request/reply throughput and latency.
 #[derive(Clone, Debug)]
-pub struct Requests {
+pub struct RequestReply {
     pub requesters: usize,
     /// Number of responders, which form one queue group.
     pub responders: usize,
@@ -35,7 +35,7 @@ pub struct Requests {
     pub background: Background,
 }
 
-impl Requests {
+impl RequestReply {
     /// Runs the benchmark once.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Requests {
         let _background = self.background.subscribe(target)?;
         let mut responders = self.connect_responders(target)?;
         let mut requesters = self.connect_requesters(target)?;
-        routes::await_all(target)?;
+        routes::await_propagation(target)?;
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,
@@ -100,7 +100,7 @@ impl Requests {
                 .map(|requester| scope.spawn(|| requester.run(self.stop, &counters)))
                 .collect();
             while requester_threads.iter().any(|thread| !thread.is_finished()) {
-                sleep(TICK);
+                sleep(PROGRESS_INTERVAL);
                 progress.set_position(counters.delivered());
             }
             let samples: Result<Vec<Samples>> = requester_threads.into_iter().map(join).collect();
@@ -162,7 +162,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 struct Request {
     bytes: Vec<u8>,
     /// Offset of the request number in the reply subject.
-    number_at: usize,
+    number_offset: usize,
     number: u64,
 }
 
@@ -177,7 +177,7 @@ impl Request {
         bytes.extend_from_slice(b"\r\n");
         Self {
             bytes,
-            number_at,
+            number_offset: number_at,
             number: 0,
         }
     }
@@ -185,7 +185,7 @@ impl Request {
     fn next(&mut self) -> &[u8] {
         self.number += 1;
         let mut rest = self.number;
-        for digit in self.bytes[self.number_at..][..NUMBER_DIGITS].iter_mut().rev() {
+        for digit in self.bytes[self.number_offset..][..NUMBER_DIGITS].iter_mut().rev() {
             // The remainder is a single digit, so it fits a `u8`.
             #[allow(clippy::cast_possible_truncation)]
             let value = (rest % 10) as u8;

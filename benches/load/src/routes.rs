@@ -22,7 +22,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// A node is unreachable, or the routes are not ready in time.
-pub fn await_all(target: &Target) -> Result<()> {
+pub fn await_propagation(target: &Target) -> Result<()> {
     if target.addresses.len() == 1 {
         return Ok(());
     }
@@ -96,7 +96,7 @@ impl Probes {
                     .fill(&connection.stream)
                     .context("connection lost")?;
                 connection.input.drain(|frame| {
-                    if let Some(from) = sender(&frame).and_then(|from| received.get_mut(from)) {
+                    if let Some(from) = probe_source_node(&frame).and_then(|from| received.get_mut(from)) {
                         *from = true;
                     }
                     Ok(())
@@ -107,7 +107,7 @@ impl Probes {
     }
 }
 
-fn sender(frame: &Frame<'_>) -> Option<usize> {
+fn probe_source_node(frame: &Frame<'_>) -> Option<usize> {
     let Frame::Message(message) = frame else {
         return None;
     };

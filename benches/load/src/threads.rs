@@ -5,15 +5,15 @@ use std::thread::{self, ScopedJoinHandle};
 use anyhow::{Result, anyhow};
 
 use crate::poll::sleep;
-use crate::progress::TICK;
+use crate::progress::PROGRESS_INTERVAL;
 
 /// Joins `threads`, calling `show` periodically while they run.
 ///
 /// # Errors
 /// A thread failed or panicked.
-pub fn await_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn()) -> Result<Vec<T>> {
+pub fn join_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn()) -> Result<Vec<T>> {
     while threads.iter().any(|thread| !thread.is_finished()) {
-        sleep(TICK);
+        sleep(PROGRESS_INTERVAL);
         show();
     }
     threads
@@ -30,7 +30,7 @@ pub fn await_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn
 /// Number of sockets per thread. Senders and receivers each get half as many threads as there are cores, because the broker
 /// needs CPU too.
 #[must_use]
-pub fn per_thread(sockets: usize) -> usize {
+pub fn sockets_per_thread(sockets: usize) -> usize {
     let threads = thread::available_parallelism()
         .map_or(1, |cores| cores.get() / 2)
         .max(1);

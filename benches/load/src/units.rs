@@ -53,20 +53,20 @@ fn split_unit(text: &str) -> (&str, &str) {
 /// An `N:M` argument: the number of publishers or requesters, and of subscribers or responders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientCounts {
-    pub from: usize,
-    pub to: usize,
+    pub senders: usize,
+    pub receivers: usize,
 }
 
 impl FromStr for ClientCounts {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let sides = text.split_once(':').and_then(|(from, to)| {
+        let sides = text.split_once(':').and_then(|(senders, receivers)| {
             let sides = Self {
-                from: from.parse().ok()?,
-                to: to.parse().ok()?,
+                senders: senders.parse().ok()?,
+                receivers: receivers.parse().ok()?,
             };
-            (sides.from > 0 && sides.to > 0).then_some(sides)
+            (sides.senders > 0 && sides.receivers > 0).then_some(sides)
         });
         sides.with_context(|| format!("{text:?} is not N:M with both at least 1"))
     }
@@ -74,7 +74,7 @@ impl FromStr for ClientCounts {
 
 /// Formats `1234567` as `1,234,567`.
 #[must_use]
-pub fn thousands(number: u64) -> String {
+pub fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -88,7 +88,7 @@ pub fn thousands(number: u64) -> String {
 
 /// Formats a rate compactly: `3.21M`, `7.90k`, `812`.
 #[must_use]
-pub fn rate(per_second: f64) -> String {
+pub fn format_rate(per_second: f64) -> String {
     match per_second {
         r if r >= 1e6 => format!("{:.2}M", r / 1e6),
         r if r >= 1e3 => format!("{:.2}k", r / 1e3),
@@ -98,7 +98,7 @@ pub fn rate(per_second: f64) -> String {
 
 /// Formats a time in a suitable unit: `480 ns`, `126 us`, `3.20 ms`, `1.50 s`.
 #[must_use]
-pub fn nanoseconds(ns: f64) -> String {
+pub fn format_nanos(ns: f64) -> String {
     match ns {
         ns if ns >= 1e9 => format!("{:.2} s", ns / 1e9),
         ns if ns >= 1e6 => format!("{:.2} ms", ns / 1e6),
@@ -168,7 +168,10 @@ mod tests {
     fn client_counts_are_two_positive_numbers() {
         assert_eq!(
             "8:16".parse::<ClientCounts>().unwrap(),
-            ClientCounts { from: 8, to: 16 }
+            ClientCounts {
+                senders: 8,
+                receivers: 16
+            }
         );
         for text in ["", "8", "8:", ":8", "0:1", "1:0", "a:b", "1:2:3"] {
             assert!(text.parse::<ClientCounts>().is_err(), "{text}");
@@ -177,18 +180,18 @@ mod tests {
 
     #[test]
     fn formats_counts_rates_and_times() {
-        assert_eq!(thousands(0), "0");
-        assert_eq!(thousands(999), "999");
-        assert_eq!(thousands(1000), "1,000");
-        assert_eq!(thousands(12_345_678), "12,345,678");
-        assert_eq!(rate(812.4), "812");
-        assert_eq!(rate(7_904.0), "7.90k");
-        assert_eq!(rate(3_214_000.0), "3.21M");
-        assert_eq!(nanoseconds(480.0), "480 ns");
-        assert_eq!(nanoseconds(1_480.0), "1.5 us");
-        assert_eq!(nanoseconds(126_400.0), "126 us");
-        assert_eq!(nanoseconds(3_200_000.0), "3.20 ms");
-        assert_eq!(nanoseconds(1_500_000_000.0), "1.50 s");
+        assert_eq!(format_thousands(0), "0");
+        assert_eq!(format_thousands(999), "999");
+        assert_eq!(format_thousands(1000), "1,000");
+        assert_eq!(format_thousands(12_345_678), "12,345,678");
+        assert_eq!(format_rate(812.4), "812");
+        assert_eq!(format_rate(7_904.0), "7.90k");
+        assert_eq!(format_rate(3_214_000.0), "3.21M");
+        assert_eq!(format_nanos(480.0), "480 ns");
+        assert_eq!(format_nanos(1_480.0), "1.5 us");
+        assert_eq!(format_nanos(126_400.0), "126 us");
+        assert_eq!(format_nanos(3_200_000.0), "3.20 ms");
+        assert_eq!(format_nanos(1_500_000_000.0), "1.50 s");
     }
 
     #[test]

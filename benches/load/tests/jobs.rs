@@ -8,12 +8,12 @@ mod stub;
 
 use std::time::Duration;
 
-use mainstem_load::flow::{Flow, Subjects, WINDOW_BYTES};
+use mainstem_load::flow::{DEFAULT_WINDOW_BYTES, Flow, Subjects};
 use mainstem_load::idle::Idle;
 use mainstem_load::latency::FixedRateLatency;
 use mainstem_load::progress::Progress;
 use mainstem_load::protocol::Protocol;
-use mainstem_load::request::Requests;
+use mainstem_load::request::RequestReply;
 use mainstem_load::{Background, Stop};
 
 use crate::stub::Fault;
@@ -25,12 +25,12 @@ fn flow(publishers: usize, subscribers: usize) -> Flow {
         subjects: Subjects::Pairs,
         queue_groups: 0,
         subject: "test".to_owned(),
-        spread: 1,
-        own_ids: false,
+        subjects_per_publisher: 1,
+        distinct_subscription_ids: false,
         payload_bytes: 100,
         stop: Stop::AfterMessages(1000),
         batch_bytes: 4096,
-        window_bytes: WINDOW_BYTES,
+        window_bytes: DEFAULT_WINDOW_BYTES,
         background: Background::NONE,
     }
 }
@@ -63,8 +63,8 @@ fn every_delivery_is_counted() {
     );
     check_flow(
         &Flow {
-            spread: 7,
-            own_ids: true,
+            subjects_per_publisher: 7,
+            distinct_subscription_ids: true,
             ..flow(2, 4)
         },
         4000,
@@ -133,7 +133,7 @@ fn server_errors_are_reported() {
 
 #[test]
 fn requests_are_answered() {
-    let requests = Requests {
+    let requests = RequestReply {
         requesters: 3,
         responders: 1,
         subject: "test".to_owned(),

@@ -14,7 +14,7 @@ use mainstem_core::{
 
 const SUBSCRIPTIONS: usize = 200_000;
 /// Messages per read batch.
-const BATCH: usize = 400;
+const BATCH_MESSAGES: usize = 400;
 
 fn match_subjects(criterion: &mut Criterion) {
     let interest = NodeInterest::default();
@@ -46,11 +46,11 @@ fn match_subjects(criterion: &mut Criterion) {
 }
 
 /// An encoder that writes only message bodies.
-struct Plain;
+struct BodyOnlyEncoder;
 
-static PLAIN: Plain = Plain;
+static BODY_ONLY_ENCODER: BodyOnlyEncoder = BodyOnlyEncoder;
 
-impl Encoder for Plain {
+impl Encoder for BodyOnlyEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, _id: &[u8]) {
         for entry in run.entries {
             out.extend_from_slice(run.bytes(entry.body));
@@ -67,9 +67,9 @@ impl Encoder for Plain {
 }
 
 /// A connection that discards all output.
-struct Sink;
+struct DiscardingConnection;
 
-impl ConnIo for Sink {
+impl ConnIo for DiscardingConnection {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         out.advance(out.pending(), pool);
     }
@@ -84,8 +84,8 @@ fn connect(worker: &Rc<Worker>) -> Rc<Conn> {
     let conn = Conn::new(
         node.next_conn_id(),
         node.accounts.global().id,
-        &PLAIN,
-        Box::new(Sink),
+        &BODY_ONLY_ENCODER,
+        Box::new(DiscardingConnection),
     );
     worker.add(&conn);
     conn
@@ -110,7 +110,7 @@ fn fan_out(node: &Node, recipients: usize, own_ids: bool, batches: u64) -> Durat
         let start = Instant::now();
         for _ in 0..batches {
             let mut batch = Publisher::new(worker, &publisher, &buffer, None);
-            for _ in 0..BATCH {
+            for _ in 0..BATCH_MESSAGES {
                 let published = batch.publish(&buffer[..10], b"", 0, &buffer[10..]);
                 assert!(published.is_ok(), "{published:?}");
             }
@@ -138,7 +138,7 @@ fn deliver(criterion: &mut Criterion) {
     assert!(threads.is_ok(), "{threads:?}");
     let mut group = criterion.benchmark_group("deliver 128 B");
     for (recipients, own_ids) in [(1, false), (100, false), (100, true), (1000, false)] {
-        group.throughput(Throughput::Elements((BATCH * recipients) as u64));
+        group.throughput(Throughput::Elements((BATCH_MESSAGES * recipients) as u64));
         let name = format!("1:{recipients}{}", if own_ids { ", own ids" } else { "" });
         group.bench_function(name, |bencher| {
             bencher.iter_custom(|batches| fan_out(&node, recipients, own_ids, batches));

@@ -148,7 +148,7 @@ impl Discovery {
             // An incoming stream may be from a new node, so restart the round instead of waiting for slow addresses.
             let responses = tokio::select! {
                 responses = self.probe_all() => responses,
-                () = transport.stream_opened() => continue,
+                () = transport.wait_stream_opened() => continue,
             };
             let all_known = responses.iter().all(Option::is_some);
             self.publish_hello();
@@ -159,7 +159,7 @@ impl Discovery {
             };
             tokio::select! {
                 () = tokio::time::sleep(interval) => {}
-                () = transport.stream_opened() => {
+                () = transport.wait_stream_opened() => {
                     interval = PROBE_INTERVAL;
                     if all_known {
                         // All configured addresses have responded, so a new node must be at another one.
@@ -176,7 +176,7 @@ impl Discovery {
         let mut probes = JoinSet::new();
         for (at, address) in self.addresses.iter().cloned().enumerate() {
             let transport = Arc::clone(&self.transport);
-            probes.spawn(async move { (at, transport.hello(&address, PROBE_TIMEOUT).await.ok()) });
+            probes.spawn(async move { (at, transport.request_hello(&address, PROBE_TIMEOUT).await.ok()) });
         }
         let mut responses = vec![None; self.addresses.len()];
         let soon = Instant::now() + PROMPT_RESPONSE_TIME;
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_come_one_after_the_other_agree() {
+    fn nodes_started_one_by_one_agree_on_the_bootstrap_node() {
         let mut votes: BTreeMap<NodeId, Vote> = BTreeMap::new();
         let mut begun = None;
         for new in [5, 4, 3, 2, 1, 1, 1] {

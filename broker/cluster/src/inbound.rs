@@ -15,11 +15,11 @@ use crate::codec::{Malformed, Record, Status, decode};
 pub(crate) struct Inbound {
     state: State,
     /// Messages received since the peer opened its link.
-    count: u64,
+    received_messages: u64,
     fence_guard: Arc<FenceGuard>,
     /// The interest received so far during a resynchronization. Earlier interest is kept until that completes, so that no
     /// subscription is missing in between.
-    resynced: Option<HashSet<InterestKey>>,
+    resynced_interest: Option<HashSet<InterestKey>>,
 }
 
 /// A peer's client URLs of one kind.
@@ -74,7 +74,7 @@ impl Inbound {
         let had_interest = peer.traffic().interest_entries > 0;
         *self = Self {
             state: State::Open,
-            resynced: had_interest.then(HashSet::new),
+            resynced_interest: had_interest.then(HashSet::new),
             ..Self::default()
         };
     }
@@ -95,9 +95,9 @@ impl Inbound {
         if self.state == State::Refused {
             return Ok(());
         }
-        self.count += 1;
+        self.received_messages += 1;
         let is_open = self.is_open();
-        let resynced = &mut self.resynced;
+        let resynced = &mut self.resynced_interest;
         let mut is_complete = false;
         let mut arrival = peer.inbound_batch();
         let decoded = decode(message, &mut |record| match record {
@@ -114,7 +114,7 @@ impl Inbound {
             Record::InterestComplete => is_complete = true,
         });
         arrival.finish(Arc::clone(&self.fence_guard));
-        if let Some(resynced) = self.resynced.take_if(|_| is_complete && is_open) {
+        if let Some(resynced) = self.resynced_interest.take_if(|_| is_complete && is_open) {
             peer.retain_interest(&|interest| resynced.contains(&key(interest)));
         }
         if decoded.is_err() {
@@ -125,10 +125,10 @@ impl Inbound {
     }
 
     /// Answers a fence once its `count` messages have been handled, or requests a resync if any are missing.
-    pub(crate) fn fence(&mut self, count: u64, responder: Responder) {
+    pub(crate) fn on_fence(&mut self, received_messages: u64, responder: Responder) {
         match self.state {
             State::Refused => responder.send(Status::Refused.encode()),
-            State::Open if self.count == count => {
+            State::Open if self.received_messages == received_messages => {
                 let fence_guard = std::mem::take(&mut self.fence_guard);
                 *fence_guard.0.lock() = Some(responder);
             }

@@ -26,7 +26,7 @@ pub use bootstrap::{Decision, Discovery};
 pub use cluster::{Cluster, Options};
 /// Exported only for the fuzz target; cargo-fuzz sets this flag.
 #[cfg(fuzzing)]
-pub use codec::hear;
+pub use codec::check_round_trips;
 pub use mainstem_transport::NodeId;
 pub use probe::{RunningPeers, probe_peers};
 pub use snapshot::PeerSnapshot;

@@ -173,7 +173,7 @@ impl Link {
                     self.interest_requested.notify_one();
                 }
             }
-            Ok(Request::Fence { count }) => self.inbound().fence(count, responder),
+            Ok(Request::Fence { count }) => self.inbound().on_fence(count, responder),
             Err(error) => {
                 tracing::warn!(
                     peer = self.id,
@@ -195,7 +195,7 @@ impl Link {
         let mut was_linked = false;
         let mut is_logged = false;
         while connected.wait_for(|connected| *connected).await.is_ok() {
-            let (end, is_linked) = self.run_once(peer, &shared, was_linked).await;
+            let (end, is_linked) = self.open_and_run(peer, &shared, was_linked).await;
             was_linked = is_linked && matches!(end, LinkEnd::Resync(_));
             if is_linked {
                 (delay, is_logged) = (REOPEN_BACKOFF.0, false);
@@ -216,7 +216,7 @@ impl Link {
     }
 
     /// Opens the link and runs it until it fails. Returns the reason, and whether it had opened.
-    async fn run_once(&self, peer: &Peer, shared: &Shared, was_linked: bool) -> (LinkEnd, bool) {
+    async fn open_and_run(&self, peer: &Peer, shared: &Shared, was_linked: bool) -> (LinkEnd, bool) {
         let mut outgoing = match Outgoing::open(self, shared).await {
             Ok(outgoing) => outgoing,
             Err(end) => return (end, false),
@@ -274,10 +274,10 @@ impl Link {
     ) -> Result<(), LinkEnd> {
         let mut packer = Packer::default();
         packer.urls(&urls.borrow_and_update(), outgoing.supports_websocket_urls());
-        peer.visit_own(&mut |interest| packer.interest(interest));
+        peer.visit_local_interest(&mut |interest| packer.interest(interest));
         packer.interest_complete();
         outgoing.send_all(&mut packer).await?;
-        outgoing.fence();
+        outgoing.send_fence();
         Ok(())
     }
 
@@ -294,15 +294,15 @@ impl Link {
             tokio::select! {
                 () = disconnected(&mut connected) => return Err(LinkEnd::Disconnected),
                 // The fence's response shows whether the peer really needs a resync.
-                () = self.interest_requested.notified() => outgoing.fence(),
-                answered = outgoing.wait_for_ack(), if outgoing.has_fence() => answered?,
+                () = self.interest_requested.notified() => outgoing.send_fence(),
+                answered = outgoing.wait_for_ack(), if outgoing.has_pending_fence() => answered?,
                 _ = urls.changed() => {
                     packer.urls(&urls.borrow_and_update(), outgoing.supports_websocket_urls());
                     outgoing.send_all(&mut packer).await?;
                 }
                 _ = keepalive.tick() => {
-                    if !outgoing.has_fence() {
-                        outgoing.fence();
+                    if !outgoing.has_pending_fence() {
+                        outgoing.send_fence();
                     }
                 }
                 () = poll_fn(|cx| peer.poll_take(cx, &mut |message| packer.message(message))),

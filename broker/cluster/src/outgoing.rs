@@ -52,7 +52,7 @@ pub(crate) struct Outgoing<'a> {
     link: &'a Link,
     shared: &'a Shared,
     /// Messages sent since the link opened.
-    count: u64,
+    sent_messages: u64,
     /// Bytes sent since the last fence.
     unfenced_bytes: usize,
     /// Bytes sent that no fence response has acknowledged.
@@ -77,7 +77,7 @@ impl<'a> Outgoing<'a> {
         Ok(Self {
             link,
             shared,
-            count: 0,
+            sent_messages: 0,
             unfenced_bytes: 0,
             unacked_bytes: 0,
             fences: VecDeque::new(),
@@ -94,7 +94,7 @@ impl<'a> Outgoing<'a> {
         self.unacked_bytes < self.shared.options.window_bytes
     }
 
-    pub(crate) fn has_fence(&self) -> bool {
+    pub(crate) fn has_pending_fence(&self) -> bool {
         !self.fences.is_empty()
     }
 
@@ -121,19 +121,22 @@ impl<'a> Outgoing<'a> {
                 sent => break sent?,
             }
         }
-        self.count += 1;
+        self.sent_messages += 1;
         self.unfenced_bytes += bytes;
         self.unacked_bytes += bytes;
         self.link.set_unacked_bytes(self.unacked_bytes);
         if self.unfenced_bytes >= self.shared.options.window_bytes / 4 {
-            self.fence();
+            self.send_fence();
         }
         Ok(())
     }
 
     /// Sends a fence that covers all messages sent so far.
-    pub(crate) fn fence(&mut self) {
-        let request = Request::Fence { count: self.count }.encode();
+    pub(crate) fn send_fence(&mut self) {
+        let request = Request::Fence {
+            count: self.sent_messages,
+        }
+        .encode();
         let timeout = self.shared.options.response_timeout;
         let (transport, to) = (Arc::clone(&self.shared.transport), self.link.id());
         let mut call = transport.call(to, Service::Live, request.clone(), timeout);
@@ -161,14 +164,14 @@ impl<'a> Outgoing<'a> {
     /// Waits for the response to the oldest fence, and releases its bytes from the window. Cancel-safe.
     pub(crate) async fn wait_for_ack(&mut self) -> Result<(), LinkEnd> {
         let response = poll_fn(|cx| match self.fences.front_mut() {
-            Some(fence) => fence.response.as_mut().poll(cx),
+            Some(send_fence) => send_fence.response.as_mut().poll(cx),
             None => std::task::Poll::Pending,
         });
         check_status(&response.await?)?;
-        if let Some(fence) = self.fences.pop_front() {
-            self.unacked_bytes -= fence.bytes;
+        if let Some(send_fence) = self.fences.pop_front() {
+            self.unacked_bytes -= send_fence.bytes;
             self.link.set_unacked_bytes(self.unacked_bytes);
-            self.link.set_rtt(fence.sent_at.elapsed());
+            self.link.set_rtt(send_fence.sent_at.elapsed());
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub async fn probe_peers(
         .map(|address| {
             let (transport, address) = (Arc::clone(transport), address.clone());
             tokio::spawn(async move {
-                let hello = transport.hello(&address, timeout).await.ok()?;
+                let hello = transport.request_hello(&address, timeout).await.ok()?;
                 Some((address, hello))
             })
         })

@@ -32,7 +32,7 @@ async fn messages_are_sent_once_to_each_interested_node() {
     .await;
     publisher.publish("orders.new", "", "body", 100);
     for subscriber in &mut subscribers {
-        assert_eq!(subscriber.received(500).await, b"body\n".repeat(100));
+        assert_eq!(subscriber.wait_for_bytes(500).await, b"body\n".repeat(100));
     }
     for id in [2, 3] {
         let peer = nodes[0].peer(id);
@@ -56,9 +56,9 @@ async fn request_never_overtakes_its_reply_subscription() {
         let name = format!("_INBOX.{number}");
         inbox.subscribe(&name, None);
         requester.publish("service", &name, "q", 1);
-        service.received(2 * (number + 1)).await;
+        service.wait_for_bytes(2 * (number + 1)).await;
         replier.publish(&name, "", "a", 1);
-        assert_eq!(inbox.received(2).await, b"a\n");
+        assert_eq!(inbox.wait_for_bytes(2).await, b"a\n");
         inbox.unsubscribe_all();
     }
 }
@@ -76,15 +76,15 @@ async fn queue_group_gets_each_message_once_and_prefers_local_members() {
     .await;
     let publisher = nodes[0].client(1);
     publisher.publish("work", "", "x", 1000);
-    let lines = || members.iter().map(common::Client::lines).sum::<usize>();
+    let lines = || members.iter().map(common::Client::received_count).sum::<usize>();
     wait_until(|| lines() == 1000).await;
     assert!(
-        members.iter().all(|member| member.lines() > 350),
+        members.iter().all(|member| member.received_count() > 350),
         "spread over both nodes"
     );
     let mut local = nodes[0].subscriber(0, "work", Some("g"));
     publisher.publish("work", "", "x", 100);
-    local.received(200).await;
+    local.wait_for_bytes(200).await;
     assert_eq!(lines(), 1000);
 }
 
@@ -124,7 +124,7 @@ async fn interest_is_removed_on_shutdown_and_restored_on_restart() {
     publisher.publish("b", "r", "x", 1);
     publisher.wait_no_responders(1).await;
     publisher.publish("a", "", "x", 1);
-    survivor.received(2).await;
+    survivor.wait_for_bytes(2).await;
     assert!(!nodes[0].peer(3).is_up);
 
     let again = Member::start(3, TcpListener::bind(address).unwrap());
@@ -133,7 +133,7 @@ async fn interest_is_removed_on_shutdown_and_restored_on_restart() {
     join(&nodes).await;
     nodes[0].wait_interest("b", true).await;
     publisher.publish("b", "", "y", 1);
-    assert_eq!(subscriber.received(2).await, b"y\n");
+    assert_eq!(subscriber.wait_for_bytes(2).await, b"y\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,7 +169,7 @@ async fn large_interest_and_large_messages_arrive() {
     wait_until(|| nodes[0].peer(2).traffic.interest_entries == 20_002).await;
     let publisher = nodes[0].client(0);
     publisher.publish(&deep, "", "x", 1);
-    deep_subscriber.received(2).await;
+    deep_subscriber.wait_for_bytes(2).await;
     // A resync traverses all interest, and must include the deep filter.
     nodes[1].cluster.set_peers(BTreeMap::new());
     join(&nodes).await;
@@ -177,13 +177,16 @@ async fn large_interest_and_large_messages_arrive() {
     deep_subscriber.unsubscribe_all();
     // Send a message larger than both the window and the peer's queue limit.
     publisher.publish("large", "", "x", 1);
-    subscriber.received(2).await;
+    subscriber.wait_for_bytes(2).await;
     let since = nodes[0].peer(2).opened_at;
     let body = "x".repeat(40 << 20);
     publisher.publish("large", "", &body, 1);
-    assert_eq!(subscriber.received(body.len() + 3).await.len(), body.len() + 3);
+    assert_eq!(
+        subscriber.wait_for_bytes(body.len() + 3).await.len(),
+        body.len() + 3
+    );
     publisher.publish("large", "", "x", 1);
-    subscriber.received(body.len() + 5).await;
+    subscriber.wait_for_bytes(body.len() + 5).await;
     assert_eq!(nodes[0].peer(2).opened_at, since, "the same link");
     many.unsubscribe_all();
     wait_until(|| nodes[0].peer(2).traffic.interest_entries == 1).await;
@@ -209,7 +212,7 @@ async fn hung_peer_causes_drops_instead_of_unbounded_buffering() {
     wait_until(|| nodes[0].peer(2).traffic.pending_bytes == 0).await;
     let before = nodes[0].peer(2).traffic.out_msgs as usize;
     publisher.publish("a", "", &body, 1);
-    subscriber.received((before + 1) * 1001).await;
+    subscriber.wait_for_bytes((before + 1) * 1001).await;
     assert_eq!(nodes[0].peer(2).traffic.dropped_msgs, peer.traffic.dropped_msgs);
 }
 
@@ -238,7 +241,7 @@ async fn interest_is_never_missing_during_a_resync() {
     while nodes[1].peer(1).traffic.interest_entries != 40_001 || account.has_interest(b"gone") {
         requester.publish("old", "r", "x", 1);
         requests += 1;
-        old.received(2 * requests).await;
+        old.wait_for_bytes(2 * requests).await;
     }
 }
 
@@ -368,8 +371,8 @@ async fn forwarded_runs_and_injections_arrive() {
     nodes[0].wait_interest("inbox", true).await;
     let mut injection = Injection::new(&account);
     injection.push(b"inbox", b"other.subject", b"", b"", b"x");
-    assert_eq!(nodes[0].node.inject(injection).reached, 1);
-    assert_eq!(subscriber.received(2).await, b"x\n");
+    assert_eq!(nodes[0].node.inject(injection).messages_with_recipients, 1);
+    assert_eq!(subscriber.wait_for_bytes(2).await, b"x\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

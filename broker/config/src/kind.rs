@@ -97,7 +97,7 @@ impl Kind {
             },
             Self::Count { min, max } => {
                 let number = is_digits(text).then(|| text.parse::<u64>().unwrap_or(u64::MAX));
-                bounded(
+                check_bounds(
                     number.ok_or_else(|| format!("{text:?} is not a count"))?,
                     *min,
                     *max,
@@ -105,18 +105,20 @@ impl Kind {
                 )
             }
             Self::Size { min, max } => {
-                let bytes = units::parse_size(text).map_err(|error| explain(&error, text, "size"))?;
-                bounded(bytes, *min, *max, text)
+                let bytes =
+                    units::parse_size(text).map_err(|error| describe_quantity_error(&error, text, "size"))?;
+                check_bounds(bytes, *min, *max, text)
             }
             Self::Duration { min, max } => {
-                let ms = units::parse_duration_ms(text).map_err(|error| explain(&error, text, "duration"))?;
-                bounded(ms, *min, *max, text)
+                let ms = units::parse_duration_ms(text)
+                    .map_err(|error| describe_quantity_error(&error, text, "duration"))?;
+                check_bounds(ms, *min, *max, text)
             }
             Self::ChoiceOrDuration { words, .. } if words.contains(&text) => Ok(Value::Text(text.to_owned())),
             Self::ChoiceOrDuration { min, max, .. } => {
                 let ms = units::parse_duration_ms(text)
-                    .map_err(|error| explain(&error, text, "choice or duration"))?;
-                bounded(ms, *min, *max, text)
+                    .map_err(|error| describe_quantity_error(&error, text, "choice or duration"))?;
+                check_bounds(ms, *min, *max, text)
             }
         }
     }
@@ -126,7 +128,7 @@ impl Kind {
         match self {
             Self::Switch => "true, false".to_owned(),
             Self::Text(rule) => rule.allowed.to_owned(),
-            Self::Secret => secret::ALLOWED.to_owned(),
+            Self::Secret => secret::ALLOWED_DESCRIPTION.to_owned(),
             Self::Texts(rule) => format!("a list, each {}", rule.allowed),
             Self::Choice(words) => words.join(", "),
             Self::Port | Self::ProtocolPort => "1 to 65535, 0 for any free port, or off".to_owned(),
@@ -135,9 +137,9 @@ impl Kind {
                 let (min, max) = (units::print_size(*min), units::print_size(*max));
                 format!("{min} to {max}, in B, KiB, MiB, GiB, KB, MB or GB")
             }
-            Self::Duration { min, max } => durations(*min, *max),
+            Self::Duration { min, max } => describe_duration_range(*min, *max),
             Self::ChoiceOrDuration { words, min, max } => {
-                format!("{}, or {}", words.join(", "), durations(*min, *max))
+                format!("{}, or {}", words.join(", "), describe_duration_range(*min, *max))
             }
         }
     }
@@ -181,7 +183,7 @@ impl Kind {
     }
 
     /// Returns the type's name, for help text and the reference.
-    pub fn noun(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
             Self::Switch => "boolean",
             Self::Text(_) | Self::Secret => "string",
@@ -210,7 +212,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn bounded(number: u64, min: u64, max: u64, text: &str) -> Result<Value, String> {
+fn check_bounds(number: u64, min: u64, max: u64, text: &str) -> Result<Value, String> {
     if number < min {
         Err(format!("{text} is below the minimum"))
     } else if number > max {
@@ -220,7 +222,7 @@ fn bounded(number: u64, min: u64, max: u64, text: &str) -> Result<Value, String>
     }
 }
 
-fn durations(min: u64, max: u64) -> String {
+fn describe_duration_range(min: u64, max: u64) -> String {
     format!(
         "{} to {}, in ms, s, m or h",
         units::print_duration(min),
@@ -228,7 +230,7 @@ fn durations(min: u64, max: u64) -> String {
     )
 }
 
-fn explain(error: &BadQuantity, text: &str, noun: &str) -> String {
+fn describe_quantity_error(error: &BadQuantity, text: &str, noun: &str) -> String {
     match error {
         BadQuantity::NotANumber => format!("{text:?} is not a {noun}"),
         BadQuantity::NoUnit => format!("{text:?} has no unit"),

@@ -74,7 +74,7 @@ pub struct Setting {
 }
 
 /// A key that a flag can set.
-pub struct Settable {
+pub struct SettableKey {
     /// Dotted path.
     pub key: String,
     /// The key's dedicated flag, if any, without the leading dashes.
@@ -151,13 +151,13 @@ impl Sources {
                 options.data_dir = PathBuf::from(text);
             }
         }
-        let settables = settables().into_iter().map(|settable| settable.key);
+        let settables = settable_keys().into_iter().map(|settable| settable.key);
         let mut report = Report::new(settables.collect());
         let mut variables = Variables::new(&self.environment);
         if let Some(file) = &self.file {
             let text = read_file(file)?;
             match yaml::parse(&file.to_string_lossy(), &text) {
-                Ok(node) => read(node, &mut variables, &mut options, &mut report),
+                Ok(node) => read_document(node, &mut variables, &mut options, &mut report),
                 Err(problem) => return Err(LoadError::new(problem.to_string())),
             }
             report.add_lookalike_hints(&text);
@@ -169,7 +169,7 @@ impl Sources {
             options.admin.port = options.admin.port.or(default_port);
         }
         for Setting { flag, key, text } in &self.flags {
-            set(
+            set_key(
                 key,
                 text,
                 Origin::Flag(flag.clone()),
@@ -184,14 +184,14 @@ impl Sources {
         if report.is_clean() {
             close_ports(&mut options, &report);
             normalize(&mut options);
-            check::yield_default_ports(&mut options);
+            check::disable_apis_with_taken_default_ports(&mut options);
             for (key, warning) in topic_filters::translate(&mut options.auth) {
                 options
                     .warnings
                     .push(format!("{}: {key}: {warning}", report.origin(&key)));
             }
             users::load(&mut options.auth, &mut variables, &mut report);
-            if is_open(&options.auth) && report.is_given("auth.users") {
+            if is_auth_disabled(&options.auth) && report.is_given("auth.users") {
                 let origin = report.exact_origin("auth.users");
                 let warning = format!("{origin}: auth.users is empty: authentication is disabled");
                 options.warnings.push(warning);
@@ -201,7 +201,7 @@ impl Sources {
         }
         if !report.is_clean() {
             return Err(LoadError {
-                is_usage: report.is_only_flags(),
+                is_usage: report.has_only_flag_problems(),
                 lines: report.lines(),
             });
         }
@@ -223,7 +223,7 @@ impl Sources {
                         "{name} looks like a Kubernetes service link and is ignored"
                     ));
                 }
-                Some((_, key)) => set(
+                Some((_, key)) => set_key(
                     key,
                     text,
                     Origin::Environment(name.clone()),
@@ -269,8 +269,8 @@ pub fn man_page() -> String {
 }
 
 /// Every key that a flag can set, in the order of the table.
-pub fn settables() -> Vec<Settable> {
-    let settable = |leaf: leaves::LeafInfo<'_>| Settable {
+pub fn settable_keys() -> Vec<SettableKey> {
+    let settable = |leaf: leaves::LeafInfo<'_>| SettableKey {
         help: format!(
             "{} [{}] [default: {}]",
             leaf.doc,
@@ -278,7 +278,7 @@ pub fn settables() -> Vec<Settable> {
             leaf.default_behavior()
                 .map_or_else(|| leaf.kind.print(leaf.default), str::to_owned)
         ),
-        noun: leaf.kind.noun(),
+        noun: leaf.kind.type_name(),
         flag: leaf.flag,
         key: leaf.path,
     };
@@ -291,7 +291,7 @@ pub fn settables() -> Vec<Settable> {
 
 /// Suggests the key that is closest to `typo`.
 pub fn nearest_key(typo: &str) -> Option<String> {
-    let keys: Vec<String> = settables().into_iter().map(|settable| settable.key).collect();
+    let keys: Vec<String> = settable_keys().into_iter().map(|settable| settable.key).collect();
     suggest::nearest(typo, keys.iter().map(String::as_str)).map(str::to_owned)
 }
 
@@ -316,14 +316,14 @@ fn read_file(path: &Path) -> Result<String, LoadError> {
     mainstem_text::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
 }
 
-fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
+fn read_document(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
     if variables.expand(&mut node, "", report) {
         schema::read_section(table::ROOT, &node, "", options, report);
     }
 }
 
 /// Sets one key from a flag or variable, by reading it as a YAML document with only that key.
-fn set(
+fn set_key(
     key: &str,
     text: &str,
     origin: Origin,
@@ -343,7 +343,7 @@ fn set(
             body: Body::Map(vec![(name, inner)]),
         }
     });
-    read(node, variables, options, report);
+    read_document(node, variables, options, report);
     let unset = [
         ("token", had_token && options.auth.token.is_none()),
         ("users file", had_users && options.auth.users_file.is_none()),
@@ -355,7 +355,7 @@ fn set(
 }
 
 /// Whether authentication is disabled.
-pub fn is_open(auth: &AuthConfig) -> bool {
+pub fn is_auth_disabled(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
 }
 

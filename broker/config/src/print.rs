@@ -47,7 +47,7 @@ pub fn reference(entries: &[Entry]) -> String {
             out,
             "| `{}` | {}: {} | {} | {flag}{variable} | {}{unset} |",
             leaf.path,
-            leaf.kind.noun(),
+            leaf.kind.type_name(),
             leaf.kind.allowed(),
             default_of(&leaf),
             leaf.doc,
@@ -81,7 +81,7 @@ pub fn man_page(entries: &[Entry]) -> String {
         let _ = write!(
             text,
             " {}: {}.",
-            capitalized(leaf.kind.noun()),
+            capitalized(leaf.kind.type_name()),
             leaf.kind.allowed()
         );
         if leaf.default != &Value::Text(String::new()) {
@@ -129,26 +129,26 @@ impl Printer {
                 value,
                 default,
             } => {
-                self.doc(entry.doc);
-                self.bounds(kind, *unset, default);
+                self.print_doc(entry.doc);
+                self.print_allowed_values(kind, *unset, default);
                 self.line(&format!("{}: {}", entry.name, kind.print(value)));
             }
             Content::Section { present, entries } => {
-                self.doc(entry.doc);
+                self.print_doc(entry.doc);
                 self.commented_unless(*present, |printer| {
                     printer.line(&format!("{}:", entry.name));
                     printer.indented(1, entries);
                 });
             }
             Content::Records { records, sample } if records.is_empty() => {
-                self.doc(entry.doc);
+                self.print_doc(entry.doc);
                 self.commented_unless(false, |printer| {
                     printer.line(&format!("{}:", entry.name));
                     printer.record(sample);
                 });
             }
             Content::Records { records, .. } => {
-                self.doc(entry.doc);
+                self.print_doc(entry.doc);
                 self.line(&format!("{}:", entry.name));
                 let with_docs = self.with_docs;
                 for record in records {
@@ -188,7 +188,7 @@ impl Printer {
         self.commented_from = outer;
     }
 
-    fn doc(&mut self, text: &str) {
+    fn print_doc(&mut self, text: &str) {
         if !self.with_docs {
             return;
         }
@@ -206,15 +206,15 @@ impl Printer {
         self.comment(&line);
     }
 
-    fn bounds(&mut self, kind: &Kind, unset: Option<&str>, default: &Value) {
-        let mut text = format!("{}: {}.", capitalized(kind.noun()), kind.allowed());
+    fn print_allowed_values(&mut self, kind: &Kind, unset: Option<&str>, default: &Value) {
+        let mut text = format!("{}: {}.", capitalized(kind.type_name()), kind.allowed());
         if let Some(unset) = unset {
             let _ = write!(text, " {}: {unset}.", kind.unset_word());
         }
         if default != &Value::Text(String::new()) {
             let _ = write!(text, " Default {}.", kind.print(default));
         }
-        self.doc(&text);
+        self.print_doc(&text);
     }
 
     fn comment(&mut self, text: &str) {

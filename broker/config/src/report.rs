@@ -39,7 +39,7 @@ impl Report {
     }
 
     /// Records a problem.
-    pub fn problem(&mut self, origin: &Origin, key: impl Into<String>, text: impl Into<String>) {
+    pub fn add_problem(&mut self, origin: &Origin, key: impl Into<String>, text: impl Into<String>) {
         self.problems.push(Problem {
             origin: origin.clone(),
             key: key.into(),
@@ -48,9 +48,9 @@ impl Report {
     }
 
     /// Records a problem at the location where `key` was set.
-    pub fn problem_of(&mut self, key: &str, text: impl Into<String>) {
+    pub fn problem_at_key(&mut self, key: &str, text: impl Into<String>) {
         let origin = self.origin(key);
-        self.problem(&origin, key, text);
+        self.add_problem(&origin, key, text);
     }
 
     /// Records where a value was set; the last source wins.
@@ -108,7 +108,7 @@ impl Report {
             if let Origin::File { line, .. } = problem.origin
                 // Skip problems that already name the character.
                 && !problem.text.contains("(U+")
-                && let Some(found) = lookalike::in_line(file, line)
+                && let Some(found) = lookalike::describe_in_line(file, line)
             {
                 problem.text.push_str("; ");
                 problem.text.push_str(&found);
@@ -125,7 +125,7 @@ impl Report {
     }
 
     /// Whether every problem comes from a flag.
-    pub fn is_only_flags(&self) -> bool {
+    pub fn has_only_flag_problems(&self) -> bool {
         self.problems
             .iter()
             .all(|problem| matches!(problem.origin, Origin::Flag(_)))

@@ -183,13 +183,13 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
             describe_node(node),
             names.join(", ")
         );
-        return report.problem(&node.origin, path, text);
+        return report.add_problem(&node.origin, path, text);
     };
     for (name, child) in pairs {
         let path = join(path, &name.text);
         let aliased = super::aliases::resolve(&path).and_then(|key| key.rsplit('.').next());
         if let Some(key) = aliased.filter(|key| pairs.iter().any(|(other, _)| other.text == *key)) {
-            report.problem(
+            report.add_problem(
                 &name.origin,
                 path,
                 format!("an alias of {key}, which is also set"),
@@ -197,7 +197,7 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
             continue;
         }
         match keys.iter().find(|key| key.name == aliased.unwrap_or(&name.text)) {
-            None => report.problem(&name.origin, path, unknown_key(keys, &name.text, report)),
+            None => report.add_problem(&name.origin, path, unknown_key_message(keys, &name.text, report)),
             Some(Key {
                 shape: Shape::Tree(tree),
                 ..
@@ -250,7 +250,7 @@ impl<T, U> Tree<T> for Records<T, U> {
                 "{} is not a list; allowed: a list of mappings",
                 describe_node(node)
             );
-            return report.problem(&node.origin, path, text);
+            return report.add_problem(&node.origin, path, text);
         };
         for (index, item) in items.iter().enumerate() {
             let path = format!("{path}[{index}]");
@@ -263,7 +263,7 @@ impl<T, U> Tree<T> for Records<T, U> {
                 continue;
             }
             if let Err((key, text)) = (self.push)(into, record) {
-                report.problem_of(&join(&path, key), text);
+                report.problem_at_key(&join(&path, key), text);
             }
         }
     }
@@ -292,19 +292,19 @@ fn read_leaf<T>(leaf: &Leaf<T>, node: &Node, path: &str, into: &mut T, report: &
             if leaf.unset.is_some() && !matches!(leaf.kind, Kind::Port) {
                 allowed = format!("{allowed}, or {}", leaf.kind.unset_word());
             }
-            report.problem(&node.origin, path, format!("{error}; allowed: {allowed}"));
+            report.add_problem(&node.origin, path, format!("{error}; allowed: {allowed}"));
         }
     }
 }
 
 fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node, String)> {
-    if let Some(error) = node.lookalike() {
+    if let Some(error) = node.describe_lookalike() {
         return Err((node, error));
     }
     let wrong_type = |node: &'n Node| {
         (
             node,
-            format!("{} is not a {}", describe_node(node), leaf.kind.noun()),
+            format!("{} is not a {}", describe_node(node), leaf.kind.type_name()),
         )
     };
     match (&node.body, &leaf.kind) {
@@ -327,7 +327,7 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         (Body::Scalar { text, .. }, kind) => kind.read(text).map_err(|error| (node, error)),
         (Body::List(items), Kind::Texts(rule)) => {
             let read = |item: &'n Node| match &item.body {
-                Body::Scalar { text, .. } => match item.lookalike() {
+                Body::Scalar { text, .. } => match item.describe_lookalike() {
                     None => rule.read(text).map_err(|error| (item, error)),
                     Some(error) => Err((item, error)),
                 },
@@ -339,7 +339,7 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
     }
 }
 
-fn unknown_key<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
+fn unknown_key_message<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
     let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
     if let Some(near) = suggest::nearest(name, names.iter().copied()) {
         return format!("unknown key; did you mean {near:?}?");

@@ -3,7 +3,7 @@
 use mainstem_core::auth::{BadHash, check_stored};
 use mainstem_core::config::{AuthConfig, Credential};
 use mainstem_text::secret::is_padded;
-pub use mainstem_text::secret::{ALLOWED, read, read_file};
+pub use mainstem_text::secret::{ALLOWED_DESCRIPTION, read, read_file};
 
 /// Checks a configured password or token that looks like a hash. As in nats-server, a malformed bcrypt hash is accepted and
 /// matches no password.

@@ -49,7 +49,7 @@ impl<'a> Variables<'a> {
                     }
                     Ok(None) => {}
                     Err(problem) => {
-                        report.problem(&node.origin, path, problem);
+                        report.add_problem(&node.origin, path, problem);
                         is_resolved = false;
                     }
                 }
@@ -63,7 +63,7 @@ impl<'a> Variables<'a> {
     /// # Errors
     /// The variable is not set, or is not text.
     pub fn resolve(&mut self, text: &str) -> Result<Option<(String, String)>, String> {
-        let Some(name) = reference(text) else {
+        let Some(name) = referenced_name(text) else {
             return Ok(None);
         };
         self.referenced.insert(name.to_owned());
@@ -79,7 +79,7 @@ impl<'a> Variables<'a> {
 }
 
 /// The variable that `text` names, if it is exactly `${NAME}`.
-fn reference(text: &str) -> Option<&str> {
+fn referenced_name(text: &str) -> Option<&str> {
     let name = text.strip_prefix("${")?.strip_suffix('}')?;
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name

@@ -103,17 +103,16 @@ impl Account {
     /// Delivers a run to the matching taps only, on behalf of a node that has no such taps. [Shared](Tap::is_shared) taps
     /// already got it there, and are skipped. Returns whether any tap will respond.
     pub fn deliver_to_taps(&self, source: Source, run: &Run<'_>) -> bool {
-        let mut next_tap_id = Vec::new();
-        self.interest.visit(run.subject, |interest| {
-            tap::add_once(&mut next_tap_id, &interest.taps)
-        });
-        next_tap_id.retain(|tap| !tap.is_shared());
-        tap::deliver(&next_tap_id, source, run);
-        next_tap_id.iter().any(|tap| tap.responds(run))
+        let mut taps = Vec::new();
+        self.interest
+            .visit(run.subject, |interest| tap::add_once(&mut taps, &interest.taps));
+        taps.retain(|tap| !tap.is_shared());
+        tap::deliver(&taps, source, run);
+        taps.iter().any(|tap| tap.responds(run))
     }
 
     /// Records that a worker gained its first plain subscription to `filter`, or lost its last.
-    pub(crate) fn set_plain(&self, filter: &[u8], worker: usize, wanted: bool) {
+    pub(crate) fn set_plain_interest(&self, filter: &[u8], worker: usize, wanted: bool) {
         if self.interest.set_plain(filter, worker, wanted) {
             self.peers.notify_interest(self.id, filter, None);
         }

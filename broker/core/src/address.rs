@@ -16,58 +16,58 @@ struct NameSyntax {
     not_in_levels: &'static [u8],
 }
 
-const TOPICS: NameSyntax = NameSyntax {
+const TOPIC_SYNTAX: NameSyntax = NameSyntax {
     separator: b'/',
     not_in_tokens: b" .\t\n\x0c\r",
     not_in_levels: b"/+#",
 };
-const DOTTED: NameSyntax = NameSyntax {
+const DOTTED_SYNTAX: NameSyntax = NameSyntax {
     separator: SEPARATOR,
     not_in_tokens: b" \t\n\x0c\r",
     not_in_levels: b"",
 };
 /// For flat names, in which the special characters of topics need no escaping.
-const NAMES: NameSyntax = NameSyntax {
+const FLAT_NAME_SYNTAX: NameSyntax = NameSyntax {
     not_in_levels: b"",
-    ..TOPICS
+    ..TOPIC_SYNTAX
 };
 /// Levels that are not valid literal tokens, with the hex digits that encode them.
 const RESERVED_LEVELS: [(&[u8], &[u8]); 3] = [(b"", b"00"), (b"*", b"2A"), (b">", b"3E")];
 
 /// Appends the subject for a topic.
 pub fn to_subject(topic: &[u8], out: &mut Vec<u8>) {
-    TOPICS.to_subject(topic, out);
+    TOPIC_SYNTAX.to_subject(topic, out);
 }
 
 /// Appends the topic for a subject. Returns false if the subject is not UTF-8 or contains NUL.
 pub fn to_topic(subject: &[u8], out: &mut Vec<u8>) -> bool {
-    TOPICS.to_name(subject, out)
+    TOPIC_SYNTAX.to_name(subject, out)
 }
 
 /// Like [`to_subject`], for protocols whose separator is already a dot: `a.b` stays `a.b`, and only what is illegal in a subject
 /// is escaped.
 pub fn dotted_to_subject(name: &[u8], out: &mut Vec<u8>) {
-    DOTTED.to_subject(name, out);
+    DOTTED_SYNTAX.to_subject(name, out);
 }
 
 /// The inverse of [`dotted_to_subject`]; fails as [`to_topic`] does.
 pub fn subject_to_dotted(subject: &[u8], out: &mut Vec<u8>) -> bool {
-    DOTTED.to_name(subject, out)
+    DOTTED_SYNTAX.to_name(subject, out)
 }
 
 /// Appends the token for one topic level.
 pub fn to_token(level: &[u8], out: &mut Vec<u8>) {
-    level_to_token(level, out, &TOPICS);
+    level_to_token(level, out, &TOPIC_SYNTAX);
 }
 
 /// Appends an arbitrary name as a single token. Different names give different tokens.
 pub fn name_to_token(name: &[u8], out: &mut Vec<u8>) {
-    level_to_token(name, out, &NAMES);
+    level_to_token(name, out, &FLAT_NAME_SYNTAX);
 }
 
 /// The inverse of [`name_to_token`]. Returns false if the result is not UTF-8 or contains NUL.
 pub fn token_to_name(token: &[u8], out: &mut Vec<u8>) -> bool {
-    NAMES.to_name(token, out)
+    FLAT_NAME_SYNTAX.to_name(token, out)
 }
 
 /// Appends an arbitrary name, escaped for use in a stream name, which must also be a valid token.
@@ -110,7 +110,7 @@ fn level_to_token(level: &[u8], out: &mut Vec<u8>, syntax: &NameSyntax) {
         return out.extend_from_slice(digits);
     }
     if let Some(escape) =
-        Escape::at(level).filter(|escape| escape.len == level.len() && escape.is_reserved_level())
+        Escape::parse_prefix(level).filter(|escape| escape.len == level.len() && escape.is_reserved_level())
     {
         return escape.push_escaped(level, out);
     }
@@ -118,7 +118,7 @@ fn level_to_token(level: &[u8], out: &mut Vec<u8>, syntax: &NameSyntax) {
 }
 
 fn token_to_level(token: &[u8], out: &mut Vec<u8>, syntax: &NameSyntax) {
-    if let Some(escape) = Escape::at(token).filter(|escape| escape.len == token.len()) {
+    if let Some(escape) = Escape::parse_prefix(token).filter(|escape| escape.len == token.len()) {
         let reserved = RESERVED_LEVELS
             .iter()
             .find(|(_, digits)| *digits == escape.digits);
@@ -136,7 +136,7 @@ fn translate(from: &[u8], out: &mut Vec<u8>, forbidden: &[u8], foreign: &[u8]) {
     let mut rest = from;
     while let Some(&byte) = rest.first() {
         let mut used = 1;
-        match Escape::at(rest) {
+        match Escape::parse_prefix(rest) {
             Some(escape) if forbidden.contains(&escape.byte) => {
                 escape.push_escaped(rest, out);
                 used = escape.len;
@@ -159,7 +159,7 @@ fn translate(from: &[u8], out: &mut Vec<u8>, forbidden: &[u8], foreign: &[u8]) {
 
 fn escape(byte: u8, out: &mut Vec<u8>) {
     out.push(b'%');
-    out.extend([byte >> 4, byte & 15].map(digit));
+    out.extend([byte >> 4, byte & 15].map(hex_digit));
 }
 
 /// An escape sequence: `%`, any number of `25`, and two hex digits.
@@ -173,11 +173,11 @@ struct Escape<'a> {
 
 impl<'a> Escape<'a> {
     #[inline]
-    fn at(text: &'a [u8]) -> Option<Self> {
+    fn parse_prefix(text: &'a [u8]) -> Option<Self> {
         let rest = text.strip_prefix(b"%")?;
         let depth = rest.chunks_exact(2).take_while(|pair| *pair == b"25").count();
         let digits = rest.get(2 * depth..2 * depth + 2)?;
-        let byte = value(digits[0])? << 4 | value(digits[1])?;
+        let byte = hex_value(digits[0])? << 4 | hex_value(digits[1])?;
         let len = 3 + 2 * depth;
         Some(Self {
             digits,
@@ -203,7 +203,7 @@ impl<'a> Escape<'a> {
     }
 }
 
-fn value(digit: u8) -> Option<u8> {
+fn hex_value(digit: u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'A'..=b'F' => Some(digit - b'A' + 10),
@@ -211,7 +211,7 @@ fn value(digit: u8) -> Option<u8> {
     }
 }
 
-fn digit(value: u8) -> u8 {
+fn hex_digit(value: u8) -> u8 {
     match value {
         0..=9 => b'0' + value,
         _ => b'A' + value - 10,

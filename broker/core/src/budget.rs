@@ -12,11 +12,11 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Bytes that a connection can always buffer without being charged.
-const FREE_BYTES: usize = 64 << 10;
+const UNCHARGED_BYTES: usize = 64 << 10;
 /// The last quarter of the budget is reserved for connections that have buffered at most this many bytes.
-const MEDIUM_BYTES: usize = 2 << 20;
+const MAX_MEDIUM_REQUEST_BYTES: usize = 2 << 20;
 /// Time for which a request may stay incomplete while the budget is exhausted.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const EXHAUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub struct Budget {
@@ -76,11 +76,11 @@ impl Charge {
     /// Records how many bytes are buffered now. A decrease means that a request has completed.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
-        let bytes = bytes.saturating_sub(FREE_BYTES);
+        let bytes = bytes.saturating_sub(UNCHARGED_BYTES);
         if bytes == self.bytes {
             return;
         }
-        let before = self.counted();
+        let before = self.counted_bytes();
         // Keep the overdraft until the remaining bytes fit. Otherwise connections could take turns to grow without limit.
         let fits = || bytes == 0 || self.budget.used.load(Relaxed) + bytes <= self.budget.limit;
         if bytes < self.bytes && (!self.is_overdraft || fits()) {
@@ -92,7 +92,7 @@ impl Charge {
         self.bytes = bytes;
         self.budget
             .used
-            .fetch_add(self.counted().wrapping_sub(before), Relaxed);
+            .fetch_add(self.counted_bytes().wrapping_sub(before), Relaxed);
     }
 
     /// Like [`set`](Self::set), for memory that is about to be allocated: all of it must fit beside the other charges.
@@ -100,11 +100,11 @@ impl Charge {
     /// # Errors
     /// The charge keeps its previous size.
     pub fn try_set(&mut self, bytes: usize) -> Result<(), ChargeError> {
-        let before = self.bytes + FREE_BYTES;
+        let before = self.bytes + UNCHARGED_BYTES;
         self.set(bytes);
         let error = if self.bytes > self.ceiling() {
             ChargeError::TooLarge
-        } else if self.bytes > 0 && self.others() + self.bytes > self.ceiling() {
+        } else if self.bytes > 0 && self.bytes_of_other_charges() + self.bytes > self.ceiling() {
             ChargeError::Exhausted
         } else {
             return Ok(());
@@ -115,24 +115,27 @@ impl Charge {
 
     /// Whether the other charges leave room for one of this size. For callers that reject or reduce work instead of waiting.
     pub fn has_room(&self) -> bool {
-        self.bytes == 0 || self.others() <= self.ceiling()
+        self.bytes == 0 || self.bytes_of_other_charges() <= self.ceiling()
     }
 
     /// The part of the budget that a charge of this size may use.
     fn ceiling(&self) -> usize {
         let limit = self.budget.limit;
-        if self.bytes <= MEDIUM_BYTES {
+        if self.bytes <= MAX_MEDIUM_REQUEST_BYTES {
             limit
         } else {
             limit - limit / 4
         }
     }
 
-    fn others(&self) -> usize {
-        self.budget.used.load(Relaxed).saturating_sub(self.counted())
+    fn bytes_of_other_charges(&self) -> usize {
+        self.budget
+            .used
+            .load(Relaxed)
+            .saturating_sub(self.counted_bytes())
     }
 
-    fn counted(&self) -> usize {
+    fn counted_bytes(&self) -> usize {
         if self.is_overdraft { 0 } else { self.bytes }
     }
 
@@ -148,13 +151,13 @@ impl Charge {
 
     fn poll_charged(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exhausted>> {
         let (now, budget) = (Instant::now(), &self.budget);
-        let deadline = *self.deadline.get_or_insert(now + TIMEOUT);
+        let deadline = *self.deadline.get_or_insert(now + EXHAUSTED_TIMEOUT);
         let (used, shared) = (budget.used.load(Relaxed), budget.limit - budget.limit / 4);
         if now >= deadline && used > shared {
             return Poll::Ready(Err(Exhausted));
         }
         let has_room = used
-            <= if self.bytes <= MEDIUM_BYTES {
+            <= if self.bytes <= MAX_MEDIUM_REQUEST_BYTES {
                 budget.limit
             } else {
                 shared
@@ -165,7 +168,7 @@ impl Charge {
         }
         let (ready, wake) = match has_room || self.is_overdraft {
             true if now < deadline => (Poll::Ready(Ok(())), deadline),
-            true => (Poll::Ready(Ok(())), now + TIMEOUT / 4),
+            true => (Poll::Ready(Ok(())), now + EXHAUSTED_TIMEOUT / 4),
             false => (Poll::Pending, now + RETRY_DELAY),
         };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(wake)));
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(a.try_set(11 << 20), Ok(()));
         assert_eq!(b.try_set(2 << 20), Ok(()));
         assert_eq!(b.try_set(3 << 20), Err(ChargeError::Exhausted));
-        assert_eq!(budget.used.load(Relaxed), (13 << 20) - 2 * FREE_BYTES);
+        assert_eq!(budget.used.load(Relaxed), (13 << 20) - 2 * UNCHARGED_BYTES);
         drop(a);
         assert_eq!(b.try_set(3 << 20), Ok(()));
     }

@@ -113,7 +113,7 @@ pub struct Conn {
     /// The connection receives its own publishes.
     echo: Cell<bool>,
     /// [`ConnIo::select`] is called for each run.
-    selects: Cell<bool>,
+    filters_runs: Cell<bool>,
     closed: Cell<bool>,
     /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
@@ -146,7 +146,7 @@ impl Conn {
             out: RefCell::default(),
             subscriptions: RefCell::default(),
             echo: Cell::new(true),
-            selects: Cell::new(false),
+            filters_runs: Cell::new(false),
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
@@ -187,13 +187,13 @@ impl Conn {
     }
 
     #[inline]
-    pub(crate) fn selects(&self) -> bool {
-        self.selects.get()
+    pub(crate) fn filters_runs(&self) -> bool {
+        self.filters_runs.get()
     }
 
     /// Sets whether [`ConnIo::select`] is called before each delivery.
-    pub fn set_selects(&self, selects: bool) {
-        self.selects.set(selects);
+    pub fn set_filters_runs(&self, filters_runs: bool) {
+        self.filters_runs.set(filters_runs);
     }
 
     #[inline]

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 const MAX_NAMES: usize = 1000;
 /// The label under which topics and exchanges beyond `MAX_NAMES` are counted.
-const OTHER: &[u8] = b"(other)";
+const OVERFLOW_LABEL: &[u8] = b"(other)";
 /// At the limit, a name that has been unused for this long is evicted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 const SHARDS: usize = 16;
@@ -34,19 +34,19 @@ pub struct Counters {
 }
 
 impl Counters {
-    pub fn produced(&self, name: impl AsRef<[u8]>, messages: u64) {
+    pub fn count_produced(&self, name: impl AsRef<[u8]>, messages: u64) {
         self.update(name.as_ref(), |totals| totals.produced += messages);
     }
 
     /// Counts one produced message and its copies.
-    pub fn routed(&self, name: impl AsRef<[u8]>, copies: usize) {
+    pub fn count_routed(&self, name: impl AsRef<[u8]>, copies: usize) {
         self.update(name.as_ref(), |totals| {
             totals.produced += 1;
             totals.routed += copies as u64;
         });
     }
 
-    pub fn consumed(&self, name: impl AsRef<[u8]>, messages: u64) {
+    pub fn count_consumed(&self, name: impl AsRef<[u8]>, messages: u64) {
         self.update(name.as_ref(), |totals| totals.consumed += messages);
     }
 
@@ -61,7 +61,11 @@ impl Counters {
         if names.len() < MAX_NAMES {
             names.insert(name.into(), (Totals::default(), Instant::now()));
         }
-        let name = if names.contains_key(name) { name } else { OTHER };
+        let name = if names.contains_key(name) {
+            name
+        } else {
+            OVERFLOW_LABEL
+        };
         add(shard.lock().entry(name.into()).or_default());
     }
 
@@ -89,7 +93,7 @@ impl Counters {
             for shard in &self.shards {
                 shard
                     .lock()
-                    .retain(|name, _| **name == *OTHER || names.contains_key(name));
+                    .retain(|name, _| **name == *OVERFLOW_LABEL || names.contains_key(name));
             }
         }
         sums
@@ -103,13 +107,13 @@ mod tests {
     #[test]
     fn names_are_bounded_and_idle_ones_make_room() {
         let (counters, now) = (Counters::default(), Instant::now());
-        (0..MAX_NAMES + 5).for_each(|name| counters.produced(name.to_string(), 1));
+        (0..MAX_NAMES + 5).for_each(|name| counters.count_produced(name.to_string(), 1));
         let sums = counters.snapshot(now);
         assert_eq!((sums.len(), sums["(other)"].produced), (MAX_NAMES + 1, 5));
 
-        std::thread::scope(|scope| drop(scope.spawn(|| counters.consumed("7", 2))));
+        std::thread::scope(|scope| drop(scope.spawn(|| counters.count_consumed("7", 2))));
         counters.snapshot(now + IDLE_TIMEOUT);
-        counters.produced("new", 1);
+        counters.count_produced("new", 1);
         let sums = counters.snapshot(now + IDLE_TIMEOUT);
         assert_eq!(Vec::from_iter(sums.keys()), ["(other)", "7", "new"]);
         assert_eq!(

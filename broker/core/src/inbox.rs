@@ -46,13 +46,13 @@ impl<T> Inbox<T> {
     }
 
     /// Returns the number of items sent so far, for [`Inbox::has_reached`].
-    pub fn mark(&self) -> usize {
+    pub fn sent_count(&self) -> usize {
         self.sent.load(Ordering::Relaxed)
     }
 
     /// Whether all items have been received that had been sent when [`sent_count`](Inbox::sent_count) returned `mark`.
-    pub fn has_reached(&self, mark: usize) -> bool {
-        self.received.load(Ordering::Relaxed).wrapping_sub(mark) as isize >= 0
+    pub fn has_reached(&self, sent_count: usize) -> bool {
+        self.received.load(Ordering::Relaxed).wrapping_sub(sent_count) as isize >= 0
     }
 
     pub fn try_recv(&self) -> Option<T> {

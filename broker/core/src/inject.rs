@@ -34,9 +34,9 @@ pub struct Injection {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InjectionResult {
     /// Number of messages that have a recipient, according to the node-wide interest.
-    pub reached: usize,
+    pub messages_with_recipients: usize,
     /// A worker's or peer's queue is over its limit, so the caller should back off.
-    pub full: bool,
+    pub is_queue_full: bool,
 }
 
 impl Injection {
@@ -51,14 +51,14 @@ impl Injection {
     /// Also passes the messages to taps, so that streams store them and APIs answer them. By default only subscriptions get
     /// them, so that a delivery is not captured again by accident.
     #[must_use]
-    pub fn captured(mut self) -> Self {
+    pub fn deliver_to_taps(mut self) -> Self {
         self.captured = true;
         self
     }
 
     /// Closes `gate` briefly whenever a recipient falls behind.
     #[must_use]
-    pub fn gated(mut self, gate: &Arc<BackpressureGate>) -> Self {
+    pub fn with_gate(mut self, gate: &Arc<BackpressureGate>) -> Self {
         self.batch.gate = Some(Arc::clone(gate));
         self
     }
@@ -122,7 +122,7 @@ impl Node {
         let mut destinations = 0;
         let (mut begin, count) = (0, batch.runs.len());
         while begin < count {
-            let (end, are_alike) = siblings(&account, &batch, begin..count);
+            let (end, are_alike) = find_sibling_runs(&account, &batch, begin..count);
             let mut cached: Option<Targets> = None;
             for at in begin..end {
                 let targets = cached.unwrap_or_else(|| resolve_targets(&account, &mut batch, at, captured));
@@ -131,12 +131,12 @@ impl Node {
                 batch.runs[at].tapped = captured;
                 destinations |= targets.destinations;
                 if targets.has_recipients {
-                    injected.reached += batch.runs[at].entries.len();
+                    injected.messages_with_recipients += batch.runs[at].entries.len();
                 }
             }
             begin = end;
         }
-        injected.full = self.send_batch(batch, destinations);
+        injected.is_queue_full = self.send_batch(batch, destinations);
         injected
     }
 
@@ -169,7 +169,7 @@ struct Targets {
 
 /// Finds the leading runs whose routes differ only in the last token. Returns their end, and whether they are several and all
 /// match the same filters.
-fn siblings(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, bool) {
+fn find_sibling_runs(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, bool) {
     let parent_of = |at: usize| {
         let route = batch.route(&batch.runs[at]);
         Some(&route[..route.iter().rposition(|&byte| byte == b'.')?])
@@ -226,7 +226,7 @@ fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Des
     let mut destinations = 0;
     for queue in queues {
         for entry in batch.runs[at].entries.clone() {
-            if let Some(destination) = pick(queue) {
+            if let Some(destination) = pick_queue_destination(queue) {
                 batch.add_queue_run(at, entry, &queue.name, destination);
                 destinations |= 1 << destination;
             }
@@ -236,7 +236,7 @@ fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Des
 }
 
 /// Picks a worker for a queue group, weighted by its members, or a peer if no worker has any.
-fn pick(queue: &QueueInterest) -> Option<usize> {
+fn pick_queue_destination(queue: &QueueInterest) -> Option<usize> {
     pick_worker(queue).or_else(|| pick_among(queue, |destination| !is_worker(destination)))
 }
 
@@ -284,7 +284,7 @@ pub struct BackpressureGate {
     closed_until: AtomicU64,
 }
 
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+static CLOCK_START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 impl BackpressureGate {
     pub fn new() -> Arc<Self> {
@@ -304,7 +304,7 @@ impl BackpressureGate {
 }
 
 fn now_ns() -> u64 {
-    START.elapsed().as_nanos() as u64
+    CLOCK_START.elapsed().as_nanos() as u64
 }
 
 /// Caches the subscriptions that matched the last route, since most injections have only one.

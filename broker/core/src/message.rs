@@ -106,7 +106,7 @@ impl<'a> Run<'a> {
 
     /// The same run without its first `count` entries.
     #[inline]
-    pub(crate) fn after(&self, count: usize) -> Self {
+    pub(crate) fn skip_first(&self, count: usize) -> Self {
         Self {
             entries: &self.entries[count..],
             ..*self
@@ -197,7 +197,7 @@ pub(crate) struct Origin {
 }
 
 /// The routing fields of a run that is added to a batch; see [`BatchRun`].
-pub(crate) struct Address<'a> {
+pub(crate) struct RunAddress<'a> {
     pub(crate) account: AccountId,
     pub(crate) destinations: Destinations,
     pub(crate) queue: Option<&'a [u8]>,
@@ -247,7 +247,7 @@ impl Batch {
     }
 
     /// Copies a run into the batch; a reference-counted buffer is only referenced.
-    pub(crate) fn push(&mut self, address: Address<'_>, run: &Run<'_>) {
+    pub(crate) fn push(&mut self, address: RunAddress<'_>, run: &Run<'_>) {
         if self.bytes.capacity() == 0 {
             // Most batches end up about the size of one read. Reserving that avoids repeated reallocation.
             self.bytes.reserve(run.buffer.len().min(MAX_INITIAL_BYTES));
@@ -423,7 +423,7 @@ mod tests {
         };
         let shared = Bytes::from_static(buffer);
         let mut batch = Batch::default();
-        let address = |queue| Address {
+        let address = |queue| RunAddress {
             account: AccountId(3),
             destinations: 2,
             queue,

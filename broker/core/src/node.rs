@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// Picks the worker with the fewest connections, and counts a new one for it until [`Worker::detach`].
-    pub fn assign(&self) -> usize {
+    pub fn assign_worker(&self) -> usize {
         let load = |handle: &WorkerHandle| handle.connections.load(Ordering::Relaxed);
         let least = self
             .workers
@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Undoes [`Node::assign`] for a connection that was never attached.
-    pub fn release(&self, worker: usize) {
+    pub fn unassign_worker(&self, worker: usize) {
         self.connection_removed(worker);
     }
 

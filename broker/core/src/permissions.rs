@@ -354,14 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn one_token_allowed_is_not_all_below_allowed() {
+    fn allowing_a_single_token_wildcard_does_not_allow_a_full_wildcard() {
         let user = compile(Some(&["a.*"]), &[]);
         assert!(user.may_subscribe(b"a.*", None) && user.may_subscribe(b"a.b", None));
         assert!(!user.may_subscribe(b"a.>", None));
     }
 
     #[test]
-    fn queues() {
+    fn queue_group_rules_are_enforced() {
         let user = compile(Some(&["foo v1", "bar", "bar v2.*", "baz >"]), &["> prod"]);
         assert!(user.may_subscribe(b"foo", Some(b"v1")));
         assert!(!user.may_subscribe(b"foo", None));

@@ -72,7 +72,7 @@ impl QueueRoute {
         if at < local {
             return Some(Pick::Member(at as usize));
         }
-        let destination = find(&self.workers, at - local);
+        let destination = destination_of_member(&self.workers, at - local);
         // The counts can change between summing and searching.
         destination
             .map(Pick::Remote)
@@ -82,7 +82,7 @@ impl QueueRoute {
     #[cold]
     fn pick_peer(&self, random: u64) -> Option<Pick> {
         let total: u64 = self.peers.iter().map(weight).sum();
-        find(&self.peers, random.checked_rem(total)?).map(Pick::Remote)
+        destination_of_member(&self.peers, random.checked_rem(total)?).map(Pick::Remote)
     }
 
     /// Returns another worker or peer to try after this worker's members have declined a message.
@@ -97,7 +97,7 @@ impl QueueRoute {
 }
 
 /// Returns the destination that holds the member with index `at`.
-fn find(candidates: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
+fn destination_of_member(candidates: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
     for destination in candidates {
         let weight = weight(destination);
         if at < weight {
@@ -198,7 +198,7 @@ impl Route {
         self.significant_tokens
     }
 
-    pub(crate) fn targets(&self) -> usize {
+    pub(crate) fn subscription_count(&self) -> usize {
         self.plain.len() + self.queues.iter().map(|queue| queue.members.len()).sum::<usize>()
     }
 }

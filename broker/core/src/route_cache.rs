@@ -18,12 +18,12 @@ pub(crate) struct RouteCache {
     /// For each slot, the tag of the last subject that missed it, to recognize recurring subjects.
     missed: Vec<u32>,
     /// Prefix routes, bucketed by the first token.
-    prefixes: [PrefixBucket; BUCKETS],
+    prefixes: [PrefixBucket; PREFIX_BUCKETS],
     hasher: foldhash::fast::RandomState,
     /// Total subscriptions referenced by all cached routes.
     targets: usize,
     /// Number of insertions that found no free slot.
-    unplaced: usize,
+    full_slot_insertions: usize,
 }
 
 struct Slot {
@@ -40,12 +40,12 @@ struct Slot {
 const MAX_TARGETS: usize = 1 << 20;
 /// One in this many non-recurring subjects evicts an entry if its slots are full.
 const EVICT_ONE_IN: usize = 8;
-const BUCKETS: usize = 16;
-const WAYS: usize = 8;
+const PREFIX_BUCKETS: usize = 16;
+const SLOTS_PER_BUCKET: usize = 8;
 
 #[derive(Default)]
 struct PrefixBucket {
-    slots: [Option<Slot>; WAYS],
+    slots: [Option<Slot>; SLOTS_PER_BUCKET],
     /// The slot that was filled last; replacement is round-robin.
     next: usize,
 }
@@ -59,7 +59,7 @@ impl RouteCache {
             prefixes: Default::default(),
             hasher: foldhash::fast::RandomState::default(),
             targets: 0,
-            unplaced: 0,
+            full_slot_insertions: 0,
         }
     }
 
@@ -81,7 +81,7 @@ impl RouteCache {
                 return Rc::clone(&slot.route);
             }
         }
-        self.search(hash, worker, account, local, subject)
+        self.route_on_miss(hash, worker, account, local, subject)
     }
 
     /// Returns a subject's candidate slots: two pairs of neighbours.
@@ -109,8 +109,8 @@ impl RouteCache {
         if let Some(free) = candidates.into_iter().find(is_free) {
             return Some(free);
         }
-        self.unplaced += 1;
-        (is_recurring || self.unplaced.is_multiple_of(EVICT_ONE_IN)).then_some(candidates[0])
+        self.full_slot_insertions += 1;
+        (is_recurring || self.full_slot_insertions.is_multiple_of(EVICT_ONE_IN)).then_some(candidates[0])
     }
 
     #[inline]
@@ -123,7 +123,7 @@ impl RouteCache {
     }
 
     #[cold]
-    fn search(
+    fn route_on_miss(
         &mut self,
         hash: u64,
         worker: usize,
@@ -141,12 +141,12 @@ impl RouteCache {
             None => Rc::new(Route::build(worker, account, local, subject)),
         };
         if found.is_none() || is_recurring {
-            self.make_room(route.targets());
+            self.clear_if_over_limit(route.subscription_count());
         }
         if is_recurring || route.significant_tokens().is_none() {
             if let Some(at) = self.slot_for(account.id, hash, subject, is_recurring) {
                 let old = self.slots[at].replace(Slot::new(account.id, tag, subject, subject, &route));
-                self.count(&route, old);
+                self.update_target_count(&route, old);
             }
         } else if found.is_none()
             && let Some(significant_tokens) = route.significant_tokens()
@@ -159,22 +159,22 @@ impl RouteCache {
                 &route,
             );
             let old = self.prefixes[bucket].put(slot);
-            self.count(&route, old);
+            self.update_target_count(&route, old);
         }
         route
     }
 
     fn bucket(&self, account: AccountId, subject: &[u8]) -> usize {
         let first = subject::tokens(subject).next().unwrap_or_default();
-        self.hash(account, first) as usize % BUCKETS
+        self.hash(account, first) as usize % PREFIX_BUCKETS
     }
 
-    fn count(&mut self, new: &Route, old: Option<Slot>) {
-        self.targets += new.targets();
-        self.targets -= old.map_or(0, |old| old.route.targets());
+    fn update_target_count(&mut self, new: &Route, old: Option<Slot>) {
+        self.targets += new.subscription_count();
+        self.targets -= old.map_or(0, |old| old.route.subscription_count());
     }
 
-    fn make_room(&mut self, targets: usize) {
+    fn clear_if_over_limit(&mut self, targets: usize) {
         if self.targets + targets > MAX_TARGETS {
             self.slots.iter_mut().for_each(|slot| *slot = None);
             self.prefixes = Default::default();
@@ -225,7 +225,7 @@ impl PrefixBucket {
                 .is_some_and(|slot| slot.account == new.account && slot.subject == new.subject)
         };
         let at = self.slots.iter().position(same).unwrap_or_else(|| {
-            self.next = (self.next + 1) % WAYS;
+            self.next = (self.next + 1) % SLOTS_PER_BUCKET;
             self.next
         });
         self.slots[at].replace(new)

@@ -93,12 +93,12 @@ pub fn is_inbox(subject: &[u8]) -> bool {
 }
 
 /// Prefix of a reply subject that carries a correlation ID: `_CORRELATED.<encoded ID>.<real subject>`.
-pub const CORRELATED: &[u8] = b"_CORRELATED.";
+pub const CORRELATED_PREFIX: &[u8] = b"_CORRELATED.";
 
 /// Splits a subject that starts with [`CORRELATED_PREFIX`] into the encoded ID and the real subject.
 #[inline]
 pub fn split_correlated(subject: &[u8]) -> Option<(&[u8], &[u8])> {
-    let rest = subject.strip_prefix(CORRELATED)?;
+    let rest = subject.strip_prefix(CORRELATED_PREFIX)?;
     let end = rest.iter().position(|&byte| byte == SEPARATOR)?;
     Some((&rest[..end], &rest[end + 1..]))
 }

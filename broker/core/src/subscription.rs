@@ -16,7 +16,7 @@ pub struct Subscription {
     /// Length of the queue group's name plus one, or 0 if there is none.
     queue_len: u32,
     /// Auto-unsubscribe after this many deliveries; 0 means never.
-    max: Cell<u64>,
+    max_deliveries: Cell<u64>,
     delivered: Cell<u64>,
     /// The subscription's index in its filter's list, for removal in constant time.
     list_index: Cell<u32>,
@@ -56,7 +56,7 @@ impl Subscription {
             text,
             filter_len: filter.len() as u32,
             queue_len: queue.map_or(0, |queue| queue.len() as u32 + 1),
-            max: Cell::new(0),
+            max_deliveries: Cell::new(0),
             delivered: Cell::new(0),
             list_index: Cell::new(0),
             closed: Cell::new(false),
@@ -87,12 +87,12 @@ impl Subscription {
     }
 
     /// Returns the total deliveries after which the subscription ends; 0 means unlimited.
-    pub fn max(&self) -> u64 {
-        self.max.get()
+    pub fn max_deliveries(&self) -> u64 {
+        self.max_deliveries.get()
     }
 
-    pub fn set_max(&self, max: u64) {
-        self.max.set(max);
+    pub fn set_max_deliveries(&self, max_deliveries: u64) {
+        self.max_deliveries.set(max_deliveries);
     }
 
     pub(crate) fn list_index(&self) -> usize {
@@ -114,9 +114,9 @@ impl Subscription {
     /// Accepts up to `offered` messages within the delivery limit, and counts them as delivered. Returns their number.
     #[inline]
     pub(crate) fn take(&self, offered: usize) -> usize {
-        let taken = match self.max.get() {
+        let taken = match self.max_deliveries.get() {
             0 => offered,
-            max => offered.min(max.saturating_sub(self.delivered.get()) as usize),
+            max_deliveries => offered.min(max_deliveries.saturating_sub(self.delivered.get()) as usize),
         };
         self.delivered.set(self.delivered.get() + taken as u64);
         taken
@@ -124,6 +124,6 @@ impl Subscription {
 
     #[inline]
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.max.get() != 0 && self.delivered.get() >= self.max.get()
+        self.max_deliveries.get() != 0 && self.delivered.get() >= self.max_deliveries.get()
     }
 }

@@ -11,8 +11,8 @@ use crate::conn::Conn;
 use crate::deliver::report_local_no_responders;
 use crate::inject::{merge_queue, pick_worker};
 use crate::interest::QueueInterest;
-use crate::interest::destinations::{self, Destinations, WORKERS, is_worker};
-use crate::message::{Address, Entry, Origin, Run, Span};
+use crate::interest::destinations::{self, Destinations, WORKER_MASK, is_worker};
+use crate::message::{Entry, Origin, Run, RunAddress, Span};
 use crate::node::{Node, WorkerMessage};
 use crate::route::{Pick, QueueRoute};
 use crate::subscription::Subscription;
@@ -151,11 +151,11 @@ impl TracedPublish<'_> {
                 .node
                 .send_traced(destination, &message, queue, self.tracer);
         }
-        let peers = destinations & !WORKERS;
+        let peers = destinations & !WORKER_MASK;
         if peers == 0 || self.tracer.is_dry_run() {
             return;
         }
-        let address = Address {
+        let address = RunAddress {
             account: self.local.account.id,
             destinations: peers,
             queue,
@@ -241,7 +241,7 @@ impl Node {
     ) {
         let (mut workers, mut found) = (0, Vec::<QueueInterest>::new());
         account.interest.visit(subject, |interest| {
-            workers |= interest.plain & WORKERS;
+            workers |= interest.plain & WORKER_MASK;
             let is_listed = |queue: &&QueueInterest| queues.iter().any(|name| *name.as_ref() == *queue.name);
             interest
                 .queues

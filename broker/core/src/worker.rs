@@ -359,7 +359,7 @@ impl Worker {
     /// response.
     pub fn drain_inbox(self: &Rc<Self>, mark: Option<usize>) -> Option<usize> {
         let inbox = self.node.inbox(self.index);
-        let mark = mark.unwrap_or_else(|| inbox.mark());
+        let mark = mark.unwrap_or_else(|| inbox.sent_count());
         let mut drained = 0;
         while drained < MESSAGES_PER_DRAIN && !inbox.has_reached(mark) {
             let Some(message) = inbox.try_recv() else { break };

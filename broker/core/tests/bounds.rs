@@ -55,9 +55,9 @@ fn queue_groups_per_filter_are_limited() {
 }
 
 /// A socket that never accepts data.
-struct Stuck(Rc<Cell<Option<DisconnectReason>>>);
+struct BlockedSocket(Rc<Cell<Option<DisconnectReason>>>);
 
-impl ConnIo for Stuck {
+impl ConnIo for BlockedSocket {
     fn flush(&self, _out: &mut Outbound, _pool: &mut BufferPool) {}
 
     fn disconnect(&self, reason: DisconnectReason) {
@@ -76,7 +76,7 @@ fn protocol_responses_count_towards_the_pending_limit() {
         },
         |worker| {
             let reason = Rc::new(Cell::new(None));
-            let conn = connect_to(worker, Box::new(Stuck(Rc::clone(&reason))));
+            let conn = connect_to(worker, Box::new(BlockedSocket(Rc::clone(&reason))));
             for _ in 0..(64 << 10) / 8 {
                 worker.enqueue(&conn, |out| out.extend_from_slice(b"-ERR x\r\n"));
             }

@@ -15,11 +15,11 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: every call is passed on to the system's allocator unchanged; the counter is a plain thread-local cell
 // that neither allocates nor has a destructor.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: the caller's contract is the system's.
@@ -39,7 +39,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Publishes `messages` messages of several subjects as one read batch.
 fn publish(worker: &Worker, conn: &Rc<Conn>, messages: usize) {
@@ -58,7 +58,7 @@ fn publish(worker: &Worker, conn: &Rc<Conn>, messages: usize) {
     worker.finish_batch();
 }
 
-fn count(work: impl FnOnce()) -> u64 {
+fn count_allocations(work: impl FnOnce()) -> u64 {
     let before = ALLOCATIONS.get();
     work();
     ALLOCATIONS.get() - before
@@ -81,7 +81,7 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
             .unwrap();
         // Warm up, until every recipient's buffer has reached its full size.
         (0..4).for_each(|_| publish(worker, &publisher, 1000));
-        let counted = count(|| publish(worker, &publisher, 1000));
+        let counted = count_allocations(|| publish(worker, &publisher, 1000));
         assert_eq!(plain.traffic().out_msgs, 5000);
         assert_eq!(member.traffic().out_msgs, 2500);
         worker.unsubscribe_all(&plain);
@@ -98,8 +98,8 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
         let publisher = connect(worker);
         publish(worker, &publisher, 10);
         (
-            count(|| publish(worker, &publisher, 10)),
-            count(|| publish(worker, &publisher, 1000)),
+            count_allocations(|| publish(worker, &publisher, 10)),
+            count_allocations(|| publish(worker, &publisher, 1000)),
         )
     });
     assert!(small <= 16, "{small} allocations of a batch of 10 messages");
@@ -129,8 +129,8 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
         let publisher = connect(worker);
         publish(worker, &publisher, 10);
         (
-            count(|| publish(worker, &publisher, 10)),
-            count(|| publish(worker, &publisher, 1000)),
+            count_allocations(|| publish(worker, &publisher, 10)),
+            count_allocations(|| publish(worker, &publisher, 1000)),
         )
     });
     let mut messages = 0;

@@ -75,7 +75,7 @@ fn queue_group_count_updates_are_coalesced() {
 }
 
 #[test]
-fn request_follows_the_interest_in_its_reply() {
+fn reply_subscription_reaches_the_peer_before_the_request() {
     let cluster = TestCluster::new(2);
     cluster.subscribe(1, 0, "service", None);
     cluster.run_until_idle();
@@ -191,7 +191,7 @@ fn delivered_request_gets_no_notice_from_an_empty_queue_group() {
 }
 
 #[test]
-fn a_member_that_left_is_replaced_by_another_of_its_node_only() {
+fn message_for_a_departed_queue_member_is_redirected_only_within_its_node() {
     let cluster = TestCluster::new(3);
     let [leaves, stays] = [0, 1].map(|worker| cluster.subscribe(1, worker, "q", Some("g")));
     let other = cluster.subscribe(1, 0, "r", Some("g"));
@@ -223,7 +223,7 @@ fn exhausted_subscription_causes_no_responders() {
     let cluster = TestCluster::new(2);
     let client = cluster.connect(0, 0);
     let subscriber = cluster.subscribe(1, 0, "once", None);
-    cluster.limit(&subscriber, 1);
+    cluster.set_max_deliveries(&subscriber, 1);
     cluster.run_until_idle();
     // Both messages are in flight before the first one ends the subscription.
     cluster.publish(&client, "once", "r", "1");
@@ -260,7 +260,7 @@ fn peer_interest_is_cleared_and_restored_with_its_link() {
 }
 
 #[test]
-fn accounts_stay_apart() {
+fn accounts_are_isolated_across_nodes() {
     let cluster = TestCluster::new(2);
     let (a, b) = (cluster.connect_as(1, 0, "A"), cluster.connect_as(1, 0, "B"));
     cluster.subscribe_more(&a, "x", None);
@@ -283,7 +283,7 @@ fn injections_go_to_peers_too() {
     injection.push(b"inbox", b"orders.new", b"", b"", b"d");
     injection.push(b"work", b"work", b"", b"", b"w");
     injection.push(b"nowhere", b"nowhere", b"", b"", b"");
-    assert_eq!(cluster.node(0).inject(injection).reached, 2);
+    assert_eq!(cluster.node(0).inject(injection).messages_with_recipients, 2);
     cluster.run_until_idle();
     assert_eq!(
         (cluster.received(&inbox), cluster.received(&member)),
@@ -361,7 +361,7 @@ fn shared_taps_capture_messages_from_other_nodes() {
     for captured in [false, true] {
         let mut injection = Injection::new(&cluster.node(0).accounts.global());
         if captured {
-            injection = injection.captured();
+            injection = injection.deliver_to_taps();
         }
         injection.push(b"$SYS.REQ.PING", b"$SYS.REQ.PING", b"r", b"", b"x");
         cluster.node(0).inject(injection);
@@ -419,7 +419,7 @@ fn stalled_peer_briefly_stalls_publishers_then_drops_messages() {
         peer_queue_bytes: 64 << 10,
         ..CoreLimits::default()
     };
-    let cluster = TestCluster::limited(2, limits);
+    let cluster = TestCluster::with_limits(2, limits);
     cluster.subscribe(1, 0, "a", None);
     cluster.run_until_idle();
     let client = cluster.connect(0, 0);

@@ -70,13 +70,13 @@ impl ConnIo for Received {
     }
 }
 
-struct Running {
+struct RunningNode {
     node: Arc<Node>,
     stop: tokio::sync::watch::Sender<bool>,
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
-fn start(workers: usize) -> Running {
+fn start(workers: usize) -> RunningNode {
     let node = Node::new(CoreLimits {
         workers,
         max_pending_bytes: 64 << 10,
@@ -84,10 +84,10 @@ fn start(workers: usize) -> Running {
     });
     let (stop, stopping) = tokio::sync::watch::channel(false);
     let threads = node.start(|_| {}, stopping).unwrap();
-    Running { node, stop, threads }
+    RunningNode { node, stop, threads }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         for thread in self.threads.drain(..) {
@@ -139,7 +139,7 @@ fn a_tap_takes_each_message_once_and_counts_as_a_responder() {
 }
 
 #[test]
-fn a_full_tap_holds_its_publisher_back() {
+fn full_tap_stalls_its_publisher() {
     let running = start(1);
     let node = Arc::clone(&running.node);
     on_worker(&running.node, 0, move |worker| {
@@ -217,7 +217,7 @@ fn collector_is_flushed_before_other_taps_and_at_batch_end() {
         worker.finish_batch();
         assert_eq!(taken(), "");
 
-        let mut injection = Injection::new(&account).captured();
+        let mut injection = Injection::new(&account).deliver_to_taps();
         injection.push(b"one", b"one", b"", b"", b"");
         node.inject(injection);
         assert_eq!(taken(), "one on", "nothing stays behind on other threads");
@@ -255,7 +255,10 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     }
     injection.push(b"nowhere", b"nowhere", b"", b"", b"");
     let injected = running.node.inject(injection);
-    assert_eq!((injected.reached, injected.full), (200, false));
+    assert_eq!(
+        (injected.messages_with_recipients, injected.is_queue_full),
+        (200, false)
+    );
     assert!(recorder.texts().is_empty(), "not captured");
 
     let mut plain = Vec::new();
@@ -275,9 +278,9 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     assert_eq!(members, 200, "each group once");
     assert_eq!(plain, [1, 1]);
 
-    let mut injection = Injection::new(&account).captured();
+    let mut injection = Injection::new(&account).deliver_to_taps();
     injection.push(b"api.x", b"api.x", b"r", b"h", b"b");
-    assert_eq!(running.node.inject(injection).reached, 1);
+    assert_eq!(running.node.inject(injection).messages_with_recipients, 1);
     assert_eq!(recorder.texts(), ["api.x r hb"]);
     assert_eq!(recorder.taken.lock()[0].0, 0);
 }
@@ -301,14 +304,14 @@ fn injected_sibling_subjects_reach_their_own_subscribers() {
     let recorder = Arc::new(RecordingTap::default());
     let tap = Arc::clone(&recorder) as Arc<dyn Tap>;
     account.add_tap(b"kept.*", tap).unwrap();
-    let mut injection = Injection::new(&account).captured();
+    let mut injection = Injection::new(&account).deliver_to_taps();
     for parent in ["all", "none", "some", "an.other", "work", "kept"] {
         for last in 1..=3 {
             let subject = format!("{parent}.{last}");
             injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", b"x");
         }
     }
-    assert_eq!(running.node.inject(injection).reached, 13);
+    assert_eq!(running.node.inject(injection).messages_with_recipients, 13);
     assert_eq!(recorder.texts().len(), 3);
     let got = [0, 1].map(|worker| {
         on_worker(&running.node, worker, |worker| {
@@ -344,25 +347,25 @@ fn shared_and_copied_bodies_stay_in_order() {
 }
 
 /// A socket that never accepts data.
-struct Stuck;
+struct BlockedSocket;
 
-impl ConnIo for Stuck {
+impl ConnIo for BlockedSocket {
     fn flush(&self, _out: &mut Outbound, _pool: &mut BufferPool) {}
     fn disconnect(&self, _reason: DisconnectReason) {}
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {}
 }
 
 #[test]
-fn a_recipient_that_is_behind_closes_the_gate() {
+fn slow_recipient_closes_the_backpressure_gate() {
     let running = start(1);
     on_worker(&running.node, 0, |worker| {
-        let conn = connect_to(worker, Box::new(Stuck));
+        let conn = connect_to(worker, Box::new(BlockedSocket));
         worker.subscribe(&conn, b"a", None, b"1").unwrap();
     });
     let account = running.node.accounts.global();
     let gate = BackpressureGate::new();
     for (bytes, open) in [(20 << 10, true), (20 << 10, true), (30 << 10, false)] {
-        let mut injection = Injection::new(&account).gated(&gate);
+        let mut injection = Injection::new(&account).with_gate(&gate);
         injection.push(b"a", b"a", b"", b"", &vec![0; bytes]);
         running.node.inject(injection);
         on_worker(&running.node, 0, |_| ());

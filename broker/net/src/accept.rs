@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
-use crate::handshake::{Handshake, Secured};
+use crate::handshake::{CompletedHandshake, Handshake};
 use crate::layers::Layers;
 use crate::linger::linger;
 use crate::listener::Listener;
@@ -44,7 +44,7 @@ pub struct Accepted<S> {
     pub tls: Option<TlsInfo>,
     pub ws: Option<WsInfo>,
     /// Decoded protocol bytes that were read during the handshake.
-    pub early: Vec<u8>,
+    pub early_data: Vec<u8>,
     /// State returned by [`Greeter::greet`]. If `None`, no greeting was sent yet and the frontend must send it.
     pub state: Option<S>,
 }
@@ -58,12 +58,12 @@ pub trait Greeter: Send + Sync + 'static {
     fn greet(&self, peer: SocketAddr, local: SocketAddr) -> (Bytes, Self::State);
 
     /// Returns the response for a connection rejected by the handshake rate limit.
-    fn throttled(&self) -> Bytes {
+    fn throttled_response(&self) -> Bytes {
         Bytes::new()
     }
 
     /// Called when a connection is closed because its handshake failed.
-    fn failed(&self, failure: &HandshakeFailure) {
+    fn on_handshake_failure(&self, failure: &HandshakeFailure) {
         let HandshakeFailure { peer, error, .. } = failure;
         if error.is_probe() {
             tracing::debug!(%peer, "{error}");
@@ -213,7 +213,8 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Acceptor<G, 
             Ok(secured) => self.hand_over(stream, permit, peer, Some(secured)),
             Err(error) => {
                 let sent_response = !error.is_probe();
-                self.greeter.failed(&HandshakeFailure { peer, local, error });
+                self.greeter
+                    .on_handshake_failure(&HandshakeFailure { peer, local, error });
                 if sent_response {
                     linger(stream, permit).await;
                 }
@@ -227,7 +228,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Acceptor<G, 
         stream: tokio::net::TcpStream,
         permit: Option<SocketPermit>,
         peer: SocketAddr,
-        secured: Option<Secured<G::State>>,
+        secured: Option<CompletedHandshake<G::State>>,
     ) {
         let Ok(local) = stream.local_addr().map(canonical) else {
             return;
@@ -242,14 +243,14 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Acceptor<G, 
                 layers: None,
                 tls: None,
                 ws: None,
-                early: Vec::new(),
+                early_data: Vec::new(),
                 state: None,
             },
-            Some(Secured {
+            Some(CompletedHandshake {
                 layers,
                 tls,
                 ws,
-                early,
+                early_data: early,
                 state,
             }) => Accepted {
                 stream,
@@ -259,7 +260,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Acceptor<G, 
                 layers,
                 tls,
                 ws,
-                early,
+                early_data: early,
                 state,
             },
         };

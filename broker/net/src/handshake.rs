@@ -18,7 +18,7 @@ use crate::tls::{ServerTls, TlsInfo};
 use crate::upgrade::{self, Refusal, WsInfo};
 
 /// First byte of a TLS handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 /// Size of the read buffer during handshakes.
 const READ_BYTES: usize = 4096;
 
@@ -53,21 +53,21 @@ impl HandshakeError {
 }
 
 /// Result of a successful handshake.
-pub(crate) struct Secured<S> {
+pub(crate) struct CompletedHandshake<S> {
     pub layers: Option<Box<Layers>>,
     pub tls: Option<TlsInfo>,
     pub ws: Option<WsInfo>,
-    pub early: Vec<u8>,
+    pub early_data: Vec<u8>,
     pub state: Option<S>,
 }
 
-impl<S> Secured<S> {
-    fn plain(early: Vec<u8>, state: Option<S>) -> Self {
+impl<S> CompletedHandshake<S> {
+    fn plain(early_data: Vec<u8>, state: Option<S>) -> Self {
         Self {
             layers: None,
             tls: None,
             ws: None,
-            early,
+            early_data,
             state,
         }
     }
@@ -85,17 +85,17 @@ pub(crate) struct Handshake<'a, G> {
 }
 
 impl<G: Greeter> Handshake<'_, G> {
-    pub async fn run(mut self) -> Result<Secured<G::State>, HandshakeError> {
+    pub async fn run(mut self) -> Result<CompletedHandshake<G::State>, HandshakeError> {
         let security = self.security;
         match (&security.tls, &security.websocket) {
-            (None, None) => Ok(Secured::plain(Vec::new(), None)),
+            (None, None) => Ok(CompletedHandshake::plain(Vec::new(), None)),
             (Some(tls), None) => self.open_tls(tls).await,
             (tls, Some(websocket)) => self.open_websocket(tls.as_ref(), websocket).await,
         }
     }
 
     /// Starts TLS before or after the greeting, as configured. With `allow_non_tls`, the client may stay in plaintext.
-    async fn open_tls(&mut self, tls: &ServerTls) -> Result<Secured<G::State>, HandshakeError> {
+    async fn open_tls(&mut self, tls: &ServerTls) -> Result<CompletedHandshake<G::State>, HandshakeError> {
         let first = match tls.settings.handshake_first {
             HandshakeFirst::Never => None,
             HandshakeFirst::Always => Some(Vec::new()),
@@ -109,10 +109,10 @@ impl<G: Greeter> Handshake<'_, G> {
             return self.rate_limited_tls_handshake(tls, &[], Some(state)).await;
         }
         match self.read_first_bytes(tls.timeout()).await? {
-            Some(hello) if hello.first() == Some(&TLS_HANDSHAKE) => {
+            Some(hello) if hello.first() == Some(&TLS_HANDSHAKE_RECORD_TYPE) => {
                 self.rate_limited_tls_handshake(tls, &hello, Some(state)).await
             }
-            clear => Ok(Secured::plain(clear.unwrap_or_default(), Some(state))),
+            clear => Ok(CompletedHandshake::plain(clear.unwrap_or_default(), Some(state))),
         }
     }
 
@@ -120,13 +120,13 @@ impl<G: Greeter> Handshake<'_, G> {
         &mut self,
         tls: Option<&ServerTls>,
         websocket: &WebsocketSecurity,
-    ) -> Result<Secured<G::State>, HandshakeError> {
+    ) -> Result<CompletedHandshake<G::State>, HandshakeError> {
         let mut secured = match tls {
             Some(tls) => self.tls_handshake(tls, &[], None).await?,
-            None => Secured::plain(Vec::new(), None),
+            None => CompletedHandshake::plain(Vec::new(), None),
         };
         let mut layers = secured.layers.take().unwrap_or_default();
-        let request = std::mem::take(&mut secured.early);
+        let request = std::mem::take(&mut secured.early_data);
         let upgraded = upgrade(self.stream, &mut layers, request, websocket);
         secured.ws = Some(with_timeout("WebSocket upgrade", websocket.timeout, upgraded).await?);
         secured.layers = Some(layers);
@@ -161,10 +161,10 @@ impl<G: Greeter> Handshake<'_, G> {
         tls: &ServerTls,
         hello: &[u8],
         state: Option<G::State>,
-    ) -> Result<Secured<G::State>, HandshakeError> {
+    ) -> Result<CompletedHandshake<G::State>, HandshakeError> {
         if !(self.admit)() {
             // Best effort: the connection is closed either way.
-            let _ = self.stream.try_write(&self.greeter.throttled());
+            let _ = self.stream.try_write(&self.greeter.throttled_response());
             return Err(HandshakeError::Throttled);
         }
         self.tls_handshake(tls, hello, state).await
@@ -175,7 +175,7 @@ impl<G: Greeter> Handshake<'_, G> {
         tls: &ServerTls,
         hello: &[u8],
         state: Option<G::State>,
-    ) -> Result<Secured<G::State>, HandshakeError> {
+    ) -> Result<CompletedHandshake<G::State>, HandshakeError> {
         let connection =
             ServerConnection::new(tls.config.clone()).map_err(|e| HandshakeError::Tls(e.into()))?;
         let mut layers = Box::new(Layers::with_tls(connection));
@@ -185,11 +185,11 @@ impl<G: Greeter> Handshake<'_, G> {
             return Err(HandshakeError::NotPinned);
         }
         let info = layers.tls().map(TlsInfo::from_connection);
-        Ok(Secured {
+        Ok(CompletedHandshake {
             layers: Some(layers),
             tls: info,
             ws: None,
-            early,
+            early_data: early,
             state,
         })
     }

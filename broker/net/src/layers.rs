@@ -41,7 +41,7 @@ impl LayerError {
     /// Describes the error, with a remedy if one is known.
     pub(crate) fn reason(&self) -> String {
         match self {
-            Self::Tls(error) => tls::reason(error),
+            Self::Tls(error) => tls::describe_error(error),
             error => error.to_string(),
         }
     }

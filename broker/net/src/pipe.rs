@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 
 /// With this many unread bytes, a pipe is not writable.
-const CAPACITY: usize = 256 << 10;
+const CAPACITY_BYTES: usize = 256 << 10;
 
 /// One end of a pipe. Dropping it closes both directions; what it wrote can still be read.
 pub struct Pipe {
@@ -60,7 +60,7 @@ impl Pipe {
 
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut outgoing = self.written_by(self.side);
-        if outgoing.bytes.len() < CAPACITY || outgoing.is_closed {
+        if outgoing.bytes.len() < CAPACITY_BYTES || outgoing.is_closed {
             return Poll::Ready(());
         }
         outgoing.writer = Some(cx.waker().clone());
@@ -78,7 +78,7 @@ impl Pipe {
 
     /// Writes what fits, like a nonblocking socket. After the other end has closed, everything fits and is discarded.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let free = CAPACITY.saturating_sub(self.written_by(self.side).bytes.len());
+        let free = CAPACITY_BYTES.saturating_sub(self.written_by(self.side).bytes.len());
         if free == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -113,15 +113,20 @@ mod tests {
     #[test]
     fn is_bounded_and_readable_after_closing() {
         let ([writer, reader], mut cx) = (Pipe::pair(), Context::from_waker(Waker::noop()));
-        let bytes = vec![7; CAPACITY + 1];
+        let bytes = vec![7; CAPACITY_BYTES + 1];
         assert!(reader.poll_read(&mut cx, 1).is_pending());
-        assert_eq!(writer.try_write(&[IoSlice::new(&bytes)]).ok(), Some(CAPACITY));
+        assert_eq!(
+            writer.try_write(&[IoSlice::new(&bytes)]).ok(),
+            Some(CAPACITY_BYTES)
+        );
         assert!(writer.try_write(&[IoSlice::new(&bytes)]).is_err());
         assert!(writer.poll_writable(&mut cx).is_pending());
         drop(writer);
-        for length in [CAPACITY - 1, 1, 0] {
+        for length in [CAPACITY_BYTES - 1, 1, 0] {
             assert_eq!(
-                reader.poll_read(&mut cx, CAPACITY - 1).map(|read| read.len()),
+                reader
+                    .poll_read(&mut cx, CAPACITY_BYTES - 1)
+                    .map(|read| read.len()),
                 Poll::Ready(length)
             );
         }

@@ -97,13 +97,13 @@ impl Transport {
             return Poll::Ready(Ok(read.len()));
         }
         if self.bypasses_readiness {
-            return match (&*SockRef::from(&*open(&mut self.stream)?)).read(buffer) {
+            return match (&*SockRef::from(&*open_stream(&mut self.stream)?)).read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
                 read => Poll::Ready(read),
             };
         }
         let mut buffer = ReadBuf::new(buffer);
-        ready!(Pin::new(open(&mut self.stream)?).poll_read(cx, &mut buffer))?;
+        ready!(Pin::new(open_stream(&mut self.stream)?).poll_read(cx, &mut buffer))?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
@@ -116,7 +116,7 @@ impl Transport {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(open(&mut self.stream)?).poll_read(cx, buffer)
+        Pin::new(open_stream(&mut self.stream)?).poll_read(cx, buffer)
     }
 
     /// Reads into the spare capacity of `buffer`, which must not be zero. Returns 0 at end of input.
@@ -133,7 +133,7 @@ impl Transport {
             buffer.extend_from_slice(&read);
             return Poll::Ready(Ok(read.len()));
         }
-        tokio_util::io::poll_read_buf(Pin::new(open(&mut self.stream)?), cx, buffer)
+        tokio_util::io::poll_read_buf(Pin::new(open_stream(&mut self.stream)?), cx, buffer)
     }
 
     /// Reads through the layers and appends protocol bytes to `plain`. A successful read may append nothing. `scratch` is the
@@ -166,7 +166,7 @@ impl Transport {
         }
         let decoded = layered.layers.decode(&scratch[..count], plain, &mut layered.wire);
         layered.has_backlog = matches!(decoded, Ok(Decoded::More));
-        Poll::Ready(decoded.map_err(invalid))
+        Poll::Ready(decoded.map_err(invalid_data_error))
     }
 
     /// A future that completes when the peer resets the connection, which reads no longer report once they have reached the
@@ -175,7 +175,7 @@ impl Transport {
     /// # Errors
     /// The socket is closed, or the process is out of file descriptors.
     pub fn watch_reset(&mut self) -> io::Result<impl Future<Output = ()> + use<>> {
-        let duplicate = SockRef::from(&*open(&mut self.stream)?).try_clone()?;
+        let duplicate = SockRef::from(&*open_stream(&mut self.stream)?).try_clone()?;
         let stream = TcpStream::from_std(duplicate.into())?;
         Ok(async move { drop(stream.ready(Interest::ERROR).await) })
     }
@@ -187,7 +187,11 @@ impl Transport {
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.pipe {
             Some(pipe) => pipe.poll_writable(cx).map(Ok),
-            None => self.stream.as_ref().ok_or_else(closed)?.poll_write_ready(cx),
+            None => self
+                .stream
+                .as_ref()
+                .ok_or_else(closed_error)?
+                .poll_write_ready(cx),
         }
     }
 
@@ -199,7 +203,7 @@ impl Transport {
         let Some(layered) = &mut self.layered else {
             return match &self.pipe {
                 Some(pipe) => pipe.try_write(slices),
-                None => open(&mut self.stream)?.try_write_vectored(slices),
+                None => open_stream(&mut self.stream)?.try_write_vectored(slices),
             };
         };
         let mut taken = 0;
@@ -208,7 +212,10 @@ impl Transport {
                 if layered.wire.len() - layered.written >= MAX_WIRE_BYTES {
                     break;
                 }
-                layered.layers.encode(part, &mut layered.wire).map_err(invalid)?;
+                layered
+                    .layers
+                    .encode(part, &mut layered.wire)
+                    .map_err(invalid_data_error)?;
                 taken += part.len();
             }
         }
@@ -242,7 +249,7 @@ impl Transport {
             return Ok(());
         };
         while layered.written < layered.wire.len() {
-            layered.written += open(&mut self.stream)?.try_write(&layered.wire[layered.written..])?;
+            layered.written += open_stream(&mut self.stream)?.try_write(&layered.wire[layered.written..])?;
         }
         layered.written = 0;
         if layered.wire.capacity() > 2 * ENCODE_STEP_BYTES {
@@ -268,14 +275,14 @@ impl Transport {
     }
 }
 
-fn open(stream: &mut Option<TcpStream>) -> io::Result<&mut TcpStream> {
-    stream.as_mut().ok_or_else(closed)
+fn open_stream(stream: &mut Option<TcpStream>) -> io::Result<&mut TcpStream> {
+    stream.as_mut().ok_or_else(closed_error)
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
-fn invalid(error: LayerError) -> io::Error {
+fn invalid_data_error(error: LayerError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

@@ -5,7 +5,7 @@ mod common;
 
 use std::sync::Arc;
 
-use common::{Authority, Names, Server, echo, handshake};
+use common::{Authority, CertificateNames, Server, echo, handshake};
 use mainstem_net::Security;
 use mainstem_net::accept::HandshakeError;
 use mainstem_net::config::TlsConfig;
@@ -25,9 +25,9 @@ async fn verify_requires_a_certificate_issued_by_the_ca() {
     let mut server = tls_server(&TlsConfig {
         verify: true,
         ca_file,
-        ..authority.server_first()
+        ..authority.tls_first_server()
     });
-    let names = Names {
+    let names = CertificateNames {
         common: "bob",
         dns: &["app.example"],
         email: Some("bob@example.com"),
@@ -55,7 +55,7 @@ async fn verify_requires_a_certificate_issued_by_the_ca() {
     );
     let users = ["alice", "CN=bob, O=acme"];
     let find = |name: &str| users.into_iter().find(|user| *user == name);
-    assert_eq!(peer.user(find, users.into_iter()), Some("CN=bob, O=acme"));
+    assert_eq!(peer.map_to_user(find, users.into_iter()), Some("CN=bob, O=acme"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,9 +63,9 @@ async fn without_verify_no_certificate_is_requested() {
     let authority = Authority::new();
     let mut server = tls_server(&TlsConfig {
         ca_file: Some(authority.ca_file.clone()),
-        ..authority.server_first()
+        ..authority.tls_first_server()
     });
-    let (certificate, _, key) = authority.issue(&Names {
+    let (certificate, _, key) = authority.issue(&CertificateNames {
         common: "bob",
         dns: &[],
         email: None,
@@ -81,9 +81,9 @@ async fn pins_reject_all_other_keys() {
     let verified = TlsConfig {
         verify: true,
         ca_file: Some(authority.ca_file.clone()),
-        ..authority.server_first()
+        ..authority.tls_first_server()
     };
-    let (certificate, _, key) = authority.issue(&Names {
+    let (certificate, _, key) = authority.issue(&CertificateNames {
         common: "bob",
         dns: &[],
         email: None,
@@ -136,14 +136,14 @@ async fn client_verification_disables_session_resumption() {
     use HandshakeKind::{Full, Resumed};
     let authority = Authority::new();
     let ca_file = Some(authority.ca_file.clone());
-    let mut open = tls_server(&authority.server_first());
+    let mut open = tls_server(&authority.tls_first_server());
     let mut verified = tls_server(&TlsConfig {
         verify: true,
         ca_file,
-        ..authority.server_first()
+        ..authority.tls_first_server()
     });
     for version in rustls::ALL_VERSIONS {
-        let (certificate, _, key) = authority.issue(&Names {
+        let (certificate, _, key) = authority.issue(&CertificateNames {
             common: "bob",
             dns: &[],
             email: None,

@@ -20,24 +20,24 @@ fn authority() -> &'static Authority {
 }
 
 /// A client and the layers of its connection, past the TLS handshake.
-fn connected() -> (ClientConnection, Layers) {
+fn connected_pair() -> (ClientConnection, Layers) {
     static CONFIG: OnceLock<std::sync::Arc<rustls::ServerConfig>> = OnceLock::new();
     let config = CONFIG.get_or_init(|| server_config(&authority().server()).unwrap());
     let name = ServerName::try_from("localhost").unwrap();
-    let mut client = ClientConnection::new(authority().anonymous(), name).unwrap();
+    let mut client = ClientConnection::new(authority().anonymous_client(), name).unwrap();
     client.set_buffer_limit(None);
     let mut layers = Layers::with_tls(ServerConnection::new(config.clone()).unwrap());
     while client.is_handshaking() || layers.is_handshaking() {
         let mut wire = Vec::new();
         layers
-            .decode(&sent(&mut client), &mut Vec::new(), &mut wire)
+            .decode(&take_client_output(&mut client), &mut Vec::new(), &mut wire)
             .unwrap();
         receive(&mut client, &wire);
     }
     (client, layers)
 }
 
-fn sent(client: &mut ClientConnection) -> Vec<u8> {
+fn take_client_output(client: &mut ClientConnection) -> Vec<u8> {
     let mut wire = Vec::new();
     while client.wants_write() {
         client.write_tls(&mut wire).unwrap();
@@ -66,7 +66,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn pieces<'a>(raw: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
+fn split_at_cuts<'a>(raw: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
     let mut ends: Vec<usize> = cuts
         .iter()
         .map(|cut| cut.index(raw.len() + 1))
@@ -89,17 +89,17 @@ proptest! {
         cuts in proptest::collection::vec(any::<prop::sample::Index>(), 0..8),
         websocket: bool,
     ) {
-        let (mut client, mut layers) = connected();
+        let (mut client, mut layers) = connected_pair();
         if websocket {
             layers.start_websocket(WsOptions::default());
             client.writer().write_all(&frame(0x82, &message)).unwrap();
         } else {
             client.writer().write_all(&message).unwrap();
         }
-        let raw = sent(&mut client);
+        let raw = take_client_output(&mut client);
         let mut plain = Vec::new();
         let mut wire = Vec::new();
-        for piece in pieces(&raw, &cuts) {
+        for piece in split_at_cuts(&raw, &cuts) {
             let (decoded, part) = decode_all(&mut layers, piece, &mut wire);
             prop_assert_eq!(decoded, Decoded::Open);
             plain.extend(part);
@@ -116,7 +116,7 @@ proptest! {
 
 #[test]
 fn large_deflated_message_is_decoded_in_bounded_steps() {
-    let (mut client, mut layers) = connected();
+    let (mut client, mut layers) = connected_pair();
     layers.start_websocket(WsOptions {
         deflate: true,
         ..WsOptions::default()
@@ -129,7 +129,7 @@ fn large_deflated_message_is_decoded_in_bounded_steps() {
         .unwrap();
     packed.truncate(packed.len() - 4);
     client.writer().write_all(&frame(0xc2, &packed)).unwrap();
-    let raw = sent(&mut client);
+    let raw = take_client_output(&mut client);
     let (mut calls, mut total, mut raw) = (0, 0, &raw[..]);
     loop {
         let mut part = Vec::new();
@@ -148,7 +148,7 @@ fn large_deflated_message_is_decoded_in_bounded_steps() {
 
 #[test]
 fn close_sends_a_close_frame_and_close_notify() {
-    let (mut client, mut layers) = connected();
+    let (mut client, mut layers) = connected_pair();
     layers.start_websocket(WsOptions::default());
     let mut wire = Vec::new();
     layers.close(status::GOING_AWAY, "bye", &mut wire);
@@ -157,17 +157,17 @@ fn close_sends_a_close_frame_and_close_notify() {
     assert!(client.process_new_packets().unwrap().peer_has_closed());
 
     client.send_close_notify();
-    let raw = sent(&mut client);
+    let raw = take_client_output(&mut client);
     let decoded = layers.decode(&raw, &mut Vec::new(), &mut Vec::new()).unwrap();
     assert_eq!(decoded, Decoded::Closed);
 }
 
 #[test]
 fn a_broken_frame_is_answered_inside_tls() {
-    let (mut client, mut layers) = connected();
+    let (mut client, mut layers) = connected_pair();
     layers.start_websocket(WsOptions::default());
     client.writer().write_all(&[0x82, 1, b'x']).unwrap();
-    let raw = sent(&mut client);
+    let raw = take_client_output(&mut client);
     let mut wire = Vec::new();
     let error = layers.decode(&raw, &mut Vec::new(), &mut wire).unwrap_err();
     assert!(matches!(error, LayerError::WebSocket(_)), "{error}");
@@ -176,9 +176,9 @@ fn a_broken_frame_is_answered_inside_tls() {
 
 #[test]
 fn a_broken_record_is_answered_with_an_alert() {
-    let (mut client, mut layers) = connected();
+    let (mut client, mut layers) = connected_pair();
     client.writer().write_all(b"hello").unwrap();
-    let mut raw = sent(&mut client);
+    let mut raw = take_client_output(&mut client);
     *raw.last_mut().unwrap() ^= 1;
     let mut wire = Vec::new();
     let error = layers.decode(&raw, &mut Vec::new(), &mut wire).unwrap_err();

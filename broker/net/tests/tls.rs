@@ -23,7 +23,7 @@ async fn a_plain_connection_is_handed_over_without_a_greeting() {
     let accepted = server.next().await;
     assert_eq!(accepted.peer, client.local_addr().unwrap());
     assert_eq!(accepted.local, server.addr);
-    assert!(accepted.layers.is_none() && accepted.state.is_none() && accepted.early.is_empty());
+    assert!(accepted.layers.is_none() && accepted.state.is_none() && accepted.early_data.is_empty());
     assert!(accepted.stream.nodelay().unwrap());
     let echoing = tokio::spawn(echo(accepted));
     client.write_all(b"PING\r\n").await.unwrap();
@@ -78,8 +78,8 @@ async fn tls_starts_after_the_greeting_and_carries_any_bytes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_that_come_with_the_end_of_the_handshake_are_kept() {
     let authority = Authority::new();
-    let mut server = tls_server(&authority.server_first());
-    let mut client = handshake(server.connect().await, authority.anonymous())
+    let mut server = tls_server(&authority.tls_first_server());
+    let mut client = handshake(server.connect().await, authority.anonymous_client())
         .await
         .unwrap();
     client.write_all(b"CONNECT {}\r\n").await.unwrap();
@@ -99,7 +99,7 @@ async fn handshake_first_auto_waits_for_a_hello_and_falls_back_to_the_greeting()
         ..authority.server()
     };
     let mut server = tls_server(&auto(60_000));
-    handshake(server.connect().await, authority.anonymous())
+    handshake(server.connect().await, authority.anonymous_client())
         .await
         .unwrap();
     assert_eq!(server.next().await.state, None);
@@ -107,7 +107,7 @@ async fn handshake_first_auto_waits_for_a_hello_and_falls_back_to_the_greeting()
     let mut server = tls_server(&auto(1));
     let mut stream = server.connect().await;
     read_greeting(&mut stream).await;
-    handshake(stream, authority.anonymous()).await.unwrap();
+    handshake(stream, authority.anonymous_client()).await.unwrap();
     assert_eq!(server.next().await.state, Some("greeted"));
 }
 
@@ -121,13 +121,13 @@ async fn allow_non_tls_detects_tls_by_the_first_byte() {
     let accepted = server.next().await;
     assert!(accepted.layers.is_none() && accepted.tls.is_none());
     assert_eq!(
-        (&accepted.early[..], accepted.state),
+        (&accepted.early_data[..], accepted.state),
         (&b"CONNECT {}\r\n"[..], Some("greeted"))
     );
 
     let mut stream = server.connect().await;
     read_greeting(&mut stream).await;
-    handshake(stream, authority.anonymous()).await.unwrap();
+    handshake(stream, authority.anonymous_client()).await.unwrap();
     assert!(server.next().await.tls.is_some());
 }
 
@@ -136,7 +136,7 @@ async fn versions_below_the_minimum_are_refused() {
     let authority = Authority::new();
     let mut server = tls_server(&TlsConfig {
         min_version: Some("1.3".into()),
-        ..authority.server_first()
+        ..authority.tls_first_server()
     });
     let old = authority.client(&[&rustls::version::TLS12], None);
     assert!(handshake(server.connect().await, old).await.is_err());
@@ -146,20 +146,24 @@ async fn versions_below_the_minimum_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_serves_new_connections_with_the_new_certificate() {
     let (before, after) = (Authority::new(), Authority::new());
-    let mut server = tls_server(&before.server_first());
-    let mut old = handshake(server.connect().await, before.anonymous())
+    let mut server = tls_server(&before.tls_first_server());
+    let mut old = handshake(server.connect().await, before.anonymous_client())
         .await
         .unwrap();
     let echoing = tokio::spawn(echo(server.next().await));
     server.security.store(Arc::new(
-        Security::with_tls(&after.server_first(), false).unwrap(),
+        Security::with_tls(&after.tls_first_server(), false).unwrap(),
     ));
     assert!(
-        handshake(server.connect().await, before.anonymous())
+        handshake(server.connect().await, before.anonymous_client())
             .await
             .is_err()
     );
-    assert!(handshake(server.connect().await, after.anonymous()).await.is_ok());
+    assert!(
+        handshake(server.connect().await, after.anonymous_client())
+            .await
+            .is_ok()
+    );
     old.write_all(b"still here").await.unwrap();
     old.read_exact(&mut [0; 10]).await.unwrap();
     old.shutdown().await.unwrap();
@@ -180,7 +184,7 @@ async fn slow_handshakes_time_out_without_blocking_others() {
     }
     let mut stream = server.connect().await;
     read_greeting(&mut stream).await;
-    let served = handshake(stream, authority.anonymous()).await;
+    let served = handshake(stream, authority.anonymous_client()).await;
     assert!(served.is_ok());
     for _ in 0..silent.len() {
         let failure = server.failures.recv().await.unwrap();

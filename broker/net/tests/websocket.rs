@@ -31,7 +31,7 @@ fn start(config: &WebsocketConfig) -> Server {
     Server::start(Security::with_websocket(config).unwrap())
 }
 
-async fn exercise<S: AsyncRead + AsyncWrite + Unpin>(mut client: WebSocketStream<S>) {
+async fn check_echo_ping_and_close<S: AsyncRead + AsyncWrite + Unpin>(mut client: WebSocketStream<S>) {
     client.send(Message::text("PING\r\n")).await.unwrap();
     assert_eq!(client.next().await.unwrap().unwrap(), Message::binary("PING\r\n"));
     client.send(Message::Ping("are you there".into())).await.unwrap();
@@ -66,7 +66,7 @@ async fn a_client_sends_frames_pings_and_closes() {
     assert_eq!(accepted.ws.as_ref().unwrap().path, "/path");
     assert!(accepted.state.is_none() && accepted.tls.is_none());
     tokio::spawn(echo(accepted));
-    exercise(client).await;
+    check_echo_ping_and_close(client).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +77,7 @@ async fn websocket_runs_inside_tls() {
         same_origin: true,
         ..config()
     });
-    let stream = handshake(server.connect().await, authority.anonymous())
+    let stream = handshake(server.connect().await, authority.anonymous_client())
         .await
         .unwrap();
     let request = tokio_tungstenite::tungstenite::http::Request::builder()
@@ -94,7 +94,7 @@ async fn websocket_runs_inside_tls() {
     let accepted = server.next().await;
     assert!(accepted.tls.is_some() && accepted.ws.is_some());
     tokio::spawn(echo(accepted));
-    exercise(client).await;
+    check_echo_ping_and_close(client).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

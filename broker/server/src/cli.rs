@@ -65,7 +65,7 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
     };
     match matches.subcommand() {
         Some(("serve", matches)) => serve(matches).map(Action::Serve),
-        Some(("bench", matches)) => read(matches).map(|args| Action::Bench(Box::new(args))),
+        Some(("bench", matches)) => parse_args(matches).map(|args| Action::Bench(Box::new(args))),
         Some(("stream", matches)) => client_action(matches, client::Command::Stream),
         Some(("kv", matches)) => client_action(matches, client::Command::Kv),
         Some(("cluster", matches)) => client_action(matches, client::Command::Cluster),
@@ -83,13 +83,13 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("sub", matches)) => client_action(matches, client::Command::Sub),
         Some(("migrate", matches)) => client_action(matches, client::Command::Migrate),
         Some(("topic", matches)) => client_action(matches, client::Command::Topic),
-        Some(("fixtures", matches)) => read(matches).map(Action::Fixtures),
-        Some(("doctor", matches)) => read(matches).map(Action::Doctor),
+        Some(("fixtures", matches)) => parse_args(matches).map(Action::Fixtures),
+        Some(("doctor", matches)) => parse_args(matches).map(Action::Doctor),
         Some(("completions", matches)) => {
-            read(matches).map(|args: manual::Completions| Action::Print(args.script(command())))
+            parse_args(matches).map(|args: manual::Completions| Action::Print(args.script(command())))
         }
-        Some(("man", matches)) => read(matches).map(Action::Man),
-        Some(("user", matches)) => read(matches).map(Action::User),
+        Some(("man", matches)) => parse_args(matches).map(Action::Man),
+        Some(("user", matches)) => parse_args(matches).map(Action::User),
         Some(("nats-server", matches)) => Ok(Action::NatsServer(
             matches
                 .get_many::<OsString>("args")
@@ -103,7 +103,7 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
     }
 }
 
-fn read<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, Failure> {
+fn parse_args<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, Failure> {
     A::from_arg_matches(matches).map_err(|error| usage_error(&error))
 }
 
@@ -111,7 +111,7 @@ fn client_action<A: FromArgMatches>(
     matches: &ArgMatches,
     command: impl FnOnce(A) -> client::Command,
 ) -> Result<Action, Failure> {
-    read(matches).map(|args| Action::Client(Box::new(command(args))))
+    parse_args(matches).map(|args| Action::Client(Box::new(command(args))))
 }
 
 /// All commands, with their arguments.
@@ -258,7 +258,7 @@ fn serve_command() -> Command {
                 .action(ArgAction::Append)
                 .help("Set a configuration key, such as nats.max_payload=2MiB"),
         );
-    config::settables()
+    config::settable_keys()
         .into_iter()
         .fold(command, |command, key| match key.flag {
             Some(flag) => {
@@ -280,7 +280,7 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 }
 
 fn serve(matches: &ArgMatches) -> Result<Serve, Failure> {
-    let settables = config::settables();
+    let settables = config::settable_keys();
     let mut flags: Vec<Setting> = settables
         .iter()
         .filter_map(|key| {
@@ -470,7 +470,7 @@ mod tests {
 
     #[test]
     fn help_shows_effective_defaults() {
-        let settables = config::settables();
+        let settables = config::settable_keys();
         for (flag, default) in [
             ("nats-port", "4222"),
             ("mqtt-port", "1883"),

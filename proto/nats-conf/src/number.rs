@@ -2,18 +2,19 @@
 
 /// Parses an integer with an optional suffix: `8k` is 8,000; `8kb`, `8ki` and `8kib` are 8,192; likewise with m, g, t, p and e,
 /// in any case.
-pub(crate) fn integer(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_integer(text: &str) -> Result<i64, String> {
     let digits_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '-')
         .unwrap_or(text.len());
     let (digits, suffix) = text.split_at(digits_end);
     let out_of_range = || format!("integer '{text}' is out of the range");
-    let factor = factor(suffix).ok_or_else(|| format!("integer '{text}' has an unknown suffix"))?;
+    let factor =
+        suffix_multiplier(suffix).ok_or_else(|| format!("integer '{text}' has an unknown suffix"))?;
     let number: i64 = digits.parse().map_err(|_| out_of_range())?;
     number.checked_mul(factor).ok_or_else(out_of_range)
 }
 
-fn factor(suffix: &str) -> Option<i64> {
+fn suffix_multiplier(suffix: &str) -> Option<i64> {
     let suffix = suffix.to_ascii_lowercase();
     let Some(letter) = suffix.chars().next() else {
         return Some(1);
@@ -26,7 +27,7 @@ fn factor(suffix: &str) -> Option<i64> {
     }
 }
 
-pub(crate) fn float(text: &str) -> Result<f64, String> {
+pub(crate) fn parse_float(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() => Ok(number),
         Ok(_) => Err(format!("float '{text}' is out of the range")),
@@ -35,7 +36,7 @@ pub(crate) fn float(text: &str) -> Result<f64, String> {
 }
 
 /// Checks that `text`, in the form `2006-01-02T15:04:05Z`, is a valid date and time.
-pub(crate) fn datetime(text: &str) -> Result<(), String> {
+pub(crate) fn check_datetime(text: &str) -> Result<(), String> {
     let part = |from: usize, to: usize| text.get(from..to).and_then(|digits| digits.parse::<u32>().ok());
     let exists = || {
         let (year, month, day) = (part(0, 4)?, part(5, 7)?, part(8, 10)?);

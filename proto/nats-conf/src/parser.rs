@@ -167,20 +167,20 @@ impl<'a, 's> Parser<'a, 's> {
                 self.containers.push(Container::Array(Vec::new()));
                 return Ok(());
             }
-            TokenKind::MapEnd | TokenKind::ArrayEnd => self.close(&at)?,
+            TokenKind::MapEnd | TokenKind::ArrayEnd => self.close_container(&at)?,
             TokenKind::Include => return self.include(&token.text, at),
-            TokenKind::Variable => self.look_up(&token.text, &at)?,
+            TokenKind::Variable => self.look_up_variable(&token.text, &at)?,
             TokenKind::String => Value::String(token.text),
             TokenKind::Bool => Value::Bool(is_true_word(&token.text)),
-            TokenKind::Integer => Value::Integer(number::integer(&token.text).map_err(bad)?),
-            TokenKind::Float => Value::Float(number::float(&token.text).map_err(bad)?),
+            TokenKind::Integer => Value::Integer(number::parse_integer(&token.text).map_err(bad)?),
+            TokenKind::Float => Value::Float(number::parse_float(&token.text).map_err(bad)?),
             TokenKind::Datetime => {
-                number::datetime(&token.text).map_err(bad)?;
+                number::check_datetime(&token.text).map_err(bad)?;
                 Value::Datetime(token.text)
             }
             TokenKind::End => return Ok(()),
         };
-        self.put(Node {
+        self.add_value(Node {
             value,
             at,
             is_variable: false,
@@ -189,7 +189,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// Ends the innermost map or array; the file's own map stays open.
-    fn close(&mut self, at: &Position) -> Result<Value, Error> {
+    fn close_container(&mut self, at: &Position) -> Result<Value, Error> {
         let unexpected = || Error::Syntax {
             at: at.clone(),
             reason: "Unexpected end of a map or an array.".into(),
@@ -204,7 +204,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// Adds a value to the innermost map or array. In a map, the value takes the position of its key.
-    fn put(&mut self, mut node: Node) -> Result<(), Error> {
+    fn add_value(&mut self, mut node: Node) -> Result<(), Error> {
         match self.containers.last_mut() {
             Some(Container::Array(nodes)) => nodes.push(node),
             Some(Container::Map(map)) => {
@@ -220,7 +220,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// Looks a variable up in the open maps, then in the environment.
-    fn look_up(&mut self, name: &str, at: &Position) -> Result<Value, Error> {
+    fn look_up_variable(&mut self, name: &str, at: &Position) -> Result<Value, Error> {
         if name.starts_with(BCRYPT_PREFIX) {
             return Ok(Value::String(format!("${name}")));
         }
@@ -284,7 +284,7 @@ impl<'a, 's> Parser<'a, 's> {
                 name,
                 at: node.at.clone(),
             });
-            self.put(node)?;
+            self.add_value(node)?;
         }
         Ok(())
     }

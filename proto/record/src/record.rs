@@ -11,9 +11,9 @@
 use crate::codec::{Reader, Truncated, Writer};
 
 const VERSION: u8 = 1;
-const NATIVE: u8 = 1;
-const BATCH: u8 = 2;
-const REFERENCE: u8 = 3;
+const NATIVE_FORM: u8 = 1;
+const BATCH_FORM: u8 = 2;
+const REFERENCE_FORM: u8 = 3;
 
 /// A record decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +87,7 @@ impl<'a> Record<'a> {
             Self::Native(native) => native.encode(out),
             Self::Batch(batch) => batch.encode(out),
             Self::Reference(reference) => {
-                out.put_u8(REFERENCE);
+                out.put_u8(REFERENCE_FORM);
                 out.put_varint(reference.index);
                 out.put_varint(u64::from(reference.ordinal));
             }
@@ -103,23 +103,23 @@ impl<'a> Record<'a> {
             return Err(InvalidRecord::Version(version));
         }
         match reader.u8()? {
-            NATIVE => Ok(Self::Native(Native {
+            NATIVE_FORM => Ok(Self::Native(Native {
                 origin: Origin(reader.u8()?),
                 subject: reader.bytes()?,
                 headers: reader.bytes()?,
                 properties: reader.bytes()?,
                 payload: reader.rest(),
             })),
-            BATCH => Ok(Self::Batch(Batch {
+            BATCH_FORM => Ok(Self::Batch(Batch {
                 origin: Origin(reader.u8()?),
-                messages: narrow(reader.varint()?)?,
+                messages: to_u32(reader.varint()?)?,
                 subject: reader.bytes()?,
                 properties: reader.bytes()?,
                 data: reader.rest(),
             })),
-            REFERENCE => Ok(Self::Reference(Reference {
+            REFERENCE_FORM => Ok(Self::Reference(Reference {
                 index: reader.varint()?,
-                ordinal: narrow(reader.varint()?)?,
+                ordinal: to_u32(reader.varint()?)?,
             })),
             form => Err(InvalidRecord::Form(form)),
         }
@@ -140,7 +140,7 @@ impl Native<'_> {
     pub const LONG_HEADERS: &'static [u8] = &[1];
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(NATIVE);
+        out.put_u8(NATIVE_FORM);
         out.put_u8(self.origin.0);
         out.put_bytes(self.subject);
         out.put_bytes(self.headers);
@@ -158,7 +158,7 @@ impl Batch<'_> {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(BATCH);
+        out.put_u8(BATCH_FORM);
         out.put_u8(self.origin.0);
         out.put_varint(u64::from(self.messages));
         out.put_bytes(self.subject);
@@ -167,7 +167,7 @@ impl Batch<'_> {
     }
 }
 
-fn narrow(value: u64) -> Result<u32, InvalidRecord> {
+fn to_u32(value: u64) -> Result<u32, InvalidRecord> {
     u32::try_from(value).map_err(|_| InvalidRecord::Truncated(Truncated))
 }
 
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn check(record: Record<'_>) -> Result<(), TestCaseError> {
+    fn check_round_trip(record: Record<'_>) -> Result<(), TestCaseError> {
         let mut out = Vec::new();
         record.encode(&mut out);
         prop_assert_eq!(Record::decode(&out), Ok(record));
@@ -189,7 +189,7 @@ mod tests {
     proptest! {
         #[test]
         fn native_round_trip(origin: u8, subject: Vec<u8>, headers: Vec<u8>, properties: Vec<u8>, payload: Vec<u8>) {
-            check(Record::Native(Native {
+            check_round_trip(Record::Native(Native {
                 origin: Origin(origin),
                 subject: &subject,
                 headers: &headers,
@@ -200,7 +200,7 @@ mod tests {
 
         #[test]
         fn batch_round_trip(origin: u8, messages: u32, subject: Vec<u8>, properties: Vec<u8>, data: Vec<u8>) {
-            check(Record::Batch(Batch {
+            check_round_trip(Record::Batch(Batch {
                 origin: Origin(origin),
                 messages,
                 subject: &subject,
@@ -211,7 +211,7 @@ mod tests {
 
         #[test]
         fn reference_round_trip(index: u64, ordinal: u32) {
-            check(Record::Reference(Reference { index, ordinal }))?;
+            check_round_trip(Record::Reference(Reference { index, ordinal }))?;
         }
 
         #[test]

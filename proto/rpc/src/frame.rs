@@ -63,23 +63,23 @@ pub struct Frame {
     pub lost: bool,
 }
 
-const CALL: u32 = 1;
-const BODY: u32 = 2;
-const LOST: u32 = 3;
+const CALL_FIELD: u32 = 1;
+const BODY_FIELD: u32 = 2;
+const LOST_FIELD: u32 = 3;
 
 impl Message for Frame {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         if self.call != 0 {
-            encoding::uint64::encode(CALL, &self.call, buf);
+            encoding::uint64::encode(CALL_FIELD, &self.call, buf);
         }
         let length = self.body.len();
         if length != 0 {
-            encode_key(BODY, WireType::LengthDelimited, buf);
+            encode_key(BODY_FIELD, WireType::LengthDelimited, buf);
             encode_varint(length as u64, buf);
             self.body.pieces.iter().for_each(|piece| buf.put_slice(piece));
         }
         if self.lost {
-            encoding::bool::encode(LOST, &self.lost, buf);
+            encoding::bool::encode(LOST_FIELD, &self.lost, buf);
         }
     }
 
@@ -91,14 +91,14 @@ impl Message for Frame {
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
         match tag {
-            CALL => encoding::uint64::merge(wire_type, &mut self.call, buf, ctx),
-            BODY => {
+            CALL_FIELD => encoding::uint64::merge(wire_type, &mut self.call, buf, ctx),
+            BODY_FIELD => {
                 let mut bytes = Bytes::new();
                 encoding::bytes::merge(wire_type, &mut bytes, buf, ctx)?;
                 self.body = Body::from(bytes);
                 Ok(())
             }
-            LOST => encoding::bool::merge(wire_type, &mut self.lost, buf, ctx),
+            LOST_FIELD => encoding::bool::merge(wire_type, &mut self.lost, buf, ctx),
             _ => skip_field(wire_type, tag, buf, ctx),
         }
     }
@@ -106,14 +106,14 @@ impl Message for Frame {
     fn encoded_len(&self) -> usize {
         let mut length = 0;
         if self.call != 0 {
-            length += encoding::uint64::encoded_len(CALL, &self.call);
+            length += encoding::uint64::encoded_len(CALL_FIELD, &self.call);
         }
         let body = self.body.len();
         if body != 0 {
-            length += key_len(BODY) + encoded_len_varint(body as u64) + body;
+            length += key_len(BODY_FIELD) + encoded_len_varint(body as u64) + body;
         }
         if self.lost {
-            length += encoding::bool::encoded_len(LOST, &self.lost);
+            length += encoding::bool::encoded_len(LOST_FIELD, &self.lost);
         }
         length
     }

@@ -40,12 +40,12 @@ pub fn ensure(condition: bool, reason: impl fmt::Display) -> Outcome {
     if condition { Ok(()) } else { Err(mismatch(reason)) }
 }
 
-pub trait At {
+pub trait WithPath {
     /// Prepends a segment to the path of a failure.
     fn at(self, segment: impl fmt::Display) -> Self;
 }
 
-impl<T> At for Outcome<T> {
+impl<T> WithPath for Outcome<T> {
     fn at(mut self, segment: impl fmt::Display) -> Self {
         if let Err(Mismatch { path, .. }) = &mut self {
             *path = format!("/{segment:.100}{path:.300}");
@@ -66,7 +66,7 @@ impl fmt::Display for Mismatch {
 /// The remaining work and current depth of one operation. Exhaustion is permanent, so a traversal that backtracks after it fails
 /// quickly, and [`check`](Self::check) reports it.
 pub struct Budget {
-    left: Cell<usize>,
+    remaining: Cell<usize>,
     depth: Cell<usize>,
 }
 
@@ -74,7 +74,9 @@ impl Budget {
     /// Creates a budget proportional to the input size, so that a small record cannot cost as much as a large one.
     pub fn for_input(bytes: usize) -> Self {
         Self {
-            left: Cell::new(BASE_BUDGET + bytes.saturating_mul(BUDGET_PER_INPUT_BYTE).min(MAX_INPUT_BUDGET)),
+            remaining: Cell::new(
+                BASE_BUDGET + bytes.saturating_mul(BUDGET_PER_INPUT_BYTE).min(MAX_INPUT_BUDGET),
+            ),
             depth: Cell::new(0),
         }
     }
@@ -99,12 +101,12 @@ impl Budget {
     }
 
     pub fn spend(&self, cost: usize) -> Outcome {
-        self.left.set(self.left.get().saturating_sub(cost));
-        ensure(self.left.get() > 0, "work limit exceeded")
+        self.remaining.set(self.remaining.get().saturating_sub(cost));
+        ensure(self.remaining.get() > 0, "work limit exceeded")
     }
 
     /// Exhausts the budget unless `is_within`.
-    pub fn limit(&self, is_within: bool) -> Outcome {
+    pub fn exhaust_unless(&self, is_within: bool) -> Outcome {
         self.spend(if is_within { 0 } else { usize::MAX })
     }
 
@@ -123,7 +125,7 @@ impl Budget {
     }
 
     /// Returns the first successful attempt, or else the failure that got deepest (has the longest path).
-    pub fn any<T>(&self, attempts: impl Iterator<Item = Outcome<T>>, reason: &str) -> Outcome<T> {
+    pub fn first_success<T>(&self, attempts: impl Iterator<Item = Outcome<T>>, reason: &str) -> Outcome<T> {
         let mut deepest: Option<Mismatch> = None;
         for attempt in attempts {
             match attempt {

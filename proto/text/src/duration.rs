@@ -31,7 +31,7 @@ pub fn parse(text: &str) -> Result<i64, String> {
         }
         let unit_ns =
             unit_ns(unit).ok_or_else(|| format!("time: unknown unit {unit:?} in duration {text:?}"))?;
-        total = scaled(number, unit_ns)
+        total = scale_to_ns(number, unit_ns)
             .and_then(|part| total.checked_add(part))
             .ok_or_else(invalid)?;
         rest = after;
@@ -93,7 +93,7 @@ fn unit_ns(unit: &str) -> Option<u64> {
     })
 }
 
-fn scaled(number: &str, unit_ns: u64) -> Option<u64> {
+fn scale_to_ns(number: &str, unit_ns: u64) -> Option<u64> {
     let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
     let integer: u64 = if integer.is_empty() {
         0
@@ -107,7 +107,7 @@ fn scaled(number: &str, unit_ns: u64) -> Option<u64> {
 }
 
 /// Formats a duration as Go does: `2m0s`, `1.5s`, `300ms`.
-pub fn show(ns: i64) -> String {
+pub fn format_nanos(ns: i64) -> String {
     let sign = if ns < 0 { "-" } else { "" };
     sign.to_owned() + &format(Duration::from_nanos(ns.unsigned_abs()))
 }
@@ -208,12 +208,12 @@ mod tests {
             (5400 * SECOND + SECOND / 2, "1h30m0.5s"),
             (-SECOND, "-1s"),
         ] {
-            assert_eq!(show(ns), text);
+            assert_eq!(format_nanos(ns), text);
         }
     }
 
     #[test]
-    fn durations() {
+    fn formats_each_magnitude() {
         let formatted = |nanos| format(Duration::from_nanos(nanos));
         assert_eq!(formatted(0), "0s");
         assert_eq!(formatted(7), "7ns");

@@ -42,14 +42,14 @@ fn describe(c: char, name: &str) -> String {
 }
 
 /// Describes a lookalike at the start or end of an unquoted value, where it is almost certainly a mistake.
-pub fn at_either_end(value: &str) -> Option<String> {
+pub fn describe_at_either_end(value: &str) -> Option<String> {
     let mut ends = value.chars().next().into_iter().chain(value.chars().next_back());
     let (c, name) = ends.find_map(|c| Some((c, name(c)?)))?;
     Some(format!("{} around {value:?}", describe(c, name)))
 }
 
 /// Describes the first lookalike in line `number`, ignoring comments.
-pub fn in_line(text: &str, number: usize) -> Option<String> {
+pub fn describe_in_line(text: &str, number: usize) -> Option<String> {
     let line = text.lines().nth(number.checked_sub(1)?)?;
     let line = line.split(" #").next().unwrap_or_default();
     if line.starts_with('#') {
@@ -70,8 +70,8 @@ pub fn in_line(text: &str, number: usize) -> Option<String> {
 
 /// Like [`describe_in_line`], for the nearest line at or before `line` that has a lookalike: a parser often reports an error
 /// after its cause.
-pub fn at_or_before_line(text: &str, line: usize) -> Option<String> {
-    (1..=line).rev().find_map(|line| in_line(text, line))
+pub fn describe_at_or_before_line(text: &str, line: usize) -> Option<String> {
+    (1..=line).rev().find_map(|line| describe_in_line(text, line))
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn reports_the_first_lookalike_in_a_line() {
         let text = "\u{feff}a: 1 # a\u{a0}b\nport:\u{a0}1\nhost: x\n  b: \"\u{201c}\" \n# \u{2014}\nc:\t1\n";
-        let found = |number| in_line(text, number);
+        let found = |number| describe_in_line(text, number);
         assert_eq!(found(0), None);
         assert_eq!(found(1), None);
         assert_eq!(
@@ -94,22 +94,22 @@ mod tests {
             Some("line 4 has a typographic quote (U+201C) in column 7")
         );
         assert_eq!((found(5), found(6), found(7)), (None, None, None));
-        assert_eq!(at_or_before_line(text, 7), found(4));
-        assert_eq!(at_or_before_line(text, 1), None);
+        assert_eq!(describe_at_or_before_line(text, 7), found(4));
+        assert_eq!(describe_at_or_before_line(text, 1), None);
     }
 
     #[test]
     fn reports_lookalikes_at_either_end_of_a_value() {
         assert_eq!(
-            at_either_end("\u{201c}x\u{201d}").as_deref(),
+            describe_at_either_end("\u{201c}x\u{201d}").as_deref(),
             Some("a typographic quote (U+201C) around \"\u{201c}x\u{201d}\"")
         );
         assert_eq!(
-            at_either_end("x\u{2003}").as_deref(),
+            describe_at_either_end("x\u{2003}").as_deref(),
             Some("a typographic space (U+2003) around \"x\\u{2003}\"")
         );
         for value in ["", "x", "caf\u{e9}", "a\u{a0}b", "\u{4f60}"] {
-            assert_eq!(at_either_end(value), None);
+            assert_eq!(describe_at_either_end(value), None);
         }
     }
 }

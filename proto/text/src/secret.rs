@@ -9,7 +9,7 @@ use std::path::Path;
 const MAX_FILE_BYTES: u64 = 4096;
 
 /// Description of a valid secret, for error messages.
-pub const ALLOWED: &str = "a non-empty string (surrounding line endings are removed)";
+pub const ALLOWED_DESCRIPTION: &str = "a non-empty string (surrounding line endings are removed)";
 
 /// Strips surrounding line endings, which come from the secret's file or template. Returns `None` if no visible character
 /// remains.
@@ -40,7 +40,7 @@ pub fn read_file(path: &Path) -> Result<String, String> {
 ///
 /// # Errors
 /// The value has no visible character.
-pub fn argument(text: &str) -> Result<String, &'static str> {
+pub fn parse_argument(text: &str) -> Result<String, &'static str> {
     read(text)
         .map(str::to_owned)
         .ok_or("the flag or its environment variable is empty: set a value or omit it")

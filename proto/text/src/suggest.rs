@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_the_word_that_was_meant() {
+    fn suggests_the_nearest_key() {
         let keys = ["host", "port", "max_payload", "max_control_line"];
         for (typo, meant) in [
             ("prot", Some("port")),

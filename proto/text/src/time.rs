@@ -36,13 +36,13 @@ pub fn parse(text: &str) -> Option<u64> {
     let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.strip_prefix(['T', 't', ' '])?;
     let (clock, rest) = rest.split_at_checked(8)?;
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(clock, ':')?;
+    let [year, month, day] = parse_three_numbers(date, '-')?;
+    let [hour, minute, second] = parse_three_numbers(clock, ':')?;
     if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
         return None;
     }
-    let (nanos, rest) = fraction(rest)?;
-    let offset = offset_seconds(rest)?;
+    let (nanos, rest) = parse_fraction(rest)?;
+    let offset = parse_utc_offset_seconds(rest)?;
     let seconds =
         days_since_epoch(year, month, day)? * SECONDS_PER_DAY + hour * 3600 + minute * 60 + second - offset;
     if seconds < 0 {
@@ -53,29 +53,29 @@ pub fn parse(text: &str) -> Option<u64> {
     u64::try_from(nanos).ok()
 }
 
-fn numbers(text: &str, separator: char) -> Option<[i64; 3]> {
-    let mut parts = text.split(separator).map(digits);
+fn parse_three_numbers(text: &str, separator: char) -> Option<[i64; 3]> {
+    let mut parts = text.split(separator).map(parse_digits);
     let numbers = [parts.next()??, parts.next()??, parts.next()??];
     parts.next().is_none().then_some(numbers)
 }
 
-fn digits(text: &str) -> Option<i64> {
+fn parse_digits(text: &str) -> Option<i64> {
     let all = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     all.then(|| text.parse().ok()).flatten()
 }
 
 /// Parses optional fractional seconds such as `.123`. Returns the nanoseconds and the remaining text.
-fn fraction(text: &str) -> Option<(i64, &str)> {
+fn parse_fraction(text: &str) -> Option<(i64, &str)> {
     let Some(text) = text.strip_prefix('.') else {
         return Some((0, text));
     };
     let len = text.bytes().take_while(u8::is_ascii_digit).count();
     let significant = &text[..len.min(9)];
     let scale = 10_i64.pow(9 - significant.len() as u32);
-    Some((digits(significant)? * scale, &text[len..]))
+    Some((parse_digits(significant)? * scale, &text[len..]))
 }
 
-fn offset_seconds(text: &str) -> Option<i64> {
+fn parse_utc_offset_seconds(text: &str) -> Option<i64> {
     if text.eq_ignore_ascii_case("z") {
         return Some(0);
     }
@@ -85,7 +85,7 @@ fn offset_seconds(text: &str) -> Option<i64> {
         _ => return None,
     };
     let (hours, minutes) = clock.split_once(':')?;
-    Some(sign * (digits(hours)? * 3600 + digits(minutes)? * 60))
+    Some(sign * (parse_digits(hours)? * 3600 + parse_digits(minutes)? * 60))
 }
 
 /// Days from 1970-01-01 to a date. The day may exceed the length of its month, and the year may exceed jiff's range.
@@ -101,34 +101,37 @@ mod tests {
 
     use super::*;
 
-    fn at(seconds: u64, nanos: u32) -> SystemTime {
+    fn unix_time(seconds: u64, nanos: u32) -> SystemTime {
         UNIX_EPOCH + Duration::new(seconds, nanos)
     }
 
     /// Converts days since 1970-01-01 to a Gregorian year, month and day.
-    fn civil(day: u64) -> (u64, u64, u64) {
-        let text = timestamp(at(day * 86_400, 0));
-        let date = numbers(&text[..10], '-').expect("a date");
+    fn formatted_date(day: u64) -> (u64, u64, u64) {
+        let text = timestamp(unix_time(day * 86_400, 0));
+        let date = parse_three_numbers(&text[..10], '-').expect("a date");
         date.map(i64::unsigned_abs).into()
     }
 
     #[test]
     fn timestamps() {
-        assert_eq!(timestamp(at(0, 0)), "1970-01-01T00:00:00Z");
-        assert_eq!(timestamp(at(951_782_400, 0)), "2000-02-29T00:00:00Z");
+        assert_eq!(timestamp(unix_time(0, 0)), "1970-01-01T00:00:00Z");
+        assert_eq!(timestamp(unix_time(951_782_400, 0)), "2000-02-29T00:00:00Z");
         assert_eq!(
-            timestamp(at(1_795_248_354, 493_600_000)),
+            timestamp(unix_time(1_795_248_354, 493_600_000)),
             "2026-11-21T08:05:54.4936Z"
         );
-        assert_eq!(timestamp(at(4_107_542_399, 1)), "2100-02-28T23:59:59.000000001Z");
-        assert_eq!(timestamp(at(4_107_542_400, 0)), "2100-03-01T00:00:00Z");
+        assert_eq!(
+            timestamp(unix_time(4_107_542_399, 1)),
+            "2100-02-28T23:59:59.000000001Z"
+        );
+        assert_eq!(timestamp(unix_time(4_107_542_400, 0)), "2100-03-01T00:00:00Z");
     }
 
     #[test]
     fn extreme_times() {
         assert_eq!(format_nanos(0), ZERO_TIME);
         assert_eq!(format_nanos(u64::MAX), "2554-07-21T23:34:33.709551615Z");
-        assert_eq!(timestamp(at(253_402_300_799, 0)), "9999-12-31T23:59:59Z");
+        assert_eq!(timestamp(unix_time(253_402_300_799, 0)), "9999-12-31T23:59:59Z");
         for text in ["9999-12-31T23:59:59Z", "999999-1-1T00:00:00Z"] {
             assert_eq!(parse(text), Some(i64::MAX.unsigned_abs()), "{text}");
         }
@@ -169,8 +172,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_next_day_is_the_next_date(day in 0_u64..200_000) {
-            let (year, month, date) = civil(day);
-            let next = civil(day + 1);
+            let (year, month, date) = formatted_date(day);
+            let next = formatted_date(day + 1);
             let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
             let last = match month {
                 2 => 28 + u64::from(leap),

@@ -66,18 +66,20 @@ impl Node {
 
     /// Describes a character that resembles an ASCII quote or space, such as a curly quote, at either end of an unquoted value
     /// from a file. In quoted values such characters are taken as intended.
-    pub fn lookalike(&self) -> Option<String> {
+    pub fn describe_lookalike(&self) -> Option<String> {
         match &self.body {
-            Body::Scalar { text, plain: true } if self.is_in_file() => lookalike::at_either_end(text),
+            Body::Scalar { text, plain: true } if self.is_in_file() => {
+                lookalike::describe_at_either_end(text)
+            }
             _ => None,
         }
     }
 
-    fn count(&self) -> usize {
+    fn node_count(&self) -> usize {
         1 + match &self.body {
             Body::Scalar { .. } => 0,
-            Body::List(items) => items.iter().map(Node::count).sum(),
-            Body::Map(pairs) => pairs.iter().map(|(_, node)| node.count()).sum(),
+            Body::List(items) => items.iter().map(Node::node_count).sum(),
+            Body::Map(pairs) => pairs.iter().map(|(_, node)| node.node_count()).sum(),
         }
     }
 }
@@ -93,7 +95,7 @@ pub fn parse(path: &str, text: &str) -> Result<Node, Problem> {
         nodes: 0,
         depth: 0,
     };
-    loader.document()
+    loader.parse_document()
 }
 
 struct Loader<'a> {
@@ -107,7 +109,7 @@ struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    fn document(&mut self) -> Result<Node, Problem> {
+    fn parse_document(&mut self) -> Result<Node, Problem> {
         let start = self.origin(&Marker::new(0, 1, 0));
         let mut root = None;
         loop {
@@ -118,7 +120,7 @@ impl<'a> Loader<'a> {
                 _ if root.is_some() => {
                     return Err(self.error(&span.start, "multiple YAML documents; allowed: one per file"));
                 }
-                event => root = Some(self.node(event, &span)?),
+                event => root = Some(self.parse_node(event, &span)?),
             }
         }
         match root {
@@ -130,7 +132,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, Problem> {
+    fn parse_node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, Problem> {
         self.nodes += 1;
         if self.nodes > MAX_NODES {
             return Err(self.error(
@@ -140,7 +142,7 @@ impl<'a> Loader<'a> {
         }
         let origin = self.origin(&span.start);
         let (body, anchor) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, &span.start),
+            Event::Alias(anchor) => return self.expand_alias(anchor, &span.start),
             Event::Scalar(text, style, anchor, tag) => {
                 self.refuse_tag(tag.as_deref(), &span.start)?;
                 (
@@ -153,11 +155,11 @@ impl<'a> Loader<'a> {
             }
             Event::SequenceStart(anchor, tag) => {
                 self.refuse_tag(tag.as_deref(), &span.start)?;
-                (self.nested(&span.start, Self::list)?, anchor)
+                (self.parse_nested(&span.start, Self::parse_list)?, anchor)
             }
             Event::MappingStart(anchor, tag) => {
                 self.refuse_tag(tag.as_deref(), &span.start)?;
-                (self.nested(&span.start, Self::map)?, anchor)
+                (self.parse_nested(&span.start, Self::parse_map)?, anchor)
             }
             _ => return Err(self.error(&span.start, "a value is missing here")),
         };
@@ -168,7 +170,7 @@ impl<'a> Loader<'a> {
         Ok(node)
     }
 
-    fn nested(
+    fn parse_nested(
         &mut self,
         at: &Marker,
         inner: impl FnOnce(&mut Self) -> Result<Body, Problem>,
@@ -182,18 +184,18 @@ impl<'a> Loader<'a> {
         Ok(body)
     }
 
-    fn list(&mut self) -> Result<Body, Problem> {
+    fn parse_list(&mut self) -> Result<Body, Problem> {
         let mut items = Vec::new();
         loop {
             let (event, span) = self.next()?;
             if event == Event::SequenceEnd {
                 return Ok(Body::List(items));
             }
-            items.push(self.node(event, &span)?);
+            items.push(self.parse_node(event, &span)?);
         }
     }
 
-    fn map(&mut self) -> Result<Body, Problem> {
+    fn parse_map(&mut self) -> Result<Body, Problem> {
         let mut pairs: Vec<(Name, Node)> = Vec::new();
         let mut lines: HashMap<String, usize> = HashMap::new();
         loop {
@@ -216,7 +218,7 @@ impl<'a> Loader<'a> {
             let key_line = span.start.line();
             let (event, span) = self.next()?;
             let is_empty = matches!(&event, Event::Scalar(text, ..) if text.is_empty());
-            let mut value = self.node(event, &span)?;
+            let mut value = self.parse_node(event, &span)?;
             if is_empty && span.start.line() > key_line {
                 // The parser positions an empty value at the next key; use its own key's position instead.
                 value.origin = name.origin.clone();
@@ -225,12 +227,12 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn alias(&mut self, anchor: usize, at: &Marker) -> Result<Node, Problem> {
+    fn expand_alias(&mut self, anchor: usize, at: &Marker) -> Result<Node, Problem> {
         // The anchored node is still being parsed, so the alias is inside it.
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(self.error(at, "recursive YAML alias"));
         };
-        self.nodes += node.count();
+        self.nodes += node.node_count();
         Ok(node)
     }
 
@@ -245,7 +247,7 @@ impl<'a> Loader<'a> {
         match self.parser.next_event() {
             Some(Ok(event)) => Ok(event),
             Some(Err(error)) => {
-                let found = lookalike::at_or_before_line(self.text, error.marker().line());
+                let found = lookalike::describe_at_or_before_line(self.text, error.marker().line());
                 let found = found.map(|found| format!("; {found}")).unwrap_or_default();
                 Err(self.error(error.marker(), format!("invalid YAML: {}{found}", error.info())))
             }

@@ -35,7 +35,7 @@ enum Kind {
 
 /// Returns the proposed data of a stored entry, without copying. Empty for blank and membership entries.
 pub fn payload(stored: &Bytes) -> Bytes {
-    match split(stored) {
+    match split_trailer(stored) {
         Ok((data, trailer)) if trailer.kind == Kind::Normal => stored.slice(..data),
         _ => Bytes::new(),
     }
@@ -44,7 +44,7 @@ pub fn payload(stored: &Bytes) -> Bytes {
 /// Returns the stored entry with its data replaced, which lets the cleaner drop dead parts. `None` for blank and membership
 /// entries, which are not needed once purged.
 pub fn replace_payload(stored: &Bytes, data: &[u8]) -> Option<Bytes> {
-    let (end, trailer) = split(stored).ok()?;
+    let (end, trailer) = split_trailer(stored).ok()?;
     if trailer.kind != Kind::Normal {
         return None;
     }
@@ -61,7 +61,7 @@ pub struct Trailer {
 }
 
 /// Returns the length of a stored entry's data, and its trailer.
-fn split(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
+fn split_trailer(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
     let end = stored
         .len()
         .checked_sub(TRAILER_BYTES)
@@ -154,12 +154,12 @@ fn with_trailer_capacity(data: Bytes) -> BytesMut {
     };
     match data.try_into_mut() {
         Ok(buffer) if fits(&buffer) => buffer,
-        Ok(buffer) => copied(&buffer),
-        Err(shared) => copied(&shared),
+        Ok(buffer) => copy_with_trailer_capacity(&buffer),
+        Err(shared) => copy_with_trailer_capacity(&shared),
     }
 }
 
-fn copied(data: &[u8]) -> BytesMut {
+fn copy_with_trailer_capacity(data: &[u8]) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(data.len() + TRAILER_BYTES);
     buffer.put_slice(data);
     buffer
@@ -167,7 +167,7 @@ fn copied(data: &[u8]) -> BytesMut {
 
 /// Decodes a stored entry without copying its data.
 pub fn decode_entry(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
-    let (end, trailer) = split(stored)?;
+    let (end, trailer) = split_trailer(stored)?;
     make_entry(index, stored.slice(..end), &trailer)
 }
 
@@ -185,11 +185,11 @@ pub fn make_entry(index: u64, data: Bytes, trailer: &Trailer) -> Result<Entry, M
 
 /// Decodes only the log ID of a stored entry.
 pub fn decode_entry_id(index: u64, stored: &[u8]) -> Result<LogId, Malformed> {
-    split(stored).map(|(_, trailer)| LogId::new(trailer.leader, index))
+    split_trailer(stored).map(|(_, trailer)| LogId::new(trailer.leader, index))
 }
 
 pub fn encode_vote(vote: &Vote) -> Bytes {
-    let mut buffer = versioned(18);
+    let mut buffer = versioned_buffer(18);
     put_vote(&mut buffer, vote);
     buffer.freeze()
 }
@@ -216,7 +216,7 @@ pub fn get_vote(input: &mut &[u8]) -> Result<Vote, Malformed> {
 }
 
 pub fn encode_log_id(id: &LogId) -> Bytes {
-    let mut buffer = versioned(25);
+    let mut buffer = versioned_buffer(25);
     put_log_id(&mut buffer, id);
     buffer.freeze()
 }
@@ -236,7 +236,7 @@ pub struct Applied {
 }
 
 pub fn encode_applied(applied: &Applied) -> Bytes {
-    let mut buffer = versioned(64);
+    let mut buffer = versioned_buffer(64);
     put_optional_log_id(&mut buffer, applied.last.as_ref());
     put_optional_log_id(&mut buffer, applied.membership.log_id().as_ref());
     put_membership(&mut buffer, applied.membership.membership());
@@ -257,7 +257,7 @@ pub fn get_applied(input: &mut &[u8]) -> Result<Applied, Malformed> {
     Ok(Applied { last, membership })
 }
 
-pub fn versioned(capacity: usize) -> BytesMut {
+pub fn versioned_buffer(capacity: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(capacity);
     buffer.put_u8(VERSION);
     buffer

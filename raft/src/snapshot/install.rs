@@ -5,7 +5,7 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::{Buf, Bytes};
 use mainstem_storage::log::Completion;
-use mainstem_storage::state::Replacement;
+use mainstem_storage::state::RowReplacement;
 use mainstem_storage::{Durability, GroupId, LogStore, Note, Pin, StateStore, StorageError};
 
 use super::{Chunk, SnapshotHeader, decode_chunk, decode_header, row_keys, staging_key, staging_keys};
@@ -18,22 +18,22 @@ const CHUNKS_PER_RELEASE: u64 = 4;
 
 /// The position from which an installation resumes, stored in [`Note::Installing`].
 #[derive(Clone, Copy)]
-struct Progress {
+struct InstallProgress {
     /// The next chunk to install. Earlier ones may have been deleted.
     chunk: u64,
     /// Entries below this index are in the log.
     first: u64,
 }
 
-impl Progress {
+impl InstallProgress {
     fn save(self, log: &dyn LogStore, group: GroupId) -> Result<(), StorageError> {
         let note = [self.chunk, self.first].map(u64::to_le_bytes).concat();
         wait_blocking(|done| log.set_note(group, Note::Installing, note.into(), done))
     }
 
     /// Decodes the stored note. Returns `None` for the one-byte note of format versions 1 and 2, which records no progress.
-    fn decode(mut note: Bytes) -> Option<Progress> {
-        Some(Progress {
+    fn decode(mut note: Bytes) -> Option<InstallProgress> {
+        Some(InstallProgress {
             chunk: note.try_get_u64_le().ok()?,
             first: note.try_get_u64_le().ok()?,
         })
@@ -51,10 +51,15 @@ pub fn install(
 ) -> Result<(Applied, Pin), StorageError> {
     let SnapshotHeader { applied, first } = read_header(&**state, group)?;
     let Some(last) = applied.last else {
-        return Err(invalid(group, Malformed("snapshot has no last applied entry")));
+        return Err(damaged_snapshot_error(
+            group,
+            Malformed("snapshot has no last applied entry"),
+        ));
     };
-    let resumed = log.note(group, Note::Installing)?.and_then(Progress::decode);
-    let mut progress = resumed.unwrap_or(Progress { chunk: 1, first });
+    let resumed = log
+        .note(group, Note::Installing)?
+        .and_then(InstallProgress::decode);
+    let mut progress = resumed.unwrap_or(InstallProgress { chunk: 1, first });
     progress.save(&**log, group)?;
     if durability != Durability::Memory {
         // The vote is kept, and the committed index moves to the end of the snapshot.
@@ -65,21 +70,21 @@ pub fn install(
     let is_replaced = replace_log(log, group, progress.first, &last)?;
     // Pin again to cover the restored entries, whose liveness is unknown until the rows are installed.
     let pin = log.pin(group)?;
-    let mut rows = Replacement::begin(&**state, row_keys(group))?;
+    let mut rows = RowReplacement::begin(&**state, row_keys(group))?;
     for number in progress.chunk.. {
         let chunk = state.staged(&staging_key(group, number))?;
-        let chunk = chunk.ok_or_else(|| invalid(group, Malformed("a piece is missing")))?;
+        let chunk = chunk.ok_or_else(|| damaged_snapshot_error(group, Malformed("a piece is missing")))?;
         if chunk.is_empty() {
             break;
         }
-        match decode_chunk(&chunk).map_err(|error| invalid(group, error))? {
+        match decode_chunk(&chunk).map_err(|error| damaged_snapshot_error(group, error))? {
             Chunk::Entries(entries) if is_replaced => {
                 let first = entries.last().map_or(progress.first, |entry| entry.index + 1);
                 wait_blocking(|done| log.restore(group, entries, done))?;
                 // All entries precede the first row, so no chunk with rows is deleted here.
                 if number % CHUNKS_PER_RELEASE == 0 {
                     let mut released = progress.chunk..=number;
-                    progress = Progress {
+                    progress = InstallProgress {
                         chunk: number + 1,
                         first,
                     };
@@ -103,11 +108,12 @@ pub fn install(
 
 fn read_header(state: &dyn StateStore, group: GroupId) -> Result<SnapshotHeader, StorageError> {
     let header = state.staged(&staging_key(group, 0))?;
-    let header = header.ok_or_else(|| invalid(group, Malformed("snapshot header is missing")))?;
-    decode_header(&header).map_err(|error| invalid(group, error))
+    let header =
+        header.ok_or_else(|| damaged_snapshot_error(group, Malformed("snapshot header is missing")))?;
+    decode_header(&header).map_err(|error| damaged_snapshot_error(group, error))
 }
 
-fn invalid(group: GroupId, error: Malformed) -> StorageError {
+fn damaged_snapshot_error(group: GroupId, error: Malformed) -> StorageError {
     StorageError::Damaged {
         file: format!("the staged snapshot of group {}", group.0).into(),
         offset: 0,
@@ -167,7 +173,7 @@ pub fn recover(
         && let Some(note) = log.note(group, Note::Installing)?
     {
         tracing::warn!(group = group.0, "retrying interrupted snapshot installation");
-        if Progress::decode(note).is_none() {
+        if InstallProgress::decode(note).is_none() {
             // Format versions 1 and 2 stage no empty chunk to mark the end, so add one.
             let mut end = 1;
             while state.get(&staging_key(group, end))?.is_some() {
@@ -220,7 +226,7 @@ mod tests {
     }
 
     /// Installs a snapshot of the entries `first..=5` into a log that has `existing` entries.
-    fn installed(existing: u64, first: u64) -> Arc<dyn LogStore> {
+    fn log_after_install(existing: u64, first: u64) -> Arc<dyn LogStore> {
         let store = SimStorage::open(&Disk::new(1)).unwrap();
         let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) = (store.log, store.state);
         log.open_group(GROUP, Durability::Synced).unwrap();
@@ -297,14 +303,23 @@ mod tests {
 
     #[test]
     fn entries_after_the_snapshot_are_kept() {
-        assert_eq!(installed(3, 2).bounds(GROUP), Bounds { first: 6, next: 6 });
-        assert_eq!(installed(6, 2).bounds(GROUP), Bounds { first: 6, next: 6 });
-        assert_eq!(installed(9, 2).bounds(GROUP), Bounds { first: 6, next: 9 });
+        assert_eq!(
+            log_after_install(3, 2).bounds(GROUP),
+            Bounds { first: 6, next: 6 }
+        );
+        assert_eq!(
+            log_after_install(6, 2).bounds(GROUP),
+            Bounds { first: 6, next: 6 }
+        );
+        assert_eq!(
+            log_after_install(9, 2).bounds(GROUP),
+            Bounds { first: 6, next: 9 }
+        );
     }
 
     #[test]
     fn lossy_log_is_replaced_entirely() {
-        let log = installed(9, 0);
+        let log = log_after_install(9, 0);
         assert_eq!(log.bounds(GROUP), Bounds { first: 6, next: 6 });
         assert_eq!(log.note(GROUP, Note::Lossy).unwrap(), None);
     }

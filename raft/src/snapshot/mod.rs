@@ -19,7 +19,7 @@ pub use send::{SendError, SnapshotView, send, take_view};
 
 use crate::codec::{
     self, Applied, Malformed, TRUNCATED, get_count, get_optional_log_id, get_u64, get_version, get_vote,
-    put_count, put_optional_log_id, put_vote, versioned,
+    put_count, put_optional_log_id, put_vote, versioned_buffer,
 };
 use crate::types::{LogId, Vote};
 use crate::wire::WireValue;
@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// A request of the snapshot transfer protocol.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Message {
+pub enum SnapshotMessage {
     /// Starts a transfer, with the snapshot's last log ID and membership.
     Begin {
         group: GroupId,
@@ -60,11 +60,11 @@ const CHUNK: u8 = 2;
 const END: u8 = 3;
 const BEGIN_INCREMENTAL: u8 = 4;
 
-pub fn encode_message(message: &Message) -> Vec<Bytes> {
-    let mut header = versioned(64);
+pub fn encode_message(message: &SnapshotMessage) -> Vec<Bytes> {
+    let mut header = versioned_buffer(64);
     let mut body = Bytes::new();
     match message {
-        Message::Begin {
+        SnapshotMessage::Begin {
             group,
             vote,
             applied,
@@ -75,7 +75,7 @@ pub fn encode_message(message: &Message) -> Vec<Bytes> {
             put_vote(&mut header, vote);
             body = codec::encode_applied(applied);
         }
-        Message::Chunk {
+        SnapshotMessage::Chunk {
             group,
             session,
             number,
@@ -87,7 +87,7 @@ pub fn encode_message(message: &Message) -> Vec<Bytes> {
             header.put_u64_le(*number);
             body = chunk.clone();
         }
-        Message::End {
+        SnapshotMessage::End {
             group,
             vote,
             session,
@@ -103,13 +103,13 @@ pub fn encode_message(message: &Message) -> Vec<Bytes> {
     vec![header.freeze(), body]
 }
 
-pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
+pub fn decode_message(message: &Bytes) -> Result<SnapshotMessage, Malformed> {
     let input = &mut &message[..];
     get_version(input)?;
     let kind = input.try_get_u8().map_err(|_| TRUNCATED)?;
     let group = GroupId(input.try_get_u32_le().map_err(|_| TRUNCATED)?);
     Ok(match kind {
-        BEGIN | BEGIN_INCREMENTAL => Message::Begin {
+        BEGIN | BEGIN_INCREMENTAL => SnapshotMessage::Begin {
             group,
             vote: get_vote(input)?,
             applied: codec::decode_applied(input)?,
@@ -117,7 +117,7 @@ pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
         },
         CHUNK => {
             let (session, number) = (get_u64(input)?, get_u64(input)?);
-            Message::Chunk {
+            SnapshotMessage::Chunk {
                 group,
                 session,
                 number,
@@ -125,7 +125,7 @@ pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
             }
         }
         END => codec::expect_end(
-            Message::End {
+            SnapshotMessage::End {
                 group,
                 vote: get_vote(input)?,
                 session: get_u64(input)?,

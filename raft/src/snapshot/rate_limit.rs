@@ -15,14 +15,14 @@ pub struct RateLimiter {
     /// 0 means unlimited.
     bytes_per_s: u64,
     /// The time at which all reservations are paid off. If it is in the past, the bucket has tokens.
-    due: Mutex<Instant>,
+    paid_off_at: Mutex<Instant>,
 }
 
 impl RateLimiter {
     pub fn new(bytes_per_s: u64) -> RateLimiter {
         RateLimiter {
             bytes_per_s,
-            due: Mutex::new(Instant::now()),
+            paid_off_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -37,9 +37,9 @@ impl RateLimiter {
     fn reserve(&self, bytes: usize) -> Instant {
         let duration = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
         let now = Instant::now();
-        let mut due = self.due.lock();
-        let start = now.checked_sub(BURST).unwrap_or(now).max(*due);
-        *due = start + duration;
+        let mut paid_off_at = self.paid_off_at.lock();
+        let start = now.checked_sub(BURST).unwrap_or(now).max(*paid_off_at);
+        *paid_off_at = start + duration;
         start
     }
 }

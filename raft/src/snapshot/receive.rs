@@ -12,7 +12,8 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::AbortHandle;
 
 use super::{
-    BeginResponse, Message, SnapshotHeader, decode_message, discard_staged, encode_header, staging_key,
+    BeginResponse, SnapshotHeader, SnapshotMessage, decode_message, discard_staged, encode_header,
+    staging_key,
 };
 use crate::codec::Applied;
 use crate::flusher::Flusher;
@@ -105,7 +106,7 @@ impl SnapshotReceiver {
         }
         staged?;
         session.chunks += 1;
-        let expiry = tokio::spawn(expire(Arc::downgrade(self), number));
+        let expiry = tokio::spawn(discard_when_idle(Arc::downgrade(self), number));
         if let Some(previous) = session.expiry.replace(expiry.abort_handle()) {
             previous.abort();
         }
@@ -172,7 +173,7 @@ impl SnapshotReceiver {
     }
 }
 
-async fn expire(incoming: Weak<SnapshotReceiver>, number: u64) {
+async fn discard_when_idle(incoming: Weak<SnapshotReceiver>, number: u64) {
     tokio::time::sleep(IDLE_TIMEOUT).await;
     let Some(incoming) = incoming.upgrade() else {
         return;
@@ -204,7 +205,7 @@ impl Handler for SnapshotHandler {
         };
         tokio::spawn(async move {
             match message {
-                Message::Begin {
+                SnapshotMessage::Begin {
                     group,
                     vote,
                     applied,
@@ -230,7 +231,7 @@ impl Handler for SnapshotHandler {
                         false => respond(responder, &response),
                     }
                 }
-                Message::Chunk {
+                SnapshotMessage::Chunk {
                     group,
                     session,
                     number,
@@ -247,7 +248,7 @@ impl Handler for SnapshotHandler {
                     };
                     respond(responder, &staged.await);
                 }
-                Message::End {
+                SnapshotMessage::End {
                     group,
                     vote,
                     session,

@@ -10,7 +10,7 @@ use openraft::LogIdOptionExt;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    BeginResponse, CHUNK_BYTES, Chunk, Message, RateLimiter, encode_chunk, encode_message, row_keys,
+    BeginResponse, CHUNK_BYTES, Chunk, RateLimiter, SnapshotMessage, encode_chunk, encode_message, row_keys,
 };
 use crate::codec::{self, Applied};
 use crate::types::{LogId, NodeId, Vote};
@@ -137,7 +137,7 @@ pub async fn send(
         let chunk = chunk?;
         limiter.acquire(chunk.len()).await;
         number += 1;
-        let chunk = Message::Chunk {
+        let chunk = SnapshotMessage::Chunk {
             group,
             session,
             number,
@@ -145,7 +145,7 @@ pub async fn send(
         };
         let _: bool = call(transport, to, &chunk, CHUNK_TIMEOUT).await?;
     }
-    let end = Message::End {
+    let end = SnapshotMessage::End {
         group,
         vote,
         session,
@@ -162,7 +162,7 @@ async fn begin(
     vote: Vote,
     view: &SnapshotView,
 ) -> Result<(u64, u64), SendError> {
-    let message = |is_full| Message::Begin {
+    let message = |is_full| SnapshotMessage::Begin {
         group,
         vote,
         applied: view.applied.clone(),
@@ -199,7 +199,7 @@ fn matches_local_log(log: &dyn LogStore, group: GroupId, id: LogId) -> bool {
 async fn call<T: WireValue>(
     transport: &Transport,
     to: NodeId,
-    message: &Message,
+    message: &SnapshotMessage,
     timeout: Duration,
 ) -> Result<T, SendError> {
     let parts = encode_message(message);

@@ -33,10 +33,10 @@ proptest! {
         let last = Some(LogId::new(leader_id, number));
         let applied = Applied { last, membership: StoredMembership::default() };
         for message in [
-            Message::Begin { group, vote, applied: applied.clone(), is_full: true },
-            Message::Begin { group, vote, applied, is_full: false },
-            Message::Chunk { group, session, number, chunk: piece.into() },
-            Message::End { group, vote, session, chunks: number },
+            SnapshotMessage::Begin { group, vote, applied: applied.clone(), is_full: true },
+            SnapshotMessage::Begin { group, vote, applied, is_full: false },
+            SnapshotMessage::Chunk { group, session, number, chunk: piece.into() },
+            SnapshotMessage::End { group, vote, session, chunks: number },
         ] {
             let bytes = Bytes::from(encode_message(&message).concat());
             prop_assert_eq!(decode_message(&bytes).unwrap(), message);

@@ -11,7 +11,8 @@ use openraft::raft::{
 
 use crate::codec::{
     Malformed, TRUNCATED, expect_end, get_bool, get_count, get_entry_head, get_optional_log_id, get_u64,
-    get_version, get_vote, make_entry, put_count, put_entry_head, put_optional_log_id, put_vote, versioned,
+    get_version, get_vote, make_entry, put_count, put_entry_head, put_optional_log_id, put_vote,
+    versioned_buffer,
 };
 use crate::rejoin::{MemoryState, ReplicaStatus};
 use crate::types::{LogId, Types, Vote};
@@ -47,7 +48,7 @@ pub struct Heartbeat {
     pub prev: Option<LogId>,
     pub commit: Option<LogId>,
     /// The leader's retention floor: the first index retained for lagging replicas.
-    pub floor: u64,
+    pub retention_floor: u64,
 }
 
 /// A request sent on the heartbeat stream, so that it does not queue behind appends.
@@ -85,7 +86,7 @@ const QUIESCE: u8 = 8;
 
 /// Encodes an append as a header followed by each entry's data.
 pub fn encode_append(group: GroupId, append: &AppendRequest) -> Vec<Bytes> {
-    let mut head = versioned(128 + append.entries.len() * 24);
+    let mut head = versioned_buffer(128 + append.entries.len() * 24);
     head.put_u32_le(group.0);
     put_vote(&mut head, &append.vote);
     put_optional_log_id(&mut head, append.prev_log_id.as_ref());
@@ -128,7 +129,7 @@ pub fn decode_append(message: &Bytes) -> Result<(GroupId, AppendRequest), Malfor
 }
 
 pub fn encode_control(control: &ControlRequest) -> Bytes {
-    let mut buffer = versioned(64);
+    let mut buffer = versioned_buffer(64);
     match control {
         ControlRequest::Heartbeats(heartbeats) => put_heartbeats(&mut buffer, HEARTBEATS, heartbeats),
         ControlRequest::Quiesce(heartbeats) => put_heartbeats(&mut buffer, QUIESCE, heartbeats),
@@ -213,7 +214,7 @@ fn put_heartbeat(buffer: &mut BytesMut, heartbeat: &Heartbeat) {
     put_vote(buffer, &heartbeat.vote);
     put_optional_log_id(buffer, heartbeat.prev.as_ref());
     put_optional_log_id(buffer, heartbeat.commit.as_ref());
-    buffer.put_u64_le(heartbeat.floor);
+    buffer.put_u64_le(heartbeat.retention_floor);
 }
 
 fn get_heartbeat(input: &mut &[u8]) -> Result<Heartbeat, Malformed> {
@@ -222,7 +223,7 @@ fn get_heartbeat(input: &mut &[u8]) -> Result<Heartbeat, Malformed> {
         vote: get_vote(input)?,
         prev: get_optional_log_id(input)?,
         commit: get_optional_log_id(input)?,
-        floor: get_u64(input)?,
+        retention_floor: get_u64(input)?,
     })
 }
 
@@ -244,7 +245,7 @@ pub trait WireValue: Sized {
 }
 
 pub fn encode_response<T: WireValue>(response: &PeerResult<T>) -> Bytes {
-    let mut buffer = versioned(64);
+    let mut buffer = versioned_buffer(64);
     response.put(&mut buffer);
     buffer.freeze()
 }

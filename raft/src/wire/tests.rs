@@ -60,7 +60,7 @@ fn heartbeat() -> impl Strategy<Value = Heartbeat> {
         vote,
         prev,
         commit,
-        floor,
+        retention_floor: floor,
     })
 }
 

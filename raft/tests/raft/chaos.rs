@@ -23,15 +23,15 @@ impl Xorshift {
 
 /// The outcomes of all proposals so far.
 #[derive(Default)]
-struct Proposed {
+struct ProposalOutcomes {
     next: u64,
     acknowledged: BTreeSet<u64>,
     refused: BTreeSet<u64>,
 }
 
-impl Proposed {
+impl ProposalOutcomes {
     /// Proposes five numbers per round on every running node, leader or not.
-    async fn load(&mut self, cluster: &Cluster, rounds: u64) {
+    async fn propose_rounds(&mut self, cluster: &Cluster, rounds: u64) {
         for _ in 0..rounds {
             let mut proposals = Vec::new();
             for node in cluster.nodes.values() {
@@ -83,9 +83,9 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
     let mut random = Xorshift(seed);
     let voters = cluster.nodes.len() as u64;
     let mut down: BTreeMap<u64, Disk> = BTreeMap::new();
-    let mut proposed = Proposed::default();
+    let mut proposed = ProposalOutcomes::default();
     cluster.leader().await;
-    proposed.load(&cluster, 3).await;
+    proposed.propose_rounds(&cluster, 3).await;
     for _ in 0..steps {
         let id = random.below(voters) + 1;
         match random.below(if cluster.is_simulated() { 7 } else { 6 }) {
@@ -111,14 +111,14 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
             let _ = tokio::time::timeout(Duration::from_secs(3), cluster.leader()).await;
         }
         let rounds = 1 + random.below(30);
-        proposed.load(&cluster, rounds).await;
+        proposed.propose_rounds(&cluster, rounds).await;
     }
     cluster.heal();
     for (id, disk) in down {
         cluster.launch(id, disk).await;
     }
     cluster.wait_idle().await;
-    let numbers = cluster.converged().await;
+    let numbers = cluster.wait_converged().await;
     proposed.check(&numbers, seed);
     assert!(
         !proposed.acknowledged.is_empty(),

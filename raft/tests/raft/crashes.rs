@@ -18,7 +18,7 @@ struct CrashPlan {
     /// Disk steps before the crash.
     steps: u64,
     /// Percentage of unsynced log operations and of unflushed row batches that survive the crash.
-    keep: (usize, usize),
+    surviving_percent: (usize, usize),
 }
 
 fn plans() -> impl Strategy<Value = Vec<CrashPlan>> {
@@ -26,7 +26,7 @@ fn plans() -> impl Strategy<Value = Vec<CrashPlan>> {
     prop::collection::vec(
         plan.prop_map(|(steps, log, rows)| CrashPlan {
             steps,
-            keep: (log, rows),
+            surviving_percent: (log, rows),
         }),
         1..6,
     )
@@ -47,14 +47,14 @@ async fn start(disk: &Disk) -> (Arc<Group>, Arc<ListMachine>) {
 }
 
 /// Completes when the disk has crashed. Operations pending on it never complete.
-async fn crashed(disk: &Disk) {
+async fn wait_crashed(disk: &Disk) {
     while !disk.has_crashed() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 /// Proposes numbers in bursts until the disk crashes, and records those that are acknowledged.
-async fn load(disk: &Disk, acknowledged: &mut Vec<u64>, next: &mut u64) {
+async fn propose_until_crash(disk: &Disk, acknowledged: &mut Vec<u64>, next: &mut u64) {
     let (group, _machine) = start(disk).await;
     loop {
         let burst: Vec<_> = (0..3)
@@ -72,7 +72,7 @@ async fn load(disk: &Disk, acknowledged: &mut Vec<u64>, next: &mut u64) {
     }
 }
 
-fn check(numbers: &[u64], acknowledged: &[u64]) {
+fn assert_none_lost_or_reordered(numbers: &[u64], acknowledged: &[u64]) {
     assert!(
         numbers.windows(2).all(|pair| pair[0] < pair[1]),
         "out of order or twice: {numbers:?}"
@@ -87,16 +87,20 @@ fn check(numbers: &[u64], acknowledged: &[u64]) {
 async fn run_plans(plans: Vec<CrashPlan>) {
     let mut disk = Disk::new();
     let (mut acknowledged, mut next) = (Vec::new(), 0);
-    for CrashPlan { steps, keep } in plans {
+    for CrashPlan {
+        steps,
+        surviving_percent: keep,
+    } in plans
+    {
         disk.crash_after(steps);
         tokio::select! {
-            () = load(&disk, &mut acknowledged, &mut next) => {}
-            () = crashed(&disk) => {}
+            () = propose_until_crash(&disk, &mut acknowledged, &mut next) => {}
+            () = wait_crashed(&disk) => {}
         }
         disk = Disk::from(disk.crash(keep));
         // Restart without a crash to check what the next run will find.
         let (group, machine) = start(&disk).await;
-        check(&machine.numbers(), &acknowledged);
+        assert_none_lost_or_reordered(&machine.numbers(), &acknowledged);
         group.shutdown().await;
     }
 }
@@ -113,7 +117,16 @@ fn run(plans: Vec<CrashPlan>) {
 fn a_crash_at_each_step_loses_nothing() {
     for steps in 1..100 {
         for keep in [(0, 0), (100, 0), (0, 100), (50, 50)] {
-            run(vec![CrashPlan { steps, keep }, CrashPlan { steps: 30, keep }]);
+            run(vec![
+                CrashPlan {
+                    steps,
+                    surviving_percent: keep,
+                },
+                CrashPlan {
+                    steps: 30,
+                    surviving_percent: keep,
+                },
+            ]);
         }
     }
 }

@@ -27,14 +27,14 @@ async fn start(disk: &Disk, durability: Durability) -> Result<(Arc<Group>, Arc<L
     Ok((pending.start(machine.clone()).await?, machine))
 }
 
-fn number(n: u64) -> Bytes {
+fn encode_number(n: u64) -> Bytes {
     Bytes::copy_from_slice(&n.to_le_bytes())
 }
 
 #[tokio::test]
 async fn proposals_take_effect_in_the_order_of_the_calls() {
     let (group, machine) = start(&Disk::new(), Durability::Synced).await.unwrap();
-    let waiting: Vec<_> = (0..500).map(|n| group.propose(number(n))).collect();
+    let waiting: Vec<_> = (0..500).map(|n| group.propose(encode_number(n))).collect();
     for (n, proposal) in waiting.into_iter().enumerate() {
         let reply = proposal.await.unwrap().downcast::<(u64, usize)>().unwrap();
         assert_eq!(*reply, (n as u64, n + 1));
@@ -46,8 +46,8 @@ async fn proposals_take_effect_in_the_order_of_the_calls() {
 #[tokio::test]
 async fn dropped_proposal_still_takes_effect() {
     let (group, machine) = start(&Disk::new(), Durability::Synced).await.unwrap();
-    drop(group.propose(number(1)));
-    group.propose(number(2)).await.unwrap();
+    drop(group.propose(encode_number(1)));
+    group.propose(encode_number(2)).await.unwrap();
     assert_eq!(machine.numbers(), [1, 2]);
 }
 
@@ -59,11 +59,11 @@ async fn acknowledged_entries_survive_a_restart() {
             let (group, machine) = start(&disk, durability).await.unwrap();
             assert_eq!(machine.numbers(), (0..round * 50).collect::<Vec<_>>());
             for n in 0..50 {
-                group.propose(number(round * 50 + n)).await.unwrap();
+                group.propose(encode_number(round * 50 + n)).await.unwrap();
             }
             group.shutdown().await;
             assert!(matches!(
-                group.propose(number(0)).await,
+                group.propose(encode_number(0)).await,
                 Err(ProposeError::Stopped)
             ));
         }
@@ -75,7 +75,7 @@ async fn a_memory_group_starts_empty() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Memory).await.unwrap();
     for n in 0..100 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     group.snapshot().await.unwrap();
     group.shutdown().await;
@@ -84,7 +84,7 @@ async fn a_memory_group_starts_empty() {
     assert!(disk.row_count() > 0);
     let (group, machine) = start(&disk, Durability::Memory).await.unwrap();
     assert!(machine.numbers().is_empty());
-    group.propose(number(1)).await.unwrap();
+    group.propose(encode_number(1)).await.unwrap();
     assert_eq!(machine.numbers(), [1]);
 }
 
@@ -93,7 +93,7 @@ async fn group_restarts_from_a_fully_purged_log() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..10 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     group.snapshot().await.unwrap();
     group.snapshot().await.unwrap();
@@ -101,7 +101,7 @@ async fn group_restarts_from_a_fully_purged_log() {
     assert_eq!(bounds.first, bounds.next);
     group.shutdown().await;
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
-    group.propose(number(10)).await.unwrap();
+    group.propose(encode_number(10)).await.unwrap();
     assert_eq!(machine.numbers(), (0..=10).collect::<Vec<_>>());
 }
 
@@ -110,12 +110,12 @@ async fn snapshots_are_taken_automatically() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..200 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     // Keep proposing until the snapshot finishes, which can take a while on a busy machine.
     let purged = async {
         while disk.bounds(GROUP).first == 0 {
-            group.propose(number(200)).await.unwrap();
+            group.propose(encode_number(200)).await.unwrap();
         }
     };
     let purged = tokio::time::timeout(Duration::from_secs(60), purged).await;
@@ -127,7 +127,7 @@ async fn concurrent_snapshot_requests_all_complete() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..20 {
-        drop(group.propose(number(n)));
+        drop(group.propose(encode_number(n)));
         let (first, second) = tokio::join!(group.snapshot(), group.snapshot());
         first.and(second).unwrap();
     }
@@ -139,7 +139,7 @@ async fn corrupt_log_entry_fails_the_start() {
         let disk = Disk::new();
         let (group, _) = start(&disk, Durability::Synced).await.unwrap();
         for n in 0..20 {
-            group.propose(number(n)).await.unwrap();
+            group.propose(encode_number(n)).await.unwrap();
         }
         let disk = Disk::from(disk.crash((100, 0)));
         let bounds = disk.bounds(GROUP);
@@ -157,10 +157,10 @@ async fn full_disk_is_reported_but_proposals_are_accepted() {
         min_free_bytes: 2,
     }));
     assert!(matches!(group.is_full(), Some(StorageError::Full { .. })));
-    group.propose(number(1)).await.unwrap();
+    group.propose(encode_number(1)).await.unwrap();
     disk.set_full(None);
     assert!(group.is_full().is_none());
-    group.propose(number(2)).await.unwrap();
+    group.propose(encode_number(2)).await.unwrap();
     assert_eq!(machine.numbers(), [1, 2]);
 }
 
@@ -168,7 +168,7 @@ async fn full_disk_is_reported_but_proposals_are_accepted() {
 async fn failed_checkpoint_does_not_advance_the_applied_index() {
     let disk = Disk::new();
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
-    group.propose(number(1)).await.unwrap();
+    group.propose(encode_number(1)).await.unwrap();
     machine.fail_checkpoints(true);
     assert!(group.checkpoint().await.is_err());
     drop((group, machine));
@@ -182,14 +182,14 @@ async fn failed_checkpoint_does_not_advance_the_applied_index() {
 async fn damage_stops_the_group_and_is_reported() {
     let disk = Disk::new();
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
-    group.propose(number(1)).await.unwrap();
+    group.propose(encode_number(1)).await.unwrap();
     disk.damage(disk.bounds(GROUP).next);
     assert!(matches!(
-        group.propose(number(2)).await,
+        group.propose(encode_number(2)).await,
         Err(ProposeError::Unknown)
     ));
     assert!(matches!(
-        group.propose(number(3)).await,
+        group.propose(encode_number(3)).await,
         Err(ProposeError::Stopped)
     ));
     assert!(matches!(
@@ -206,14 +206,14 @@ async fn read_only_store_replays_its_log_and_refuses_proposals() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..5 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     let disk = Disk::from(disk.crash((100, 0)));
     disk.set_full(Some(StorageError::ReadOnly("damaged".into())));
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     assert_eq!(machine.numbers(), [0, 1, 2, 3, 4]);
     assert!(matches!(
-        group.propose(number(9)).await,
+        group.propose(encode_number(9)).await,
         Err(ProposeError::Refused(StorageError::ReadOnly(_)))
     ));
     assert!(!group.is_leader());
@@ -224,7 +224,7 @@ async fn truncated_log_blocks_the_start_until_the_loss_is_accepted() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..12 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     group.shutdown().await;
     let mut image = disk.crash((100, 100));
@@ -240,7 +240,7 @@ async fn truncated_log_blocks_the_start_until_the_loss_is_accepted() {
     mainstem_raft::accept_loss(&log, &state, GROUP).await.unwrap();
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     let before = machine.numbers().len();
-    group.propose(number(99)).await.unwrap();
+    group.propose(encode_number(99)).await.unwrap();
     assert_eq!(machine.numbers().len(), before + 1);
 }
 
@@ -265,10 +265,10 @@ async fn removed_replica_leaves_no_data() {
         let disk = Disk::new();
         let (group, _) = start(&disk, durability).await.unwrap();
         for n in 0..20 {
-            group.propose(number(n)).await.unwrap();
+            group.propose(encode_number(n)).await.unwrap();
         }
         group.snapshot().await.unwrap();
-        group.propose(number(20)).await.unwrap();
+        group.propose(encode_number(20)).await.unwrap();
         group.shutdown().await;
         let groups = groups(&disk);
         groups.remove(GROUP, durability).await.unwrap();
@@ -286,7 +286,7 @@ async fn removed_replica_leaves_no_data() {
         }
         let (group, machine) = start(&disk, durability).await.unwrap();
         assert!(machine.numbers().is_empty());
-        group.propose(number(7)).await.unwrap();
+        group.propose(encode_number(7)).await.unwrap();
         assert_eq!(machine.numbers(), [7]);
     }
 }
@@ -296,7 +296,7 @@ async fn removal_interrupted_by_a_crash_is_completed_on_restart() {
     let disk = Disk::new();
     let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..20 {
-        group.propose(number(n)).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
     }
     group.shutdown().await;
     let (done, marked) = tokio::sync::oneshot::channel();

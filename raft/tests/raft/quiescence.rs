@@ -16,7 +16,7 @@ async fn cluster() -> Cluster {
 }
 
 /// Waits until all running replicas are quiescent.
-async fn all_quiescent(cluster: &Cluster) {
+async fn wait_all_quiescent(cluster: &Cluster) {
     let quiesced = async {
         while !cluster.nodes.values().all(|node| node.group.is_quiescent()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -29,7 +29,7 @@ async fn all_quiescent(cluster: &Cluster) {
 
 /// Whether the group stays quiescent for a while and then commits a proposal on the first attempt, under the same leader.
 async fn commits_after_quiescence(cluster: &Cluster, number: u64) -> bool {
-    all_quiescent(cluster).await;
+    wait_all_quiescent(cluster).await;
     let group = &cluster.nodes[&cluster.leader().await].group;
     let before = *group.role().borrow();
     // Sleep for longer than the election timeout.
@@ -47,7 +47,7 @@ async fn idle_group_quiesces_until_the_next_proposal() {
     // A busy machine can miss heartbeats, so allow several attempts.
     for number in 10..20 {
         if commits_after_quiescence(&cluster, number).await {
-            assert!(cluster.converged().await.contains(&number));
+            assert!(cluster.wait_converged().await.contains(&number));
             return;
         }
     }
@@ -58,22 +58,22 @@ async fn idle_group_quiesces_until_the_next_proposal() {
 async fn quiescent_group_elects_a_new_leader_after_a_crash() {
     let mut cluster = cluster().await;
     cluster.propose(0..10).await;
-    all_quiescent(&cluster).await;
+    wait_all_quiescent(&cluster).await;
     let leader = cluster.leader().await;
     let disk = cluster.kill(leader);
     cluster.propose(10..20).await;
     // The group does not quiesce while a replica is down.
     assert!(cluster.nodes.values().any(|node| !node.group.is_quiescent()));
     cluster.launch(leader, disk).await;
-    all_quiescent(&cluster).await;
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    wait_all_quiescent(&cluster).await;
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_quiescent_leader_loses_leadership() {
     let cluster = cluster().await;
     cluster.propose(0..10).await;
-    all_quiescent(&cluster).await;
+    wait_all_quiescent(&cluster).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
     cluster.partition(&[leader]);
@@ -85,8 +85,8 @@ async fn partitioned_quiescent_leader_loses_leadership() {
         .unwrap();
     cluster.propose_all_at(&others, 10..20).await;
     cluster.heal();
-    all_quiescent(&cluster).await;
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    wait_all_quiescent(&cluster).await;
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,11 +95,11 @@ async fn quiescent_group_transfers_leadership() {
     let all: Vec<u64> = cluster.nodes.keys().copied().collect();
     cluster.propose(0..10).await;
     for to in [1, 2, 3, 1] {
-        all_quiescent(&cluster).await;
-        cluster.transfer(&all, to).await;
+        wait_all_quiescent(&cluster).await;
+        cluster.transfer_leadership(&all, to).await;
         assert_eq!(cluster.leader().await, to);
     }
-    all_quiescent(&cluster).await;
+    wait_all_quiescent(&cluster).await;
     assert_eq!(cluster.leader().await, 1);
-    assert_eq!(cluster.converged().await, (0..10).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..10).collect::<Vec<_>>());
 }

@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, GROUP, TEST_TIMEOUT, encode};
 use mainstem_raft::{MemberError, Options, ProposeError, RejoinPeers};
 use mainstem_storage::{Durability, GroupId, LogStore};
 
-fn others(cluster: &Cluster, without: u64) -> Vec<u64> {
+fn other_nodes(cluster: &Cluster, without: u64) -> Vec<u64> {
     cluster
         .nodes
         .keys()
@@ -34,7 +34,7 @@ async fn a_leader_is_elected_and_all_machines_are_equal() {
         for (n, reply) in (0..).zip(replies) {
             assert_eq!(reply.downcast::<(u64, usize)>().unwrap().0, n);
         }
-        assert_eq!(cluster.converged().await, (0..500).collect::<Vec<_>>());
+        assert_eq!(cluster.wait_converged().await, (0..500).collect::<Vec<_>>());
         // Leadership may have changed in the meantime.
         let leader = cluster.leader().await;
         assert!(cluster.nodes[&leader].group.leader().is_some());
@@ -49,12 +49,12 @@ async fn a_follower_refuses_proposals_and_appends_nothing() {
     let cluster = Cluster::start(3, 0).await;
     let leader = cluster.leader().await;
     cluster.propose(0..3).await;
-    let before = cluster.converged().await;
-    for id in others(&cluster, leader) {
+    let before = cluster.wait_converged().await;
+    for id in other_nodes(&cluster, leader) {
         let refused = cluster.nodes[&id].group.propose(encode(9)).await;
         assert!(matches!(refused, Err(ProposeError::NotLeader)));
     }
-    assert_eq!(cluster.converged().await, before);
+    assert_eq!(cluster.wait_converged().await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +70,7 @@ async fn leader_failover_loses_nothing() {
         next += 50;
         cluster.launch(leader, disk).await;
     }
-    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..next).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,7 @@ async fn partitioned_leader_acknowledges_nothing_and_rejoins() {
     let old = cluster.leader().await;
     cluster.partition(&[old]);
     let lost = cluster.nodes[&old].group.propose(encode(1000));
-    let majority = others(&cluster, old);
+    let majority = other_nodes(&cluster, old);
     cluster.propose_all_at(&majority, 10..20).await;
     // The old leader may not know that it was replaced, but it cannot confirm its leadership.
     let read = tokio::time::timeout(TEST_TIMEOUT, cluster.nodes[&old].group.read_barrier());
@@ -90,7 +90,7 @@ async fn partitioned_leader_acknowledges_nothing_and_rejoins() {
     assert!(matches!(lost.await, Err(ProposeError::Unknown)));
 
     cluster.heal();
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,17 +103,17 @@ async fn restarted_follower_catches_up_from_the_log() {
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
     let leader = cluster.leader().await;
-    let follower = others(&cluster, leader)[0];
+    let follower = other_nodes(&cluster, leader)[0];
     let disk = cluster.kill(follower);
     // Snapshots are taken, but the entries that the stopped follower lacks are not purged.
     cluster.propose(10..1000).await;
     cluster.nodes[&leader].group.snapshot().await.unwrap();
     cluster.launch(follower, disk).await;
-    assert_eq!(cluster.converged().await, (0..1000).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..1000).collect::<Vec<_>>());
 
     // All replicas have the entries now, so they are purged.
     cluster.propose(1000..1001).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let is_purged = async {
         loop {
             let leader = &cluster.nodes[&cluster.leader().await];
@@ -139,7 +139,7 @@ async fn log_retained_for_a_stopped_node_is_limited_by_max_lag() {
     };
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
-    let follower = others(&cluster, cluster.leader().await)[0];
+    let follower = other_nodes(&cluster, cluster.leader().await)[0];
     let disk = cluster.kill(follower);
     let mut next = 10;
     // The two remaining nodes keep committing, and both purge entries that the stopped node lacks.
@@ -158,24 +158,24 @@ async fn log_retained_for_a_stopped_node_is_limited_by_max_lag() {
         .expect("all is kept");
     assert!(disk.bounds(GROUP).next < 100);
     cluster.launch(follower, disk).await;
-    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..next).collect::<Vec<_>>());
     assert!(cluster.nodes[&follower].disk.bounds(GROUP).first >= 200);
 
     // The restored replica counts toward a quorum again.
-    let stopped = others(&cluster, follower)[0];
+    let stopped = other_nodes(&cluster, follower)[0];
     cluster.kill(stopped);
     cluster.propose(next..next + 20).await;
-    assert_eq!(cluster.converged().await, (0..next + 20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..next + 20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_barrier_on_a_follower_sees_what_was_acknowledged() {
+async fn follower_read_barrier_sees_acknowledged_entries() {
     let cluster = Cluster::start(3, 0).await;
     let leader = cluster.leader().await;
     let mut read = 0;
     for n in 0..100 {
         cluster.propose([n]).await;
-        for id in others(&cluster, leader) {
+        for id in other_nodes(&cluster, leader) {
             let node = &cluster.nodes[&id];
             let barriers = (0..10).map(|_| node.group.read_barrier());
             let read_all = futures_util::future::join_all(barriers).await;
@@ -194,8 +194,8 @@ async fn leadership_is_transferred() {
     let cluster = Cluster::start(3, 0).await;
     cluster.propose(0..10).await;
     let leader = cluster.leader().await;
-    let to = others(&cluster, leader)[0];
-    cluster.transfer(&[1, 2, 3], to).await;
+    let to = other_nodes(&cluster, leader)[0];
+    cluster.transfer_leadership(&[1, 2, 3], to).await;
     if !cluster.nodes[&leader].group.is_leader() {
         assert_eq!(
             cluster.nodes[&leader].group.transfer_leader(to).await,
@@ -203,7 +203,7 @@ async fn leadership_is_transferred() {
         );
     }
     cluster.propose(10..20).await;
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,22 +211,24 @@ async fn a_learner_is_added_and_becomes_a_voter() {
     let mut cluster = Cluster::start(3, 1).await;
     cluster.propose(0..100).await;
     cluster.add_learner(&[1, 2, 3], 4).await;
-    let leader = cluster.leader_of(&[1, 2, 3]).await;
+    let leader = cluster.wait_leader_among(&[1, 2, 3]).await;
     assert_eq!(
         cluster.nodes[&leader].group.members().learners,
         BTreeSet::from([4])
     );
-    cluster.caught_up(&[1, 2, 3], 4).await;
-    let stopped = others(&cluster, leader)[0];
+    cluster.wait_caught_up(&[1, 2, 3], 4).await;
+    let stopped = other_nodes(&cluster, leader)[0];
     let voters: BTreeSet<u64> = (1..=4).filter(|id| *id != stopped).collect();
     cluster.set_members(&[1, 2, 3], voters.clone()).await;
     cluster.kill(stopped);
     let left: Vec<u64> = voters.iter().copied().collect();
-    let group = cluster.nodes[&cluster.leader_of(&left).await].group.clone();
+    let group = cluster.nodes[&cluster.wait_leader_among(&left).await]
+        .group
+        .clone();
     assert_eq!(group.members().voters, voters);
     assert_eq!(group.members().addresses[&4], "there");
     cluster.propose(100..110).await;
-    assert_eq!(cluster.converged().await, (0..110).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..110).collect::<Vec<_>>());
     let refused = group.set_members(BTreeSet::from([1, 2, 99])).await;
     assert!(matches!(
         refused,
@@ -255,14 +257,14 @@ async fn full_cluster_restart_loses_nothing() {
             cluster.launch(id, disk).await;
         }
     }
-    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..next).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_replica_continues_as_a_forced_single_voter() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.propose(0..50).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     cluster.kill(1);
     cluster.kill(2);
     let disk = cluster.stop(3).await;
@@ -278,7 +280,7 @@ async fn last_replica_continues_as_a_forced_single_voter() {
     assert_eq!(none, None);
     cluster.launch(3, disk).await;
     cluster.propose(50..60).await;
-    assert_eq!(cluster.converged().await, (0..60).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..60).collect::<Vec<_>>());
     assert_eq!(cluster.nodes[&3].group.members().voters, BTreeSet::from([3]));
 }
 
@@ -286,12 +288,12 @@ async fn last_replica_continues_as_a_forced_single_voter() {
 async fn restarted_in_memory_replica_catches_up_without_new_proposals() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.converged().await;
-    let follower = others(&cluster, cluster.leader().await)[0];
+    cluster.wait_converged().await;
+    let follower = other_nodes(&cluster, cluster.leader().await)[0];
     for _ in 0..3 {
         let disk = cluster.kill(follower);
         cluster.launch(follower, disk).await;
-        assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+        assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
     }
 }
 
@@ -300,9 +302,9 @@ async fn restarted_in_memory_replica_catches_up_without_new_proposals() {
 async fn group_recovers_from_a_failed_leadership_transfer() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let leader = cluster.leader().await;
-    let restarted = others(&cluster, leader);
+    let restarted = other_nodes(&cluster, leader);
     let disks: Vec<_> = restarted.iter().map(|id| (*id, cluster.kill(*id))).collect();
     let transfer = cluster.nodes[&leader].group.transfer_leader(restarted[0]).await;
     assert!(transfer.is_err());
@@ -310,7 +312,7 @@ async fn group_recovers_from_a_failed_leadership_transfer() {
         cluster.launch(id, disk).await;
     }
     cluster.propose(20..40).await;
-    assert_eq!(cluster.converged().await, (0..40).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..40).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -327,11 +329,11 @@ async fn in_memory_replica_rejoins_through_the_current_members() {
     let mut cluster = Cluster::start_in_memory(3, 1).await;
     cluster.kill(4);
     cluster.propose(0..20).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let current = cluster.members();
-    let follower = others(&cluster, cluster.leader().await)[0];
+    let follower = other_nodes(&cluster, cluster.leader().await)[0];
     // The restarted node's member list includes a permanently removed node and lacks its replacement.
-    let stays = others(&cluster, follower)[0];
+    let stays = other_nodes(&cluster, follower)[0];
     cluster.set_voters([follower, stays, 4].into());
     let disk = cluster.kill(follower);
     cluster.launch(follower, disk).await;
@@ -339,7 +341,7 @@ async fn in_memory_replica_rejoins_through_the_current_members() {
         voter_sets: vec![current.keys().copied().collect()],
         initial_voters: current,
     });
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 /// The last intact replica crashes after reporting its log position to the others, but before replicating the log.
@@ -347,10 +349,10 @@ async fn in_memory_replica_rejoins_through_the_current_members() {
 async fn in_memory_group_restarts_empty_when_its_log_is_lost() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     // Pick a follower, which cannot replicate its log until it is elected.
-    let intact = others(&cluster, cluster.leader().await)[0];
-    let restarted = others(&cluster, intact);
+    let intact = other_nodes(&cluster, cluster.leader().await)[0];
+    let restarted = other_nodes(&cluster, intact);
     let disks: Vec<_> = restarted.iter().map(|id| (*id, cluster.kill(*id))).collect();
     for (id, disk) in disks {
         cluster.launch(id, disk).await;
@@ -383,7 +385,7 @@ async fn in_memory_group_restarts_empty_when_its_log_is_lost() {
         .await
         .expect("it waits for ever");
     cluster.propose(20..40).await;
-    let numbers = cluster.converged().await;
+    let numbers = cluster.wait_converged().await;
     // On a busy machine the intact replica may have been elected before it crashed. Entries that it replicated then survive.
     let (old, new) = numbers.split_at(numbers.len().saturating_sub(20));
     assert_eq!(new, (20..40).collect::<Vec<_>>());
@@ -395,7 +397,7 @@ async fn without_a_majority_nothing_is_acknowledged_or_read() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.propose(0..5).await;
     let leader = cluster.leader().await;
-    let stopped = others(&cluster, leader);
+    let stopped = other_nodes(&cluster, leader);
     let disks: Vec<_> = stopped.iter().map(|id| (*id, cluster.kill(*id))).collect();
     let outcome = cluster.nodes[&leader].group.propose(encode(5));
     let read = cluster.nodes[&leader].group.read_barrier();
@@ -406,7 +408,7 @@ async fn without_a_majority_nothing_is_acknowledged_or_read() {
     // The proposal reached a leader that later regained its quorum, so it may or may not be committed. If it was acknowledged,
     // it must be.
     let was_acknowledged = outcome.await.is_ok();
-    let numbers = cluster.converged().await;
+    let numbers = cluster.wait_converged().await;
     assert_eq!(numbers[..5], [0, 1, 2, 3, 4]);
     assert!(!was_acknowledged || numbers.contains(&5));
 }

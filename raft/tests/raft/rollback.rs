@@ -12,7 +12,7 @@ use mainstem_raft::{Options, StartError};
 async fn follower(cluster: &Cluster) -> u64 {
     let leader = cluster.leader().await;
     let follower = *cluster.nodes.keys().find(|id| **id != leader).unwrap();
-    cluster.caught_up(&[1, 2, 3], follower).await;
+    cluster.wait_caught_up(&[1, 2, 3], follower).await;
     follower
 }
 
@@ -23,12 +23,12 @@ async fn rolled_back_disk_is_detected_before_the_node_votes() {
     // Retry, because on a busy machine a newly elected leader may not know the node's position.
     for round in 1..=10 {
         let victim = follower(&cluster).await;
-        let old = cluster.nodes[&victim].disk.copy();
+        let old = cluster.nodes[&victim].disk.durable_image();
         cluster.propose(round * 20..(round + 1) * 20).await;
         if cluster.leader().await == victim {
             continue;
         }
-        cluster.caught_up(&[1, 2, 3], victim).await;
+        cluster.wait_caught_up(&[1, 2, 3], victim).await;
         let disk = cluster.kill(victim);
         match cluster.try_launch(victim, Disk::from(old)).await {
             Ok(()) => {}
@@ -36,7 +36,7 @@ async fn rolled_back_disk_is_detected_before_the_node_votes() {
                 // The node's current disk passes the check.
                 cluster.launch(victim, disk).await;
                 let all: Vec<_> = (0..(round + 1) * 20).collect();
-                assert_eq!(cluster.converged().await, all);
+                assert_eq!(cluster.wait_converged().await, all);
                 return;
             }
             Err(error) => panic!("{error}"),
@@ -69,7 +69,7 @@ async fn losing_unacknowledged_entries_is_not_a_rollback() {
             }
         }
     }
-    let applied: BTreeSet<_> = cluster.converged().await.into_iter().collect();
+    let applied: BTreeSet<_> = cluster.wait_converged().await.into_iter().collect();
     assert!(applied.is_superset(&acknowledged) && !acknowledged.is_empty());
 }
 
@@ -92,10 +92,10 @@ async fn removed_and_readded_node_is_not_a_rollback() {
             let next = 200 + round * 5 + number;
             cluster.propose_all_at(&voters, [next]).await;
         }
-        cluster.caught_up(&voters, 4).await;
+        cluster.wait_caught_up(&voters, 4).await;
         cluster.remove_learner(&voters, 4).await;
         cluster.reopen_replica(4).await;
     }
     cluster.add_learner(&voters, 4).await;
-    assert_eq!(cluster.converged().await, (0..215).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..215).collect::<Vec<_>>());
 }

@@ -33,7 +33,7 @@ async fn kill_leaders(seed: u64) -> Vec<(u64, Duration)> {
         cluster.launch(leader, disk).await;
         next += 20;
     }
-    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..next).collect::<Vec<_>>());
     for id in [1, 2, 3] {
         cluster.stop(id).await;
     }
@@ -57,7 +57,7 @@ async fn the_same_seed_gives_the_same_history() {
 async fn cluster_commits_over_high_latency_links() {
     let cluster = three_nodes(1, 200 * MS).await;
     cluster.propose(0..20).await;
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }
 
 /// Models an operator's transfer to one node racing with an automatic transfer to another.
@@ -65,7 +65,7 @@ async fn cluster_commits_over_high_latency_links() {
 async fn transfer_returns_when_a_third_node_becomes_leader() {
     let cluster = three_nodes(1, MS).await;
     cluster.propose(0..10).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let leader = cluster.leader().await;
     let (group, started) = (&cluster.nodes[&leader].group, Instant::now());
     let (first, second) = tokio::join!(group.transfer_leader(leader % 3 + 1), async {
@@ -82,7 +82,7 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
     for delay in [300 * MS, 600 * MS, 900 * MS, 2000 * MS] {
         let cluster = three_nodes(1, MS).await;
         cluster.propose(0..10).await;
-        cluster.converged().await;
+        cluster.wait_converged().await;
         let slow = cluster.leader().await;
         cluster.slow_down(slow, delay);
         cluster.propose(10..20).await;
@@ -100,7 +100,7 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
 async fn leader_keeps_its_term_while_follower_disks_stall() {
     let cluster = three_nodes(1, MS).await;
     cluster.propose(0..10).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let leader = cluster.leader().await;
     let term = cluster.nodes[&leader].group.role().borrow().term;
     let set_sync = |sync| {
@@ -115,5 +115,5 @@ async fn leader_keeps_its_term_while_follower_disks_stall() {
     cluster.propose(11..20).await;
     let role = *cluster.nodes[&leader].group.role().borrow();
     assert_eq!((role.leads, role.term), (true, term));
-    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
 }

@@ -8,11 +8,11 @@ use mainstem_raft::{Options, StartError};
 use mainstem_storage::{LogStore, Note};
 
 /// Starts three voters with almost fully purged logs, and a fourth node that waits to be added.
-async fn purged() -> Cluster {
-    purged_with(Options::default()).await
+async fn cluster_with_purged_logs() -> Cluster {
+    cluster_with_purged_logs_and_options(Options::default()).await
 }
 
-async fn purged_with(options: Options) -> Cluster {
+async fn cluster_with_purged_logs_and_options(options: Options) -> Cluster {
     let options = Options {
         dirty_bytes: 512,
         snapshot_bytes: 1024,
@@ -33,12 +33,12 @@ async fn purged_with(options: Options) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_gets_the_state_and_its_entries() {
-    let mut cluster = purged().await;
+    let mut cluster = cluster_with_purged_logs().await;
     cluster.add_learner(&[1, 2, 3], 4).await;
-    cluster.caught_up(&[1, 2, 3], 4).await;
+    cluster.wait_caught_up(&[1, 2, 3], 4).await;
     cluster.propose_all_at(&[1, 2, 3], 300..320).await;
-    assert_eq!(cluster.converged().await, (0..320).collect::<Vec<_>>());
-    let leader = cluster.leader_of(&[1, 2, 3]).await;
+    assert_eq!(cluster.wait_converged().await, (0..320).collect::<Vec<_>>());
+    let leader = cluster.wait_leader_among(&[1, 2, 3]).await;
     let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&4].disk);
     assert!(new.bounds(GROUP).first > 200);
     for index in 1..new.bounds(GROUP).first {
@@ -52,16 +52,16 @@ async fn a_new_replica_gets_the_state_and_its_entries() {
         .await;
     cluster.kill(removed);
     let left: Vec<u64> = (1..=4).filter(|id| *id != removed).collect();
-    cluster.transfer(&left, 4).await;
+    cluster.transfer_leadership(&left, 4).await;
     let disk = cluster.stop(4).await;
     cluster.launch(4, disk).await;
     cluster.propose(320..330).await;
-    assert_eq!(cluster.converged().await, (0..330).collect::<Vec<_>>());
+    assert_eq!(cluster.wait_converged().await, (0..330).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_installation_survives_a_crash() {
-    let mut cluster = purged().await;
+    let mut cluster = cluster_with_purged_logs().await;
     let others = [1, 2, 3];
     for steps in [1, 5, 9, 14, 20, 27, 35, 44, 60] {
         // Reset the membership before wiping the node, or the leader would assume that it still has its log.
@@ -72,13 +72,13 @@ async fn snapshot_installation_survives_a_crash() {
         disk.crash_after(steps);
         cluster.add_learner(&others, 4).await;
         tokio::select! {
-            () = crashed(&disk) => {}
-            () = cluster.caught_up(&others, 4) => {}
+            () = wait_crashed(&disk) => {}
+            () = cluster.wait_caught_up(&others, 4) => {}
         }
         let image = cluster.kill(4);
         cluster.launch(4, image).await;
-        cluster.caught_up(&others, 4).await;
-        assert_eq!(cluster.converged().await, (0..300).collect::<Vec<_>>());
+        cluster.wait_caught_up(&others, 4).await;
+        assert_eq!(cluster.wait_converged().await, (0..300).collect::<Vec<_>>());
     }
 }
 
@@ -89,7 +89,7 @@ async fn slow_transfer_needs_only_one_snapshot_despite_writes() {
         max_lag_bytes: 4 << 10,
         ..Options::default()
     };
-    let cluster = purged_with(options).await;
+    let cluster = cluster_with_purged_logs_and_options(options).await;
     let others = [1, 2, 3];
     cluster.add_learner(&others, 4).await;
     let disk = cluster.nodes[&4].disk.clone();
@@ -102,15 +102,15 @@ async fn slow_transfer_needs_only_one_snapshot_despite_writes() {
         .await
         .expect("no snapshot comes");
     // Write far more than `max_lag_bytes` during the transfer.
-    let leader = &cluster.nodes[&cluster.leader_of(&others).await];
+    let leader = &cluster.nodes[&cluster.wait_leader_among(&others).await];
     let (end, term) = (leader.disk.bounds(GROUP).next, leader.group.role().borrow().term);
     let mut next = 300;
     while disk.bounds(GROUP).first == 0 {
         cluster.propose_all_at(&others, next..next + 20).await;
         next += 20;
     }
-    cluster.caught_up(&others, 4).await;
-    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    cluster.wait_caught_up(&others, 4).await;
+    assert_eq!(cluster.wait_converged().await, (0..next).collect::<Vec<_>>());
     // Count restored entries. The log's first index proves nothing, because the replica also purges after its own snapshots.
     let restored = disk.restored().len() as u64;
     // On a busy machine a newly elected leader may send a second snapshot.
@@ -131,7 +131,7 @@ async fn idle_group_purges_retained_log_after_a_follower_catches_up() {
     };
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
-    cluster.converged().await;
+    cluster.wait_converged().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let stay: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();
@@ -142,7 +142,7 @@ async fn idle_group_purges_retained_log_after_a_follower_catches_up() {
         cluster.nodes[id].group.snapshot().await.unwrap();
     }
     cluster.launch(follower, disk).await;
-    cluster.caught_up(&stay, follower).await;
+    cluster.wait_caught_up(&stay, follower).await;
     let purged = async {
         while stay
             .iter()
@@ -169,8 +169,8 @@ async fn cluster_with_stale_learner() -> (Cluster, Disk, u64) {
     let mut cluster = Cluster::start_with(3, 1, options).await;
     cluster.propose_all_at(&VOTERS, 0..100).await;
     cluster.add_learner(&VOTERS, 4).await;
-    cluster.caught_up(&VOTERS, 4).await;
-    cluster.converged().await;
+    cluster.wait_caught_up(&VOTERS, 4).await;
+    cluster.wait_converged().await;
     let disk = cluster.stop(4).await;
     let next = disk.bounds(GROUP).next;
     cluster.propose_all_at(&VOTERS, 100..300).await;
@@ -185,7 +185,7 @@ async fn cluster_with_stale_learner() -> (Cluster, Disk, u64) {
     (cluster, disk, next)
 }
 
-async fn crashed(disk: &Disk) {
+async fn wait_crashed(disk: &Disk) {
     let crashed = async {
         while !disk.has_crashed() {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
@@ -198,9 +198,9 @@ async fn crashed(disk: &Disk) {
 
 /// Waits for a node to catch up, and asserts that its state and log equal the leader's.
 async fn assert_caught_up(cluster: &Cluster, id: u64) {
-    cluster.caught_up(&VOTERS, id).await;
-    assert_eq!(cluster.converged().await, (0..300).collect::<Vec<_>>());
-    let leader = cluster.leader_of(&VOTERS).await;
+    cluster.wait_caught_up(&VOTERS, id).await;
+    assert_eq!(cluster.wait_converged().await, (0..300).collect::<Vec<_>>());
+    let leader = cluster.wait_leader_among(&VOTERS).await;
     let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&id].disk);
     for index in 0..new.bounds(GROUP).next {
         assert_eq!(old.get(GROUP, index).unwrap(), new.get(GROUP, index).unwrap());
@@ -246,8 +246,8 @@ async fn incremental_snapshot_survives_a_crash() {
         disk.crash_after(steps);
         cluster.add_learner(&VOTERS, 4).await;
         tokio::select! {
-            () = crashed(&disk) => {}
-            () = cluster.caught_up(&VOTERS, 4) => {}
+            () = wait_crashed(&disk) => {}
+            () = cluster.wait_caught_up(&VOTERS, 4) => {}
         }
         let image = cluster.kill(4);
         cluster.launch(4, image).await;
@@ -266,14 +266,14 @@ async fn rollback_to_the_middle_of_an_installation_is_detected() {
     let (mut cluster, disk, _) = cluster_with_stale_learner().await;
     disk.crash_after_note(Note::Installing);
     cluster.launch(4, disk.clone()).await;
-    crashed(&disk).await;
+    wait_crashed(&disk).await;
     let disk = cluster.kill(4);
-    let old = disk.copy();
+    let old = disk.durable_image();
     cluster.launch(4, disk).await;
     assert_caught_up(&cluster, 4).await;
     for number in 300..310 {
         cluster.propose_all_at(&VOTERS, [number]).await;
-        cluster.caught_up(&VOTERS, 4).await;
+        cluster.wait_caught_up(&VOTERS, 4).await;
         cluster.kill(4);
         match cluster.try_launch(4, Disk::from(old.clone())).await {
             Err(StartError::RolledBack { .. }) => return,

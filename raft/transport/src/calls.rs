@@ -21,16 +21,16 @@ const MAX_CALLS: usize = 65_536;
 
 /// The outgoing queue and pending calls of one stream to a peer.
 pub struct Calls {
-    state: Mutex<State>,
+    state: Mutex<CallsState>,
 }
 
-struct State {
+struct CallsState {
     outbox: Outbox,
     pending: BTreeMap<u64, Call>,
     /// The last time the connection transferred data.
     progress_at: Instant,
     /// The newest call with a response. Requests arrive in order, so all earlier ones have been delivered.
-    delivered: u64,
+    last_answered_call: u64,
 }
 
 struct Call {
@@ -39,13 +39,13 @@ struct Call {
     delivered_at: Option<Instant>,
 }
 
-impl State {
+impl CallsState {
     fn on_response(&mut self, frame: Frame) {
-        if frame.call > self.delivered {
-            for (_, call) in self.pending.range_mut(self.delivered..frame.call) {
+        if frame.call > self.last_answered_call {
+            for (_, call) in self.pending.range_mut(self.last_answered_call..frame.call) {
                 call.delivered_at = Some(self.progress_at);
             }
-            self.delivered = frame.call;
+            self.last_answered_call = frame.call;
         }
         let Some(call) = self.pending.remove(&frame.call) else {
             return;
@@ -59,7 +59,7 @@ impl State {
         let _ = call.reply.send(reply);
     }
 
-    fn progress_of(&self, number: u64) -> Instant {
+    fn last_progress_at(&self, number: u64) -> Instant {
         let delivered_at = self.pending.get(&number).and_then(|call| call.delivered_at);
         delivered_at.unwrap_or(self.progress_at)
     }
@@ -68,16 +68,16 @@ impl State {
 impl Calls {
     pub fn new(max_bytes: usize, greeting: Greeting) -> Arc<Calls> {
         Arc::new(Calls {
-            state: Mutex::new(State {
+            state: Mutex::new(CallsState {
                 outbox: Outbox::new(max_bytes, greeting),
                 pending: BTreeMap::new(),
                 progress_at: Instant::now(),
-                delivered: 0,
+                last_answered_call: 0,
             }),
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CallsState> {
         self.state.lock()
     }
 
@@ -164,7 +164,7 @@ impl PendingCall {
                     return reply.unwrap_or(Err(CallError::Lost));
                 }
                 let mut state = self.calls.lock();
-                deadline = state.progress_of(self.number) + timeout;
+                deadline = state.last_progress_at(self.number) + timeout;
                 if deadline <= Instant::now() {
                     state.outbox.withdraw(self.number);
                     return Err(CallError::TimedOut);

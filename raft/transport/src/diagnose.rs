@@ -95,7 +95,7 @@ fn from_error_chain(error: &(dyn Error + 'static), received_nothing: bool) -> Pe
         last = error.to_string();
         is_dns_error |= last == DNS_ERROR;
         if let Some(reason) = last.strip_prefix(CERTIFICATE_PREFIX) {
-            return PeerConnectError::Certificate(explain(reason));
+            return PeerConnectError::Certificate(explain_certificate_error(reason));
         }
         if let Some(reason) = last.strip_prefix(ALERT_PREFIX) {
             let is_of_certificate = reason.contains("Certificate") || reason == UNKNOWN_CA;
@@ -104,7 +104,7 @@ fn from_error_chain(error: &(dyn Error + 'static), received_nothing: bool) -> Pe
             } else {
                 PeerConnectError::Tls
             };
-            return variant(explain(reason));
+            return variant(explain_certificate_error(reason));
         }
         let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
         match kind.filter(|_| !is_dns_error) {
@@ -128,7 +128,7 @@ fn from_error_chain(error: &(dyn Error + 'static), received_nothing: bool) -> Pe
 }
 
 /// Rewrites the most common certificate errors in plain language.
-fn explain(reason: &str) -> String {
+fn explain_certificate_error(reason: &str) -> String {
     match reason {
         "UnknownIssuer" | UNKNOWN_CA => "not signed by a CA in `ca_file`",
         "CertificateExpired" => "certificate has expired",

@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::calls::Calls;
 use crate::error::StreamError;
-use crate::liveness::Progress;
+use crate::liveness::ProgressCallback;
 use crate::network::Connector;
 use crate::peer::Peer;
 use crate::rpc::{self, Client};
@@ -61,7 +61,7 @@ pub async fn maintain_stream(shared: Arc<Shared>, peer: Arc<Peer>, service: Serv
 struct PeerConnection {
     client: Client,
     first_bytes: FirstBytes,
-    progress: Progress,
+    progress: ProgressCallback,
     has_tls: bool,
 }
 
@@ -99,7 +99,7 @@ async fn connect(shared: &Shared, address: &str) -> Result<PeerConnection, PeerC
         .http2_keep_alive_interval(KEEP_ALIVE.0)
         .keep_alive_timeout(KEEP_ALIVE.1)
         .keep_alive_while_idle(true);
-    let progress = Progress::default();
+    let progress = ProgressCallback::default();
     let connector = Connector::new(
         shared.options.network.clone(),
         CONNECT_TIMEOUT,
@@ -151,7 +151,7 @@ async fn open(
         .map_err(|_| StreamError::TimedOut)??
         .ok_or(StreamError::Ended)?;
     let greeting = first.greeting.ok_or(StreamError::NoGreeting)?;
-    shared.check(&greeting)?;
+    shared.check_greeting(&greeting)?;
     if greeting.node_id != peer.id {
         return Err(StreamError::WrongNode {
             found: greeting.node_id,

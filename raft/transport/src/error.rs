@@ -57,7 +57,7 @@ pub enum StreamError {
     Ended,
     #[error("peer sent no handshake")]
     NoGreeting,
-    #[error("peer uses protocol version {0}, but this node uses {ours}", ours = crate::PROTOCOL)]
+    #[error("peer uses protocol version {0}, but this node uses {ours}", ours = crate::PROTOCOL_VERSION)]
     Protocol(u32),
     #[error("peer belongs to cluster `{theirs}`, but this node belongs to `{ours}`")]
     Cluster { theirs: String, ours: String },

@@ -46,7 +46,7 @@ impl Inbound {
 
     /// Spawns the reader of a stream, or drops the stream after shutdown. An earlier stream of the same peer and service is
     /// stopped first, so that its frames cannot be handled after newer ones.
-    fn spawn_reader(&self, reader: Reader, frames: Streaming<Frames>) {
+    fn spawn_reader(&self, reader: StreamReader, frames: Streaming<Frames>) {
         let mut readers = self.readers.lock();
         let Some(readers) = readers.as_mut() else { return };
         readers.retain(|_, task| !task.is_finished());
@@ -65,7 +65,7 @@ impl Inbound {
 
     /// Checks the request's credentials, if the cluster requires any.
     pub fn authenticate(&self, metadata: &MetadataMap, from: Option<SocketAddr>) -> Result<(), Status> {
-        match &self.shared.options.login {
+        match &self.shared.options.required_login {
             Some(login) if !login.matches(metadata) => {
                 let from = from.map_or_else(String::new, |from| format!(" at {}", from.ip().to_canonical()));
                 self.shared.warn_throttled(&format!(
@@ -82,7 +82,7 @@ impl Inbound {
         greeting: &Greeting,
         from: Option<SocketAddr>,
     ) -> Result<(Service, Arc<dyn Handler>), StreamError> {
-        self.shared.check(greeting)?;
+        self.shared.check_greeting(greeting)?;
         self.shared.record_discovered(greeting, from);
         let own_id = self.shared.options.node_id;
         if greeting.to != 0 && greeting.to != own_id {
@@ -133,7 +133,7 @@ impl Inbound {
             }
         });
         let outgoing = responses.clone();
-        let reader = Reader {
+        let reader = StreamReader {
             shared: self.shared.clone(),
             from,
             service,
@@ -152,7 +152,7 @@ impl Inbound {
 }
 
 /// Reads one stream of a peer.
-struct Reader {
+struct StreamReader {
     shared: Arc<Shared>,
     from: NodeId,
     service: Service,
@@ -160,7 +160,7 @@ struct Reader {
     responses: Arc<Responses>,
 }
 
-impl Reader {
+impl StreamReader {
     async fn run(self, mut frames: Streaming<Frames>) {
         while let Ok(Some(received)) = frames.message().await {
             for frame in received.frames {
@@ -179,7 +179,7 @@ impl Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for StreamReader {
     fn drop(&mut self) {
         self.responses.close();
     }

@@ -42,7 +42,7 @@ use bytes::Bytes;
 pub type NodeId = u64;
 
 /// Version of the protocol between nodes. Peers with a different version are refused.
-const PROTOCOL: u32 = 1;
+const PROTOCOL_VERSION: u32 = 1;
 
 /// The format version assumed for a node that announces none.
 const FIRST_FORMAT_VERSION: u32 = 1;

@@ -35,9 +35,9 @@ pub fn configure_socket(stream: &TcpStream) {
 
 /// A callback that notifies a stream when its connection transfers data.
 #[derive(Clone, Default)]
-pub struct Progress(Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>);
+pub struct ProgressCallback(Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>);
 
-impl Progress {
+impl ProgressCallback {
     pub fn subscribe(&self, report: impl Fn() + Send + Sync + 'static) {
         // A connection carries one stream.
         let _ = self.0.set(Box::new(report));
@@ -48,7 +48,7 @@ impl Progress {
 #[derive(Clone, Default)]
 pub struct Origin {
     pub address: Option<SocketAddr>,
-    pub progress: Progress,
+    pub progress: ProgressCallback,
 }
 
 impl Origin {
@@ -62,7 +62,7 @@ impl Origin {
 /// A connection that reports its progress, and fails when it makes none.
 pub struct MonitoredIo<W> {
     wire: W,
-    progress: Progress,
+    progress: ProgressCallback,
     progress_at: Instant,
     reported_at: Instant,
     unreported_bytes: usize,
@@ -71,7 +71,7 @@ pub struct MonitoredIo<W> {
 }
 
 impl<W> MonitoredIo<W> {
-    pub fn new(wire: W, progress: Progress) -> MonitoredIo<W> {
+    pub fn new(wire: W, progress: ProgressCallback) -> MonitoredIo<W> {
         MonitoredIo {
             wire,
             progress,
@@ -183,7 +183,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_peer_is_kept_and_a_silent_one_is_not() {
         let (near, mut far) = duplex(10);
-        let mut near = MonitoredIo::new(near, Progress::default());
+        let mut near = MonitoredIo::new(near, ProgressCallback::default());
         let slowly = async {
             for _ in 0..10 {
                 sleep(IDLE_TIMEOUT / 2).await;

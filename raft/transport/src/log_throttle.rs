@@ -28,7 +28,7 @@ struct Occurrence {
 
 impl LogThrottle {
     /// Records an occurrence of `line`, and returns whether to log it now.
-    pub fn is_due(&mut self, line: &str, now: Instant) -> bool {
+    pub fn should_log(&mut self, line: &str, now: Instant) -> bool {
         self.0
             .retain(|_, line| now.duration_since(line.last_seen) < FORGET_AFTER);
         if self.0.len() >= MAX_TRACKED && !self.0.contains_key(line) {
@@ -57,7 +57,7 @@ mod tests {
     fn logged_seconds(throttle: &mut LogThrottle, start: Instant, duration_s: u64) -> Vec<u64> {
         let quarters = (0..duration_s * 4).filter(|quarter| {
             let now = start + Duration::from_millis(quarter * 250);
-            throttle.is_due("n1: refused", now)
+            throttle.should_log("n1: refused", now)
         });
         quarters.map(|quarter| quarter / 4).collect()
     }
@@ -69,17 +69,17 @@ mod tests {
         // The failure was resolved and then recurs.
         let later = start + Duration::from_secs(400);
         assert_eq!(logged_seconds(&mut throttle, later, 20), [1]);
-        assert!(!throttle.is_due("n1: timed out", later + Duration::from_secs(20)));
+        assert!(!throttle.should_log("n1: timed out", later + Duration::from_secs(20)));
     }
 
     #[test]
     fn tracked_messages_are_bounded() {
         let (mut throttle, start) = (LogThrottle::default(), Instant::now());
         for node in 0..2 * MAX_TRACKED {
-            throttle.is_due(&format!("n{node}"), start);
+            throttle.should_log(&format!("n{node}"), start);
         }
         assert_eq!(throttle.0.len(), MAX_TRACKED);
-        throttle.is_due("new", start + FORGET_AFTER);
+        throttle.should_log("new", start + FORGET_AFTER);
         assert_eq!(throttle.0.len(), 1);
     }
 }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::http::Uri;
 use tonic::codegen::{Service, StdError};
 
-use crate::liveness::{MonitoredIo, Progress, configure_socket};
+use crate::liveness::{MonitoredIo, ProgressCallback, configure_socket};
 use crate::sniff::{FirstBytes, Sniffer};
 
 /// An ordered, bidirectional byte stream between two nodes.
@@ -32,7 +32,7 @@ pub struct Connector {
     dialer: Dialer,
     /// Captures the first bytes that the peer sends.
     first_bytes: FirstBytes,
-    progress: Progress,
+    progress: ProgressCallback,
 }
 
 enum Dialer {
@@ -46,7 +46,7 @@ impl Connector {
         network: Option<Arc<dyn Network>>,
         connect_timeout: Duration,
         first_bytes: FirstBytes,
-        progress: Progress,
+        progress: ProgressCallback,
     ) -> Connector {
         let tcp = || {
             let mut tcp = HttpConnector::new();

@@ -20,10 +20,10 @@ pub struct Outbox {
     bytes: usize,
     frames: VecDeque<(u64, Frame)>,
     /// Number of the next frame.
-    next: u64,
+    next_frame_number: u64,
     greeting: Option<Greeting>,
     /// An empty batch must be sent even if no frames are queued, to show the peer that its data is arriving.
-    is_report_due: bool,
+    is_progress_report_due: bool,
     is_closed: bool,
     waker: Option<Waker>,
 }
@@ -35,9 +35,9 @@ impl Outbox {
             max_bytes,
             bytes: 0,
             frames: VecDeque::new(),
-            next: 1,
+            next_frame_number: 1,
             greeting: Some(greeting),
-            is_report_due: false,
+            is_progress_report_due: false,
             is_closed: false,
             waker: None,
         }
@@ -62,8 +62,8 @@ impl Outbox {
         if self.bytes > 0 && self.bytes + bytes > self.max_bytes {
             return Err(SendError::Full);
         }
-        let number = self.next;
-        self.next += 1;
+        let number = self.next_frame_number;
+        self.next_frame_number += 1;
         self.bytes += bytes;
         let call = call(number);
         self.frames.push_back((number, Frame { call, body, lost }));
@@ -89,7 +89,7 @@ impl Outbox {
     }
 
     pub fn report_progress(&mut self) {
-        self.is_report_due = true;
+        self.is_progress_report_due = true;
         self.wake();
     }
 
@@ -110,7 +110,7 @@ impl Outbox {
                 frames: Vec::new(),
             }));
         }
-        if !std::mem::take(&mut self.is_report_due) && self.frames.is_empty() {
+        if !std::mem::take(&mut self.is_progress_report_due) && self.frames.is_empty() {
             self.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }

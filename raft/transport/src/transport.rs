@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use crate::accept::connections;
 use crate::error::StreamError;
 use crate::inbound::Inbound;
-use crate::liveness::{MonitoredIo, Progress};
+use crate::liveness::{MonitoredIo, ProgressCallback};
 use crate::log_throttle::LogThrottle;
 use crate::login::Login;
 use crate::network::{Network, Wire};
@@ -31,8 +31,8 @@ use crate::peer::{Peer, PeerStatus};
 use crate::rpc;
 use crate::tls::Tls;
 use crate::{
-    CallError, FIRST_FORMAT_VERSION, Handler, Hello, NodeId, PROTOCOL, PeerConnectError, SendError, Service,
-    dial,
+    CallError, FIRST_FORMAT_VERSION, Handler, Hello, NodeId, PROTOCOL_VERSION, PeerConnectError, SendError,
+    Service, dial,
 };
 
 /// HTTP/2 flow control window.
@@ -65,7 +65,7 @@ pub struct Options {
     /// `None` disables encryption and certificate checks on the cluster port.
     pub tls: Option<Tls>,
     /// The credentials that peers must present.
-    pub login: Option<Login>,
+    pub required_login: Option<Login>,
     /// The credentials that this node presents.
     pub own_login: Option<Login>,
     /// A custom network for reaching peers; `None` uses TCP. With a custom network, pass incoming connections to
@@ -83,7 +83,7 @@ impl Default for Options {
             max_waiting_bytes: 32 << 20,
             max_connections: 256,
             tls: None,
-            login: None,
+            required_login: None,
             own_login: None,
             network: None,
         }
@@ -124,7 +124,7 @@ impl Shared {
     pub fn greeting(&self, service: Service, to: NodeId) -> Greeting {
         let hello = self.hello();
         Greeting {
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             cluster: self.options.cluster.clone(),
             node_id: self.options.node_id,
             name: self.options.name.clone(),
@@ -148,8 +148,8 @@ impl Shared {
     }
 
     /// Checks that the sender of a handshake is an acceptable peer.
-    pub fn check(&self, greeting: &Greeting) -> Result<(), StreamError> {
-        if greeting.protocol != PROTOCOL {
+    pub fn check_greeting(&self, greeting: &Greeting) -> Result<(), StreamError> {
+        if greeting.protocol != PROTOCOL_VERSION {
             return Err(StreamError::Protocol(greeting.protocol));
         }
         if greeting.cluster != self.options.cluster {
@@ -174,7 +174,7 @@ impl Shared {
     /// Logs a connection problem as a warning at a limited rate, and otherwise at debug level.
     pub fn warn_throttled(&self, line: &str) {
         let mut log_throttle = self.log_throttle.lock();
-        match log_throttle.is_due(line, Instant::now()) {
+        match log_throttle.should_log(line, Instant::now()) {
             true => tracing::warn!("{line}"),
             false => tracing::debug!("{line}"),
         }
@@ -301,7 +301,7 @@ impl Transport {
         connections: impl Stream<Item = io::Result<W>>,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
-        let connections = connections.map_ok(|wire| MonitoredIo::new(wire, Progress::default()));
+        let connections = connections.map_ok(|wire| MonitoredIo::new(wire, ProgressCallback::default()));
         match &self.shared.options.tls {
             Some(tls) => self.run_server(tls.accept(connections), stop).await,
             None => self.run_server(connections, stop).await,
@@ -372,7 +372,7 @@ impl Transport {
     }
 
     /// Waits until a node, possibly an unknown one, has opened a stream to this one since the previous call returned.
-    pub async fn stream_opened(&self) {
+    pub async fn wait_stream_opened(&self) {
         self.shared.stream_opened.notified().await;
     }
 
@@ -440,7 +440,7 @@ impl Transport {
     ///
     /// # Errors
     /// The address does not respond, or is not a node of this cluster.
-    pub async fn hello(&self, address: &str, timeout: Duration) -> Result<Hello, PeerConnectError> {
+    pub async fn request_hello(&self, address: &str, timeout: Duration) -> Result<Hello, PeerConnectError> {
         let result = tokio::time::timeout(timeout, dial::fetch_hello(&self.shared, address)).await;
         let result = result.unwrap_or(Err(PeerConnectError::TimedOut));
         let result = result.and_then(|hello| match hello.cluster == self.shared.options.cluster {

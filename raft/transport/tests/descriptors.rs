@@ -42,7 +42,10 @@ async fn accept_backs_off_when_file_descriptors_run_out() {
     let listens = transport.clone();
     tokio::spawn(async move { listens.listen(listener, stopped).await.unwrap() });
     // Connect once first, so that the listener is running before the descriptors run out.
-    transport.hello(&address.to_string(), TEST_TIMEOUT).await.unwrap();
+    transport
+        .request_hello(&address.to_string(), TEST_TIMEOUT)
+        .await
+        .unwrap();
     let client = TcpSocket::new_v4().unwrap();
     let mut open_files = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
@@ -55,5 +58,8 @@ async fn accept_backs_off_when_file_descriptors_run_out() {
         .unwrap();
     assert!(line.contains("cannot accept cluster connection"), "{line}");
     drop(open_files);
-    transport.hello(&address.to_string(), TEST_TIMEOUT).await.unwrap();
+    transport
+        .request_hello(&address.to_string(), TEST_TIMEOUT)
+        .await
+        .unwrap();
 }

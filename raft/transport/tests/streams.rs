@@ -30,9 +30,9 @@ enum Event {
 }
 
 /// Forwards all events to the test.
-struct Collect(mpsc::Sender<Event>);
+struct EventCollector(mpsc::Sender<Event>);
 
-impl Handler for Collect {
+impl Handler for EventCollector {
     fn message(&self, from: NodeId, body: Bytes) {
         self.0.try_send(Event::Message(from, body)).unwrap();
     }
@@ -99,9 +99,9 @@ fn node(node_id: NodeId, handler: Arc<dyn Handler>) -> Node {
     )
 }
 
-fn collecting(node_id: NodeId) -> (Node, mpsc::Receiver<Event>) {
+fn start_collecting_node(node_id: NodeId) -> (Node, mpsc::Receiver<Event>) {
     let (events, received) = mpsc::channel(100_000);
-    (node(node_id, Arc::new(Collect(events))), received)
+    (node(node_id, Arc::new(EventCollector(events))), received)
 }
 
 impl Node {
@@ -132,22 +132,25 @@ async fn wait_down(events: &mut mpsc::Receiver<Event>) {
     while !matches!(events.recv().await.unwrap(), Event::Down) {}
 }
 
-fn number(n: u32) -> Bytes {
+fn encode_number(n: u32) -> Bytes {
     Bytes::copy_from_slice(&n.to_le_bytes())
 }
 
 #[tokio::test]
 async fn messages_and_requests_arrive_in_the_order_of_the_calls() {
-    let (a, mut at_a) = collecting(1);
-    let (b, mut at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, mut at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
     for n in 0..2000 {
         if n % 3 == 0 {
-            a.transport.send(2, Service::Append, number(n)).unwrap();
+            a.transport.send(2, Service::Append, encode_number(n)).unwrap();
         } else {
             // The request is sent even though the future is never polled.
-            drop(a.transport.call(2, Service::Append, number(n), TEST_TIMEOUT));
+            drop(
+                a.transport
+                    .call(2, Service::Append, encode_number(n), TEST_TIMEOUT),
+            );
         }
     }
     for n in 0..2000 {
@@ -159,23 +162,23 @@ async fn messages_and_requests_arrive_in_the_order_of_the_calls() {
             Event::Request(body, _) => body,
             _ => panic!("nothing else happens"),
         };
-        assert_eq!(body, number(n));
+        assert_eq!(body, encode_number(n));
     }
 }
 
 #[tokio::test]
 async fn dialing_a_stale_node_id_does_not_disturb_the_real_peer() {
-    let (a, mut at_a) = collecting(1);
-    let (b, _at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, _at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
     // Also dial the same address under a stale node ID.
     a.dial(&[(2, b.address), (3, b.address)]);
     for _ in 0..10 {
-        b.transport.stream_opened().await;
+        b.transport.wait_stream_opened().await;
     }
     a.transport
-        .call(2, Service::Ask, number(1), TEST_TIMEOUT)
+        .call(2, Service::Ask, encode_number(1), TEST_TIMEOUT)
         .await
         .unwrap();
     while let Ok(event) = at_a.try_recv() {
@@ -208,19 +211,22 @@ async fn connections_without_a_preface_are_closed() {
     }
     let b = node(2, Arc::new(Echo));
     b.transport
-        .hello(&a.address.to_string(), TEST_TIMEOUT)
+        .request_hello(&a.address.to_string(), TEST_TIMEOUT)
         .await
         .unwrap();
 }
 
 #[tokio::test]
 async fn responses_may_arrive_in_any_order() {
-    let (a, mut at_a) = collecting(1);
-    let (b, mut at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, mut at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
     let calls: Vec<_> = (0..100)
-        .map(|n| a.transport.call(2, Service::Append, number(n), TEST_TIMEOUT))
+        .map(|n| {
+            a.transport
+                .call(2, Service::Append, encode_number(n), TEST_TIMEOUT)
+        })
         .collect();
     let mut requests = Vec::new();
     while requests.len() < 100 {
@@ -233,17 +239,19 @@ async fn responses_may_arrive_in_any_order() {
     }
     for (n, call) in (0..).zip(calls) {
         let reply = call.await.unwrap();
-        assert_eq!(reply, [&number(n)[..], b"!"].concat());
+        assert_eq!(reply, [&encode_number(n)[..], b"!"].concat());
     }
 }
 
 #[tokio::test]
 async fn dropped_responder_fails_the_call_as_lost() {
-    let (a, mut at_a) = collecting(1);
-    let (b, mut at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, mut at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
-    let call = a.transport.call(2, Service::Append, number(1), TEST_TIMEOUT);
+    let call = a
+        .transport
+        .call(2, Service::Append, encode_number(1), TEST_TIMEOUT);
     let Event::Request(_, responder) = at_b.recv().await.unwrap() else {
         panic!("a request");
     };
@@ -252,8 +260,8 @@ async fn dropped_responder_fails_the_call_as_lost() {
 }
 
 #[tokio::test]
-async fn large_bodies_and_small_ones_pass() {
-    let (a, mut at_a) = collecting(1);
+async fn bodies_of_any_size_round_trip() {
+    let (a, mut at_a) = start_collecting_node(1);
     let b = node(2, Arc::new(Echo));
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
@@ -269,32 +277,34 @@ async fn large_bodies_and_small_ones_pass() {
 
 #[tokio::test]
 async fn an_unknown_peer_is_unreachable_at_once() {
-    let (a, _at_a) = collecting(1);
+    let (a, _at_a) = start_collecting_node(1);
     let response = a
         .transport
-        .call(9, Service::Append, number(1), TEST_TIMEOUT)
+        .call(9, Service::Append, encode_number(1), TEST_TIMEOUT)
         .await;
     assert_eq!(response, Err(CallError::Unreachable));
     assert_eq!(
-        a.transport.send(9, Service::Append, number(1)),
+        a.transport.send(9, Service::Append, encode_number(1)),
         Err(SendError::Unreachable)
     );
 }
 
 #[tokio::test]
 async fn restarted_peer_is_reconnected() {
-    let (a, mut at_a) = collecting(1);
-    let (b, mut at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, mut at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
-    let call = a.transport.call(2, Service::Append, number(1), TEST_TIMEOUT);
+    let call = a
+        .transport
+        .call(2, Service::Append, encode_number(1), TEST_TIMEOUT);
     assert!(matches!(at_b.recv().await.unwrap(), Event::Request(..)));
     let address = b.shut_down().await;
     assert_eq!(call.await, Err(CallError::Lost));
     wait_down(&mut at_a).await;
     let refused = a
         .transport
-        .call(2, Service::Append, number(2), TEST_TIMEOUT)
+        .call(2, Service::Append, encode_number(2), TEST_TIMEOUT)
         .await;
     assert_eq!(refused, Err(CallError::Unreachable));
 
@@ -302,15 +312,15 @@ async fn restarted_peer_is_reconnected() {
     wait_up(&mut at_a, 2).await;
     let response = a
         .transport
-        .call(2, Service::Append, number(3), TEST_TIMEOUT)
+        .call(2, Service::Append, encode_number(3), TEST_TIMEOUT)
         .await;
-    assert_eq!(response.unwrap(), number(3));
+    assert_eq!(response.unwrap(), encode_number(3));
 }
 
 /// Blocks the thread that reads the stream, and so its whole runtime, until released.
-struct Hang(Mutex<std::sync::mpsc::Receiver<()>>);
+struct HangingHandler(Mutex<std::sync::mpsc::Receiver<()>>);
 
-impl Handler for Hang {
+impl Handler for HangingHandler {
     fn message(&self, _from: NodeId, _body: Bytes) {
         let _ = self.0.lock().recv();
     }
@@ -320,7 +330,7 @@ impl Handler for Hang {
 }
 
 /// Starts a node on its own thread. It hangs on its first message.
-fn hanging() -> (
+fn start_hanging_node() -> (
     SocketAddr,
     std::sync::mpsc::SyncSender<()>,
     std::thread::JoinHandle<()>,
@@ -334,7 +344,7 @@ fn hanging() -> (
             .build()
             .unwrap();
         runtime.block_on(async move {
-            let node = node_with(options(2), Arc::new(Hang(Mutex::new(hangs))), listener);
+            let node = node_with(options(2), Arc::new(HangingHandler(Mutex::new(hangs))), listener);
             node.listening.await.unwrap();
         });
     });
@@ -343,14 +353,14 @@ fn hanging() -> (
 
 #[tokio::test]
 async fn hung_peer_times_out_without_blocking_other_peers() {
-    let (address, _go, _thread) = hanging();
+    let (address, _go, _thread) = start_hanging_node();
     let (events, mut at_a) = mpsc::channel(100_000);
     let bounded = Options {
         max_waiting_bytes: 1 << 20,
         ..options(1)
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let a = node_with(bounded, Arc::new(Collect(events)), listener);
+    let a = node_with(bounded, Arc::new(EventCollector(events)), listener);
     let c = node(3, Arc::new(Echo));
     a.dial(&[(2, address), (3, c.address)]);
     let (mut hung, mut healthy) = (false, false);
@@ -360,10 +370,10 @@ async fn hung_peer_times_out_without_blocking_other_peers() {
             healthy |= id == 3;
         }
     }
-    a.transport.send(2, Service::Append, number(0)).unwrap();
+    a.transport.send(2, Service::Append, encode_number(0)).unwrap();
     let late = a
         .transport
-        .call(2, Service::Append, number(1), SHORT_TIMEOUT)
+        .call(2, Service::Append, encode_number(1), SHORT_TIMEOUT)
         .await;
     assert_eq!(late, Err(CallError::TimedOut));
 
@@ -383,17 +393,17 @@ async fn hung_peer_times_out_without_blocking_other_peers() {
 
     let response = a
         .transport
-        .call(3, Service::Append, number(3), TEST_TIMEOUT)
+        .call(3, Service::Append, encode_number(3), TEST_TIMEOUT)
         .await;
-    assert_eq!(response.unwrap(), number(3));
+    assert_eq!(response.unwrap(), encode_number(3));
     // The idle timeout closes the hung connection.
     wait_down(&mut at_a).await;
 }
 
 #[tokio::test]
 async fn timed_out_calls_do_not_fill_the_queue() {
-    let (a, mut at_a) = collecting(1);
-    let (b, _at_b) = collecting(2);
+    let (a, mut at_a) = start_collecting_node(1);
+    let (b, _at_b) = start_collecting_node(2);
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
     b.transport.set_blocked_peers(BTreeSet::from([1]));
@@ -409,7 +419,7 @@ async fn timed_out_calls_do_not_fill_the_queue() {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_or_with_the_same_id_is_refused() {
-    let (a, mut at_a) = collecting(1);
+    let (a, mut at_a) = start_collecting_node(1);
     let b = node(2, Arc::new(Echo));
     let stranger = Options {
         cluster: "other".into(),
@@ -428,20 +438,20 @@ async fn a_node_of_another_cluster_or_with_the_same_id_is_refused() {
     for id in [3, 4, 5] {
         let refused = a
             .transport
-            .call(id, Service::Append, number(1), TEST_TIMEOUT)
+            .call(id, Service::Append, encode_number(1), TEST_TIMEOUT)
             .await;
         assert_eq!(refused, Err(CallError::Unreachable));
     }
     let refused = c
         .transport
-        .call(2, Service::Append, number(1), TEST_TIMEOUT)
+        .call(2, Service::Append, encode_number(1), TEST_TIMEOUT)
         .await;
     assert_eq!(refused, Err(CallError::Unreachable));
 }
 
 #[tokio::test]
 async fn removed_peers_are_disconnected() {
-    let (a, mut at_a) = collecting(1);
+    let (a, mut at_a) = start_collecting_node(1);
     let b = node(2, Arc::new(Echo));
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
@@ -451,14 +461,14 @@ async fn removed_peers_are_disconnected() {
     assert!(a.transport.peers().is_empty());
     let response = a
         .transport
-        .call(2, Service::Append, number(1), TEST_TIMEOUT)
+        .call(2, Service::Append, encode_number(1), TEST_TIMEOUT)
         .await;
     assert_eq!(response, Err(CallError::Unreachable));
     a.dial(&[(2, b.address)]);
     wait_up(&mut at_a, 2).await;
     assert!(
         a.transport
-            .call(2, Service::Append, number(1), TEST_TIMEOUT)
+            .call(2, Service::Append, encode_number(1), TEST_TIMEOUT)
             .await
             .is_ok()
     );
@@ -466,10 +476,10 @@ async fn removed_peers_are_disconnected() {
 
 #[tokio::test]
 async fn hello_returns_the_listeners_identity() {
-    let (a, _at_a) = collecting(1);
+    let (a, _at_a) = start_collecting_node(1);
     let b = node(2, Arc::new(Echo));
     let address = b.address.to_string();
-    let hello = a.transport.hello(&address, TEST_TIMEOUT).await.unwrap();
+    let hello = a.transport.request_hello(&address, TEST_TIMEOUT).await.unwrap();
     assert_eq!(
         (hello.node_id, hello.cluster.as_str(), hello.initialised),
         (2, "test", false)
@@ -485,11 +495,11 @@ async fn hello_returns_the_listeners_identity() {
     };
     b.transport.set_hello(announced.clone());
     assert_eq!(
-        a.transport.hello(&address, TEST_TIMEOUT).await.unwrap(),
+        a.transport.request_hello(&address, TEST_TIMEOUT).await.unwrap(),
         announced
     );
     // A port that was just released has no listener.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let refused = a.transport.hello(&free.to_string(), TEST_TIMEOUT).await;
+    let refused = a.transport.request_hello(&free.to_string(), TEST_TIMEOUT).await;
     assert_eq!(refused, Err(PeerConnectError::Refused));
 }

@@ -88,7 +88,7 @@ fn node(node_id: NodeId, tls: Option<Tls>) -> Node {
 impl Node {
     async fn identify(&self, other: &Node) -> Result<NodeId, PeerConnectError> {
         let address = other.address.to_string();
-        let hello = self.transport.hello(&address, TEST_TIMEOUT).await?;
+        let hello = self.transport.request_hello(&address, TEST_TIMEOUT).await?;
         Ok(hello.node_id)
     }
 }

@@ -13,7 +13,7 @@ use super::shared::Shared;
 use crate::frame;
 use crate::group::Group;
 use crate::log::{GroupId, Note, StorageError};
-use crate::segment_index::{COLD, Run, Runs};
+use crate::segment_index::{COLD_FLAG, Run, Runs};
 
 /// Removes the entries from `from` on: by deleting frames in the active segment, and by rewriting the index rows of closed ones.
 /// Returns the remaining runs (index ranges per segment), to be applied once the batch is durable.
@@ -32,7 +32,7 @@ pub fn truncate(
         .collect();
     let split_run = runs.find(from).filter(|run| run.first < from);
     runs.remove_range(from..u64::MAX - 1);
-    let meta = shared.db.family(db::META)?;
+    let meta = shared.db.family(db::META_FAMILY)?;
     for segment in changed.into_iter().filter(|segment| *segment != active) {
         let row = meta::encode_runs(&runs.in_segment(segment));
         batch.put_cf(meta, meta::segment_index_key(segment, group.id), row);
@@ -53,7 +53,7 @@ pub fn reset(
     note: &Bytes,
     batch: &mut WriteBatch,
 ) -> Result<(), StorageError> {
-    let meta = shared.db.family(db::META)?;
+    let meta = shared.db.family(db::META_FAMILY)?;
     let segments: BTreeSet<u64> = group.lock().runs.iter().map(|run| run.segment).collect();
     for segment in segments {
         batch.delete_cf(meta, meta::segment_index_key(segment, group.id));
@@ -72,7 +72,7 @@ fn remove_frames(
     batch: &mut WriteBatch,
 ) -> Result<(), StorageError> {
     let db = &shared.db;
-    let hot = db.family(db::HOT)?;
+    let hot = db.family(db::HOT_FAMILY)?;
     let mut rows = db.raw().raw_iterator_cf(hot);
     rows.seek(frame::key(active, group, from));
     while let Some(key) = rows.key() {
@@ -94,7 +94,7 @@ fn shorten_frame(
     batch: &mut WriteBatch,
 ) -> Result<(), StorageError> {
     let db = &shared.db;
-    let hot = db.family(db::HOT)?;
+    let hot = db.family(db::HOT_FAMILY)?;
     let mut rows = db.raw().raw_iterator_cf(hot);
     rows.seek_for_prev(frame::key(active, group, from - 1));
     let Some((key, value)) = rows.item() else {
@@ -107,7 +107,7 @@ fn shorten_frame(
         return Ok(());
     }
     let old = frame::Frame::decode(id, first, Bytes::copy_from_slice(value))
-        .map_err(|detail| super::recover::damaged(db, detail.into()))?;
+        .map_err(|detail| super::recover::damaged_error(db, detail.into()))?;
     if old.next() > from {
         let entries: Vec<Option<Bytes>> = (first..from).map(|index| old.get(index)).collect();
         let mut value = Vec::new();
@@ -124,13 +124,13 @@ pub fn relocate(
     moved: &[Relocation],
     batch: &mut WriteBatch,
 ) -> Result<Vec<(Arc<Group>, Runs)>, StorageError> {
-    let meta = shared.db.family(db::META)?;
+    let meta = shared.db.family(db::META_FAMILY)?;
     let mut changed: BTreeMap<GroupId, (Arc<Group>, Runs)> = BTreeMap::new();
     let mut touched = BTreeSet::new();
     for Relocation { group, pin, from, to } in moved {
         // Discard decisions that predate a pin, even a dropped one: while it was held, the reported liveness may have been
         // incomplete.
-        if group.pins.newest() > *pin {
+        if group.pins.newest_number() > *pin {
             continue;
         }
         let (_, runs) = changed
@@ -161,7 +161,7 @@ pub fn relocate(
         let Some((group, runs)) = changed.get_mut(&id) else {
             continue;
         };
-        if segment & COLD != 0 {
+        if segment & COLD_FLAG != 0 {
             runs.merge(segment, group.lock().first);
         }
         let key = meta::segment_index_key(segment, id);

@@ -17,7 +17,7 @@ use super::pace::FlushPace;
 use super::shrink::FileShrinker;
 use crate::group::Group;
 use crate::log::{CleanStats, Durability, StorageError};
-use crate::segment_index::{COLD, Run};
+use crate::segment_index::{COLD_FLAG, Run};
 
 /// Fraction of dead bytes at which a segment is copied when the disk is full.
 const FULL_DISK_GARBAGE_RATIO: f64 = 0.1;
@@ -44,7 +44,7 @@ pub struct Cleaner {
 pub struct RunUsage {
     pub group: Arc<Group>,
     pub run: Run,
-    pub live: u64,
+    pub live_bytes: u64,
     /// The run is pinned, so it is kept entirely, regardless of liveness.
     pub is_pinned: bool,
     /// The group's newest pin number before liveness was checked. A newer pin at relocation time cancels the relocation.
@@ -105,7 +105,11 @@ impl Cleaner {
         }
         if !selected.is_empty() {
             let freed = selected.keys().copied().collect();
-            let estimates: Vec<u64> = selected.values().flatten().map(|usage| usage.live).collect();
+            let estimates: Vec<u64> = selected
+                .values()
+                .flatten()
+                .map(|usage| usage.live_bytes)
+                .collect();
             self.live_when_copied
                 .retain(|segment, _| !selected.contains_key(segment));
             let pace = shared.pace.load();
@@ -113,7 +117,7 @@ impl Cleaner {
                 shared.db.set_pace(true, pace);
             }
             let mut copier = Copier::new(shared, self.next_cold);
-            let moved = copy(&mut copier, selected, &mut stats);
+            let moved = copy_live_data(&mut copier, selected, &mut stats);
             // Advance even after a failure, so that a partly written cold segment is never reused.
             self.next_cold = copier.next_unused();
             let moved = moved?;
@@ -166,7 +170,7 @@ impl Cleaner {
             .store(closed.len() as u64, Ordering::Relaxed);
         for (segment, usages) in closed {
             let bytes: u64 = usages.iter().map(|usage| usage.run.bytes).sum();
-            let live: u64 = usages.iter().map(|usage| usage.live).sum();
+            let live: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
             let dead = bytes.saturating_sub(live);
             let is_worth_it = dead as f64 >= bytes as f64 * garbage_ratio && dead > 0;
             let is_unchanged = self
@@ -197,7 +201,7 @@ impl Cleaner {
         for group in shared.groups.load_full().values() {
             referenced.extend(group.lock().runs.iter().map(|run| run.segment));
         }
-        for (is_cold, segments) in [(false, 0..active), (true, COLD..self.next_cold)] {
+        for (is_cold, segments) in [(false, 0..active), (true, COLD_FLAG..self.next_cold)] {
             let frames = shared.db.frames(is_cold)?;
             let referenced = referenced.range(segments.clone()).copied();
             let mut from = segments.start;
@@ -237,7 +241,7 @@ fn segment_usage(log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
             (state.first, state.runs.iter().copied().collect::<Vec<_>>())
         };
         // Read the pins before checking liveness. A later pin is detected when the runs are relocated.
-        let (pin, pinned) = (group.pins.newest(), group.pins.end());
+        let (pin, pinned) = (group.pins.newest_number(), group.pins.end());
         for run in runs
             .into_iter()
             .filter(|run| run.is_cold() || run.segment < active)
@@ -251,7 +255,7 @@ fn segment_usage(log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
             segments.entry(run.segment).or_default().push(RunUsage {
                 group: group.clone(),
                 run,
-                live,
+                live_bytes: live,
                 is_pinned,
                 pin,
             });
@@ -279,7 +283,7 @@ fn live_bytes(group: &Group, run: &Run, first: u64) -> u64 {
 }
 
 /// Copies the live data of the selected segments and flushes it.
-fn copy(
+fn copy_live_data(
     copier: &mut Copier<'_>,
     selected: BTreeMap<u64, Vec<RunUsage>>,
     stats: &mut CleanStats,
@@ -318,13 +322,13 @@ fn drop_all(usages: &[RunUsage]) -> Vec<Relocation> {
 
 /// Whether a segment has no live data.
 fn is_dead(usages: &[RunUsage]) -> bool {
-    usages.iter().all(|usage| usage.live == 0)
+    usages.iter().all(|usage| usage.live_bytes == 0)
 }
 
 /// Has the writer point the segment index at the copies, and waits until that is durable.
 fn relocate(log: &RocksLog, moved: Vec<Relocation>) -> Result<(), StorageError> {
     let (done, finished) = mpsc::sync_channel(1);
-    log.send(Op::Move {
+    log.send(Op::Relocate {
         moved,
         done: Box::new(move |result| {
             // The receiver is waiting below, so this cannot fail.
@@ -347,9 +351,9 @@ mod tests {
     use crate::log::{GroupId, Liveness};
 
     /// Reports the live size as unknown.
-    struct Unknown;
+    struct UnknownLiveness;
 
-    impl Liveness for Unknown {
+    impl Liveness for UnknownLiveness {
         fn live_bytes(&self, _: Range<u64>) -> u64 {
             u64::MAX
         }
@@ -363,12 +367,12 @@ mod tests {
     fn run_with_unknown_liveness_is_entirely_live() {
         let group = Group::new(GroupId(1), RecoveredGroup::default());
         group.open(Durability::Synced);
-        group.set_liveness(Arc::new(Unknown));
+        group.set_liveness(Arc::new(UnknownLiveness));
         // A sparse run, as in a cold segment: the share of its one unpurged entry rounds down to zero bytes.
         let run = Run {
             first: 0,
             last: 9_999,
-            segment: COLD,
+            segment: COLD_FLAG,
             bytes: 1000,
         };
         for first in [1, 5_000, 9_999, 10_000] {

@@ -13,7 +13,7 @@ use super::recover::FrameScanner;
 use super::shared::Shared;
 use crate::frame;
 use crate::log::{GroupId, Liveness, StorageError};
-use crate::segment_index::{COLD, Run};
+use crate::segment_index::{COLD_FLAG, Run};
 
 /// Writes cold segments.
 pub struct Copier<'a> {
@@ -46,12 +46,12 @@ impl<'a> Copier<'a> {
     /// Copies the live entries of a segment's runs, and returns each run's new location.
     pub fn copy(&mut self, segment: u64, usages: &[RunUsage]) -> Result<Vec<Relocation>, StorageError> {
         // A cold segment larger than its memtable would be flushed as two overlapping files.
-        let incoming: u64 = usages.iter().map(|usage| usage.live).sum();
+        let incoming: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
         if self.segment_bytes > 0 && self.segment_bytes + incoming > self.shared.options.segment_bytes {
             self.next_segment()?;
         }
         let db = &self.shared.db;
-        let mut frames = FrameScanner::new(db, segment & COLD != 0, segment, GroupId(0))?;
+        let mut frames = FrameScanner::new(db, segment & COLD_FLAG != 0, segment, GroupId(0))?;
         let target = |usage: &RunUsage| RunCopy {
             builder: FrameBuilder::new(usage.group.id),
             run: None,
@@ -183,25 +183,25 @@ impl<'a> Copier<'a> {
 /// Removes the dead parts of a run's entries.
 struct Stripper {
     /// Entries from this index on are kept unchanged.
-    first: u64,
+    keep_from: u64,
     liveness: Option<Arc<dyn Liveness>>,
 }
 
 impl Stripper {
     fn for_run(usage: &RunUsage) -> Stripper {
-        let first = if usage.group.opened_durability().is_some() && !usage.is_pinned {
+        let keep_from = if usage.group.opened_durability().is_some() && !usage.is_pinned {
             usage.group.lock().first
         } else {
             0
         };
         Stripper {
-            first,
+            keep_from,
             liveness: usage.group.liveness(),
         }
     }
 
     fn strip(&self, index: u64, data: Bytes) -> Option<Bytes> {
-        if index >= self.first {
+        if index >= self.keep_from {
             return Some(data);
         }
         self.liveness.as_ref()?.strip(index, &data)

@@ -26,10 +26,10 @@ use crate::options::Options;
 use crate::segment_index::Run;
 
 /// Column family of appended frames.
-pub const HOT: &str = "log";
+pub const HOT_FAMILY: &str = "log";
 /// Column family of the notes and the segment index.
-pub const META: &str = "meta";
-const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT, META];
+pub const META_FAMILY: &str = "meta";
+const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT_FAMILY, META_FAMILY];
 
 /// WAL files kept for reuse. Overwriting a block syncs faster than allocating a new one.
 const RECYCLED_WALS: usize = 4;
@@ -65,11 +65,11 @@ pub struct LogDb {
     cold_options: rocksdb::Options,
     dir: PathBuf,
     cold_dir: PathBuf,
-    synced: WriteOptions,
-    unlogged: WriteOptions,
+    synced_write_options: WriteOptions,
+    no_wal_write_options: WriteOptions,
     wants_compression: AtomicBool,
     /// Whether compression is currently enabled in the hot and in the cold database, in that order.
-    compresses: [AtomicBool; 2],
+    is_compressed: [AtomicBool; 2],
 }
 
 impl LogDb {
@@ -82,7 +82,7 @@ impl LogDb {
         // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
         let families = FAMILIES.map(|name| {
             let mut family = family_options(&base, name, options, &cache);
-            if name != HOT {
+            if name != HOT_FAMILY {
                 family.set_write_buffer_size(SMALL_MEMTABLE_BYTES.min(memtable_bytes(options)));
             }
             (name, family)
@@ -108,10 +108,10 @@ impl LogDb {
             }
         };
         let cold = opened.map_err(|error| storage_error(&cold_path, &error))?;
-        let mut synced = WriteOptions::default();
-        synced.set_sync(true);
-        let mut unlogged = WriteOptions::default();
-        unlogged.disable_wal(true);
+        let mut synced_write_options = WriteOptions::default();
+        synced_write_options.set_sync(true);
+        let mut no_wal_write_options = WriteOptions::default();
+        no_wal_write_options.disable_wal(true);
         let (dir, cold_dir) = (path, cold_path);
         Ok(LogDb {
             db,
@@ -120,10 +120,10 @@ impl LogDb {
             cold_options,
             dir,
             cold_dir,
-            synced,
-            unlogged,
+            synced_write_options,
+            no_wal_write_options,
             wants_compression: AtomicBool::new(false),
-            compresses: Default::default(),
+            is_compressed: Default::default(),
         })
     }
 
@@ -139,7 +139,7 @@ impl LogDb {
     pub fn frames(&self, is_cold: bool) -> Result<FrameFamily<'_>, StorageError> {
         let (db, name, dir) = match is_cold {
             true => (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_dir),
-            false => (&self.db, HOT, &self.dir),
+            false => (&self.db, HOT_FAMILY, &self.dir),
         };
         Ok(FrameFamily {
             db,
@@ -155,12 +155,12 @@ impl LogDb {
 
     /// Writes and syncs a batch. Returns the raw error, so that the caller can distinguish a full disk from a failed one.
     pub fn write_synced(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
-        self.db.write_opt(batch, &self.synced)
+        self.db.write_opt(batch, &self.synced_write_options)
     }
 
     /// Writes the cleaner's copies, which become durable with [`flush_cold`](LogDb::flush_cold).
     pub fn write_cold(&self, batch: WriteBatch) -> Result<(), StorageError> {
-        let written = self.cold.write_opt(batch, &self.unlogged);
+        let written = self.cold.write_opt(batch, &self.no_wal_write_options);
         written.map_err(|error| storage_error(&self.cold_dir, &error))
     }
 
@@ -176,7 +176,7 @@ impl LogDb {
         self.apply_compression(false);
         let mut wait = FlushOptions::default();
         wait.set_wait(false);
-        let families = [self.family(HOT)?, self.family(META)?];
+        let families = [self.family(HOT_FAMILY)?, self.family(META_FAMILY)?];
         self.db
             .flush_cfs_opt(&families, &wait)
             .map_err(|error| self.error(&error))
@@ -191,12 +191,12 @@ impl LogDb {
     fn apply_compression(&self, is_cold: bool) {
         let (wanted, current) = (
             self.wants_compression.load(Ordering::Relaxed),
-            &self.compresses[usize::from(is_cold)],
+            &self.is_compressed[usize::from(is_cold)],
         );
         let (db, name) = if is_cold {
             (&self.cold, DEFAULT_COLUMN_FAMILY_NAME)
         } else {
-            (&self.db, HOT)
+            (&self.db, HOT_FAMILY)
         };
         let Some(family) = db
             .cf_handle(name)
@@ -228,7 +228,7 @@ impl LogDb {
     /// Whether a closed segment has yet to be flushed.
     pub fn is_flushing(&self) -> bool {
         let waiting = |hot| self.db.property_int_value_cf(hot, NUM_IMMUTABLE_MEM_TABLE).ok()?;
-        self.db.cf_handle(HOT).and_then(waiting) != Some(0)
+        self.db.cf_handle(HOT_FAMILY).and_then(waiting) != Some(0)
     }
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {
@@ -409,7 +409,7 @@ fn family_options(base: &rocksdb::Options, name: &str, options: &Options, cache:
     // Use the same compression on all levels, so that compaction can move a file without rewriting it.
     family.set_compression_type(DBCompressionType::None);
     family.set_bottommost_compression_type(DBCompressionType::None);
-    if name == META {
+    if name == META_FAMILY {
         return family;
     }
     // One active memtable and two being flushed. Beyond that, appends wait for the disk.

@@ -21,10 +21,10 @@ pub enum WriteFailure {
     Fatal(String),
 }
 
-const NO_QUOTA: &str = "Disk quota exceeded";
+const NO_QUOTA_MESSAGE: &str = "Disk quota exceeded";
 
 /// OS error messages that indicate unreadable media or file system corruption.
-const UNREADABLE: [&str; 5] = [
+const MEDIA_ERROR_MESSAGES: [&str; 5] = [
     "Input/output error",
     "No data available",
     "Bad message",
@@ -51,7 +51,9 @@ impl WriteFailure {
 
     fn parse(dir: &Path, message: &str) -> WriteFailure {
         match parse(dir, message) {
-            StorageError::Full { .. } if message.contains(NO_QUOTA) => WriteFailure::NoQuota(message.into()),
+            StorageError::Full { .. } if message.contains(NO_QUOTA_MESSAGE) => {
+                WriteFailure::NoQuota(message.into())
+            }
             StorageError::Full { .. } => WriteFailure::NoSpace(message.into()),
             StorageError::TooManyOpenFiles(message) => WriteFailure::TooManyOpenFiles(message),
             damage @ StorageError::Damaged { .. } => WriteFailure::Damage(damage),
@@ -96,14 +98,14 @@ fn parse(dir: &Path, message: &str) -> StorageError {
         || (is_missing && starts_with_any(&["IO error:", "Invalid argument:", "NotFound:"]))
         || (is_unreadable(message) && starts_with_any(&["IO error:"]));
     match is_damage {
-        true => damaged(dir, message.into()),
+        true => parse_damage(dir, message.into()),
         false => StorageError::Io(message.into()),
     }
 }
 
 /// Whether the message reports a full disk or an exhausted quota.
 fn is_no_space(message: &str) -> bool {
-    ["No space left", "NoSpace", NO_QUOTA]
+    ["No space left", "NoSpace", NO_QUOTA_MESSAGE]
         .iter()
         .any(|text| message.contains(text))
 }
@@ -116,15 +118,15 @@ fn is_out_of_descriptors(message: &str) -> bool {
 /// Whether the message reports a media error during a read.
 fn is_unreadable(message: &str) -> bool {
     let has = |texts: &[&str]| texts.iter().any(|text| message.contains(text));
-    has(&READ_CONTEXTS) && has(&UNREADABLE)
+    has(&READ_CONTEXTS) && has(&MEDIA_ERROR_MESSAGES)
 }
 
 /// Whether the message reports a stale file handle, as on NFS.
-pub fn is_stale(message: &str) -> bool {
+pub fn is_stale_file_handle(message: &str) -> bool {
     message.contains("Stale file handle")
 }
 
-fn damaged(dir: &Path, message: String) -> StorageError {
+fn parse_damage(dir: &Path, message: String) -> StorageError {
     if message.contains("create_if_missing is false") {
         let message = "the file is missing".to_owned();
         return StorageError::Damaged {
@@ -170,7 +172,7 @@ mod tests {
     use super::*;
 
     fn parse(message: &str) -> (PathBuf, u64) {
-        match damaged(Path::new("/data/log"), message.into()) {
+        match parse_damage(Path::new("/data/log"), message.into()) {
             StorageError::Damaged { file, offset, .. } => (file, offset),
             other => panic!("{other}"),
         }

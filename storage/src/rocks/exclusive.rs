@@ -21,7 +21,7 @@ impl Writer {
             Op::Reset {
                 group, next, note, ..
             } => self.reset(group, *next, note),
-            Op::Move { moved, .. } => self.relocate(moved),
+            Op::Relocate { moved, .. } => self.relocate(moved),
             _ => Ok(()),
         };
         self.shared.watermark_changed();
@@ -34,15 +34,18 @@ impl Writer {
 
     fn truncate(&mut self, group: &Arc<Group>, from: u64) -> Result<(), StorageError> {
         self.lower_watermark(group, from)?;
-        let runs =
-            self.persist(|writer, batch| alter::truncate(&writer.shared, writer.active, group, from, batch))?;
+        let runs = self.persist(|writer, batch| {
+            alter::truncate(&writer.shared, writer.active_segment, group, from, batch)
+        })?;
         group.lock().end_truncation(runs);
         Ok(())
     }
 
     fn reset(&mut self, group: &Arc<Group>, next: u64, note: &Bytes) -> Result<(), StorageError> {
         self.lower_watermark(group, next)?;
-        self.persist(|writer, batch| alter::reset(&writer.shared, writer.active, group, next, note, batch))?;
+        self.persist(|writer, batch| {
+            alter::reset(&writer.shared, writer.active_segment, group, next, note, batch)
+        })?;
         group.lock().end_reset(next);
         Ok(())
     }

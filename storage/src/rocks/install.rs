@@ -20,7 +20,7 @@ impl RocksLog {
     ) {
         let is_awaited = done.is_some();
         let done = done.unwrap_or_else(|| Box::new(|_| ()));
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             group.lock().set_note(note, value.clone());
             if group.durability() == Durability::Memory {
                 return FollowUp::complete(done, Ok(()));
@@ -35,7 +35,7 @@ impl RocksLog {
     }
 
     pub(super) fn reset_group(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             let mut state = group.lock();
             state.reset(next);
             state.set_note(Note::Purged, Some(note.clone()));
@@ -54,7 +54,7 @@ impl RocksLog {
     }
 
     pub(super) fn restore_entries(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             let mut state = group.lock();
             // An empty list is queued too, so that it completes in order.
             let last = entries.last().map(|entry| entry.index);

@@ -92,7 +92,7 @@ impl Reader<'_> {
         rows.seek_for_prev(key(run.segment, group.id, from));
         // The iterator sees a fixed snapshot. If the cleaner moved the run before it was created, the caller locates the entry
         // again.
-        if !self.is_still_in(group, run, from) {
+        if !self.is_still_in_segment(group, run, from) {
             return Ok(());
         }
         let is_before = |frame: &Frame| frame.next() <= from;

@@ -169,7 +169,7 @@ impl RocksLog {
     }
 
     /// Changes a group's in-memory state and queues the matching operation under one lock, so that both are ordered alike.
-    pub(super) fn change(
+    pub(super) fn change_group(
         &self,
         id: GroupId,
         done: Completion,
@@ -253,7 +253,7 @@ impl LogStore for RocksLog {
 
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         let metrics = &self.shared.metrics;
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             let durability = group.durability();
             let mut state = group.lock();
             let in_order = (state.next..)
@@ -293,7 +293,7 @@ impl LogStore for RocksLog {
     }
 
     fn truncate(&self, group: GroupId, from: u64, done: Completion) {
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             let mut state = group.lock();
             state.truncate(from);
             if group.durability() == Durability::Memory {
@@ -310,7 +310,7 @@ impl LogStore for RocksLog {
     }
 
     fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
-        self.change(group, done, |group, done| {
+        self.change_group(group, done, |group, done| {
             let mut state = group.lock();
             state.purge(first);
             state.set_note(Note::Purged, Some(note.clone()));
@@ -354,7 +354,7 @@ impl LogStore for RocksLog {
     }
 
     fn sync(&self, group: GroupId, done: Completion) {
-        self.change(group, done, |group, done| match group.durability() {
+        self.change_group(group, done, |group, done| match group.durability() {
             Durability::Memory => FollowUp::complete(done, Ok(())),
             Durability::Synced | Durability::Async => FollowUp::write(Op::Sync { done }),
         });

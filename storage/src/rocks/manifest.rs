@@ -29,8 +29,8 @@ pub struct ManifestMark {
 impl ManifestMark {
     /// Syncs the manifest in `dir` and returns its current mark. Returns `None` if it has not grown beyond this mark, or cannot
     /// be read right now.
-    pub fn advanced(self, dir: &Path) -> Option<ManifestMark> {
-        let (path, number) = current(dir)?;
+    pub fn sync_and_advance(self, dir: &Path) -> Option<ManifestMark> {
+        let (path, number) = current_manifest(dir)?;
         let mut file = File::open(path).ok()?;
         let bytes = file.metadata().ok()?.len();
         if self == (ManifestMark { number, bytes }) {
@@ -51,7 +51,7 @@ impl ManifestMark {
 
     /// Checks that the records up to this mark are still intact.
     pub fn check(self, dir: &Path) -> Result<(), StorageError> {
-        let Some((file, _)) = current(dir).filter(|(_, number)| *number == self.number) else {
+        let Some((file, _)) = current_manifest(dir).filter(|(_, number)| *number == self.number) else {
             return Ok(());
         };
         // Leave an unreadable manifest for RocksDB to report.
@@ -77,7 +77,7 @@ impl ManifestMark {
 }
 
 /// Returns the path and file number of the current manifest.
-fn current(dir: &Path) -> Option<(PathBuf, u64)> {
+fn current_manifest(dir: &Path) -> Option<(PathBuf, u64)> {
     let current = std::fs::read_to_string(dir.join("CURRENT")).ok()?;
     let name = current.trim_end();
     Some((dir.join(name), name.strip_prefix("MANIFEST-")?.parse().ok()?))
@@ -85,7 +85,7 @@ fn current(dir: &Path) -> Option<(PathBuf, u64)> {
 
 /// Fails on a record that would make RocksDB loop forever. All other corruption and read errors are left to RocksDB.
 pub fn check(dir: &Path) -> Result<(), StorageError> {
-    let Some((path, _)) = current(dir) else {
+    let Some((path, _)) = current_manifest(dir) else {
         return Ok(());
     };
     let Ok(mut file) = File::open(&path) else {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     /// Returns the offset of each record.
-    fn records(manifest: &[u8]) -> Vec<usize> {
+    fn record_offsets(manifest: &[u8]) -> Vec<usize> {
         let mut starts = Vec::new();
         let mut at = 0;
         while at < manifest.len() {
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn intact_manifest_passes() {
         let (dir, manifest) = database();
-        assert!(records(&fs::read(manifest).unwrap()).len() > 3);
+        assert!(record_offsets(&fs::read(manifest).unwrap()).len() > 3);
         check(dir.path()).unwrap();
         check(&dir.path().join("none")).unwrap();
     }
@@ -194,7 +194,7 @@ mod tests {
     fn damage_before_the_mark_fails_but_a_torn_write_after_it_passes() {
         let (dir, manifest) = database();
         let intact = fs::read(&manifest).unwrap();
-        let mark = ManifestMark::default().advanced(dir.path()).unwrap();
+        let mark = ManifestMark::default().sync_and_advance(dir.path()).unwrap();
         let passes = |bytes: &[u8]| {
             fs::write(&manifest, bytes).unwrap();
             mark.check(dir.path()).is_ok()
@@ -205,14 +205,14 @@ mod tests {
             assert!(!passes(&flipped) && !passes(&intact[..at]), "{at}");
         }
         assert!(passes(&intact) && passes(&[&intact, &intact[..10]].concat()));
-        assert_eq!(mark.advanced(dir.path()), None);
+        assert_eq!(mark.sync_and_advance(dir.path()), None);
     }
 
     #[test]
     fn record_that_would_hang_rocksdb_is_detected() {
         let (dir, manifest) = database();
         let intact = fs::read(&manifest).unwrap();
-        for start in records(&intact) {
+        for start in record_offsets(&intact) {
             let mut corrupted = intact.clone();
             corrupted[start + TYPE_OFFSET] ^= 1 << 2;
             fs::write(&manifest, corrupted).unwrap();
@@ -229,7 +229,7 @@ mod tests {
     fn records_after_other_damage_in_a_block_are_ignored() {
         let (dir, manifest) = database();
         let mut corrupted = fs::read(&manifest).unwrap();
-        let starts = records(&corrupted);
+        let starts = record_offsets(&corrupted);
         corrupted[starts[1]] ^= 1;
         corrupted[starts[2] + TYPE_OFFSET] ^= 1 << 2;
         fs::write(&manifest, corrupted).unwrap();

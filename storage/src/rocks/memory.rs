@@ -29,7 +29,7 @@ impl MemoryCleaner {
         let liveness = group.liveness();
         let recorded = self.live_when_stripped.entry(group.id).or_default();
         let before = std::mem::take(recorded);
-        let pin = group.pins.newest();
+        let pin = group.pins.newest_number();
         let (mut from, mut freed) = (group.pins.end(), 0);
         loop {
             let (first, mut entries) = {
@@ -59,7 +59,7 @@ impl MemoryCleaner {
                 let length = stripped.as_ref().map_or(0, Bytes::len);
                 let mut state = group.lock();
                 // A pin was taken in the meantime, however briefly, so the reported liveness is unreliable.
-                if group.pins.newest() > pin {
+                if group.pins.newest_number() > pin {
                     return freed;
                 }
                 if length < data.len() || stripped.is_none() {

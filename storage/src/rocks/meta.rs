@@ -12,23 +12,23 @@ use crate::segment_index::Run;
 
 const VERSION: u8 = 1;
 
-pub const NOTE: u8 = b'n';
-pub const FIRST: u8 = b'f';
-pub const ACTIVE: u8 = b'a';
-pub const SEGMENT_INDEX: u8 = b'd';
+pub const NOTE_TAG: u8 = b'n';
+pub const FIRST_INDEX_TAG: u8 = b'f';
+pub const ACTIVE_SEGMENT_TAG: u8 = b'a';
+pub const SEGMENT_INDEX_TAG: u8 = b'd';
 
 pub fn note_key(group: GroupId, note: Note) -> [u8; 6] {
     let [a, b, c, d] = group.0.to_be_bytes();
-    [NOTE, a, b, c, d, note as u8]
+    [NOTE_TAG, a, b, c, d, note as u8]
 }
 
 pub fn first_key(group: GroupId) -> [u8; 5] {
     let [a, b, c, d] = group.0.to_be_bytes();
-    [FIRST, a, b, c, d]
+    [FIRST_INDEX_TAG, a, b, c, d]
 }
 
 pub fn segment_index_key(segment: u64, group: GroupId) -> [u8; 13] {
-    let mut key = [SEGMENT_INDEX; 13];
+    let mut key = [SEGMENT_INDEX_TAG; 13];
     key[1..9].copy_from_slice(&segment.to_be_bytes());
     key[9..].copy_from_slice(&group.0.to_be_bytes());
     key
@@ -67,7 +67,7 @@ pub fn decode_runs(segment: u64, row: &[u8]) -> Option<Vec<Run>> {
 
 /// A parsed row of the `meta` column family.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Row<'a> {
+pub enum MetaRow<'a> {
     Note(GroupId, u8, &'a [u8]),
     First(GroupId, u64),
     Active(u64),
@@ -75,17 +75,20 @@ pub enum Row<'a> {
 }
 
 /// Parses a row. Returns `None` if it is malformed.
-pub fn parse<'a>(key: &[u8], value: &'a [u8]) -> Option<Row<'a>> {
+pub fn parse<'a>(key: &[u8], value: &'a [u8]) -> Option<MetaRow<'a>> {
     let (kind, key) = key.split_first()?;
     let number = || Some(u64::from_le_bytes(value.try_into().ok()?));
     let group = |key: &[u8]| Some(GroupId(u32::from_be_bytes(key.try_into().ok()?)));
     match (*kind, key.len()) {
-        (NOTE, 5) => Some(Row::Note(group(&key[..4])?, key[4], value)),
-        (FIRST, 4) => Some(Row::First(group(key)?, number()?)),
-        (ACTIVE, 0) => Some(Row::Active(number()?)),
-        (SEGMENT_INDEX, 12) => {
+        (NOTE_TAG, 5) => Some(MetaRow::Note(group(&key[..4])?, key[4], value)),
+        (FIRST_INDEX_TAG, 4) => Some(MetaRow::First(group(key)?, number()?)),
+        (ACTIVE_SEGMENT_TAG, 0) => Some(MetaRow::Active(number()?)),
+        (SEGMENT_INDEX_TAG, 12) => {
             let segment = u64::from_be_bytes(key[..8].try_into().ok()?);
-            Some(Row::SegmentIndex(group(&key[8..])?, decode_runs(segment, value)?))
+            Some(MetaRow::SegmentIndex(
+                group(&key[8..])?,
+                decode_runs(segment, value)?,
+            ))
         }
         _ => None,
     }
@@ -110,17 +113,17 @@ mod tests {
                 .collect();
             let key = segment_index_key(segment, GroupId(group));
             let row = encode_runs(&runs);
-            prop_assert_eq!(parse(&key, &row), Some(Row::SegmentIndex(GroupId(group), runs)));
+            prop_assert_eq!(parse(&key, &row), Some(MetaRow::SegmentIndex(GroupId(group), runs)));
         }
 
         #[test]
         fn small_rows_round_trip(group: u32, index: u64, value: Vec<u8>) {
             let group = GroupId(group);
             let note = parse(&note_key(group, Note::Vote), &value);
-            prop_assert_eq!(note, Some(Row::Note(group, Note::Vote as u8, &value)));
+            prop_assert_eq!(note, Some(MetaRow::Note(group, Note::Vote as u8, &value)));
             let bytes = index.to_le_bytes();
-            prop_assert_eq!(parse(&first_key(group), &bytes), Some(Row::First(group, index)));
-            prop_assert_eq!(parse(&[ACTIVE], &bytes), Some(Row::Active(index)));
+            prop_assert_eq!(parse(&first_key(group), &bytes), Some(MetaRow::First(group, index)));
+            prop_assert_eq!(parse(&[ACTIVE_SEGMENT_TAG], &bytes), Some(MetaRow::Active(index)));
         }
 
         #[test]

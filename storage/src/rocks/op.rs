@@ -50,7 +50,7 @@ pub enum Op {
         done: Completion,
     },
     /// Updates the segment index for the runs that the cleaner has copied or found dead.
-    Move {
+    Relocate {
         moved: Vec<Relocation>,
         done: Completion,
     },
@@ -77,7 +77,7 @@ impl Op {
 
     /// Whether the operation reads the database, and so cannot share a batch with earlier operations.
     pub fn needs_own_batch(&self) -> bool {
-        matches!(self, Op::Truncate { .. } | Op::Reset { .. } | Op::Move { .. })
+        matches!(self, Op::Truncate { .. } | Op::Reset { .. } | Op::Relocate { .. })
     }
 
     /// Whether the operation waits for the next batch instead of triggering a write.
@@ -94,7 +94,7 @@ impl Op {
             | Op::Reset { done, .. }
             | Op::Restore { done, .. }
             | Op::Sync { done }
-            | Op::Move { done, .. } => Some(done),
+            | Op::Relocate { done, .. } => Some(done),
         }
     }
 }

@@ -78,7 +78,7 @@ impl Pacer {
 
     /// Returns the pacing for the segment just closed, if it has changed. `is_behind` means that an earlier segment is still
     /// being flushed.
-    pub fn segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<FlushPace> {
+    pub fn on_segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<FlushPace> {
         let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.started_ns, now_ns));
         self.low_load_streak = match is_behind || took_ns < bytes * LOW_LOAD_NS_PER_BYTE {
             true => 0,
@@ -104,7 +104,7 @@ mod tests {
         let (mut pacer, mut now_ns) = (Pacer::new(0), 0);
         let mut close = |after_ns, is_behind| {
             now_ns += after_ns;
-            pacer.segment_closed(now_ns, BYTES, is_behind)
+            pacer.on_segment_closed(now_ns, BYTES, is_behind)
         };
         assert_eq!(close(LOW_LOAD_NS, false), Some(FlushPace::Throttled));
         for (after_ns, is_behind) in [(LOW_LOAD_NS - 1, false), (60 * LOW_LOAD_NS, true)] {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rocksdb::DBRawIterator;
 
 use super::db::{self, LogDb};
-use super::recover::{damaged, decode};
+use super::recover::{damaged_error, decode};
 use crate::cache::FrameCache;
 use crate::frame::{Frame, KEY_BYTES, key, parse_key};
 use crate::group::{Group, Location};
@@ -24,7 +24,7 @@ const SEQUENTIAL_READ_AHEAD_BYTES: usize = 256 << 10;
 const READ_AHEAD_CACHE_DIVISOR: usize = 64;
 
 /// Maximum lookups of an entry that the cleaner keeps moving during the read.
-const MAX_ATTEMPTS: u32 = 8;
+const MAX_LOOKUP_ATTEMPTS: u32 = 8;
 
 /// A group, one of its runs (an index range in one segment), and the group's truncation generation.
 type RunRef<'a> = (&'a Group, Run, u64);
@@ -42,7 +42,7 @@ impl Reader<'_> {
             group: group.id.0,
             index,
         };
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..MAX_LOOKUP_ATTEMPTS {
             let location = group.lock().locate(index);
             let (run, generation) = match location {
                 Location::InMemory(data) => {
@@ -52,7 +52,7 @@ impl Reader<'_> {
                 Location::OnDisk(run, generation) => (run, generation),
                 Location::Absent => return Err(missing()),
             };
-            match self.frame(group, run, generation, index)? {
+            match self.find_frame(group, run, generation, index)? {
                 Some(frame) => return frame.get(index).ok_or_else(missing),
                 None if self.was_cleaned(group, run, index) => return Err(missing()),
                 None => (),
@@ -120,7 +120,7 @@ impl Reader<'_> {
     /// Returns the frame that holds `index`, or `None` if the entry is in memory, and the index up to which that source is
     /// valid.
     fn source_for(&self, group: &Group, index: u64) -> Result<(Option<Frame>, u64), StorageError> {
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..MAX_LOOKUP_ATTEMPTS {
             let location = group.lock().locate(index);
             match location {
                 Location::InMemory(_) => return Ok((None, u64::MAX)),
@@ -131,7 +131,7 @@ impl Reader<'_> {
                     });
                 }
                 Location::OnDisk(run, generation) => {
-                    let found = self.frame(group, run, generation, index)?;
+                    let found = self.find_frame(group, run, generation, index)?;
                     if found.is_none() && self.was_cleaned(group, run, index) {
                         return Err(StorageError::Missing {
                             group: group.id.0,
@@ -150,23 +150,23 @@ impl Reader<'_> {
 
     /// Whether a failed lookup means that the entry was cleaned away, as opposed to moved or lost.
     fn was_cleaned(&self, group: &Group, run: Run, index: u64) -> bool {
-        (run.is_cold() || index < group.lock().first) && self.is_still_in(group, run, index)
+        (run.is_cold() || index < group.lock().first) && self.is_still_in_segment(group, run, index)
     }
 
-    pub(super) fn is_still_in(&self, group: &Group, run: Run, index: u64) -> bool {
+    pub(super) fn is_still_in_segment(&self, group: &Group, run: Run, index: u64) -> bool {
         matches!(group.lock().locate(index), Location::OnDisk(now, _) if now.segment == run.segment)
     }
 
     /// Reports corruption: the segment index lists an entry that is not on disk.
     pub(super) fn lost_entry_error<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
-        Err(damaged(
+        Err(damaged_error(
             self.db,
             format!("entry {index} of group {} no longer exists", group.id.0),
         ))
     }
 
     /// Returns the run's frame that covers `index`, if any.
-    fn frame(
+    fn find_frame(
         &self,
         group: &Group,
         run: Run,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rocksdb::{DBRawIterator, IteratorMode};
 
 use super::db::{self, LogDb};
-use super::meta::{self, Row};
+use super::meta::{self, MetaRow};
 use crate::frame::{FRAME_OVERHEAD, Frame, key, parse_key};
 use crate::group::RecoveredGroup;
 use crate::log::{GroupId, StorageError};
@@ -43,13 +43,13 @@ fn recover_with(
 ) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered {
         active: 1,
-        next_cold: crate::segment_index::COLD,
+        next_cold: crate::segment_index::COLD_FLAG,
         ..Recovered::default()
     };
     read_meta(db, &mut recovered).or_else(&on_damage)?;
     // After corruption in one group's frames, continue with the next group.
     let mut from = GroupId(0);
-    while let Err((group, error)) = read_active(db, &mut recovered, from) {
+    while let Err((group, error)) = read_active_segment(db, &mut recovered, from) {
         on_damage(error)?;
         let Some(next) = group.0.checked_add(1) else { break };
         from = GroupId(next);
@@ -65,17 +65,20 @@ fn recover_with(
 }
 
 fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> {
-    for row in db.raw().iterator_cf(db.family(db::META)?, IteratorMode::Start) {
+    for row in db
+        .raw()
+        .iterator_cf(db.family(db::META_FAMILY)?, IteratorMode::Start)
+    {
         let (key, value) = row.map_err(|error| db.error(&error))?;
         let parsed = meta::parse(&key, &value);
-        match parsed.ok_or_else(|| damaged(db, "malformed log metadata row".into()))? {
-            Row::Note(group, note, value) => {
+        match parsed.ok_or_else(|| damaged_error(db, "malformed log metadata row".into()))? {
+            MetaRow::Note(group, note, value) => {
                 let log = recovered.groups.entry(group).or_default();
                 log.notes.push((note, Bytes::copy_from_slice(value)));
             }
-            Row::First(group, first) => recovered.groups.entry(group).or_default().first = first,
-            Row::Active(segment) => recovered.active = segment,
-            Row::SegmentIndex(group, runs) => {
+            MetaRow::First(group, first) => recovered.groups.entry(group).or_default().first = first,
+            MetaRow::Active(segment) => recovered.active = segment,
+            MetaRow::SegmentIndex(group, runs) => {
                 let log = recovered.groups.entry(group).or_default();
                 runs.into_iter().for_each(|run| log.runs.insert(run));
             }
@@ -85,7 +88,11 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
 }
 
 /// Adds the active segment's frames of the groups from `from` on. An error includes the group that was being read.
-fn read_active(db: &LogDb, recovered: &mut Recovered, from: GroupId) -> Result<(), (GroupId, StorageError)> {
+fn read_active_segment(
+    db: &LogDb,
+    recovered: &mut Recovered,
+    from: GroupId,
+) -> Result<(), (GroupId, StorageError)> {
     let mut at = from;
     let mut frames = FrameScanner::new(db, false, recovered.active, from).map_err(|error| (at, error))?;
     while let Some((segment, group, frame)) = frames.next().map_err(|error| (at, error))? {
@@ -161,7 +168,7 @@ fn last_cold_segment(db: &LogDb) -> Result<Option<u64>, StorageError> {
     Ok(files.last().and_then(parse_key).map(|(segment, ..)| segment))
 }
 
-pub fn damaged(db: &LogDb, detail: String) -> StorageError {
+pub fn damaged_error(db: &LogDb, detail: String) -> StorageError {
     StorageError::Damaged {
         file: db.dir().into(),
         offset: 0,

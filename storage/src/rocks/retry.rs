@@ -89,7 +89,7 @@ pub fn retry_read<T>(
 }
 
 /// Descriptors that a flush and the following compaction need at once.
-const FLUSH_FILES: usize = 16;
+const FLUSH_DESCRIPTORS: usize = 16;
 
 impl WriteRetry<'_> {
     /// Waits until a flush has enough descriptors and inodes, because RocksDB refuses all writes after a failed flush.
@@ -97,7 +97,7 @@ impl WriteRetry<'_> {
     /// # Errors
     /// The store is closing.
     pub fn wait_for_descriptors(mut self) -> Result<(), StorageError> {
-        while let Err(message) = self.space.check_files_available(FLUSH_FILES) {
+        while let Err(message) = self.space.check_files_available(FLUSH_DESCRIPTORS) {
             self.back_off(WriteFailure::TooManyOpenFiles(message.to_string()))?;
         }
         Ok(())

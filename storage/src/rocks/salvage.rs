@@ -80,7 +80,7 @@ pub fn salvage(
     remove(&new)?;
     let target = RocksState::open(&new, Access::Create, options, None)?;
     let mut lost = match &source {
-        Some(source) => copy(source, &target)?,
+        Some(source) => copy_readable_rows(source, &target)?,
         None => Vec::new(),
     };
     lost.extend(suspect.or(interrupted.map(all_rows_lost)));
@@ -129,7 +129,7 @@ fn all_rows_lost(error: StorageError) -> LostRows {
     }
 }
 
-fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, StorageError> {
+fn copy_readable_rows(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, StorageError> {
     let (mut lost, mut batch, mut after) = (Vec::new(), Batch::default(), Vec::new());
     let mut rows = source.all_rows();
     let mut step = rows.seek(&[]);

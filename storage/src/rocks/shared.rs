@@ -10,7 +10,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::atomic::AtomicCell;
 
 use super::db::LogDb;
-use super::error::{abort, is_stale};
+use super::error::{abort, is_stale_file_handle};
 use super::log::LogParts;
 use super::pace::FlushPace;
 use crate::cache::FrameCache;
@@ -102,7 +102,7 @@ impl Shared {
     /// stale handle on a network file system only requires reopening it.
     pub fn on_error(&self, error: &StorageError) {
         if let StorageError::Io(message) = error
-            && is_stale(message)
+            && is_stale_file_handle(message)
         {
             self.space.request_reopen(message);
         }
@@ -128,7 +128,7 @@ impl Shared {
     pub fn record_manifests(&self) {
         let marks = self.watermark.databases().manifests;
         for (at, database) in self.dir.databases().iter().enumerate() {
-            if let Some(mark) = marks[at].advanced(database) {
+            if let Some(mark) = marks[at].sync_and_advance(database) {
                 self.watermark.databases().manifests[at] = mark;
                 self.watermark_changed();
             }

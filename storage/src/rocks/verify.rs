@@ -28,20 +28,20 @@ pub struct Verified {
 
 /// The scope of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum VerifyScope {
     /// Runs with unpurged entries. Fully purged runs are read only if no file covers them.
     Unpurged,
     All,
 }
 
 /// Reads and verifies the frames that the segment index lists.
-pub fn verify(db: &LogDb, recovered: &Recovered, extent: Extent) -> Result<Verified, StorageError> {
+pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<Verified, StorageError> {
     let mut verified = Verified::default();
     let (hot, cold) = (db.frames(false)?.file_ranges()?, db.frames(true)?.file_ranges()?);
     for (group, log) in &recovered.groups {
         let is_wanted = |run: &&Run| {
             let files = if run.is_cold() { &cold } else { &hot };
-            extent == Extent::All || run.last >= log.first || !files.may_hold(*group, run)
+            extent == VerifyScope::All || run.last >= log.first || !files.may_hold(*group, run)
         };
         for run in log.runs.iter().filter(is_wanted) {
             let source = db.frames(run.is_cold())?;
@@ -79,7 +79,7 @@ impl RunVerifier<'_> {
             self.rows.seek(key(self.run.segment, self.group, index));
         }
         while index <= self.run.last {
-            match self.frame() {
+            match self.current_frame() {
                 Ok(Some(frame)) => {
                     self.on_missing(index..frame.first());
                     self.verified.frames += 1;
@@ -88,7 +88,7 @@ impl RunVerifier<'_> {
                 }
                 Ok(None) => return self.on_missing(index..self.run.last + 1),
                 Err(error) => {
-                    let next = self.skip(index);
+                    let next = self.skip_damage(index);
                     self.record_lost(index..next, error);
                     index = next;
                 }
@@ -102,7 +102,7 @@ impl RunVerifier<'_> {
     }
 
     /// Returns the frame at the iterator's position, or `None` past the end of the run.
-    fn frame(&self) -> Result<Option<Frame>, StorageError> {
+    fn current_frame(&self) -> Result<Option<Frame>, StorageError> {
         let Some((key, value)) = self.rows.item() else {
             return self
                 .rows
@@ -118,11 +118,11 @@ impl RunVerifier<'_> {
     }
 
     /// Advances to the first readable frame after `index`. Returns its first index, or the end of the run.
-    fn skip(&mut self, index: u64) -> u64 {
+    fn skip_damage(&mut self, index: u64) -> u64 {
         // If RocksDB read the block and only the frame is corrupt, the iterator can simply advance.
         while self.rows.valid() {
             self.rows.next();
-            if let Ok(frame) = self.frame() {
+            if let Ok(frame) = self.current_frame() {
                 return self.resume_index(frame, index);
             }
         }
@@ -151,7 +151,7 @@ impl RunVerifier<'_> {
         // Use a new iterator, because the old one may retain its error.
         self.rows = self.source.scan();
         self.rows.seek(key(self.run.segment, self.group, index));
-        self.frame()
+        self.current_frame()
     }
 
     fn resume_index(&self, frame: Option<Frame>, index: u64) -> u64 {

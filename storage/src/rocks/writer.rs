@@ -36,7 +36,7 @@ pub struct Writer {
     pub(super) shared: Arc<Shared>,
     ops: Receiver<Op>,
     /// The active segment's number and size.
-    pub(super) active: u64,
+    pub(super) active_segment: u64,
     active_bytes: u64,
     /// Bytes written since the last free space check.
     bytes_since_space_check: u64,
@@ -48,12 +48,12 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(shared: Arc<Shared>, ops: Receiver<Op>, active: u64) -> Writer {
+    pub fn new(shared: Arc<Shared>, ops: Receiver<Op>, active_segment: u64) -> Writer {
         Writer {
             pacer: Pacer::new(shared.options.env.clock.now_ns()),
             shared,
             ops,
-            active,
+            active_segment,
             active_bytes: 0,
             bytes_since_space_check: 0,
             active_groups: BTreeMap::new(),
@@ -70,7 +70,7 @@ impl Writer {
             let written = match op.needs_own_batch() {
                 true => self.write_exclusive(op),
                 false => {
-                    let (batch, bytes, following) = self.collect(op);
+                    let (batch, bytes, following) = self.collect_batch(op);
                     next = following;
                     self.write_batch(batch, bytes)
                 }
@@ -82,7 +82,7 @@ impl Writer {
     }
 
     /// Collects queued operations into a batch. Returns them, their size, and the following operation if it needs its own batch.
-    fn collect(&self, op: Op) -> (Vec<Op>, usize, Option<Op>) {
+    fn collect_batch(&self, op: Op) -> (Vec<Op>, usize, Option<Op>) {
         let mut bytes = op.bytes();
         let mut is_deferrable = op.is_deferrable();
         let mut batch = vec![op];
@@ -113,7 +113,7 @@ impl Writer {
     fn write_batch(&mut self, ops: Vec<Op>, bytes: usize) -> Result<(), StorageError> {
         let written = self.persist(|writer, batch| {
             let mut appended = Vec::new();
-            writer.build(&ops, batch, &mut appended)?;
+            writer.build_batch(&ops, batch, &mut appended)?;
             Ok((appended, !batch.is_empty()))
         });
         let (appended, wrote_anything) = match written {
@@ -141,7 +141,7 @@ impl Writer {
         }
     }
 
-    fn build(
+    fn build_batch(
         &mut self,
         ops: &[Op],
         batch: &mut WriteBatch,
@@ -149,7 +149,7 @@ impl Writer {
     ) -> Result<(), StorageError> {
         let shared = self.shared.clone();
         let mut builders: BTreeMap<GroupId, FrameBuilder> = BTreeMap::new();
-        let meta = shared.db.family(db::META)?;
+        let meta = shared.db.family(db::META_FAMILY)?;
         for op in ops {
             match op {
                 Op::Append {
@@ -160,13 +160,13 @@ impl Writer {
                 } => {
                     let builders = self.builder_for(&mut builders, group);
                     for (index, data) in (*first..).zip(entries) {
-                        self.add(builders, index, data, batch, appended)?;
+                        self.add_entry(builders, index, data, batch, appended)?;
                     }
                 }
                 Op::Restore { group, entries, .. } => {
                     let builders = self.builder_for(&mut builders, group);
                     for Entry { index, data } in entries {
-                        self.add(builders, *index, data, batch, appended)?;
+                        self.add_entry(builders, *index, data, batch, appended)?;
                     }
                 }
                 Op::Purge {
@@ -184,7 +184,7 @@ impl Writer {
                         None => batch.delete_cf(meta, key),
                     }
                 }
-                Op::Sync { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Move { .. } => (),
+                Op::Sync { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Relocate { .. } => (),
             }
         }
         for mut builder in builders.into_values() {
@@ -206,7 +206,7 @@ impl Writer {
             .or_insert_with(|| FrameBuilder::new(group.id))
     }
 
-    fn add(
+    fn add_entry(
         &mut self,
         builder: &mut FrameBuilder,
         index: u64,
@@ -227,11 +227,11 @@ impl Writer {
         batch: &mut WriteBatch,
         appended: &mut Vec<(GroupId, Run)>,
     ) -> Result<(), StorageError> {
-        let hot = self.shared.db.family(db::HOT)?;
-        if let Some(run) = builder.finish(self.active, &mut self.frame) {
+        let hot = self.shared.db.family(db::HOT_FAMILY)?;
+        if let Some(run) = builder.finish(self.active_segment, &mut self.frame) {
             batch.put_cf(
                 hot,
-                frame::key(self.active, builder.group(), run.first),
+                frame::key(self.active_segment, builder.group(), run.first),
                 &self.frame,
             );
             self.active_bytes += run.bytes;
@@ -357,7 +357,7 @@ impl Writer {
         let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
         if let Some(pace) = self
             .pacer
-            .segment_closed(now_ns, self.active_bytes, db.is_flushing())
+            .on_segment_closed(now_ns, self.active_bytes, db.is_flushing())
         {
             self.shared.pace.store(pace);
             db.set_pace(false, pace);
@@ -366,26 +366,30 @@ impl Writer {
             // The segment stays in the WAL and in memory until there is space to flush it.
             tracing::warn!("cannot flush log segment: {error}");
         }
-        self.active += 1;
-        self.shared.active.store(self.active, Ordering::Release);
+        self.active_segment += 1;
+        self.shared.active.store(self.active_segment, Ordering::Release);
         self.active_bytes = 0;
         self.active_groups.clear();
         Ok(())
     }
 
     fn put_segment_index(&self, batch: &mut WriteBatch) -> Result<(), StorageError> {
-        let meta = self.shared.db.family(db::META)?;
+        let meta = self.shared.db.family(db::META_FAMILY)?;
         for (id, group) in &self.active_groups {
-            let runs = group.lock().runs.in_segment(self.active);
+            let runs = group.lock().runs.in_segment(self.active_segment);
             if !runs.is_empty() {
                 batch.put_cf(
                     meta,
-                    meta::segment_index_key(self.active, *id),
+                    meta::segment_index_key(self.active_segment, *id),
                     meta::encode_runs(&runs),
                 );
             }
         }
-        batch.put_cf(meta, [meta::ACTIVE], (self.active + 1).to_le_bytes());
+        batch.put_cf(
+            meta,
+            [meta::ACTIVE_SEGMENT_TAG],
+            (self.active_segment + 1).to_le_bytes(),
+        );
         Ok(())
     }
 }

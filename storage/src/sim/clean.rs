@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::codec::{CLEANED, Record, STRIPPED};
-use super::group::{Group, Purged};
+use super::group::{Group, PurgedEntries};
 use super::log::SimLog;
 use crate::log::{CleanStats, StorageError};
 
@@ -12,7 +12,7 @@ impl SimLog {
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
     ) -> Result<CleanStats, StorageError> {
-        let purged: Vec<Purged> = {
+        let purged: Vec<PurgedEntries> = {
             let inner = self.lock();
             let open = inner
                 .groups
@@ -25,17 +25,17 @@ impl SimLog {
                     .map(|(k, v)| (*k, v.clone()))
                     .collect()
             };
-            open.map(|(id, group)| Purged {
+            open.map(|(id, group)| PurgedEntries {
                 group: *id,
                 liveness: group.liveness.clone(),
-                pin: group.pins.newest(),
+                pin: group.pins.newest_number(),
                 entries: entries(group),
             })
             .collect()
         };
         let mut stats = CleanStats::default();
         let mut records = Vec::new();
-        for Purged {
+        for PurgedEntries {
             group,
             liveness,
             pin,
@@ -69,9 +69,9 @@ impl SimLog {
         checkpoint()?;
         for (pin, record) in records {
             let id = record.group;
-            self.change(id, Box::new(|_| ()), |group| {
+            self.change_group(id, Box::new(|_| ()), |group| {
                 // Skip the entry if it has been removed, or pinned even briefly, in the meantime.
-                let is_valid = group.pins.newest() == pin
+                let is_valid = group.pins.newest_number() == pin
                     && record.index < group.first
                     && group.entries.contains_key(&record.index);
                 Ok(if is_valid { vec![record] } else { Vec::new() })

@@ -70,9 +70,9 @@ impl Disk {
         let mut inner = self.lock();
         for file in 0..inner.files.len() {
             let length = inner.files[file].unsynced.len() as u64;
-            let kept = inner.below(length + 1) as usize;
-            let flipped = inner.below(4) == 0 && kept > 0;
-            let at = inner.below(64.min(kept.max(1) as u64)) as usize;
+            let kept = inner.random_below(length + 1) as usize;
+            let flipped = inner.random_below(4) == 0 && kept > 0;
+            let at = inner.random_below(64.min(kept.max(1) as u64)) as usize;
             let content = &mut inner.files[file];
             content.unsynced.truncate(kept);
             if flipped {
@@ -130,7 +130,7 @@ impl Disk {
 }
 
 impl Inner {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;

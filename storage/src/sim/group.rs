@@ -23,7 +23,7 @@ pub struct Group {
 }
 
 /// A group's purged entries and their liveness source, captured for cleaning.
-pub struct Purged {
+pub struct PurgedEntries {
     pub group: GroupId,
     pub liveness: Option<Arc<dyn Liveness>>,
     /// The group's newest pin number at that time.

@@ -130,7 +130,7 @@ impl SimLog {
     }
 
     /// Applies the records that `make` returns, and journals them unless the group is in memory only.
-    pub(super) fn change(
+    pub(super) fn change_group(
         &self,
         id: GroupId,
         done: Completion,
@@ -140,7 +140,7 @@ impl SimLog {
         let made = match (inner.read_only.clone(), inner.groups.get(&id)) {
             (Some(error), _) => Err(error),
             (None, Some(group)) => make(group),
-            (None, None) => Err(unknown(id)),
+            (None, None) => Err(group_not_open_error(id)),
         };
         let is_paused = inner.is_paused;
         let (records, group) = match (made, inner.groups.get_mut(&id)) {
@@ -196,7 +196,7 @@ impl SimLog {
     }
 }
 
-fn unknown(group: GroupId) -> StorageError {
+fn group_not_open_error(group: GroupId) -> StorageError {
     StorageError::Io(format!("group {} is not open", group.0))
 }
 
@@ -224,7 +224,7 @@ impl LogStore for SimLog {
     }
 
     fn append(&self, id: GroupId, entries: Vec<Entry>, done: Completion) {
-        self.change(id, done, |group| {
+        self.change_group(id, done, |group| {
             if !(group.next..)
                 .zip(&entries)
                 .all(|(index, entry)| index == entry.index)
@@ -251,7 +251,7 @@ impl LogStore for SimLog {
             index: from,
             data: Bytes::new(),
         };
-        self.change(group, done, |_| Ok(vec![record]));
+        self.change_group(group, done, |_| Ok(vec![record]));
     }
 
     fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
@@ -261,7 +261,7 @@ impl LogStore for SimLog {
             index: first,
             data: note,
         };
-        self.change(group, done, |_| Ok(vec![record]));
+        self.change_group(group, done, |_| Ok(vec![record]));
     }
 
     fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion) {
@@ -271,7 +271,7 @@ impl LogStore for SimLog {
             index: note as u64,
             data: value,
         };
-        self.change(group, done, |_| Ok(vec![record]));
+        self.change_group(group, done, |_| Ok(vec![record]));
     }
 
     fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
@@ -281,12 +281,12 @@ impl LogStore for SimLog {
             index: note as u64,
             data: Bytes::new(),
         };
-        self.change(group, done, |_| Ok(vec![record]));
+        self.change_group(group, done, |_| Ok(vec![record]));
     }
 
     fn note(&self, group: GroupId, note: Note) -> Result<Option<Bytes>, StorageError> {
         let value = self.with_group(group, |group| group.notes.get(&(note as u8)).cloned());
-        value.ok_or_else(|| unknown(group))
+        value.ok_or_else(|| group_not_open_error(group))
     }
 
     fn bounds(&self, group: GroupId) -> Bounds {
@@ -302,13 +302,16 @@ impl LogStore for SimLog {
     }
 
     fn sync(&self, group: GroupId, done: Completion) {
-        self.change(group, done, |_| Ok(Vec::new()));
+        self.change_group(group, done, |_| Ok(Vec::new()));
     }
 
     fn read(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
         let inner = self.lock();
         let id = group.0;
-        let group = inner.groups.get(&group).ok_or_else(|| unknown(group))?;
+        let group = inner
+            .groups
+            .get(&group)
+            .ok_or_else(|| group_not_open_error(group))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in range.start..range.end.min(group.next) {
@@ -343,11 +346,11 @@ impl LogStore for SimLog {
             index: next,
             data: note,
         };
-        self.change(group, done, |_| Ok(vec![record]));
+        self.change_group(group, done, |_| Ok(vec![record]));
     }
 
     fn restore(&self, id: GroupId, entries: Vec<Entry>, done: Completion) {
-        self.change(id, done, |group| {
+        self.change_group(id, done, |group| {
             let below = group.entries.range(..group.first).next_back();
             let from = below.map_or(0, |(index, _)| index + 1);
             let is_in_order = entries.is_sorted_by(|a, b| a.index < b.index);
@@ -371,7 +374,7 @@ impl LogStore for SimLog {
 
     fn pin(&self, id: GroupId) -> Result<Pin, StorageError> {
         let pin = self.with_group(id, |group| group.pins.acquire(group.next));
-        pin.ok_or_else(|| unknown(id))
+        pin.ok_or_else(|| group_not_open_error(id))
     }
 
     fn live_entries(
@@ -381,7 +384,10 @@ impl LogStore for SimLog {
         max_bytes: usize,
     ) -> Result<LiveEntries, StorageError> {
         let inner = self.lock();
-        let group = inner.groups.get(&group).ok_or_else(|| unknown(group))?;
+        let group = inner
+            .groups
+            .get(&group)
+            .ok_or_else(|| group_not_open_error(group))?;
         let mut found = LiveEntries {
             entries: Vec::new(),
             next: range.end.max(range.start),

@@ -12,19 +12,19 @@ use super::disk::{Disk, File};
 use crate::log::{GroupId, StorageError};
 use crate::state::{Batch, Op, Rows, StateStore};
 
-type Map = BTreeMap<Vec<u8>, Bytes>;
+type RowMap = BTreeMap<Vec<u8>, Bytes>;
 
 /// The simulated state store. Flushed batches survive a crash, as does a prefix of the others.
 pub struct SimState {
     disk: Disk,
-    rows: Mutex<Arc<Map>>,
+    rows: Mutex<Arc<RowMap>>,
 }
 
 impl SimState {
     pub fn open(disk: &Disk) -> SimState {
         let (records, length) = codec::decode(disk.read(File::State));
         disk.truncate(File::State, length);
-        let mut rows = Map::new();
+        let mut rows = RowMap::new();
         for record in records {
             decode(&record.data)
                 .into_iter()
@@ -36,12 +36,12 @@ impl SimState {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Arc<Map>> {
+    fn lock(&self) -> MutexGuard<'_, Arc<RowMap>> {
         self.rows.lock()
     }
 }
 
-fn apply(rows: &mut Map, op: Op) {
+fn apply(rows: &mut RowMap, op: Op) {
     match op {
         Op::Put(key, value) => drop(rows.insert(key, value.into())),
         Op::Delete(key) => drop(rows.remove(&key)),
@@ -126,7 +126,7 @@ impl StateStore for SimState {
 }
 
 struct SimRows {
-    rows: Arc<Map>,
+    rows: Arc<RowMap>,
     keys: Range<Vec<u8>>,
     at: Option<Vec<u8>>,
 }

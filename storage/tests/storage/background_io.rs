@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_storage::{Clock, Durability, Env, Options, Storage};
 
-use crate::suite::{A, LiveSet, append, check, clean, wait};
+use crate::suite::{A, LiveSet, append, check_entries, clean, wait};
 
 const ENTRY_BYTES: usize = 20 << 10;
 /// Approximate entries per segment.
@@ -63,7 +63,7 @@ fn only_sequential_readers_get_read_ahead() {
     }
     assert_eq!(reads(), 50);
 
-    check(&*storage.log, A, 100..700, ENTRY_BYTES);
+    check_entries(&*storage.log, A, 100..700, ENTRY_BYTES);
     assert!(reads() <= 50 + 60, "{}", reads());
 }
 

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use crate::suite::{self, Factory, OpenStore, WriterGate};
+use crate::suite::{self, OpenStore, StoreFactory, WriterGate};
 use bytes::Bytes;
 use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{Durability, Note, Options, Storage};
 
 /// A RocksDB store in a temporary directory.
-struct Rocks(tempfile::TempDir);
+struct RocksFactory(tempfile::TempDir);
 
-impl Rocks {
-    fn factory() -> Box<dyn Factory> {
-        Box::new(Rocks(tempfile::tempdir().unwrap()))
+impl RocksFactory {
+    fn factory() -> Box<dyn StoreFactory> {
+        Box::new(RocksFactory(tempfile::tempdir().unwrap()))
     }
 }
 
@@ -31,7 +31,7 @@ pub fn small_options() -> Options {
     }
 }
 
-impl Factory for Rocks {
+impl StoreFactory for RocksFactory {
     fn open(&mut self) -> OpenStore {
         let gate = WriterGate::default();
         let storage = open(self.0.path(), &gate);
@@ -55,15 +55,15 @@ fn open(dir: &Path, gate: &WriterGate) -> Storage {
 }
 
 /// A store on a simulated disk.
-struct Sim(Disk);
+struct SimFactory(Disk);
 
-impl Sim {
-    fn factory() -> Box<dyn Factory> {
-        Box::new(Sim(Disk::new(1)))
+impl SimFactory {
+    fn factory() -> Box<dyn StoreFactory> {
+        Box::new(SimFactory(Disk::new(1)))
     }
 }
 
-impl Factory for Sim {
+impl StoreFactory for SimFactory {
     fn open(&mut self) -> OpenStore {
         let storage = SimStorage::open(&self.0).unwrap();
         assert!(storage.log.read_only().is_none());
@@ -83,7 +83,7 @@ macro_rules! conformance {
             $(
                 #[test]
                 fn $test() {
-                    suite::$test(Rocks::factory());
+                    suite::$test(RocksFactory::factory());
                 }
             )*
         }
@@ -92,7 +92,7 @@ macro_rules! conformance {
             $(
                 #[test]
                 fn $test() {
-                    suite::$test(Sim::factory());
+                    suite::$test(SimFactory::factory());
                 }
             )*
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use mainstem_storage::{Batch, Durability, Note, Options, Storage, StorageError, doctor};
 
-use crate::suite::{A, B, append, check, data, wait};
+use crate::suite::{A, B, append, check_entries, data, wait};
 use crate::suite::{LiveSet, check_live, clean};
 
 fn options() -> Options {
@@ -41,7 +41,7 @@ fn accept_loss(dir: &Path) -> Storage {
 }
 
 /// Creates and closes a store with many segments and some rows.
-fn filled() -> tempfile::TempDir {
+fn filled_store() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path()).unwrap();
     for to in 1..=20 {
@@ -73,7 +73,7 @@ fn flip_bit(file: &Path, offset: u64) {
 }
 
 /// Asserts that every readable entry is correct, and returns the number of unreadable ones.
-fn damaged_reads(storage: &Storage) -> usize {
+fn count_damaged_reads(storage: &Storage) -> usize {
     let mut damaged = 0;
     for (group, next) in [(A, 2000), (B, 200)] {
         for index in 0..next {
@@ -89,7 +89,7 @@ fn damaged_reads(storage: &Storage) -> usize {
 
 #[test]
 fn intact_store_passes_the_doctor() {
-    let dir = filled();
+    let dir = filled_store();
     let report = doctor::check(dir.path(), &options()).unwrap();
     assert!(report.is_intact(), "{report}");
     assert!(
@@ -110,7 +110,7 @@ fn intact_store_passes_the_doctor() {
 
 #[test]
 fn a_flipped_byte_in_a_segment_is_never_served() {
-    let dir = filled();
+    let dir = filled_store();
     let file = files(&dir.path().join("log"), |name| name.ends_with(".sst")).swap_remove(2);
     flip_bit(&file, 20_000);
     let report = doctor::check(dir.path(), &options()).unwrap();
@@ -123,7 +123,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     );
     assert!(report.to_string().contains("lost: entries"), "{report}");
     let storage = open(dir.path()).unwrap();
-    assert!(damaged_reads(&storage) > 0);
+    assert!(count_damaged_reads(&storage) > 0);
     // The store becomes read-only once the corruption is found.
     assert!(matches!(
         storage.read_only(),
@@ -133,14 +133,14 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     drop(storage);
 
     let storage = accept_loss(dir.path());
-    let lost = damaged_reads(&storage);
+    let lost = count_damaged_reads(&storage);
     assert!(lost > 0 && lost < 100, "{lost} {report}");
     assert!(matches!(
         storage.log.get(A, 0),
         Ok(_) | Err(StorageError::Missing { .. })
     ));
     append(&*storage.log, A, 2010, 200);
-    check(&*storage.log, A, 2000..2010, 200);
+    check_entries(&*storage.log, A, 2000..2010, 200);
 
     // The corrupt block is still in its file, but must not break snapshots or cleaning.
     let log = &*storage.log;
@@ -155,7 +155,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
 /// Corrupts the first table file: its first data block, then its index and footer.
 #[test]
 fn corruption_in_the_first_table_is_never_served() {
-    let dir = filled();
+    let dir = filled_store();
     let files = files(&dir.path().join("log"), |name| name.ends_with(".sst"));
     let first = files
         .into_iter()
@@ -167,7 +167,7 @@ fn corruption_in_the_first_table_is_never_served() {
         flip_bit(&first, at);
         match open(dir.path()) {
             Ok(storage) => {
-                let lost = damaged_reads(&storage);
+                let lost = count_damaged_reads(&storage);
                 assert!(lost == 0 || storage.read_only().is_some(), "{lost} at {at}");
                 opened += u32::from(lost > 0);
             }
@@ -217,7 +217,7 @@ fn check_wal_corruption(offset: u64) {
         assert!(matches!(storage.log.is_full(), Some(StorageError::ReadOnly(_))));
         let next = storage.log.bounds(A).next;
         assert!(next < 100);
-        check(&*storage.log, A, 0..next, 200);
+        check_entries(&*storage.log, A, 0..next, 200);
         let refused = wait(|done| {
             let entry = mainstem_storage::Entry {
                 index: next,
@@ -239,12 +239,12 @@ fn check_wal_corruption(offset: u64) {
     let storage = accept_loss(copy.path());
     assert!(is_lossy(&storage));
     let next = storage.log.bounds(A).next;
-    check(&*storage.log, A, 0..next, 200);
+    check_entries(&*storage.log, A, 0..next, 200);
     append(&*storage.log, A, next + 5, 200);
     storage.close().unwrap();
     let storage = open(copy.path()).unwrap();
     assert!(storage.read_only().is_none() && is_lossy(&storage));
-    check(&*storage.log, A, 0..next + 5, 200);
+    check_entries(&*storage.log, A, 0..next + 5, 200);
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -263,7 +263,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// Deletes, truncates and corrupts each file in turn. Either opening fails, or every read returns correct data or an error.
 #[test]
 fn damage_to_any_file_never_yields_wrong_data() {
-    let intact = filled();
+    let intact = filled_store();
     let all: Vec<PathBuf> = ["log", "cold", "state"]
         .into_iter()
         .flat_map(|name| {
@@ -301,7 +301,7 @@ fn damage_to_any_file_never_yields_wrong_data() {
             let report = doctor::check(dir.path(), &options());
             match open(dir.path()) {
                 Ok(storage) => {
-                    let lost = damaged_reads(&storage);
+                    let lost = count_damaged_reads(&storage);
                     let reported = report.as_ref().is_ok_and(|report| !report.is_intact());
                     assert!(
                         lost == 0 || reported,
@@ -327,7 +327,7 @@ fn damage_to_any_file_never_yields_wrong_data() {
 
 #[test]
 fn damage_in_rows_that_is_found_later_makes_the_store_read_only() {
-    let dir = filled();
+    let dir = filled_store();
     let files = files(&dir.path().join("state"), |name| name.ends_with(".sst"));
     let storage = open(dir.path()).unwrap();
     flip_bit(&files[0], 100);
@@ -339,8 +339,8 @@ fn damage_in_rows_that_is_found_later_makes_the_store_read_only() {
 }
 
 #[test]
-fn a_lost_vote_is_found_although_no_entry_is_missing() {
-    let dir = filled();
+fn lost_vote_is_detected_without_missing_entries() {
+    let dir = filled_store();
     let storage = open(dir.path()).unwrap();
     wait(|done| storage.log.set_note(A, Note::Vote, "the last vote".into(), done)).unwrap();
     drop(storage);
@@ -387,10 +387,10 @@ fn a_repair_keeps_the_wal_of_a_column_family_whose_only_table_is_lost() {
             accept_loss(copy.path()).close().unwrap();
             let repaired = open(copy.path()).unwrap();
             if has_manifest {
-                check(&*repaired.log, B, 0..10, 200);
+                check_entries(&*repaired.log, B, 0..10, 200);
             }
             append(&*repaired.log, B, 20, 200);
-            check(&*repaired.log, B, 0..20, 200);
+            check_entries(&*repaired.log, B, 0..20, 200);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_storage::{Batch, Durability, Entry, Options, Storage, StorageError};
 
-use crate::suite::{A, check, data, wait};
+use crate::suite::{A, check_entries, data, wait};
 
 /// A small tmpfs, unmounted on drop.
 struct Tmpfs(tempfile::TempDir);
@@ -113,7 +113,7 @@ fn store_is_full_below_min_free_and_resumes_automatically() {
     .unwrap();
     fs::remove_file(&filler).unwrap();
     wait_until("it goes on", || storage.log.is_full().is_none());
-    check(&*storage.log, A, 0..acknowledged + 1, 20_000);
+    check_entries(&*storage.log, A, 0..acknowledged + 1, 20_000);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn store_survives_a_disk_filled_by_another_process() {
     fs::write(&filler, vec![1; free as usize - (24 << 20)]).unwrap();
     let acknowledged = fill(&storage, false, 20_000);
     assert!(acknowledged > 10);
-    check(&*storage.log, A, 0..acknowledged, 20_000);
+    check_entries(&*storage.log, A, 0..acknowledged, 20_000);
     fs::remove_file(&filler).unwrap();
     wait_until("what waits is written", || {
         storage.log.durable(A) == storage.log.bounds(A).next
@@ -146,12 +146,12 @@ fn store_survives_a_disk_filled_by_another_process() {
         );
     })
     .unwrap();
-    check(&*storage.log, A, 0..next + 1, 20_000);
+    check_entries(&*storage.log, A, 0..next + 1, 20_000);
     storage.close().unwrap();
     let storage = Storage::open(disk.path(), options(0)).unwrap();
     assert!(storage.read_only().is_none());
     storage.log.open_group(A, Durability::Synced).unwrap();
-    check(&*storage.log, A, 0..next + 1, 20_000);
+    check_entries(&*storage.log, A, 0..next + 1, 20_000);
 }
 
 /// The watermark must be lowered before a truncation, so the truncation waits if there is no space for that.

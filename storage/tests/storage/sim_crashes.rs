@@ -7,7 +7,7 @@ use mainstem_storage::{Batch, Completion, Durability, Entry, GroupId, LogStore, 
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
-use crate::suite::{A, append, check, data};
+use crate::suite::{A, append, check_entries, data};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -150,7 +150,7 @@ fn ignored_fsyncs_are_detected() {
         let storage = SimStorage::open(&disk).unwrap();
         storage.log.open_group(A, Durability::Synced).unwrap();
         let next = storage.log.bounds(A).next;
-        check(&*storage.log, A, 0..next, 100);
+        check_entries(&*storage.log, A, 0..next, 100);
         assert_eq!(next < 20, storage.log.read_only().is_some());
         found += u64::from(matches!(
             storage.log.read_only(),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mainstem_storage::{Completion, Durability, Entry, GroupId, Liveness, LogStore, Options, Storage};
 use parking_lot::Mutex;
 
-use crate::suite::{A, B, Gate, WriterGate, append, check, wait};
+use crate::suite::{A, B, WriteGate, WriterGate, append, check_entries, wait};
 
 fn options(gate: &WriterGate) -> Options {
     Options {
@@ -51,7 +51,7 @@ fn list(dir: &Path, into: &mut Listing) {
 }
 
 /// Copies the data directory, retrying if RocksDB's background threads change it during the copy.
-fn image(dir: &Path) -> tempfile::TempDir {
+fn copy_data_dir(dir: &Path) -> tempfile::TempDir {
     loop {
         let to = tempfile::tempdir().unwrap();
         let (mut before, mut after) = (Listing::new(), Listing::new());
@@ -105,10 +105,10 @@ fn files_are_kept_while_the_durable_index_refers_to_them() {
     log.truncate(A, 10, Box::new(|result| result.unwrap()));
     gate.wait_blocked();
     log.clean(&mut || Ok(())).unwrap();
-    let image = image(dir.path());
+    let image = copy_data_dir(dir.path());
     let crashed = open(image.path(), &WriterGate::default());
     assert_eq!(crashed.log.bounds(A).next, 2000);
-    check(&*crashed.log, A, 0..2000, 200);
+    check_entries(&*crashed.log, A, 0..2000, 200);
 }
 
 /// Reports every entry as live.
@@ -127,7 +127,7 @@ impl Liveness for KeepAll {
 /// The expected log: its first index, the test step that wrote each entry from `first` on (`writers`), and the step that wrote
 /// each readable entry below `first` (`below`).
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Model {
+struct ExpectedLog {
     first: u64,
     writers: Vec<u64>,
     below: BTreeMap<u64, u64>,
@@ -137,7 +137,7 @@ fn content(writer: u64, index: u64) -> Bytes {
     format!("{writer}/{index} ").repeat(12).into()
 }
 
-impl std::fmt::Debug for Model {
+impl std::fmt::Debug for ExpectedLog {
     /// Prints each sequence of entries from one test step as its first index and that step.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (first, next) = (self.first, self.next());
@@ -153,8 +153,8 @@ impl std::fmt::Debug for Model {
     }
 }
 
-impl Model {
-    fn read(log: &dyn LogStore, group: GroupId) -> Model {
+impl ExpectedLog {
+    fn read(log: &dyn LogStore, group: GroupId) -> ExpectedLog {
         let bounds = log.bounds(group);
         let writer = |index, data: &Bytes| {
             let text = std::str::from_utf8(data).unwrap();
@@ -166,7 +166,7 @@ impl Model {
             .live_entries(group, 0..bounds.first, usize::MAX)
             .unwrap()
             .entries;
-        Model {
+        ExpectedLog {
             first: bounds.first,
             writers: (bounds.first..bounds.next)
                 .map(|index| writer(index, &log.get(group, index).unwrap()))
@@ -208,7 +208,7 @@ impl Drop for SetOnDrop<'_> {
 }
 
 /// Runs random operations. Returns a disk image from before and after each write, and the expected log after each operation.
-fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
+fn run_random_operations(seed: u64) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
     let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
     let storage = open(dir.path(), &gate);
@@ -221,14 +221,14 @@ fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
         let dir = dir.path().to_owned();
         move || {
             let done = complete.load(Ordering::SeqCst);
-            let image = image(&dir);
+            let image = copy_data_dir(&dir);
             crash_points
                 .lock()
                 .push(CrashPoint(image, done, submitted.load(Ordering::SeqCst)));
         }
     });
     let mut random = Random(seed | 1);
-    let mut states = vec![Model::default()];
+    let mut states = vec![ExpectedLog::default()];
     let on_done = || -> Completion {
         let complete = complete.clone();
         Box::new(move |result| {
@@ -266,9 +266,9 @@ fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
                 }
                 6 if writer % 3 == 0 => {
                     let next = (state.next() + random.below(50)).saturating_sub(20);
-                    state = Model {
+                    state = ExpectedLog {
                         first: next,
-                        ..Model::default()
+                        ..ExpectedLog::default()
                     };
                     log.reset(A, next, "r".into(), on_done());
                 }
@@ -298,7 +298,7 @@ fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
             if random.below(3) == 0 {
                 wait(|done| log.sync(A, done)).unwrap();
             }
-            assert_eq!(Model::read(log, A), *states.last().unwrap());
+            assert_eq!(ExpectedLog::read(log, A), *states.last().unwrap());
         }
         wait(|done| log.sync(A, done)).unwrap();
         drop(finish_guard);
@@ -311,11 +311,11 @@ fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
 #[test]
 fn crash_keeps_a_prefix_of_the_operations() {
     for seed in [3, 1234] {
-        let (crash_points, states) = run(seed);
+        let (crash_points, states) = run_random_operations(seed);
         assert!(crash_points.len() > 20);
         for (at, CrashPoint(image, complete, submitted)) in crash_points.into_iter().enumerate() {
             let storage = open(image.path(), &WriterGate::default());
-            let found = Model::read(&*storage.log, A);
+            let found = ExpectedLog::read(&*storage.log, A);
             assert!(
                 states[complete..=submitted].contains(&found),
                 "seed {seed}, moment {at}, after {complete} to {submitted} operations: {found:?} is none of {:#?}",

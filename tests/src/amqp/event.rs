@@ -31,13 +31,13 @@ pub enum Event {
 }
 
 /// Reads the short string at the start of `bytes`, and returns it with the remaining bytes.
-pub fn read_short(bytes: &[u8]) -> Result<(String, &[u8])> {
+pub fn read_short_string(bytes: &[u8]) -> Result<(String, &[u8])> {
     let (&len, rest) = bytes.split_first().context("a text")?;
     let (text, rest) = rest.split_at_checked(len.into()).context("a whole text")?;
     Ok((String::from_utf8_lossy(text).into_owned(), rest))
 }
 
-pub fn read_tag(bytes: &[u8]) -> Result<(u64, u8)> {
+pub fn read_delivery_tag_and_flags(bytes: &[u8]) -> Result<(u64, u8)> {
     let (tag, rest) = bytes.split_first_chunk().context("a tag")?;
     Ok((
         u64::from_be_bytes(*tag),

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub use self::event::{Delivery, Event};
-use self::event::{read_short, read_tag};
+use self::event::{read_delivery_tag_and_flags, read_short_string};
 use crate::server::WAIT_TIMEOUT;
 
 /// Class ID and method ID.
@@ -30,8 +30,8 @@ const NACK: MethodId = (60, 120);
 
 /// The client's only channel.
 const CHANNEL: u16 = 1;
-const END: u8 = 0xce;
-const HEAD_BYTES: usize = 7;
+const FRAME_END: u8 = 0xce;
+const FRAME_HEADER_BYTES: usize = 7;
 
 /// The SASL mechanism and its credentials.
 #[derive(Clone, Copy, Debug)]
@@ -130,14 +130,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     async fn send_method(&mut self, channel: u16, (class, method): MethodId, arguments: &[u8]) -> Result<()> {
         let id = [class.to_be_bytes(), method.to_be_bytes()].concat();
-        self.frame(1, channel, &[&id, arguments].concat()).await
+        self.send_frame(1, channel, &[&id, arguments].concat()).await
     }
 
-    async fn frame(&mut self, kind: u8, channel: u16, payload: &[u8]) -> Result<()> {
+    async fn send_frame(&mut self, kind: u8, channel: u16, payload: &[u8]) -> Result<()> {
         let mut frame = vec![kind];
         frame.extend(channel.to_be_bytes());
         write_long_string(&mut frame, payload);
-        frame.push(END);
+        frame.push(FRAME_END);
         Ok(self.stream.write_all(&frame).await?)
     }
 
@@ -154,17 +154,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     async fn await_response(&mut self, wanted: MethodId) -> Result<Vec<u8>> {
         loop {
-            let (id, arguments) = self.method().await?;
+            let (id, arguments) = self.read_method().await?;
             if id == wanted {
                 return Ok(arguments);
             }
-            let event = self.event(id, &arguments).await?;
+            let event = self.read_event(id, &arguments).await?;
             self.events.push_back(event);
         }
     }
 
     /// Reads the next method and its arguments. A connection or channel close becomes an error.
-    async fn method(&mut self) -> Result<(MethodId, Vec<u8>)> {
+    async fn read_method(&mut self) -> Result<(MethodId, Vec<u8>)> {
         loop {
             let (kind, payload) = self.read_frame().await?;
             let Some((&[a, b, c, d], arguments)) = payload.split_first_chunk().filter(|_| kind == 1) else {
@@ -172,7 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             };
             let id = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
             if id == CLOSE || id == CHANNEL_CLOSE {
-                let (text, _) = read_short(arguments.get(2..).unwrap_or_default())?;
+                let (text, _) = read_short_string(arguments.get(2..).unwrap_or_default())?;
                 bail!("{text}");
             }
             return Ok((id, arguments.to_vec()));
@@ -181,12 +181,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     async fn read_frame(&mut self) -> Result<(u8, Vec<u8>)> {
         loop {
-            if let Some(&[kind, _, _, a, b, c, d]) = self.input.first_chunk::<HEAD_BYTES>() {
-                let end = HEAD_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
+            if let Some(&[kind, _, _, a, b, c, d]) = self.input.first_chunk::<FRAME_HEADER_BYTES>() {
+                let end = FRAME_HEADER_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
                 if self.input.len() > end {
-                    ensure!(self.input[end] == END, "a frame without its end");
+                    ensure!(self.input[end] == FRAME_END, "a frame without its end");
                     let frame: Vec<u8> = self.input.drain(..=end).collect();
-                    return Ok((kind, frame[HEAD_BYTES..end].to_vec()));
+                    return Ok((kind, frame[FRAME_HEADER_BYTES..end].to_vec()));
                 }
             }
             let read = timeout(WAIT_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
@@ -197,35 +197,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    async fn event(&mut self, id: MethodId, arguments: &[u8]) -> Result<Event> {
+    async fn read_event(&mut self, id: MethodId, arguments: &[u8]) -> Result<Event> {
         Ok(match id {
             DELIVER => {
-                let (_, rest) = read_short(arguments)?;
-                let (tag, redelivered) = read_tag(rest)?;
-                let (exchange, rest) = read_short(rest.get(9..).unwrap_or_default())?;
-                let (properties, body) = self.content().await?;
+                let (_, rest) = read_short_string(arguments)?;
+                let (tag, redelivered) = read_delivery_tag_and_flags(rest)?;
+                let (exchange, rest) = read_short_string(rest.get(9..).unwrap_or_default())?;
+                let (properties, body) = self.read_content().await?;
                 Event::Delivery(Delivery {
                     tag,
                     redelivered: redelivered & 1 == 1,
                     exchange,
-                    routing_key: read_short(rest)?.0,
+                    routing_key: read_short_string(rest)?.0,
                     properties,
                     body,
                 })
             }
             RETURN => {
-                self.content().await?;
+                self.read_content().await?;
                 Event::Returned
             }
             ACK | NACK => {
-                let (tag, bits) = read_tag(arguments)?;
+                let (tag, bits) = read_delivery_tag_and_flags(arguments)?;
                 Event::Confirm {
                     tag,
                     multiple: bits & 1 == 1,
                     is_stored: id == ACK,
                 }
             }
-            BLOCKED => Event::Blocked(read_short(arguments)?.0),
+            BLOCKED => Event::Blocked(read_short_string(arguments)?.0),
             UNBLOCKED => Event::Unblocked,
             CANCEL => Event::Cancelled,
             other => bail!("nobody asked for {other:?}"),
@@ -233,7 +233,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Reads a message's encoded properties and body.
-    pub(crate) async fn content(&mut self) -> Result<(Vec<u8>, String)> {
+    pub(crate) async fn read_content(&mut self) -> Result<(Vec<u8>, String)> {
         let (_, header) = self.read_frame().await?;
         let len = header.get(4..12).context("a header")?.try_into()?;
         let len = u64::from_be_bytes(len) as usize;
@@ -252,8 +252,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         if let Some(event) = self.events.pop_front() {
             return Ok(event);
         }
-        let (id, arguments) = self.method().await?;
-        self.event(id, &arguments).await
+        let (id, arguments) = self.read_method().await?;
+        self.read_event(id, &arguments).await
     }
 
     /// Number of buffered events that [`next`](Self::next) has not returned yet.
@@ -283,7 +283,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     ///
     /// # Errors
     /// The next event is not a delivery.
-    pub async fn delivery(&mut self) -> Result<Delivery> {
+    pub async fn next_delivery(&mut self) -> Result<Delivery> {
         match self.next().await? {
             Event::Delivery(delivery) => Ok(delivery),
             other => bail!("{other:?}"),
@@ -333,7 +333,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         declare.push(0b10);
         write_long_string(&mut declare, &table);
         let declared = self.call((50, 10), &declare, (50, 11)).await?;
-        let (_, counts) = read_short(&declared)?;
+        let (_, counts) = read_short_string(&declared)?;
         let count = counts.first_chunk().context("a count")?;
         Ok(u32::from_be_bytes(*count))
     }
@@ -342,7 +342,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     ///
     /// # Errors
     /// The broker refuses.
-    pub async fn confirm(&mut self) -> Result<()> {
+    pub async fn enable_confirms(&mut self) -> Result<()> {
         self.call((85, 10), b"\0", (85, 11)).await.map(drop)
     }
 
@@ -382,9 +382,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let mut header = b"\0\x3c\0\0".to_vec();
         header.extend((body.len() as u64).to_be_bytes());
         header.extend(properties);
-        self.frame(2, CHANNEL, &header).await?;
+        self.send_frame(2, CHANNEL, &header).await?;
         for piece in body.as_bytes().chunks(64 << 10) {
-            self.frame(3, CHANNEL, piece).await?;
+            self.send_frame(3, CHANNEL, piece).await?;
         }
         Ok(())
     }
@@ -393,7 +393,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     ///
     /// # Errors
     /// Another event arrives, or none.
-    pub async fn put(&mut self, queue: &str, body: &str) -> Result<bool> {
+    pub async fn publish_confirmed(&mut self, queue: &str, body: &str) -> Result<bool> {
         self.publish(queue, body).await?;
         match self.next().await? {
             Event::Confirm { is_stored, .. } => Ok(is_stored),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use mainstem_tests::golden::library::Library;
+use mainstem_tests::golden::library::TranscriptLibrary;
 use mainstem_tests::golden::record;
 use mainstem_tests::golden::replay::{self, ReplayTarget};
 
@@ -15,7 +15,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Command,
     /// The folder of the transcripts.
-    #[arg(long, global = true, default_value_os_t = Library::default_dir())]
+    #[arg(long, global = true, default_value_os_t = TranscriptLibrary::default_dir())]
     folder: PathBuf,
     /// Only scenarios whose `file: name` contains this.
     #[arg(long, global = true, default_value = "")]
@@ -41,7 +41,7 @@ enum Command {
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
-    let library = Library::load(&arguments.folder, &arguments.filter)?;
+    let library = TranscriptLibrary::load(&arguments.folder, &arguments.filter)?;
     match arguments.command {
         Command::Record { server } => record::record(&library, &server).map(|()| ExitCode::SUCCESS),
         Command::Replay { server, reference } => {

@@ -20,7 +20,7 @@ impl Cluster {
         for port in ports {
             cluster.add_at(port, "")?;
         }
-        cluster.become_ready().await
+        cluster.into_ready().await
     }
 
     /// Starts a seed node with no routes, then `count - 1` nodes whose only route is the seed. They may not have discovered each

@@ -15,7 +15,13 @@ impl Cluster {
     /// The node fails to start; the error includes its log.
     pub fn start_client_only(&self) -> Result<Server> {
         let port = free_ports(1)?[0];
-        let config = node_config(self.len(), port, &self.routes, &self.block, &self.config);
+        let config = node_config(
+            self.len(),
+            port,
+            &self.routes,
+            &self.extra_cluster_lines,
+            &self.config,
+        );
         Launch::nats_server(&self.program, &config)?.start()
     }
 }

@@ -2,9 +2,9 @@
 
 mod addresses;
 mod client_only;
-mod limited;
 mod node;
 mod ports;
+mod resource_limits;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ pub struct Cluster {
     /// Route URLs written to each new node's configuration.
     routes: Vec<String>,
     /// Extra lines for the `cluster` block of each configuration file. `config` holds the extra top-level lines.
-    block: String,
+    extra_cluster_lines: String,
     config: String,
 }
 
@@ -58,7 +58,7 @@ impl Cluster {
     /// # Errors
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start_with(count: usize, config: &str) -> Result<Self> {
-        Self::spawn(count, "", config)?.become_ready().await
+        Self::spawn(count, "", config)?.into_ready().await
     }
 
     /// Like [`Cluster::start_with`], running the binary `program`.
@@ -67,18 +67,18 @@ impl Cluster {
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
     pub async fn start_binary(program: &Path, count: usize, config: &str) -> Result<Self> {
         let cluster = Self::spawn_binary(program, "", &vec![config; count])?;
-        cluster.become_ready().await
+        cluster.into_ready().await
     }
 
     /// Like [`Cluster::start`], adding `block` to the `cluster` block of each configuration file.
     ///
     /// # Errors
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
-    pub async fn start_with_cluster_block(count: usize, block: &str) -> Result<Self> {
-        Self::spawn(count, block, "")?.become_ready().await
+    pub async fn start_with_cluster_block(count: usize, extra_cluster_lines: &str) -> Result<Self> {
+        Self::spawn(count, extra_cluster_lines, "")?.into_ready().await
     }
 
-    async fn become_ready(mut self) -> Result<Self> {
+    async fn into_ready(mut self) -> Result<Self> {
         let ready = async {
             self.await_ready().await?;
             self.await_voters().await
@@ -109,34 +109,34 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to start; the error includes its log.
-    pub fn spawn(count: usize, block: &str, config: &str) -> Result<Self> {
-        Self::spawn_each(block, &vec![config; count])
+    pub fn spawn(count: usize, extra_cluster_lines: &str, config: &str) -> Result<Self> {
+        Self::spawn_each(extra_cluster_lines, &vec![config; count])
     }
 
     /// Like [`Cluster::spawn`], with one node per entry of `configs`. Nodes [added](Cluster::add) later use the first entry.
     ///
     /// # Errors
     /// A node fails to start; the error includes its log.
-    pub fn spawn_each(block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
-        Self::spawn_binary(&binaries::broker()?, block, configs)
+    pub fn spawn_each(extra_cluster_lines: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
+        Self::spawn_binary(&binaries::broker()?, extra_cluster_lines, configs)
     }
 
-    fn spawn_binary(program: &Path, block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
+    fn spawn_binary(program: &Path, extra_cluster_lines: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
         let ports = free_ports(configs.len())?;
         let config = configs.first().map_or("", AsRef::as_ref);
-        let mut cluster = Self::empty(program, routes(&ports), block, config);
+        let mut cluster = Self::empty(program, routes(&ports), extra_cluster_lines, config);
         for (port, config) in ports.into_iter().zip(configs) {
             cluster.add_at(port, config.as_ref())?;
         }
         Ok(cluster)
     }
 
-    fn empty(program: &Path, routes: Vec<String>, block: &str, config: &str) -> Self {
+    fn empty(program: &Path, routes: Vec<String>, extra_cluster_lines: &str, config: &str) -> Self {
         Self {
             program: program.to_owned(),
             nodes: Vec::new(),
             routes,
-            block: block.to_owned(),
+            extra_cluster_lines: extra_cluster_lines.to_owned(),
             config: config.to_owned(),
         }
     }
@@ -153,7 +153,7 @@ impl Cluster {
 
     fn add_at(&mut self, port: u16, config: &str) -> Result<usize> {
         let number = self.nodes.len();
-        let config = node_config(number, port, &self.routes, &self.block, config);
+        let config = node_config(number, port, &self.routes, &self.extra_cluster_lines, config);
         self.nodes
             .push(Node::new(start_node(&self.program, &config)?, port));
         Ok(number)

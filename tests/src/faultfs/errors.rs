@@ -6,7 +6,7 @@ use anyhow::Result;
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::library;
+use super::preload_library;
 use crate::binaries;
 
 /// Controls I/O error injection for a broker process. Dropping it removes the rule file.
@@ -24,9 +24,9 @@ impl ErrorInjector {
     ///
     /// # Errors
     /// The C compiler is missing or fails.
-    pub fn program(&self) -> Result<PathBuf> {
+    pub fn write_wrapper_script(&self) -> Result<PathBuf> {
         let program = self.0.path().join("mainstem");
-        let (library, broker) = (library("errors")?, binaries::broker()?);
+        let (library, broker) = (preload_library("errors")?, binaries::broker()?);
         let script = format!(
             "#!/bin/sh\nexport LD_PRELOAD='{}' ERRORS_ROOT=/ ERRORS_ORDER='{}'\nexec '{}' \"$@\"\n",
             library.display(),

@@ -11,7 +11,7 @@ pub enum FileOp {
         inode: u64,
         offset: u64,
         old_size: u64,
-        old: Vec<u8>,
+        old_bytes: Vec<u8>,
     },
     /// `removed` holds the bytes that followed the new end of the file.
     Truncate {
@@ -37,11 +37,11 @@ pub enum FileOp {
     },
     SyncFile {
         inode: u64,
-        upto: u64,
+        last_synced_record: u64,
     },
     SyncDir {
         path: PathBuf,
-        upto: u64,
+        last_synced_record: u64,
     },
 }
 
@@ -90,7 +90,7 @@ fn parse(mut bytes: &[u8]) -> Result<Record> {
             inode,
             offset: a,
             old_size: b,
-            old: rest,
+            old_bytes: rest,
         },
         b'T' => FileOp::Truncate {
             inode,
@@ -106,8 +106,14 @@ fn parse(mut bytes: &[u8]) -> Result<Record> {
             replaced: (a != 0).then_some(a),
         },
         b'M' => FileOp::CreateDir { path: one },
-        b'S' => FileOp::SyncFile { inode, upto: a },
-        b'D' => FileOp::SyncDir { path: one, upto: a },
+        b'S' => FileOp::SyncFile {
+            inode,
+            last_synced_record: a,
+        },
+        b'D' => FileOp::SyncDir {
+            path: one,
+            last_synced_record: a,
+        },
         kind => bail!("unknown kind {kind}"),
     };
     Ok(Record { number, op })

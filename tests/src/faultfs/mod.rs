@@ -20,23 +20,23 @@ pub use undo::{Loss, LossStats};
 
 /// Power-failure simulator for one process's directory. The undo log is stored outside that directory.
 #[derive(Debug)]
-pub struct Power {
+pub struct PowerFailureSimulator {
     watched: PathBuf,
     journal: PathBuf,
     /// Marker file. While it exists, fsync reports success without making anything durable.
     fake_sync_marker: PathBuf,
 }
 
-impl Power {
+impl PowerFailureSimulator {
     /// Watches `dir`, creating it if needed. `journal_parent` holds the undo log and must be on the same file system.
     ///
     /// # Errors
     /// The directories cannot be created.
-    pub fn new(dir: &Path, journal_parent: &Path) -> Result<Power> {
+    pub fn new(dir: &Path, journal_parent: &Path) -> Result<PowerFailureSimulator> {
         let journal = journal_parent.join("faultfs");
         std::fs::create_dir_all(dir)?;
         std::fs::create_dir_all(&journal)?;
-        Ok(Power {
+        Ok(PowerFailureSimulator {
             watched: dir.to_path_buf(),
             journal,
             fake_sync_marker: journal_parent.join("faultfs.lie"),
@@ -49,7 +49,7 @@ impl Power {
     /// The C compiler is missing or fails.
     pub fn environment(&self) -> Result<[(&'static str, PathBuf); 4]> {
         Ok([
-            ("LD_PRELOAD", library("faultfs")?),
+            ("LD_PRELOAD", preload_library("faultfs")?),
             ("FAULTFS_ROOT", self.watched.clone()),
             ("FAULTFS_JOURNAL", self.journal.clone()),
             ("FAULTFS_LIE", self.fake_sync_marker.clone()),
@@ -68,7 +68,7 @@ impl Power {
     ///
     /// # Errors
     /// The undo log cannot be read, or a file cannot be modified.
-    pub fn fail(&self, loss: Loss, random: &mut Random) -> Result<LossStats> {
+    pub fn simulate_failure(&self, loss: Loss, random: &mut Random) -> Result<LossStats> {
         let records = journal::read(&self.journal.join("journal"))?;
         let lost = undo::undo(&self.journal, &records, loss, random)?;
         self.reset_journal()?;
@@ -90,7 +90,7 @@ impl Power {
 ///
 /// # Errors
 /// Compilation fails.
-pub fn library(name: &'static str) -> Result<PathBuf> {
+pub fn preload_library(name: &'static str) -> Result<PathBuf> {
     static BUILT: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut built = BUILT.lock();
     if let Some(library) = built.get(name) {

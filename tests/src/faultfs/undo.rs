@@ -11,7 +11,7 @@ use super::journal::{FileOp, Record};
 use crate::random::Random;
 
 /// Sector size in bytes. A sector is written atomically.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// Extent of data loss in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,12 +30,12 @@ pub struct LossStats {
     pub files: u64,
     pub bytes: u64,
     /// Creations, renames and removals rolled back because their directory was not synced.
-    pub names: u64,
+    pub directory_changes: u64,
 }
 
 /// Rolls back the unsynced operations in `records`. The directory `links` holds a hard link to each file, named by inode.
 pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -> Result<LossStats> {
-    let synced = Synced::from_records(records);
+    let synced = SyncedRecords::from_records(records);
     let mut lost = LossStats::default();
     for (inode, ops) in unsynced_data(records, &synced) {
         let link = links.join(format!("f.{inode}"));
@@ -45,35 +45,41 @@ pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -
         lost.files += u64::from(bytes > 0);
         lost.bytes += bytes;
     }
-    let names = unsynced_names(records, &synced);
+    let names = unsynced_directory_changes(records, &synced);
     let kept = match loss {
         Loss::Everything => 0,
         // File systems journal directory changes in order, so the surviving ones form a prefix.
         Loss::Some => random.within(0..names.len() as u64 + 1) as usize,
     };
     for op in names[kept..].iter().rev() {
-        undo_name(links, op)?;
-        lost.names += 1;
+        undo_directory_change(links, op)?;
+        lost.directory_changes += 1;
     }
     Ok(lost)
 }
 
 /// Number of the last durable record for each file and directory.
-struct Synced<'a> {
+struct SyncedRecords<'a> {
     files: HashMap<u64, u64>,
     dirs: HashMap<&'a Path, u64>,
 }
 
-impl<'a> Synced<'a> {
-    fn from_records(records: &'a [Record]) -> Synced<'a> {
-        let mut synced = Synced {
+impl<'a> SyncedRecords<'a> {
+    fn from_records(records: &'a [Record]) -> SyncedRecords<'a> {
+        let mut synced = SyncedRecords {
             files: HashMap::new(),
             dirs: HashMap::new(),
         };
         for record in records {
             let (last, upto) = match &record.op {
-                FileOp::SyncFile { inode, upto } => (synced.files.entry(*inode).or_default(), *upto),
-                FileOp::SyncDir { path, upto } => (synced.dirs.entry(path).or_default(), *upto),
+                FileOp::SyncFile {
+                    inode,
+                    last_synced_record: upto,
+                } => (synced.files.entry(*inode).or_default(), *upto),
+                FileOp::SyncDir {
+                    path,
+                    last_synced_record: upto,
+                } => (synced.dirs.entry(path).or_default(), *upto),
                 _ => continue,
             };
             *last = upto.max(*last);
@@ -85,13 +91,13 @@ impl<'a> Synced<'a> {
         self.files.get(&inode).is_some_and(|upto| number <= *upto)
     }
 
-    fn is_name_durable(&self, path: &Path, number: u64) -> bool {
+    fn is_directory_change_durable(&self, path: &Path, number: u64) -> bool {
         let dir = path.parent().unwrap_or(path);
         self.dirs.get(dir).is_some_and(|upto| number <= *upto)
     }
 }
 
-fn unsynced_data<'a>(records: &'a [Record], synced: &Synced) -> BTreeMap<u64, Vec<&'a FileOp>> {
+fn unsynced_data<'a>(records: &'a [Record], synced: &SyncedRecords) -> BTreeMap<u64, Vec<&'a FileOp>> {
     let mut files: BTreeMap<u64, Vec<&FileOp>> = BTreeMap::new();
     for record in records {
         if let FileOp::Write { inode, .. } | FileOp::Truncate { inode, .. } = &record.op
@@ -103,12 +109,12 @@ fn unsynced_data<'a>(records: &'a [Record], synced: &Synced) -> BTreeMap<u64, Ve
     files
 }
 
-fn unsynced_names<'a>(records: &'a [Record], synced: &Synced) -> Vec<&'a FileOp> {
+fn unsynced_directory_changes<'a>(records: &'a [Record], synced: &SyncedRecords) -> Vec<&'a FileOp> {
     let is_unsynced = |record: &&Record| match &record.op {
         FileOp::Create { path } | FileOp::Unlink { path, .. } | FileOp::CreateDir { path } => {
-            !synced.is_name_durable(path, record.number)
+            !synced.is_directory_change_durable(path, record.number)
         }
-        FileOp::Rename { to, .. } => !synced.is_name_durable(to, record.number),
+        FileOp::Rename { to, .. } => !synced.is_directory_change_durable(to, record.number),
         _ => false,
     };
     records
@@ -141,13 +147,13 @@ fn undo_data(file: &File, ops: &[&FileOp], loss: Loss, random: &mut Random) -> R
         restore(file, op)?;
     }
     for (sector, bytes) in keep.iter().zip(&new) {
-        file.write_all_at(bytes, sector * SECTOR)?;
+        file.write_all_at(bytes, sector * SECTOR_BYTES)?;
     }
     if loss == Loss::Some && random.chance(50) {
         // The new size can reach the disk before the data, in which case the missing data reads as zeros.
         file.set_len(written_size)?;
     }
-    Ok((sectors.len() - keep.len()) as u64 * SECTOR)
+    Ok((sectors.len() - keep.len()) as u64 * SECTOR_BYTES)
 }
 
 /// Returns the sectors modified since the file was last synced.
@@ -160,26 +166,30 @@ fn dirty_sectors(ops: &[&FileOp], written_size: u64) -> BTreeSet<u64> {
             _ => continue,
         };
         let to = match op {
-            FileOp::Write { offset, old, .. } => offset + old.len() as u64,
+            FileOp::Write {
+                offset,
+                old_bytes: old,
+                ..
+            } => offset + old.len() as u64,
             FileOp::Truncate { removed, .. } => from + removed.len() as u64,
             _ => continue,
         };
-        sectors.extend(from / SECTOR..to.div_ceil(SECTOR).max(from / SECTOR));
-        if matches!(op, FileOp::Write { offset, old_size, old, .. } if offset + old.len() as u64 >= *old_size)
+        sectors.extend(from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES).max(from / SECTOR_BYTES));
+        if matches!(op, FileOp::Write { offset, old_size, old_bytes: old, .. } if offset + old.len() as u64 >= *old_size)
         {
             // The write extended the file, so everything from there to the end is new.
-            sectors.extend(from / SECTOR..written_size.div_ceil(SECTOR));
+            sectors.extend(from / SECTOR_BYTES..written_size.div_ceil(SECTOR_BYTES));
         }
     }
-    sectors.retain(|sector| sector * SECTOR < written_size);
+    sectors.retain(|sector| sector * SECTOR_BYTES < written_size);
     sectors
 }
 
 fn read_sector(file: &File, sector: u64) -> Result<Vec<u8>> {
-    let mut bytes = vec![0; SECTOR as usize];
+    let mut bytes = vec![0; SECTOR_BYTES as usize];
     let mut got = 0;
     while got < bytes.len() {
-        match file.read_at(&mut bytes[got..], sector * SECTOR + got as u64)? {
+        match file.read_at(&mut bytes[got..], sector * SECTOR_BYTES + got as u64)? {
             0 => break,
             count => got += count,
         }
@@ -193,7 +203,7 @@ fn restore(file: &File, op: &FileOp) -> Result<()> {
         FileOp::Write {
             offset,
             old_size,
-            old,
+            old_bytes: old,
             ..
         } => {
             file.write_all_at(old, *offset)?;
@@ -213,7 +223,7 @@ fn restore(file: &File, op: &FileOp) -> Result<()> {
     Ok(())
 }
 
-fn undo_name(links: &Path, op: &FileOp) -> Result<()> {
+fn undo_directory_change(links: &Path, op: &FileOp) -> Result<()> {
     let link = |inode: u64| -> PathBuf { links.join(format!("f.{inode}")) };
     // A missing path was either removed by a surviving operation, or never created because the process was killed first.
     match op {

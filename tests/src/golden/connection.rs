@@ -39,7 +39,7 @@ pub struct Connection {
     split: WriteSplit,
     nonce: String,
     /// The server's initial INFO, in transcript form.
-    pub greeting: String,
+    pub initial_info: String,
 }
 
 impl Connection {
@@ -57,7 +57,7 @@ impl Connection {
             buffer: Vec::new(),
             split,
             nonce: String::new(),
-            greeting: String::new(),
+            initial_info: String::new(),
         };
         let first = connection.receive()?;
         let Incoming::Message(bytes) = &first else {
@@ -69,7 +69,7 @@ impl Connection {
             .and_then(|nonce| nonce.as_str())
             .unwrap_or_default()
             .to_owned();
-        connection.greeting = server_message::describe(bytes, address.port());
+        connection.initial_info = server_message::describe(bytes, address.port());
         Ok(connection)
     }
 

@@ -15,7 +15,7 @@ use crate::server::{Launch, Server};
 const WORKERS: usize = 8;
 
 #[derive(Debug)]
-pub struct Library {
+pub struct TranscriptLibrary {
     dir: PathBuf,
     pub files: Vec<File>,
 }
@@ -27,7 +27,7 @@ pub struct File {
     pub scenarios: Vec<Scenario>,
 }
 
-impl Library {
+impl TranscriptLibrary {
     /// Returns the directory of this repository's transcripts.
     #[must_use]
     pub fn default_dir() -> PathBuf {
@@ -87,7 +87,10 @@ impl Library {
     }
 
     /// Runs `job` on all scenarios concurrently. Returns the results sorted by file and scenario name.
-    pub fn map<T: Send>(&self, job: impl Fn(&File, &Scenario) -> T + Sync) -> Vec<(&File, &Scenario, T)> {
+    pub fn run_scenarios<T: Send>(
+        &self,
+        job: impl Fn(&File, &Scenario) -> T + Sync,
+    ) -> Vec<(&File, &Scenario, T)> {
         let all: Vec<_> = self
             .files
             .iter()

@@ -11,7 +11,7 @@ use super::escape::escape;
 const MIN_TIMESTAMP_NS: u64 = 1_577_836_800_000_000_000;
 
 /// Prefix of an error whose remaining text depends on the server's JSON library.
-const BAD_JSON: &str = "invalid JSON: ";
+const INVALID_JSON_PREFIX: &str = "invalid JSON: ";
 
 /// Renders a MSG or HMSG as a masked transcript line; `None` for any other message.
 #[must_use]
@@ -69,7 +69,7 @@ fn mask(value: &mut Value) {
                 match value.as_str() {
                     Some(text)
                         if matches!(name.as_str(), "id" | "pinned_id" | "pinned_client_id")
-                            && is_generated(text) =>
+                            && is_generated_id(text) =>
                     {
                         *value = "<id>".into()
                     }
@@ -83,8 +83,8 @@ fn mask(value: &mut Value) {
         }
         Value::Array(values) => values.iter_mut().for_each(mask),
         Value::String(text) => {
-            if text.starts_with(BAD_JSON) {
-                *text = format!("{BAD_JSON}<detail>");
+            if text.starts_with(INVALID_JSON_PREFIX) {
+                *text = format!("{INVALID_JSON_PREFIX}<detail>");
             } else if let Some(word) = placeholder(text) {
                 *text = word.to_owned();
             }
@@ -103,7 +103,7 @@ fn is_unlimited(number: &serde_json::Number) -> bool {
     number.as_u64().is_none_or(|number| number >= u64::MAX / 4)
 }
 
-fn is_generated(text: &str) -> bool {
+fn is_generated_id(text: &str) -> bool {
     text.len() == 22 && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
@@ -115,14 +115,14 @@ fn placeholder(text: &str) -> Option<&'static str> {
         "0001-01-01T00:00:00Z" => None,
         _ if is_time => Some("<time>"),
         _ if text.starts_with("2.14.") => Some("<2.14.x>"),
-        _ if is_ns(text) => Some("<ns>"),
+        _ if is_timestamp_ns(text) => Some("<ns>"),
         _ if text.starts_with("$JS.SNAPSHOT.RESTORE.") => Some("$JS.SNAPSHOT.RESTORE.<id>"),
         _ if text.len() == 56 && text.starts_with('N') => Some("<server>"),
         _ => None,
     }
 }
 
-fn is_ns(text: &str) -> bool {
+fn is_timestamp_ns(text: &str) -> bool {
     text.len() == 19 && text.parse::<u64>().is_ok_and(|number| number >= MIN_TIMESTAMP_NS)
 }
 
@@ -137,7 +137,7 @@ fn mask_headers(block: &str) -> String {
     let lines: Vec<String> = block
         .split("\\r\\n")
         .map(|line| match line.strip_prefix("Nats-Pin-Id: ") {
-            Some(id) if is_generated(id) => "Nats-Pin-Id: <id>".to_owned(),
+            Some(id) if is_generated_id(id) => "Nats-Pin-Id: <id>".to_owned(),
             _ => mask_tokens(line, ' '),
         })
         .collect();

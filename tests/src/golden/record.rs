@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 
 use super::connection::WriteSplit;
-use super::library::Library;
+use super::library::TranscriptLibrary;
 use super::run::{TIMED_OUT, run};
 use super::script::{self, Scenario};
 
@@ -17,10 +17,12 @@ type Recording = BTreeMap<usize, (String, Vec<String>)>;
 ///
 /// # Errors
 /// A scenario fails to run or a read times out. No file is written in that case.
-pub fn record(library: &Library, program: &Path) -> Result<()> {
+pub fn record(library: &TranscriptLibrary, program: &Path) -> Result<()> {
     let mut files: BTreeMap<&Path, Recording> = BTreeMap::new();
     let mut errors = String::new();
-    for (file, scenario, recording) in library.map(|_, scenario| record_one(library, program, scenario)) {
+    for (file, scenario, recording) in
+        library.run_scenarios(|_, scenario| record_one(library, program, scenario))
+    {
         match recording {
             Ok(recording) => files.entry(&file.path).or_default().extend(recording),
             Err(error) => errors.push_str(&format!("\n{}: {}: {error:#}", file.name(), scenario.name)),
@@ -35,7 +37,7 @@ pub fn record(library: &Library, program: &Path) -> Result<()> {
     Ok(())
 }
 
-fn record_one(library: &Library, program: &Path, scenario: &Scenario) -> Result<Recording> {
+fn record_one(library: &TranscriptLibrary, program: &Path, scenario: &Scenario) -> Result<Recording> {
     let server = library.start_server(program, scenario)?;
     let mut recording = Recording::new();
     run(

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::connection::WriteSplit;
-use super::library::Library;
+use super::library::TranscriptLibrary;
 use super::run::run;
 use super::script::{Scenario, Step};
 
@@ -18,11 +18,11 @@ const LOG_LINES: usize = 12;
 pub struct Report {
     pub scenarios: usize,
     /// Number of scenarios that match when each step is one write.
-    pub whole: usize,
+    pub matched_whole: usize,
     /// Number of scenarios that match when each byte is one write.
-    pub bytewise: usize,
+    pub matched_bytewise: usize,
     /// Number of scenarios whose byte-by-byte replay was skipped because they are marked `varies`.
-    pub varying: usize,
+    pub skipped_bytewise: usize,
     mismatches: Vec<String>,
 }
 
@@ -40,8 +40,8 @@ impl fmt::Display for Report {
         }
         let Self {
             scenarios,
-            whole,
-            bytewise,
+            matched_whole: whole,
+            matched_bytewise: bytewise,
             ..
         } = self;
         write!(
@@ -61,10 +61,10 @@ pub enum ReplayTarget {
 }
 
 /// Runs all scenarios against `program`, once with one write per step and once byte by byte.
-pub fn replay(library: &Library, program: &Path, target: ReplayTarget) -> Report {
+pub fn replay(library: &TranscriptLibrary, program: &Path, target: ReplayTarget) -> Report {
     let mut report = Report::default();
-    let skips = |scenario: &Scenario| scenario.varies && target == ReplayTarget::Reference;
-    let results = library.map(|_, scenario| {
+    let skips = |scenario: &Scenario| scenario.varies_with_write_split && target == ReplayTarget::Reference;
+    let results = library.run_scenarios(|_, scenario| {
         let whole = replay_one(library, program, scenario, WriteSplit::Whole);
         let bytewise = (!skips(scenario)).then(|| replay_one(library, program, scenario, WriteSplit::Bytes));
         (whole, bytewise)
@@ -82,15 +82,20 @@ pub fn replay(library: &Library, program: &Path, target: ReplayTarget) -> Report
         let varying = usize::from(bytewise.is_none());
         let bytewise = bytewise.map_or(0, |result| count(result, " (one byte at a time)"));
         report.scenarios += 1;
-        report.whole += whole;
-        report.bytewise += bytewise;
-        report.varying += varying;
+        report.matched_whole += whole;
+        report.matched_bytewise += bytewise;
+        report.skipped_bytewise += varying;
     }
     report
 }
 
 /// Replays one scenario, returning any mismatch as the error.
-fn replay_one(library: &Library, program: &Path, scenario: &Scenario, split: WriteSplit) -> Result<()> {
+fn replay_one(
+    library: &TranscriptLibrary,
+    program: &Path,
+    scenario: &Scenario,
+    split: WriteSplit,
+) -> Result<()> {
     let server = library.start_server(program, scenario)?;
     let mut mismatch = None;
     let ran = run(scenario, server.nats_address()?, split, |step, read| {

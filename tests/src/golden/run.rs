@@ -62,7 +62,7 @@ impl Run {
             }
             Action::Close => drop(self.connections.remove(&step.connection).context("is not open")?),
             Action::Send(template) => self.connection(step)?.send(template)?,
-            Action::Info => return Ok(vec![self.connection(step)?.greeting.clone()]),
+            Action::Info => return Ok(vec![self.connection(step)?.initial_info.clone()]),
             Action::Ping { pongs } => {
                 self.connection(step)?.send_bytes(b"PING\r\n");
                 let is_pong = |message: &&String| *message == "PONG\\r\\n";

@@ -13,7 +13,7 @@ pub struct Scenario {
     pub profile: String,
     /// Set if nats-server responds differently when the input arrives in several reads. Its response to one write per step is
     /// then the reference for both replay modes.
-    pub varies: bool,
+    pub varies_with_write_split: bool,
     /// Includes the server's PINGs in the transcript. By default they are skipped, because on a slow machine one can arrive at
     /// any point.
     pub shows_pings: bool,
@@ -132,7 +132,7 @@ fn parse_line(number: usize, line: &str, scenarios: &mut Vec<Scenario>) -> Resul
 fn parse_header(key: &str, value: &str, scenario: &mut Scenario) -> Result<()> {
     match key {
         "server" => scenario.profile = value.to_owned(),
-        "varies" => scenario.varies = true,
+        "varies" => scenario.varies_with_write_split = true,
         "answers" => scenario.masks_responses = value == "masked",
         "pings" => scenario.shows_pings = value == "shown",
         _ => bail!("unknown header"),

@@ -40,7 +40,7 @@ impl Message {
     ///
     /// # Errors
     /// The message is not a consumer delivery.
-    pub fn delivery(&self, part: usize) -> Result<u64> {
+    pub fn ack_subject_field(&self, part: usize) -> Result<u64> {
         let mut parts = self.reply.split('.').skip(2);
         let part = parts
             .nth(part)
@@ -52,19 +52,19 @@ impl Message {
     ///
     /// # Errors
     /// The message is not a consumer delivery.
-    pub fn deliveries(&self) -> Result<u64> {
-        self.delivery(2)
+    pub fn delivery_count(&self) -> Result<u64> {
+        self.ack_subject_field(2)
     }
 }
 
 /// Returns the payloads as text.
 #[must_use]
-pub fn texts(messages: &[Message]) -> Vec<String> {
+pub fn payload_texts(messages: &[Message]) -> Vec<String> {
     messages.iter().map(Message::text).collect()
 }
 
 /// Formats numbers like the payloads that [`super::Api::fill`] publishes.
 #[must_use]
-pub fn numbers(range: impl IntoIterator<Item = u64>) -> Vec<String> {
+pub fn numbered_payloads(range: impl IntoIterator<Item = u64>) -> Vec<String> {
     range.into_iter().map(|number| number.to_string()).collect()
 }

@@ -18,7 +18,7 @@ use crate::server::{Launch, Server};
 use crate::wire::{Frame, Message, WAIT_TIMEOUT, Wire};
 
 pub use body::{consumer_config, encode_publish, stream_config};
-pub use message::{numbers, texts};
+pub use message::{numbered_payloads, payload_texts};
 
 /// Subscription ID of the response inbox.
 const RESPONSE_SID: &str = "1";
@@ -130,7 +130,7 @@ impl Api {
     /// # Errors
     /// The wait times out, or the server sends `-ERR`.
     pub async fn await_response(&mut self, reply: &str) -> Result<Message> {
-        self.take(
+        self.receive_matching(
             |message| message.sid == RESPONSE_SID && message.subject == reply,
             WAIT_TIMEOUT,
         )
@@ -248,7 +248,7 @@ impl Api {
     ///
     /// # Errors
     /// The stream refuses the message.
-    pub async fn stored(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<u64> {
+    pub async fn publish_stored(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<u64> {
         let ack = self.put(subject, &[], payload).await?;
         ack["seq"].as_u64().with_context(|| ack.to_string())
     }
@@ -343,7 +343,7 @@ impl Api {
         for message in &messages {
             self.request(&message.reply, &[], b"+ACK").await?;
         }
-        Ok(texts(&messages))
+        Ok(payload_texts(&messages))
     }
 
     /// Publishes without a reply subject.
@@ -376,7 +376,7 @@ impl Api {
     /// # Errors
     /// The server sends `-ERR` or closes the connection.
     pub async fn next_within(&mut self, sid: &str, limit: Duration) -> Result<Option<Message>> {
-        self.take(|message| message.sid == sid, limit).await
+        self.receive_matching(|message| message.sid == sid, limit).await
     }
 
     /// Waits until the server has processed everything sent so far.
@@ -389,7 +389,11 @@ impl Api {
         Ok(())
     }
 
-    async fn take(&mut self, wanted: impl Fn(&Message) -> bool, limit: Duration) -> Result<Option<Message>> {
+    async fn receive_matching(
+        &mut self,
+        wanted: impl Fn(&Message) -> bool,
+        limit: Duration,
+    ) -> Result<Option<Message>> {
         if let Some(position) = self.buffered.iter().position(&wanted) {
             return Ok(self.buffered.remove(position));
         }

@@ -114,7 +114,7 @@ impl Broker {
     ///
     /// # Errors
     /// The broker fails to restart.
-    pub fn crash(&mut self) -> Result<()> {
+    pub fn kill_and_restart(&mut self) -> Result<()> {
         let signal = if self.reference_port.is_some() {
             Signal::TERM
         } else {

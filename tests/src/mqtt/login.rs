@@ -145,7 +145,7 @@ impl Login {
     ///
     /// # Errors
     /// The server accepts the client, or keeps the connection open.
-    pub async fn refused(&self, address: SocketAddr) -> Result<u8> {
+    pub async fn expect_refusal(&self, address: SocketAddr) -> Result<u8> {
         let mut wire = Wire::open(address, self.version).await?;
         wire.send(self.encode()).await?;
         let packet = wire.packet().await?;

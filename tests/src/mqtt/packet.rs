@@ -20,7 +20,7 @@ pub enum Packet {
         code: u8,
     },
     /// SUBACK (9) or UNSUBACK (11). Before MQTT 5, UNSUBACK has no reason codes.
-    Codes {
+    SubscriptionAck {
         kind: u8,
         packet_id: u16,
         codes: Vec<u8>,
@@ -100,7 +100,7 @@ impl Publish {
         ensure!(qos < 3, "QoS 3");
         Ok(Self {
             topic: reader.text()?,
-            packet_id: if qos > 0 { reader.short()? } else { 0 },
+            packet_id: if qos > 0 { reader.read_u16()? } else { 0 },
             properties: reader.properties(version)?,
             payload: reader.0.to_vec(),
             qos,
@@ -126,8 +126,8 @@ impl Packet {
             },
             3 => return Publish::decode(flags, reader, version).map(Self::Publish),
             4..=7 => {
-                let packet_id = reader.short()?;
-                let (code, _) = reader.reason(version)?;
+                let packet_id = reader.read_u16()?;
+                let (code, _) = reader.read_reason_and_properties(version)?;
                 Self::Ack {
                     kind,
                     packet_id,
@@ -135,10 +135,10 @@ impl Packet {
                 }
             }
             9 | 11 => {
-                let packet_id = reader.short()?;
+                let packet_id = reader.read_u16()?;
                 reader.properties(version)?;
                 let codes = std::mem::take(&mut reader.0).to_vec();
-                Self::Codes {
+                Self::SubscriptionAck {
                     kind,
                     packet_id,
                     codes,
@@ -147,7 +147,7 @@ impl Packet {
             13 => Self::Pong,
             14 | 15 => {
                 ensure!(version == Version::V5, "packet {kind} before MQTT 5");
-                let (code, properties) = reader.reason(version)?;
+                let (code, properties) = reader.read_reason_and_properties(version)?;
                 match kind {
                     14 => Self::Disconnect { code, properties },
                     _ => Self::Auth { code, properties },
@@ -164,7 +164,7 @@ impl Packet {
 #[must_use]
 pub fn frame(first: u8, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![first];
-    put_length(&mut bytes, body.len());
+    write_var_int(&mut bytes, body.len());
     bytes.extend(body);
     bytes
 }
@@ -177,7 +177,7 @@ pub fn text(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     [&length.to_be_bytes(), &bytes[..length.into()]].concat()
 }
 
-pub(super) fn put_length(bytes: &mut Vec<u8>, mut length: usize) {
+pub(super) fn write_var_int(bytes: &mut Vec<u8>, mut length: usize) {
     while length > 0x7F {
         bytes.push(0x80 | (length & 0x7F) as u8);
         length >>= 7;
@@ -202,11 +202,11 @@ impl<'a> Reader<'a> {
         Ok(self.take(1)?[0])
     }
 
-    fn short(&mut self) -> Result<u16> {
+    fn read_u16(&mut self) -> Result<u16> {
         Ok(u16::from_be_bytes([self.byte()?, self.byte()?]))
     }
 
-    pub(super) fn length(&mut self) -> Result<usize> {
+    pub(super) fn read_var_int(&mut self) -> Result<usize> {
         let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let byte = self.byte()?;
@@ -219,7 +219,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8]> {
-        let length = self.short()?;
+        let length = self.read_u16()?;
         self.take(length.into())
     }
 
@@ -235,7 +235,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a reason code and properties, either of which may be omitted at the end of a packet.
-    fn reason(&mut self, version: Version) -> Result<(u8, Properties)> {
+    fn read_reason_and_properties(&mut self, version: Version) -> Result<(u8, Properties)> {
         if version < Version::V5 || self.0.is_empty() {
             return Ok((0, Properties::default()));
         }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 
-use super::packet::{Reader, put_length, text};
+use super::packet::{Reader, text, write_var_int};
 
 /// Property identifiers, named as in the specification.
 pub mod id {
@@ -99,7 +99,7 @@ impl Properties {
             all.push(*id);
             match value {
                 Value::Number(number) => match number_width(*id) {
-                    0 => put_length(&mut all, *number as usize),
+                    0 => write_var_int(&mut all, *number as usize),
                     width => all.extend(&number.to_be_bytes()[4 - width..]),
                 },
                 Value::Bytes(bytes) => all.extend(text(bytes)),
@@ -107,13 +107,13 @@ impl Properties {
             }
         }
         let mut encoded = Vec::new();
-        put_length(&mut encoded, all.len());
+        write_var_int(&mut encoded, all.len());
         encoded.extend(all);
         encoded
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self> {
-        let length = reader.length()?;
+        let length = reader.read_var_int()?;
         let mut reader = Reader(reader.take(length)?);
         let mut properties = Self::default();
         while !reader.0.is_empty() {
@@ -125,7 +125,7 @@ impl Properties {
                 id::USER_PROPERTY => Value::Pair(reader.text()?, reader.text()?),
                 0x01 | 0x02 | 0x0B | 0x11 | 0x13 | 0x17..=0x19 | 0x21..=0x25 | 0x27..=0x2A => {
                     Value::Number(match number_width(id) {
-                        0 => u32::try_from(reader.length()?)?,
+                        0 => u32::try_from(reader.read_var_int()?)?,
                         width => reader
                             .take(width)?
                             .iter()

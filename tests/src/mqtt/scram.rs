@@ -10,8 +10,8 @@ use super::{Login, Packet, Wire, frame, id};
 use crate::mqtt::Properties;
 
 pub const METHOD: &str = "SCRAM-SHA-256";
-const HEADER: &str = "n,,";
-const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
+const GS2_HEADER: &str = "n,,";
+const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 
 /// AUTH reason code "Continue authentication".
 pub const CONTINUE: u8 = 0x18;
@@ -37,7 +37,7 @@ impl Scram {
     /// Returns the client-first message, for CONNECT or AUTH.
     #[must_use]
     pub fn client_first(&self) -> String {
-        format!("{HEADER}n={},r={NONCE}", self.user)
+        format!("{GS2_HEADER}n={},r={CLIENT_NONCE}", self.user)
     }
 
     /// Computes the client-final message for a challenge, and the server-final message to expect in return.
@@ -49,7 +49,7 @@ impl Scram {
         let field = |index: usize, key: &str| fields.get(index).and_then(|field| field.strip_prefix(key));
         let nonce = field(0, "r=").context("no nonce")?;
         ensure!(
-            nonce.len() > NONCE.len() && nonce.starts_with(NONCE),
+            nonce.len() > CLIENT_NONCE.len() && nonce.starts_with(CLIENT_NONCE),
             "{challenge}"
         );
         let salt = BASE64.decode(field(1, "s=").context("no salt")?.as_bytes())?;
@@ -65,8 +65,8 @@ impl Scram {
         let mac = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
         let client_key = mac(&salted, b"Client Key");
         let stored_key = digest::digest(&digest::SHA256, client_key.as_ref());
-        let without_proof = format!("c={},r={nonce}", BASE64.encode(HEADER.as_bytes()));
-        let auth_message = format!("n={},r={NONCE},{challenge},{without_proof}", self.user);
+        let without_proof = format!("c={},r={nonce}", BASE64.encode(GS2_HEADER.as_bytes()));
+        let auth_message = format!("n={},r={CLIENT_NONCE},{challenge},{without_proof}", self.user);
         let signature = mac(stored_key.as_ref(), auth_message.as_bytes());
         let pairs = client_key.as_ref().iter().zip(signature.as_ref());
         let proof: Vec<u8> = pairs.map(|(a, b)| a ^ b).collect();
@@ -89,15 +89,15 @@ impl Scram {
     /// # Errors
     /// No challenge arrives.
     pub async fn respond(&self, wire: &mut Wire) -> Result<String> {
-        let (proof, server_final) = self.prove(&challenge(wire).await?)?;
-        wire.send(auth(CONTINUE, METHOD, &proof)).await?;
+        let (proof, server_final) = self.prove(&read_challenge(wire).await?)?;
+        wire.send(encode_auth(CONTINUE, METHOD, &proof)).await?;
         Ok(server_final)
     }
 }
 
 /// Encodes an AUTH packet, omitting Authentication Data if `data` is empty.
 #[must_use]
-pub fn auth(code: u8, method: &str, data: &str) -> Vec<u8> {
+pub fn encode_auth(code: u8, method: &str, data: &str) -> Vec<u8> {
     let mut properties = Properties::default().with(id::AUTH_METHOD, method);
     if !data.is_empty() {
         properties = properties.with(id::AUTH_DATA, data);
@@ -109,7 +109,7 @@ pub fn auth(code: u8, method: &str, data: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// The packet is not an AUTH that continues this method.
-pub async fn challenge(wire: &mut Wire) -> Result<String> {
+pub async fn read_challenge(wire: &mut Wire) -> Result<String> {
     let packet = wire.packet().await?;
     let Packet::Auth {
         code: CONTINUE,

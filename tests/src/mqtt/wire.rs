@@ -137,7 +137,7 @@ impl Wire {
     ///
     /// # Errors
     /// Another packet arrives, or the wait times out.
-    pub async fn take(&mut self) -> Result<Publish> {
+    pub async fn receive_and_ack(&mut self) -> Result<Publish> {
         let publish = self.message().await?;
         self.acknowledge(&publish).await?;
         Ok(publish)
@@ -147,10 +147,10 @@ impl Wire {
     ///
     /// # Errors
     /// Another packet arrives, or the wait times out.
-    pub async fn take_until(&mut self, last: &str) -> Result<Vec<String>> {
+    pub async fn receive_until(&mut self, last: &str) -> Result<Vec<String>> {
         let mut payloads = Vec::new();
         loop {
-            let publish = self.take().await?;
+            let publish = self.receive_and_ack().await?;
             if publish.payload_text() == last {
                 return Ok(payloads);
             }
@@ -211,7 +211,7 @@ impl Wire {
     }
 
     /// Returns the next packet ID, wrapping from 65,535 to 1.
-    pub fn packet_id(&mut self) -> u16 {
+    pub fn next_packet_id(&mut self) -> u16 {
         self.last_packet_id = self.last_packet_id.checked_add(1).unwrap_or(1);
         self.last_packet_id
     }
@@ -221,7 +221,7 @@ impl Wire {
     /// # Errors
     /// The server does not complete the handshake.
     pub async fn publish(&mut self, publish: &Publish) -> Result<u8> {
-        let packet_id = if publish.qos > 0 { self.packet_id() } else { 0 };
+        let packet_id = if publish.qos > 0 { self.next_packet_id() } else { 0 };
         let publish = Publish {
             packet_id,
             ..publish.clone()
@@ -272,7 +272,7 @@ impl Wire {
 
     /// Sends SUBSCRIBE (8) or UNSUBSCRIBE (10), and returns the reason codes of the acknowledgement.
     async fn request(&mut self, kind: u8, properties: Properties, rest: &[u8]) -> Result<Vec<u8>> {
-        let request_id = self.packet_id();
+        let request_id = self.next_packet_id();
         let mut body = request_id.to_be_bytes().to_vec();
         if self.version == Version::V5 {
             body.extend(properties.encode());
@@ -280,7 +280,7 @@ impl Wire {
         body.extend(rest);
         self.send(frame(kind << 4 | 2, &body)).await?;
         match self.response().await? {
-            Packet::Codes {
+            Packet::SubscriptionAck {
                 kind: response_kind,
                 packet_id,
                 codes,

@@ -11,9 +11,9 @@ use super::{Client, Endpoint, Message, Property, Protocol, block_on, text, uniqu
 use crate::amqp::{self, Delivery, Event, Login, write_long_string, write_short_string};
 use crate::cursor::Cursor;
 
-const HEADERS: HeaderNames = &[(Property::Key, "Kafka-Key")];
+const PROPERTY_HEADERS: HeaderNames = &[(Property::Key, "Kafka-Key")];
 /// Maps flag bit positions in a content header to properties.
-const FIELDS: [(u16, Property); 6] = [
+const PROPERTY_FLAG_BITS: [(u16, Property); 6] = [
     (15, Property::ContentType),
     (10, Property::CorrelationId),
     (9, Property::ReplyTo),
@@ -42,7 +42,7 @@ impl Amqp {
             stream.set_nodelay(true)?;
             let mut client =
                 amqp::Client::login(stream, Login::Plain(&endpoint.user, &endpoint.user)).await?;
-            client.confirm().await?;
+            client.enable_confirms().await?;
             Ok(Self {
                 client,
                 timeout: endpoint.timeout,
@@ -82,8 +82,10 @@ impl Amqp {
     /// Returns the body of the first message by `basic.get`. The queue must not be empty.
     pub fn get(&mut self, queue: &str) -> Result<String> {
         block_on(self.timeout, async {
-            self.client.call((60, 70), &fields(&[queue], 1), (60, 71)).await?;
-            Ok(self.client.content().await?.1)
+            self.client
+                .call((60, 70), &encode_method_prefix(&[queue], 1), (60, 71))
+                .await?;
+            Ok(self.client.read_content().await?.1)
         })
     }
 
@@ -106,7 +108,7 @@ impl Amqp {
     }
 
     fn call(&mut self, id: (u16, u16), names: &[&str], flags: u8, arguments: &[(&str, &str)]) -> Result<()> {
-        let mut method = fields(names, flags);
+        let mut method = encode_method_prefix(names, flags);
         encode_table(&mut method, arguments);
         block_on(self.timeout, self.client.call(id, &method, (id.0, id.1 + 1))).map(drop)
     }
@@ -137,7 +139,7 @@ impl Client for Amqp {
             let delivery = match self.pending.pop_front() {
                 Some(delivery) => delivery,
                 None if self.client.is_silent(wait).await? => return Ok(None),
-                None => self.client.delivery().await?,
+                None => self.client.next_delivery().await?,
             };
             if self.acknowledges {
                 // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken
@@ -161,7 +163,7 @@ impl Client for Amqp {
 }
 
 /// Encodes the fields that most methods start with: a reserved short, names and flags.
-fn fields(names: &[&str], flags: u8) -> Vec<u8> {
+fn encode_method_prefix(names: &[&str], flags: u8) -> Vec<u8> {
     let mut out = vec![0, 0];
     names.iter().for_each(|name| write_short_string(&mut out, name));
     out.push(flags);
@@ -187,8 +189,11 @@ fn encode_table(out: &mut Vec<u8>, entries: &[(&str, impl AsRef<[u8]>)]) {
     write_long_string(out, &table);
 }
 
-fn property(flag: u16) -> Option<Property> {
-    FIELDS.iter().find(|field| field.0 == flag).map(|field| field.1)
+fn property_for_flag_bit(flag: u16) -> Option<Property> {
+    PROPERTY_FLAG_BITS
+        .iter()
+        .find(|field| field.0 == flag)
+        .map(|field| field.1)
 }
 
 fn encode_properties(message: &Message) -> Vec<u8> {
@@ -196,9 +201,9 @@ fn encode_properties(message: &Message) -> Vec<u8> {
     for flag in (0..16).rev() {
         match (
             flag,
-            property(flag).and_then(|property| message.properties.get(&property)),
+            property_for_flag_bit(flag).and_then(|property| message.properties.get(&property)),
         ) {
-            (HEADER_TABLE, _) => encode_table(&mut out, &message.wire_headers(HEADERS)),
+            (HEADER_TABLE, _) => encode_table(&mut out, &message.wire_headers(PROPERTY_HEADERS)),
             (DELIVERY_MODE, _) => out.push(2),
             (_, Some(value)) => out.extend([value.len() as u8].iter().chain(value)),
             _ => continue,
@@ -223,7 +228,7 @@ fn decode(delivery: Delivery) -> Result<Message> {
         };
         if flag == HEADER_TABLE {
             decode_headers(Cursor(value), &mut message)?;
-        } else if let Some(property) = property(flag) {
+        } else if let Some(property) = property_for_flag_bit(flag) {
             message.set(property, value);
         }
     }
@@ -240,7 +245,7 @@ fn decode_headers(mut table: Cursor, message: &mut Message) -> Result<()> {
             b"l" | b"T" => table.take(8)?,
             kind => bail!("header {name} has the unexpected type {}", text(kind)),
         };
-        message.add_wire_header(HEADERS, &name, value);
+        message.add_wire_header(PROPERTY_HEADERS, &name, value);
     }
     Ok(())
 }

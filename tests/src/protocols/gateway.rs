@@ -7,10 +7,10 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::message::HeaderNames;
-use super::{Client, Endpoint, Message, Property, Protocol, split, unique_name};
+use super::{Client, Endpoint, Message, Property, Protocol, split_namespace, unique_name};
 use crate::http;
 
-pub struct Gateway {
+pub struct GatewayClient {
     endpoint: Endpoint,
     http: http::Client,
     protocol: Protocol,
@@ -19,7 +19,7 @@ pub struct Gateway {
     unread: Vec<Message>,
 }
 
-impl Gateway {
+impl GatewayClient {
     #[must_use]
     pub fn new(endpoint: &Endpoint, address: SocketAddr, protocol: Protocol) -> Self {
         let http = http::Client::new(address).login(&endpoint.user, &endpoint.user);
@@ -33,12 +33,12 @@ impl Gateway {
     }
 
     /// Returns the properties that this protocol sends as headers, and those it sends as query parameters.
-    fn names(&self) -> (HeaderNames, HeaderNames) {
+    fn property_names(&self) -> (HeaderNames, HeaderNames) {
         use Property::{CorrelationId, Expiry, Key, MessageId, ReplyTo, UserId};
         match self.protocol {
-            Protocol::Nats => (super::nats::HEADERS, &[(ReplyTo, "reply_to")]),
+            Protocol::Nats => (super::nats::PROPERTY_HEADERS, &[(ReplyTo, "reply_to")]),
             Protocol::Mqtt => (
-                super::mqtt::HEADERS,
+                super::mqtt::PROPERTY_HEADERS,
                 &[
                     (ReplyTo, "reply_to"),
                     (CorrelationId, "correlation_id"),
@@ -55,7 +55,7 @@ impl Gateway {
                     (UserId, "user_id"),
                 ],
             ),
-            _ => (super::stomp::HEADERS, &[]),
+            _ => (super::stomp::PROPERTY_HEADERS, &[]),
         }
     }
 
@@ -91,8 +91,8 @@ impl Gateway {
     }
 
     fn post(&self, mut url: String, message: &Message) -> Result<()> {
-        let ((headers, parameters), mut message) = (self.names(), message.clone());
-        let http = self.http.with(
+        let ((headers, parameters), mut message) = (self.property_names(), message.clone());
+        let http = self.http.with_header(
             "content-type",
             &message.get(Property::ContentType).unwrap_or_default(),
         );
@@ -155,7 +155,7 @@ impl Gateway {
     }
 
     fn decode(&self, json: &Value) -> Message {
-        let ((headers, parameters), mut message) = (self.names(), Message::new(text(&json["data"])));
+        let ((headers, parameters), mut message) = (self.property_names(), Message::new(text(&json["data"])));
         message.subject = text(&json["address"])
             .replacen("/topic/", "", 1)
             .replace('/', ".");
@@ -177,7 +177,7 @@ impl Gateway {
     }
 }
 
-impl Client for Gateway {
+impl Client for GatewayClient {
     fn publish(&mut self, subject: &str, message: &Message) -> Result<()> {
         match self.protocol {
             Protocol::Amqp => self.post(
@@ -212,7 +212,7 @@ impl Client for Gateway {
                     .ok()
                     .map(drop);
             }
-            Protocol::Nats => super::Nats::connect(&self.endpoint)?.prepare(split(filter).0)?,
+            Protocol::Nats => super::Nats::connect(&self.endpoint)?.prepare(split_namespace(filter).0)?,
             _ => {}
         }
         self.http.get(&format!("{url}&wait=0"))?.ok().map(drop)

@@ -43,7 +43,7 @@ pub enum Protocol {
 impl Protocol {
     pub const ALL: [Self; 5] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp, Self::Kafka];
     /// The protocols that can publish and subscribe to subjects directly, without a stream or topic: all but Kafka.
-    pub const LIVE: [Self; 4] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp];
+    pub const SUBJECT_BASED: [Self; 4] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp];
 
     /// Returns the protocol's name in command-line flags and ports files.
     #[must_use]
@@ -117,7 +117,7 @@ impl Endpoint {
     /// The node is unreachable or refuses the login.
     pub fn connect(&self, protocol: Protocol) -> Result<Box<dyn Client>> {
         if let Some(address) = self.gateway.filter(|_| protocol != Protocol::Kafka) {
-            return Ok(Box::new(gateway::Gateway::new(self, address, protocol)));
+            return Ok(Box::new(gateway::GatewayClient::new(self, address, protocol)));
         }
         Ok(match protocol {
             Protocol::Nats => Box::new(Nats::connect(self)?),
@@ -214,7 +214,7 @@ fn unique_name() -> String {
 }
 
 /// Splits a subject or filter into its namespace and key.
-fn split(subject: &str) -> (&str, &str) {
+fn split_namespace(subject: &str) -> (&str, &str) {
     subject.split_once('.').unwrap_or((subject, ""))
 }
 

@@ -8,12 +8,12 @@ use super::message::HeaderNames;
 use super::{Client, Endpoint, Message, Property, Protocol, block_on, none_on_timeout, unique_name};
 use crate::mqtt::{Login, Publish, Value, Wire, id};
 
-pub(super) const HEADERS: HeaderNames = &[
+pub(super) const PROPERTY_HEADERS: HeaderNames = &[
     (Property::MessageId, "message-id"),
     (Property::Key, "Kafka-Key"),
     (Property::UserId, "user-id"),
 ];
-const FIELDS: [(Property, u8); 3] = [
+const NATIVE_PROPERTY_IDS: [(Property, u8); 3] = [
     (Property::ContentType, id::CONTENT_TYPE),
     (Property::CorrelationId, id::CORRELATION_DATA),
     (Property::ReplyTo, id::RESPONSE_TOPIC),
@@ -108,7 +108,7 @@ impl Client for Mqtt {
         let mut message = Message::new(publish.payload_text());
         message.subject = publish.topic.replace('/', ".");
         message.redelivered = publish.dup;
-        for (property, id) in FIELDS {
+        for (property, id) in NATIVE_PROPERTY_IDS {
             if let Some(value) = publish.properties.bytes(id) {
                 message.set(property, value);
             }
@@ -118,7 +118,7 @@ impl Client for Mqtt {
         }
         for value in publish.properties.all(id::USER_PROPERTY) {
             if let Value::Pair(name, value) = value {
-                message.add_wire_header(HEADERS, name, value.as_bytes());
+                message.add_wire_header(PROPERTY_HEADERS, name, value.as_bytes());
             }
         }
         Ok(Some(message))
@@ -133,7 +133,7 @@ impl Client for Mqtt {
     fn send(&mut self, address: &str, message: &Message) -> Result<()> {
         let mut publish = Publish::new(address, &message.body).qos(self.qos);
         publish.retain = self.retain;
-        for (property, id) in FIELDS {
+        for (property, id) in NATIVE_PROPERTY_IDS {
             if let Some(value) = message.properties.get(&property) {
                 publish = publish.with(id, &value[..]);
             }
@@ -141,7 +141,7 @@ impl Client for Mqtt {
         if let Some(ms) = message.get(Property::Expiry) {
             publish = publish.with(id::MESSAGE_EXPIRY, ms.parse::<u32>()? / 1000);
         }
-        for header in message.text_headers(HEADERS)? {
+        for header in message.text_headers(PROPERTY_HEADERS)? {
             publish = publish.with(id::USER_PROPERTY, header);
         }
         let code = block_on(self.endpoint.timeout, self.wire.publish(&publish))?;

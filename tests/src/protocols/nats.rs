@@ -9,12 +9,13 @@ use tokio::net::TcpStream;
 
 use super::message::HeaderNames;
 use super::{
-    Client, Endpoint, Message, Property, Protocol, block_on, none_on_timeout, split, text, unique_name,
+    Client, Endpoint, Message, Property, Protocol, block_on, none_on_timeout, split_namespace, text,
+    unique_name,
 };
 use crate::jetstream::{consumer_config, encode_publish, stream_config};
 use crate::wire::{self, Frame, Wire};
 
-pub(super) const HEADERS: HeaderNames = &[
+pub(super) const PROPERTY_HEADERS: HeaderNames = &[
     (Property::ContentType, "content-type"),
     (Property::CorrelationId, "correlation-id"),
     (Property::MessageId, "message-id"),
@@ -59,7 +60,7 @@ impl Nats {
         let request = encode_publish(
             subject,
             &inbox,
-            &message.text_headers(HEADERS)?,
+            &message.text_headers(PROPERTY_HEADERS)?,
             message.body.as_bytes(),
         );
         block_on(self.endpoint.timeout, async {
@@ -105,8 +106,8 @@ impl Nats {
         }
     }
 
-    pub fn join(&mut self, filter: &str, group: &str) -> Result<()> {
-        self.flush(format!("SUB {filter} {group} {}\r\n", unique_name()))
+    pub fn join_queue_group(&mut self, filter: &str, group: &str) -> Result<()> {
+        self.send_and_flush(format!("SUB {filter} {group} {}\r\n", unique_name()))
     }
 
     pub fn create_stream(&mut self, name: &str, mut config: Value) -> Result<()> {
@@ -130,7 +131,7 @@ impl Nats {
         Ok(response)
     }
 
-    fn flush(&mut self, command: impl AsRef<[u8]>) -> Result<()> {
+    fn send_and_flush(&mut self, command: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.endpoint.timeout, async {
             self.wire.send(command).await?;
             self.pending.extend(self.wire.round_trip().await?);
@@ -169,10 +170,10 @@ impl Client for Nats {
 
     fn publish(&mut self, subject: &str, message: &Message) -> Result<()> {
         let reply = message.get(Property::ReplyTo).unwrap_or_default();
-        self.flush(encode_publish(
+        self.send_and_flush(encode_publish(
             subject,
             &reply,
-            &message.text_headers(HEADERS)?,
+            &message.text_headers(PROPERTY_HEADERS)?,
             message.body.as_bytes(),
         ))
     }
@@ -182,17 +183,17 @@ impl Client for Nats {
     }
 
     fn subscribe(&mut self, filter: &str) -> Result<()> {
-        self.flush(format!("SUB {filter} {}\r\n", unique_name()))
+        self.send_and_flush(format!("SUB {filter} {}\r\n", unique_name()))
     }
 
     fn create_durable(mut self: Box<Self>, name: &str, filter: &str) -> Result<()> {
-        let (stream, _) = split(filter);
+        let (stream, _) = split_namespace(filter);
         self.prepare(stream)?;
         self.create_consumer(stream, name, json!({"ack_wait": ACK_WAIT.as_nanos() as u64}))
     }
 
     fn resume(&mut self, name: &str, filter: &str) -> Result<()> {
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", split(filter).0);
+        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", split_namespace(filter).0);
         let body = json!({"batch": PULL_BATCH, "expires": PULL_EXPIRY.as_nanos() as u64});
         self.pull = Some(Pull {
             request: encode_publish(&subject, &self.inbox()?, &[], body.to_string().as_bytes()),
@@ -211,11 +212,11 @@ impl Client for Nats {
             .lines()
             .filter_map(|line| line.split_once(':'))
         {
-            message.add_wire_header(HEADERS, name, value.trim_start().as_bytes());
+            message.add_wire_header(PROPERTY_HEADERS, name, value.trim_start().as_bytes());
         }
         if let Some(pull) = &mut self.pull {
             pull.remaining = pull.remaining.saturating_sub(1);
-            message.redelivered = delivery.deliveries()? > 1;
+            message.redelivered = delivery.delivery_count()? > 1;
             // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken connection.
             let _ = block_on(self.endpoint.timeout, self.wire.publish(&delivery.reply, "+ACK"));
         } else if !delivery.reply.is_empty() {

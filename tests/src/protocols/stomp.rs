@@ -8,7 +8,7 @@ use super::message::HeaderNames;
 use super::{Client, Endpoint, Message, Property, Protocol, none_on_timeout, unique_name};
 use crate::stomp;
 
-pub(super) const HEADERS: HeaderNames = &[
+pub(super) const PROPERTY_HEADERS: HeaderNames = &[
     (Property::ContentType, "content-type"),
     (Property::CorrelationId, "correlation-id"),
     (Property::ReplyTo, "reply-to"),
@@ -94,7 +94,7 @@ impl Client for Stomp {
         message.subject = frame.header("destination").replacen("/topic/", "", 1);
         message.redelivered = frame.header("redelivered") == "true";
         for (name, value) in &frame.headers {
-            message.add_wire_header(HEADERS, name, value.as_bytes());
+            message.add_wire_header(PROPERTY_HEADERS, name, value.as_bytes());
         }
         Ok(Some(message))
     }
@@ -104,7 +104,7 @@ impl Client for Stomp {
     }
 
     fn send(&mut self, address: &str, message: &Message) -> Result<()> {
-        let mut headers = message.text_headers(HEADERS)?;
+        let mut headers = message.text_headers(PROPERTY_HEADERS)?;
         headers.insert(0, ("destination", address));
         self.client.send_with_receipt("SEND", &headers, &message.body)
     }

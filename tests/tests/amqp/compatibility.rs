@@ -9,10 +9,10 @@ use serde_json::json;
 
 use crate::operate::{run_json, run_ok};
 
-fn check(server: &Server, vhost: &str, checks: &[&str]) -> Result<()> {
+fn run_pika_checks(server: &Server, vhost: &str, checks: &[&str]) -> Result<()> {
     let url = format!("amqp://guest:guest@{}/{vhost}", address(server)?);
     clients::Client::Python
-        .passes("amqp_compatibility", &[&[&*url], checks].concat(), checks)
+        .run_checks("amqp_compatibility", &[&[&*url], checks].concat(), checks)
         .with_context(|| server.log())
 }
 
@@ -30,13 +30,13 @@ fn queues_behave_as_in_rabbitmq() -> Result<()> {
         "consumer_timeout",
         "single_active_consumer",
     ];
-    check(&start("")?, "%2F", &checks)?;
-    check(&start_cluster()?[1], "%2F", &checks)
+    run_pika_checks(&start("")?, "%2F", &checks)?;
+    run_pika_checks(&start_cluster()?[1], "%2F", &checks)
 }
 
 #[test]
 fn a_busy_consumer_gets_backpressure() -> Result<()> {
-    check(
+    run_pika_checks(
         &start("amqp: {write_deadline: 100ms}\nlimits: {max_pending: 8MiB}")?,
         "%2F",
         &["busy_consumer"],
@@ -48,9 +48,9 @@ async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
     let mut server = start("")?;
     let mut client = Client::connect(address(&server)?).await?;
     client.declare("q").await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     for body in ["0", "1", "2", "3"] {
-        ensure!(client.put("q", body).await?);
+        ensure!(client.publish_confirmed("q", body).await?);
     }
     // The receipt for this ACK proves that the earlier delivery is on disk too.
     let mut holder = mainstem_tests::stomp::Client::connect(server.address("stomp")?)?;
@@ -67,7 +67,7 @@ async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
     let mut client = Client::connect(address(&server)?).await?;
     client.consume("q", 10).await?;
     for body in ["0", "2", "3"] {
-        assert_eq!(client.delivery().await?.body, body);
+        assert_eq!(client.next_delivery().await?.body, body);
     }
     Ok(())
 }
@@ -78,7 +78,7 @@ async fn cc_reaches_a_durable_subscription_once() -> Result<()> {
     let mut subscriber = mainstem_tests::stomp::Client::connect(server.address("stomp")?)?;
     subscriber.subscribe("0", "/topic/b", "auto", &[("durable", "true")])?;
     let mut client = Client::connect(address(&server)?).await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     // The headers {"CC": ["b"]}.
     let properties = b"\x20\0\0\0\0\x0e\x02CCA\0\0\0\x06S\0\0\0\x01b";
     for key in ["a", "b", "c"] {
@@ -94,16 +94,16 @@ async fn a_rejecting_policy_drops_no_queued_message() -> Result<()> {
     let server = start("")?;
     let mut client = Client::connect(address(&server)?).await?;
     client.declare("q").await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     for body in ["0", "1", "2"] {
-        ensure!(client.put("q", body).await?);
+        ensure!(client.publish_confirmed("q", body).await?);
     }
     run_ok(
         &server,
         "policy set p q max-length=1 overflow=reject-publish",
         &[],
     )?;
-    ensure!(!client.put("q", "3").await?);
+    ensure!(!client.publish_confirmed("q", "3").await?);
     assert_eq!(run_json(&server, "queue info q")?["messages_ready"], 3);
     Ok(())
 }
@@ -136,8 +136,8 @@ fn an_import_creates_virtual_hosts_and_names_what_it_skips() -> Result<()> {
         }
         nodes
             .iter()
-            .try_for_each(|node| check(node, "eu%2Fshop", &["imported"]))?;
-        ensure!(check(&nodes[0], "%24SYS", &["declarations"]).is_err());
+            .try_for_each(|node| run_pika_checks(node, "eu%2Fshop", &["imported"]))?;
+        ensure!(run_pika_checks(&nodes[0], "%24SYS", &["declarations"]).is_err());
     }
     Ok(())
 }

@@ -51,15 +51,15 @@ fn frame(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
 }
 
 /// `basic.publish` to queue `q` through the default exchange.
-const PUBLISH: &[u8] = b"\0\x3c\0\x28\0\0\0\x01q\0";
+const PUBLISH_METHOD: &[u8] = b"\0\x3c\0\x28\0\0\0\x01q\0";
 
-fn header(channel: u16, body_bytes: u64) -> Vec<u8> {
+fn content_header_frame(channel: u16, body_bytes: u64) -> Vec<u8> {
     let payload = [&b"\0\x3c\0\0"[..], &body_bytes.to_be_bytes(), b"\0\0"].concat();
     frame(2, channel, &payload)
 }
 
 /// Encodes the client side of the handshake, from the protocol header to `connection.open`.
-fn login() -> Vec<u8> {
+fn handshake_bytes() -> Vec<u8> {
     let mut input = b"AMQP\0\0\x09\x01".to_vec();
     let start_ok = b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US";
     let tune_ok = b"\0\x0a\0\x1f\x07\xff\0\x02\0\0\0\0";
@@ -72,11 +72,11 @@ fn login() -> Vec<u8> {
 /// Starts a 16 MiB message on each of many channels and never sends the bodies.
 #[test]
 fn incomplete_messages_hit_the_connection_buffer_limit() -> Result<()> {
-    let mut input = login();
+    let mut input = handshake_bytes();
     for channel in 1..=20 {
         input.extend(frame(1, channel, b"\0\x14\0\x0a\0"));
-        input.extend(frame(1, channel, PUBLISH));
-        input.extend(header(channel, 16 << 20));
+        input.extend(frame(1, channel, PUBLISH_METHOD));
+        input.extend(content_header_frame(channel, 16 << 20));
     }
     let text = "RESOURCE_ERROR - connection buffer limit of";
     assert!(contains(&response_to(&input)?, text));
@@ -86,7 +86,7 @@ fn incomplete_messages_hit_the_connection_buffer_limit() -> Result<()> {
 /// `basic.get` and `tx.commit` each block later frames until the queue responds.
 #[test]
 fn pipelined_frames_all_get_responses() -> Result<()> {
-    let mut input = login();
+    let mut input = handshake_bytes();
     let (open, select, commit) = (b"\0\x14\0\x0a\0", b"\0\x5a\0\x0a", b"\0\x5a\0\x14");
     let declare = b"\0\x32\0\x0a\0\0\x01q\x02\0\0\0\0";
     let get = b"\0\x3c\0\x46\0\0\x01q\x01";
@@ -94,8 +94,8 @@ fn pipelined_frames_all_get_responses() -> Result<()> {
         input.extend(frame(1, 1, method));
     }
     for body in ["first", "other"] {
-        input.extend(frame(1, 1, PUBLISH));
-        input.extend(header(1, body.len() as u64));
+        input.extend(frame(1, 1, PUBLISH_METHOD));
+        input.extend(content_header_frame(1, body.len() as u64));
         input.extend(frame(3, 1, body.as_bytes()));
         input.extend(frame(1, 1, commit));
         input.extend(frame(1, 1, get));

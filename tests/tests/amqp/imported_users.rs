@@ -28,14 +28,14 @@ async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {
         async |name: &str| Client::login(TcpStream::connect(addr).await?, Login::Plain(name, "test12")).await;
 
     let mut app = login("app").await?;
-    app.confirm().await?;
+    app.enable_confirms().await?;
     for queue in ["reports", "payments"] {
         app.declare(queue).await?;
-        ensure!(app.put(queue, queue).await?);
+        ensure!(app.publish_confirmed(queue, queue).await?);
     }
     let mut viewer = login("viewer").await?;
     viewer.consume("reports", 1).await?;
-    assert_eq!(viewer.delivery().await?.body, "reports");
+    assert_eq!(viewer.next_delivery().await?.body, "reports");
     ensure!(login("viewer").await?.consume("payments", 1).await.is_err());
     ensure!(login("viewer").await?.declare("new").await.is_err());
     Ok(())

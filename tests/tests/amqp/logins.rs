@@ -6,7 +6,7 @@ use mainstem_tests::server::Signal;
 use mainstem_tests::stomp::start;
 use tokio::net::TcpStream;
 
-use crate::common::Authority;
+use crate::common::CertificateAuthority;
 
 const USERS: &str = "
 auth:
@@ -15,7 +15,7 @@ auth:
     - { name: bob, password: secret }
 ";
 
-fn yaml(authority: &Authority, tls: &str) -> String {
+fn tls_config(authority: &CertificateAuthority, tls: &str) -> String {
     let path = |name| authority.path(name).display().to_string();
     format!(
         "{USERS}amqp:\n  tls:\n    cert_file: {}\n    key_file: {}\n    ca_file: {}\n{tls}",
@@ -27,8 +27,8 @@ fn yaml(authority: &Authority, tls: &str) -> String {
 
 #[tokio::test]
 async fn password_login_works_only_over_tls() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&yaml(&authority, ""))?;
+    let authority = CertificateAuthority::new()?;
+    let server = start(&tls_config(&authority, ""))?;
     let addr = address(&server)?;
     let stream = authority
         .connect_tls(TcpStream::connect(addr).await?, None)
@@ -37,10 +37,10 @@ async fn password_login_works_only_over_tls() -> Result<()> {
     // The body is larger than one TLS record, so it must be split and reassembled.
     let long = "long ".repeat(20_000);
     client.declare("q").await?;
-    client.confirm().await?;
-    ensure!(client.put("q", &long).await?, "not stored");
+    client.enable_confirms().await?;
+    ensure!(client.publish_confirmed("q", &long).await?, "not stored");
     client.consume("q", 1).await?;
-    ensure!(client.delivery().await?.body == long, "changed on its way");
+    ensure!(client.next_delivery().await?.body == long, "changed on its way");
     let clear = Client::login(TcpStream::connect(addr).await?, Login::Plain("alice", "secret")).await;
     ensure!(clear.is_err(), "served in clear text");
     Ok(())
@@ -48,10 +48,10 @@ async fn password_login_works_only_over_tls() -> Result<()> {
 
 #[tokio::test]
 async fn a_certificate_names_the_user() -> Result<()> {
-    let authority = Authority::new()?;
+    let authority = CertificateAuthority::new()?;
     let tls = "    verify_and_map: true\n";
     let users = "    - { name: CN=carol, certificate: true }\n";
-    let server = start(&yaml(&authority, tls).replacen("amqp:\n", &format!("{users}amqp:\n"), 1))?;
+    let server = start(&tls_config(&authority, tls).replacen("amqp:\n", &format!("{users}amqp:\n"), 1))?;
     let addr = address(&server)?;
     let login = async |name: Option<&str>, login| {
         let identity = name.map(|name| authority.issue(name, None)).transpose()?;
@@ -85,10 +85,10 @@ async fn a_removed_user_is_disconnected_on_reload() -> Result<()> {
         async |name| Client::login(TcpStream::connect(addr).await?, Login::Plain(name, "secret")).await;
     let (mut alice, mut bob) = (login("alice").await?, login("bob").await?);
     bob.declare("q").await?;
-    alice.confirm().await?;
-    alice.put("q", "for whoever comes").await?;
+    alice.enable_confirms().await?;
+    alice.publish_confirmed("q", "for whoever comes").await?;
     bob.consume("q", 1).await?;
-    bob.delivery().await?;
+    bob.next_delivery().await?;
     let without_bob = USERS
         .lines()
         .filter(|line| !line.contains("bob"))
@@ -101,7 +101,7 @@ async fn a_removed_user_is_disconnected_on_reload() -> Result<()> {
     ensure!(login("bob").await.is_err(), "let in again");
     // Other users stay connected, and Bob's unacknowledged message is redelivered to them.
     alice.consume("q", 1).await?;
-    let message = alice.delivery().await?;
+    let message = alice.next_delivery().await?;
     ensure!(
         message.redelivered && message.body == "for whoever comes",
         "{message:?}"

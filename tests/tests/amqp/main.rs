@@ -20,20 +20,20 @@ mod permissions;
 mod protocols;
 mod stomp_exchanges;
 
-fn url(server: &Server) -> Result<String> {
+fn amqp_url(server: &Server) -> Result<String> {
     Ok(format!("amqp://guest:guest@{}/%2F", server.address("amqp")?))
 }
 
 #[test]
 fn pika_protocol_checks_pass() -> Result<()> {
     let server = start("")?;
-    check_amqp(&url(&server)?, "all").with_context(|| format!("the broker wrote:\n{}", server.log()))
+    check_amqp(&amqp_url(&server)?, "all").with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
 
 #[test]
 fn pika_queue_checks_pass() -> Result<()> {
     let server = start("")?;
-    check_amqp(&url(&server)?, "queues").with_context(|| format!("the broker wrote:\n{}", server.log()))
+    check_amqp(&amqp_url(&server)?, "queues").with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn amqplib_amqp091_go_and_lapin_work_on_one_node_and_on_three() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
         let all = [clients::Client::Node, clients::Client::Go, clients::Client::Rust];
         for (client, node) in all.into_iter().zip(nodes.iter().cycle()) {
-            client.passes("amqp", &[url(node)?], &["work"])?;
+            client.run_checks("amqp", &[amqp_url(node)?], &["work"])?;
         }
     }
     Ok(())
@@ -50,24 +50,24 @@ fn amqplib_amqp091_go_and_lapin_work_on_one_node_and_on_three() -> Result<()> {
 #[test]
 fn celery_runs_tasks() -> Result<()> {
     let server = start("")?;
-    check_celery(&url(&server)?).with_context(|| format!("the broker wrote:\n{}", server.log()))
+    check_celery(&amqp_url(&server)?).with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
 
 #[test]
 fn confirmed_messages_and_declarations_survive_a_kill() -> Result<()> {
     let mut server = start("")?;
-    check_amqp(&url(&server)?, "store")?;
+    check_amqp(&amqp_url(&server)?, "store")?;
     server.restart(Signal::KILL)?;
-    check_amqp(&url(&server)?, "verify").with_context(|| format!("the broker wrote:\n{}", server.log()))
+    check_amqp(&amqp_url(&server)?, "verify").with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
 
 #[test]
 fn each_node_of_three_serves_pika() -> Result<()> {
     let nodes = start_cluster()?;
-    check_amqp(&url(&nodes[0])?, "store")?;
-    check_amqp(&url(&nodes[1])?, "verify")?;
+    check_amqp(&amqp_url(&nodes[0])?, "store")?;
+    check_amqp(&amqp_url(&nodes[1])?, "verify")?;
     for part in ["all", "queues"] {
-        check_amqp(&url(&nodes[2])?, part)
+        check_amqp(&amqp_url(&nodes[2])?, part)
             .with_context(|| format!("the broker wrote:\n{}", nodes[2].log()))?;
     }
     Ok(())
@@ -78,7 +78,7 @@ fn each_node_of_three_serves_pika() -> Result<()> {
 fn confirmed_messages_survive_a_node_failure() -> Result<()> {
     for (victim, max_priority) in [(0, 0), (1, 0), (2, 0), (0, 3), (1, 3), (2, 3)] {
         let nodes = start_cluster()?;
-        let urls = nodes.iter().map(url).collect::<Result<Vec<_>>>()?;
+        let urls = nodes.iter().map(amqp_url).collect::<Result<Vec<_>>>()?;
         load_amqp(&urls, (400, max_priority), || {
             nodes[victim].signal(Signal::KILL).unwrap()
         })
@@ -88,8 +88,8 @@ fn confirmed_messages_survive_a_node_failure() -> Result<()> {
 }
 
 /// Returns the bytes written to the Raft log since startup.
-fn written_bytes(server: &Server) -> Result<f64> {
-    let metrics = watch::text(server, "/metrics")?;
+fn raft_log_bytes_written(server: &Server) -> Result<f64> {
+    let metrics = watch::get_text(server, "/metrics")?;
     let written = metrics
         .lines()
         .find_map(|line| line.strip_prefix("mainstem_log_batch_bytes_sum "));
@@ -105,7 +105,7 @@ async fn a_message_for_many_queues_is_written_once() -> Result<()> {
         client.declare(queue).await?;
         client.bind(queue, "all").await?;
     }
-    client.confirm().await?;
+    client.enable_confirms().await?;
     for _ in 0..40 {
         client.publish_to_exchange("amq.direct", "all", &body).await?;
         assert!(matches!(
@@ -113,14 +113,14 @@ async fn a_message_for_many_queues_is_written_once() -> Result<()> {
             amqp::Event::Confirm { is_stored: true, .. }
         ));
     }
-    let written = written_bytes(&server)?;
+    let written = raft_log_bytes_written(&server)?;
     assert!(written < 250_000.0, "{written} bytes, of 6,000,000 in all queues");
     server.restart(Signal::KILL)?;
     for queue in &queues {
         let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
         client.consume(queue, 40).await?;
         for _ in 0..40 {
-            assert_eq!(client.delivery().await?.body, body);
+            assert_eq!(client.next_delivery().await?.body, body);
         }
     }
     Ok(())

@@ -50,7 +50,7 @@ async fn the_cli_inspects_and_manages_queues() -> Result<()> {
     }
     let mut client = Client::connect(address(&server)?).await?;
     client.consume("jobs", 1).await?;
-    let message = client.delivery().await?;
+    let message = client.next_delivery().await?;
     assert_eq!((&*message.body, message.redelivered), ("a", false));
     let queue = &run_json(&server, "queue ls")?[0];
     let counts = ["messages_ready", "messages_unacknowledged", "consumers"].map(|name| queue[name].clone());
@@ -174,16 +174,16 @@ async fn rabbitmq_definitions_are_imported_and_exported() -> Result<()> {
     );
     // The imported policy limits the queue, although the queue's own arguments set no limit.
     let mut client = Client::connect(address(&server)?).await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     let stored = [
-        client.put("new", "a").await?,
-        client.put("new", "b").await?,
-        client.put("new", "c").await?,
+        client.publish_confirmed("new", "a").await?,
+        client.publish_confirmed("new", "b").await?,
+        client.publish_confirmed("new", "c").await?,
     ];
     assert_eq!(stored, [true, true, false]);
     assert_eq!(run_json(&server, "queue info new")?["policy"], "short");
     run_ok(&server, "policy rm short", &[])?;
-    ensure!(client.put("new", "c").await?, "the policy is gone");
+    ensure!(client.publish_confirmed("new", "c").await?, "the policy is gone");
 
     run_ok(&server, "definitions export ours.json", &[])?;
     let ours = std::fs::read_to_string(server.dir().join("ours.json"))?;
@@ -208,8 +208,11 @@ async fn a_policy_dead_letters_rejected_publishes() -> Result<()> {
     let line = format!("policy set p ^full max-length=1 overflow=reject-publish-dlx {dead_letter_args}");
     run_ok(&server, &line, &[])?;
     let mut client = Client::connect(address(&server)?).await?;
-    client.confirm().await?;
-    let stored = [client.put("full", "a").await?, client.put("full", "b").await?];
+    client.enable_confirms().await?;
+    let stored = [
+        client.publish_confirmed("full", "a").await?,
+        client.publish_confirmed("full", "b").await?,
+    ];
     assert_eq!(stored, [true, false]);
     assert_eq!(run_ok(&server, "queue get dead --ack", &[])?, "b\n");
     Ok(())
@@ -229,8 +232,11 @@ async fn a_policy_applies_on_all_nodes() -> Result<()> {
     run_ok(&nodes[1], "queue declare q3", &[])?;
     for (number, queue) in ["q0", "q1", "q2", "q3"].into_iter().enumerate() {
         let mut client = Client::connect(address(&nodes[(number + 1) % 3])?).await?;
-        client.confirm().await?;
-        let stored = [client.put(queue, "a").await?, client.put(queue, "b").await?];
+        client.enable_confirms().await?;
+        let stored = [
+            client.publish_confirmed(queue, "a").await?,
+            client.publish_confirmed(queue, "b").await?,
+        ];
         assert_eq!(stored, [true, false], "{queue}");
     }
     let queues = run_json(&nodes[2], "queue ls")?;
@@ -262,7 +268,7 @@ async fn connections_are_listed() -> Result<()> {
     reader.declare("jobs").await?;
     reader.consume("jobs", 5).await?;
     let _idle = Client::connect(address(&server)?).await?;
-    let amqpz = watch::json(&server, "/amqpz?consumers=1&limit=1")?;
+    let amqpz = watch::get_json(&server, "/amqpz?consumers=1&limit=1")?;
     assert_eq!(amqpz["connected"], 2, "{amqpz}");
     let first = &amqpz["connections"][0];
     assert_eq!(
@@ -271,7 +277,7 @@ async fn connections_are_listed() -> Result<()> {
         "{amqpz}"
     );
     assert_eq!(first["consumer_list"][0]["queue"], "jobs");
-    let rest = watch::json(&server, &format!("/amqpz?after={}", amqpz["next"]))?;
+    let rest = watch::get_json(&server, &format!("/amqpz?after={}", amqpz["next"]))?;
     assert_eq!(rest["connections"].as_array().map(Vec::len), Some(1), "{rest}");
     assert_eq!(rest["connections"][0]["consumers"], 0);
     Ok(())

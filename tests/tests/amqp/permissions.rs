@@ -7,14 +7,14 @@ use tokio::net::TcpStream;
 use super::operate::{run_json, run_ok};
 use super::*;
 
-const OPEN: &str = "publish: { deny: [$SYS.>] }";
-const REVOKED: &str = "publish: { deny: [$QUEUE.dead] }, subscribe: { deny: [hr.pay, $EXCHANGE.x] }";
-const DURABLE: [(&str, &str); 2] = [("durable", "true"), ("x-queue-name", "durable")];
+const PERMISSIVE_RULES: &str = "publish: { deny: [$SYS.>] }";
+const REVOKING_RULES: &str = "publish: { deny: [$QUEUE.dead] }, subscribe: { deny: [hr.pay, $EXCHANGE.x] }";
+const DURABLE_HEADERS: [(&str, &str); 2] = [("durable", "true"), ("x-queue-name", "durable")];
 
 /// Renders the configuration, with `guest` as that user's permission rules. Clients that do not log in are `admin`.
 fn config(guest: &str) -> String {
     let user = |name, rules| format!("{{ name: {name}, password: p, permissions: {{ {rules} }} }}");
-    let users = [user("guest", guest), user("heir", OPEN)].join(", ");
+    let users = [user("guest", guest), user("heir", PERMISSIVE_RULES)].join(", ");
     format!("auth: {{ no_auth_user: admin, users: [{{ name: admin, password: p }}, {users}] }}")
 }
 
@@ -76,14 +76,14 @@ async fn declare_routes(node: &Server, user: &str) -> Result<()> {
         run_ok(node, line, &["--user", user, "--password", "p"])?;
     }
     let mut client = stomp_as(node, user)?;
-    client.subscribe("0", "/topic/hr.*", "client", &DURABLE)?;
+    client.subscribe("0", "/topic/hr.*", "client", &DURABLE_HEADERS)?;
     client.send_with_receipt("DISCONNECT", &[], "")
 }
 
 /// Sends a message down each route.
-async fn publish(node: &Server, body: &str) -> Result<()> {
+async fn publish_on_all_routes(node: &Server, body: &str) -> Result<()> {
     let mut client = amqp_as(node, "admin").await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     for (exchange, key) in [("amq.topic", "hr.pay"), ("x", ""), ("", "dying")] {
         client.publish_to_exchange(exchange, key, body).await?;
         assert!(matches!(
@@ -94,9 +94,9 @@ async fn publish(node: &Server, body: &str) -> Result<()> {
     Ok(())
 }
 
-async fn await_suspended(node: &Server, expected: u32) -> Result<()> {
+async fn await_suspended_route_count(node: &Server, expected: u32) -> Result<()> {
     until("the metric counts the suspended routes", async || {
-        let metrics = watch::text(node, "/metrics")?;
+        let metrics = watch::get_text(node, "/metrics")?;
         let lines = metrics
             .lines()
             .filter(|line| line.starts_with("mainstem_suspended_routes{"));
@@ -111,32 +111,32 @@ async fn await_suspended(node: &Server, expected: u32) -> Result<()> {
 fn first_bodies(node: &Server, queue: &str, count: usize) -> Result<Vec<String>> {
     let mut client = stomp_as(node, "admin")?;
     client.subscribe("0", &format!("/amq/queue/{queue}"), "auto", &[])?;
-    client.bodies(count)
+    client.next_bodies(count)
 }
 
 async fn suspend_and_resume(mut nodes: Vec<Server>, is_taken_over: bool) -> Result<()> {
     let last = nodes.len() - 1;
     declare_routes(&nodes[0], "guest").await?;
-    reload(&nodes, REVOKED).await?;
-    reload(&nodes, REVOKED).await?;
+    reload(&nodes, REVOKING_RULES).await?;
+    reload(&nodes, REVOKING_RULES).await?;
     assert_eq!(nodes[0].log().matches("no longer permitted").count(), 4);
-    publish(&nodes[last], "revoked").await?;
+    publish_on_all_routes(&nodes[last], "revoked").await?;
     if last == 0 {
         nodes[0].restart(Signal::KILL)?;
     }
-    publish(&nodes[0], "still revoked").await?;
-    await_suspended(&nodes[last], 4).await?;
+    publish_on_all_routes(&nodes[0], "still revoked").await?;
+    await_suspended_route_count(&nodes[last], 4).await?;
     assert_eq!(amqp_as(&nodes[0], "admin").await?.declare("dead").await?, 0);
 
     match is_taken_over {
         true => declare_routes(&nodes[0], "heir").await?,
-        false => reload(&nodes, OPEN).await?,
+        false => reload(&nodes, PERMISSIVE_RULES).await?,
     }
     if last == 0 && is_taken_over {
         nodes[0].restart(Signal::KILL)?;
     }
-    await_suspended(&nodes[last], 0).await?;
-    publish(&nodes[last], "resumed").await?;
+    await_suspended_route_count(&nodes[last], 0).await?;
+    publish_on_all_routes(&nodes[last], "resumed").await?;
     for queue in ["bound", "unrouted", "durable"] {
         assert_eq!(first_bodies(&nodes[0], queue, 1)?, ["resumed"], "{queue}");
     }
@@ -149,18 +149,18 @@ async fn suspend_and_resume(mut nodes: Vec<Server>, is_taken_over: bool) -> Resu
 
 #[tokio::test]
 async fn routes_are_suspended_until_the_permission_returns() -> Result<()> {
-    suspend_and_resume(vec![start(&config(OPEN))?], false).await
+    suspend_and_resume(vec![start(&config(PERMISSIVE_RULES))?], false).await
 }
 
 #[tokio::test]
 async fn another_user_takes_over_suspended_routes() -> Result<()> {
-    suspend_and_resume(vec![start(&config(OPEN))?], true).await
+    suspend_and_resume(vec![start(&config(PERMISSIVE_RULES))?], true).await
 }
 
 #[tokio::test]
 async fn route_ownership_applies_on_every_node() -> Result<()> {
     suspend_and_resume(
-        start_cluster_with(&mainstem_tests::binaries::broker()?, &config(OPEN))?,
+        start_cluster_with(&mainstem_tests::binaries::broker()?, &config(PERMISSIVE_RULES))?,
         true,
     )
     .await
@@ -168,7 +168,7 @@ async fn route_ownership_applies_on_every_node() -> Result<()> {
 
 #[tokio::test]
 async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
-    let nodes = [start(&config(OPEN))?];
+    let nodes = [start(&config(PERMISSIVE_RULES))?];
     let node = &nodes[0];
     let (mut by_amqp, mut by_stomp) = (amqp_as(node, "guest").await?, stomp_as(node, "guest")?);
     by_stomp.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
@@ -182,7 +182,7 @@ async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
     by_amqp.declare("dead").await?;
     let mut live = stomp_as(node, "guest")?;
     live.subscribe("0", "/topic/hr.*", "auto", &[])?;
-    reload(&nodes, REVOKED).await?;
+    reload(&nodes, REVOKING_RULES).await?;
 
     assert!(
         by_amqp
@@ -198,7 +198,7 @@ async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
     admin.put("/topic/hr.pay", "denied")?;
     admin.put("/topic/hr.news", "allowed")?;
     assert_eq!(live.message()?.body, "allowed");
-    assert_denied(live.subscribe("1", "/topic/hr.*", "auto", &DURABLE));
+    assert_denied(live.subscribe("1", "/topic/hr.*", "auto", &DURABLE_HEADERS));
     Ok(())
 }
 
@@ -218,7 +218,7 @@ fn stomp_creates_no_queue_without_configure() -> Result<()> {
     for (destination, extra_headers) in [
         ("/queue/new", &[][..]),
         ("/exchange/amq.fanout", &[]),
-        ("/topic/a", &DURABLE[..1]),
+        ("/topic/a", &DURABLE_HEADERS[..1]),
     ] {
         assert_denied(guest()?.subscribe("0", destination, "auto", extra_headers));
     }
@@ -229,7 +229,7 @@ fn stomp_creates_no_queue_without_configure() -> Result<()> {
 
 #[tokio::test]
 async fn a_policy_does_not_carry_dead_letters_past_a_deny_rule() -> Result<()> {
-    let node = start(&config(REVOKED))?;
+    let node = start(&config(REVOKING_RULES))?;
     let policy = r#"{"name": "p", "pattern": "^mine$", "definition": {"dead-letter-exchange": ""}}"#;
     let admin = async_nats::connect(node.nats_address()?.to_string()).await?;
     admin.request("$JS.API.AMQP.POLICY.SET", policy.into()).await?;

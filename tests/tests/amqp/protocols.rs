@@ -9,7 +9,7 @@ use super::*;
 #[test]
 fn stomp_reads_what_pika_wrote() -> Result<()> {
     let server = start("")?;
-    check_amqp(&url(&server)?, "store")?;
+    check_amqp(&amqp_url(&server)?, "store")?;
     let mut client = Client::connect(address(&server)?)?;
     client.subscribe("0", "/amq/queue/py.stored", "client-individual", &[])?;
     for number in 0..100 {
@@ -20,7 +20,7 @@ fn stomp_reads_what_pika_wrote() -> Result<()> {
     }
     // Messages that the STOMP client leaves unacknowledged remain available, unchanged.
     drop(client);
-    check_amqp(&url(&server)?, "verify")
+    check_amqp(&amqp_url(&server)?, "verify")
 }
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn a_confirm_waits_for_the_stream_that_captures_the_key() -> Result<()> {
         ..Default::default()
     };
     let stream = async_nats::jetstream::new(nats).create_stream(config).await?;
-    check_amqp(&url(&server)?, "captured")?;
+    check_amqp(&amqp_url(&server)?, "captured")?;
     assert_eq!(stream.get_info().await?.state.messages, 1);
     Ok(())
 }
@@ -47,20 +47,20 @@ const MAX_ATTEMPTS: usize = 100;
 #[test]
 fn keys_of_amq_topic_are_live_subjects() -> Result<()> {
     let server = start("")?;
-    check_amqp(&url(&server)?, "bind")?;
+    check_amqp(&amqp_url(&server)?, "bind")?;
     let (mut reader, mut sender) = (
         Client::connect(address(&server)?)?,
         Client::connect(address(&server)?)?,
     );
     reader.subscribe("live", "/topic/py.live.a", "auto", &[])?;
-    check_amqp(&url(&server)?, "live")?;
+    check_amqp(&amqp_url(&server)?, "live")?;
     assert_eq!(reader.message()?.body, "from pika");
     reader.subscribe("stored", "/amq/queue/py.live", "auto", &[])?;
     assert_eq!(reader.message()?.body, "from pika");
     // A binding captures other protocols' publishes only after a short delay, so retry.
     for _ in 0..MAX_ATTEMPTS {
         sender.put("/topic/py.live.b", "from stomp")?;
-        if reader.stays_silent(DELIVERY_WAIT).is_err() {
+        if reader.expect_silence(DELIVERY_WAIT).is_err() {
             assert_eq!(reader.message()?.body, "from stomp");
             return Ok(());
         }

@@ -40,7 +40,7 @@ async fn an_exchange_routes_to_its_queues_and_subscribers() -> Result<()> {
         }
         other.consume("all", 10).await?;
         for body in ["1", "2", "3"] {
-            assert_eq!(other.delivery().await?.body, body);
+            assert_eq!(other.next_delivery().await?.body, body);
         }
 
         assert_eq!(queue_count(first)?, 2);
@@ -112,7 +112,7 @@ fn missing_or_forbidden_exchanges_are_refused() -> Result<()> {
             &[("destination", &to), ("id", "0"), ("durable", durable)],
             "",
         )?;
-        let error = client.error()?;
+        let error = client.expect_error()?;
         assert!(error.header("message").contains(why), "{command} {to}: {error:?}");
     }
     Ok(())
@@ -131,13 +131,13 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
     client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
     client.send("SEND", &[("destination", to), ("transaction", "t")], &body)?;
     client.send_with_receipt("COMMIT", &[("transaction", "t")], "")?;
-    let written = written_bytes(&server)?;
+    let written = raft_log_bytes_written(&server)?;
     assert!(written < 3.0 * body.len() as f64, "{written} bytes");
     server.restart(Signal::KILL)?;
     for queue in ["/amq/queue/q0", "/amq/queue/q21"] {
         let mut client = connect(&server)?;
         client.subscribe("0", queue, "auto", &[])?;
-        assert!(client.bodies(2)? == [&*body; 2], "{queue}");
+        assert!(client.next_bodies(2)? == [&*body; 2], "{queue}");
     }
     Ok(())
 }
@@ -157,7 +157,7 @@ async fn per_queue_copies_of_a_message_are_limited() -> Result<()> {
         client.put(to, "a small one")?;
         client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
         client.send("SEND", &[("destination", to), extra_header], &body)?;
-        let error = client.error()?;
+        let error = client.expect_error()?;
         assert!(error.header("message").contains("exceed the"), "{error:?}");
     }
     for (is_transaction, second) in [(false, body.repeat(2)), (true, body.clone())] {

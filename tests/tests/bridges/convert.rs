@@ -43,7 +43,7 @@ async fn a_converted_bridge_runs() -> Result<()> {
     for (local, remote) in [("a/1", "a/1"), ("x/total", "y/total"), ("z", "site/z")] {
         let mut reader = subscriber(mosquitto.address(), remote).await?;
         send(broker.address()?, [Publish::new(local, "m").qos(1)]).await?;
-        reader.take().await?;
+        reader.receive_and_ack().await?;
     }
     Ok(())
 }

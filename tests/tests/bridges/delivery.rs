@@ -3,29 +3,29 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use mainstem_tests::jetstream::{Api, numbers};
+use mainstem_tests::jetstream::{Api, numbered_payloads};
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 use mainstem_tests::watch;
 use serde_json::json;
 
 use crate::peer::{
-    Mosquitto, Pair, assert_forwarded, bridge, send, start_connected, subscriber, until_status,
+    BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, send, start_connected, subscriber, until_status,
 };
 
-const GET: &str = "STREAM.MSG.GET.$MAINSTEM_undeliverable";
+const GET_UNDELIVERABLE_API: &str = "STREAM.MSG.GET.$MAINSTEM_undeliverable";
 
-fn numbered(count: u64, qos: u8) -> impl Iterator<Item = Publish> {
-    numbers(0..count)
+fn numbered_messages_with_end(count: u64, qos: u8) -> impl Iterator<Item = Publish> {
+    numbered_payloads(0..count)
         .into_iter()
         .chain(["end".to_owned()])
         .map(move |payload| Publish::new("a", payload).qos(qos))
 }
 
 /// Returns the headers and payload of message `seq` in the stream of undeliverable messages.
-async fn undeliverable(broker: &Broker, seq: u64) -> Result<String> {
+async fn read_undeliverable(broker: &Broker, seq: u64) -> Result<String> {
     let got = Api::open(&broker.server)
         .await?
-        .call_ok(GET, &json!({"seq": seq}))
+        .call_ok(GET_UNDELIVERABLE_API, &json!({"seq": seq}))
         .await?;
     let part = |name: &str| {
         data_encoding::BASE64.decode(got["message"][name].as_str().unwrap_or_default().as_bytes())
@@ -35,21 +35,21 @@ async fn undeliverable(broker: &Broker, seq: u64) -> Result<String> {
 
 #[tokio::test]
 async fn a_qos_2_backlog_fits_the_window_of_an_mqtt_3_peer() -> Result<()> {
-    let pair = Pair::start("version: 3.1.1,", "{filter: a, direction: out, qos: 2}").await?;
-    let [here, there] = pair.sides()?;
+    let pair = BridgedPair::start("version: 3.1.1,", "{filter: a, direction: out, qos: 2}").await?;
+    let [here, there] = pair.local_and_remote_addresses()?;
     let mut reader = subscriber(there, "a").await?;
     pair.proxy.take_down().await;
-    send(here, numbered(120, 2)).await?;
+    send(here, numbered_messages_with_end(120, 2)).await?;
     pair.proxy.restore();
-    assert_eq!(reader.take_until("end").await?, numbers(0..120));
+    assert_eq!(reader.receive_until("end").await?, numbered_payloads(0..120));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
     for keys in ["version: 5,", "version: 3.1.1,"] {
-        let pair = Pair::start(keys, "{filter: a, direction: in, qos: 2}, {filter: b}").await?;
-        let [here, there] = pair.sides()?;
+        let pair = BridgedPair::start(keys, "{filter: a, direction: in, qos: 2}, {filter: b}").await?;
+        let [here, there] = pair.local_and_remote_addresses()?;
         let mut api = Api::open(&pair.broker.server).await?;
         api.call_ok(
             "STREAM.CREATE.s",
@@ -57,30 +57,30 @@ async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
         )
         .await?;
         let mut reader = subscriber(here, "a").await?;
-        send(there, numbered(30, 2)).await?;
+        send(there, numbered_messages_with_end(30, 2)).await?;
         until_status(&pair.broker, "/in/stalled", true).await?;
         assert_forwarded(here, "b", there).await?;
         api.call_ok("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
             .await?;
         api.until_state("s", |state| state["messages"] == 31).await?;
-        assert_eq!(reader.take_until("end").await?, numbers(0..30));
-        send(there, numbered(0, 2)).await?;
-        assert_eq!(reader.take_until("end").await?, numbers(0..0));
+        assert_eq!(reader.receive_until("end").await?, numbered_payloads(0..30));
+        send(there, numbered_messages_with_end(0, 2)).await?;
+        assert_eq!(reader.receive_until("end").await?, numbered_payloads(0..0));
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn retries_for_a_full_destination_do_not_repeat_qos_1_elsewhere() -> Result<()> {
-    let pair = Pair::start("", "{filter: a, direction: in, qos: 1}").await?;
-    let [here, there] = pair.sides()?;
+    let pair = BridgedPair::start("", "{filter: a, direction: in, qos: 1}").await?;
+    let [here, there] = pair.local_and_remote_addresses()?;
     let mut api = Api::open(&pair.broker.server).await?;
     api.stream("s", json!({"subjects": ["a"], "max_msgs": 1, "discard": "new"}))
         .await?;
     let mut reader = subscriber(here, "a").await?;
     send(
         there,
-        numbered(5, 1).map(|message| message.with(id::MESSAGE_EXPIRY, 600_u32)),
+        numbered_messages_with_end(5, 1).map(|message| message.with(id::MESSAGE_EXPIRY, 600_u32)),
     )
     .await?;
     until_status(&pair.broker, "/in/stalled", true).await?;
@@ -88,14 +88,17 @@ async fn retries_for_a_full_destination_do_not_repeat_qos_1_elsewhere() -> Resul
         .await?;
     api.until_state("s", |state| state["messages"] == 6).await?;
     send(there, [Publish::new("a", "last").qos(1)]).await?;
-    assert_eq!(reader.take_until("last").await?, ["0", "1", "2", "3", "4", "end"]);
+    assert_eq!(
+        reader.receive_until("last").await?,
+        ["0", "1", "2", "3", "4", "end"]
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<()> {
-    let pair = Pair::start("", "{filter: \"#\"}").await?;
-    let [here, there] = pair.sides()?;
+    let pair = BridgedPair::start("", "{filter: \"#\"}").await?;
+    let [here, there] = pair.local_and_remote_addresses()?;
     for (caller, service) in [(here, there), (there, here)] {
         let (mut requests, mut replies) = (
             subscriber(service, "request").await?,
@@ -112,42 +115,42 @@ async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<
             service,
             [Publish {
                 topic: "reply".into(),
-                ..requests.take().await?
+                ..requests.receive_and_ack().await?
             }],
         )
         .await?;
-        assert_eq!(replies.take().await?.payload_text(), "ping");
+        assert_eq!(replies.receive_and_ack().await?.payload_text(), "ping");
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_message_expires_during_an_outage() -> Result<()> {
-    let pair = Pair::start("", "{filter: a, qos: 2}").await?;
-    let [here, there] = pair.sides()?;
+    let pair = BridgedPair::start("", "{filter: a, qos: 2}").await?;
+    let [here, there] = pair.local_and_remote_addresses()?;
     let mut reader = subscriber(there, "a").await?;
     pair.proxy.take_down().await;
     let expiring = [1, 2].map(|qos| Publish::new("a", "late").qos(qos).with(id::MESSAGE_EXPIRY, 2_u32));
-    send(here, expiring.into_iter().chain(numbered(1, 2))).await?;
+    send(here, expiring.into_iter().chain(numbered_messages_with_end(1, 2))).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     pair.proxy.restore();
-    assert_eq!(reader.take_until("end").await?, ["0"]);
+    assert_eq!(reader.receive_until("end").await?, ["0"]);
     Ok(())
 }
 
 async fn assert_large_messages_are_quarantined(limit: &str, keys: &str, reason: &str) -> Result<()> {
-    let mut pair = Pair::with_peer(
+    let mut pair = BridgedPair::with_peer(
         limit,
         keys,
         "{filter: \"#\", direction: out, qos: 2, remote_prefix: site/}",
     )
     .await?;
-    let [here, there] = pair.sides()?;
+    let [here, there] = pair.local_and_remote_addresses()?;
     let (mut reader, payload) = (subscriber(there, "site/a").await?, "x".repeat(3_000));
     let large = [1, 2].map(|qos| Publish::new("large", &payload).qos(qos));
-    send(here, large.into_iter().chain(numbered(5, 2))).await?;
+    send(here, large.into_iter().chain(numbered_messages_with_end(5, 2))).await?;
     until_status(&pair.broker, "/out/undeliverable", 2).await?;
-    assert_eq!(reader.take_until("end").await?, numbers(0..5));
+    assert_eq!(reader.receive_until("end").await?, numbered_payloads(0..5));
     watch::until_metric(
         &pair.broker.server,
         "mainstem_undeliverable_messages_total{source=\"bridge\",outcome=\"stored\"} 2",
@@ -161,8 +164,8 @@ async fn assert_large_messages_are_quarantined(limit: &str, keys: &str, reason: 
             .count(),
         1
     );
-    pair.broker.crash()?;
-    let stored = undeliverable(&pair.broker, 2).await?;
+    pair.broker.kill_and_restart()?;
+    let stored = read_undeliverable(&pair.broker, 2).await?;
     assert!(
         stored.contains("Undeliverable-Topic: large\r\n")
             && stored.contains(reason)
@@ -200,7 +203,7 @@ async fn quarantined_incoming_messages_need_permission_to_read() -> Result<()> {
     let settings = "mqtt: {max_packet: 1KiB}\nstreams: {max_store: 2MiB}\nauth: {no_auth_user: all, users: [{name: all, password: p}, \
                     {name: plain, password: p, permissions: {subscribe: {deny: [large]}}}, \
                     {name: dollar, password: p, permissions: {subscribe: {deny: [\"$KV.>\"]}}}]}\n";
-    let yaml = bridge(
+    let yaml = bridge_yaml(
         mosquitto.address(),
         "",
         "{filter: \"#\", direction: in, remote_prefix: site/}",
@@ -217,16 +220,19 @@ async fn quarantined_incoming_messages_need_permission_to_read() -> Result<()> {
             ],
         )
         .await?;
-        assert_eq!(reader.take().await?.payload_text(), "next");
+        assert_eq!(reader.receive_and_ack().await?.payload_text(), "next");
         assert!(
-            undeliverable(&broker, seq)
+            read_undeliverable(&broker, seq)
                 .await?
                 .contains(&format!("Topic: {topic}\r\n"))
         );
     }
     for user in ["plain", "dollar"] {
         let mut api = Api::login(&broker.server, &format!("\"user\":\"{user}\",\"pass\":\"p\"")).await?;
-        let outcome = format!("{:?}", api.call_ok(GET, &json!({"seq": 2})).await);
+        let outcome = format!(
+            "{:?}",
+            api.call_ok(GET_UNDELIVERABLE_API, &json!({"seq": 2})).await
+        );
         assert!(outcome.contains("Permissions Violation"), "{user}: {outcome}");
     }
     Ok(())

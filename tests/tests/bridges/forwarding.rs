@@ -3,9 +3,9 @@
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 
-use crate::peer::{Mosquitto, bridge, start_connected, subscriber};
+use crate::peer::{Mosquitto, bridge_yaml, start_connected, subscriber};
 
-const PREFIXED: &str = "{filter: \"a/#\", direction: out, qos: 2, remote_prefix: site/}, \
+const PREFIXED_TOPICS: &str = "{filter: \"a/#\", direction: out, qos: 2, remote_prefix: site/}, \
                         {filter: \"b/+\", direction: in, qos: 2, local_prefix: hub/}";
 
 #[tokio::test]
@@ -13,33 +13,33 @@ async fn each_direction_uses_its_own_filters_and_prefixes() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     for version in ["5", "3.1.1"] {
         let keys = format!("version: {version}, client_id: \"{version}\",");
-        let broker = start_connected(&bridge(mosquitto.address(), &keys, PREFIXED)).await?;
+        let broker = start_connected(&bridge_yaml(mosquitto.address(), &keys, PREFIXED_TOPICS)).await?;
         let mut there = subscriber(mosquitto.address(), "#").await?;
         let mut here = subscriber(broker.address()?, "#").await?;
         let mut from_here = Login::v5("p").connect(broker.address()?).await?;
         let mut from_there = Login::v5("p").connect(mosquitto.address()).await?;
         for qos in 0..=2 {
             from_here.publish(&Publish::new("a/x", "out").qos(qos)).await?;
-            let got = there.take().await?;
+            let got = there.receive_and_ack().await?;
             assert_eq!(
                 (&*got.topic, got.payload_text(), got.qos),
                 ("site/a/x", "out", qos),
                 "{version}"
             );
-            assert_eq!(here.take().await?.topic, "a/x");
+            assert_eq!(here.receive_and_ack().await?.topic, "a/x");
             from_there.publish(&Publish::new("b/x", "in").qos(qos)).await?;
-            let got = here.take().await?;
+            let got = here.receive_and_ack().await?;
             assert_eq!(
                 (&*got.topic, got.payload_text(), got.qos),
                 ("hub/b/x", "in", qos),
                 "{version}"
             );
-            assert_eq!(there.take().await?.topic, "b/x");
+            assert_eq!(there.receive_and_ack().await?.topic, "b/x");
         }
         // `a/#` is outbound only, so this message must not come in.
         from_there.publish(&Publish::new("a/x", "stays").qos(1)).await?;
         from_there.publish(&Publish::new("b/end", "end").qos(1)).await?;
-        assert_eq!(here.take().await?.payload_text(), "end");
+        assert_eq!(here.receive_and_ack().await?.payload_text(), "end");
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ async fn each_direction_uses_its_own_filters_and_prefixes() -> Result<()> {
 async fn properties_and_retain_are_kept() -> Result<()> {
     let other = Broker::start()?;
     let topics = "{filter: \"kept/#\"}, {filter: \"live/#\", retain: false}";
-    let broker = start_connected(&bridge(other.address()?, "", topics)).await?;
+    let broker = start_connected(&bridge_yaml(other.address()?, "", topics)).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let message = |topic| {
         Publish::new(topic, "m")
@@ -61,11 +61,11 @@ async fn properties_and_retain_are_kept() -> Result<()> {
     let mut live = subscriber(other.address()?, "#").await?;
     for topic in ["live/a", "kept/a"] {
         publisher.publish(&message(topic)).await?;
-        assert_eq!(live.take().await?.topic, topic);
+        assert_eq!(live.receive_and_ack().await?.topic, topic);
     }
     let mut late = Login::v5("late").connect(other.address()?).await?;
     late.subscribe("#", 1).await?;
-    let got = late.take().await?;
+    let got = late.receive_and_ack().await?;
     assert_eq!((&*got.topic, got.retain), ("kept/a", true));
     let sent = message("kept/a");
     for id in [id::CONTENT_TYPE, id::CORRELATION_DATA] {
@@ -94,15 +94,15 @@ async fn existing_retained_messages_are_synchronized_once() -> Result<()> {
     }
     // Add the bridge to the configuration and restart.
     let file = broker.server.dir().join("mainstem.yaml");
-    std::fs::write(file, bridge(mosquitto.address(), "", "{filter: \"t/#\"}"))?;
-    broker.crash()?;
+    std::fs::write(file, bridge_yaml(mosquitto.address(), "", "{filter: \"t/#\"}"))?;
+    broker.kill_and_restart()?;
     let mut watcher = subscriber(mosquitto.address(), "t/here").await?;
-    assert_eq!(watcher.take().await?.payload_text(), "own");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "own");
     for address in [mosquitto.address(), broker.address()?] {
         let mut late = Login::v5("late").connect(address).await?;
         for (topic, payload) in [("t/both", "peer"), ("t/here", "own"), ("t/there", "peer")] {
             late.subscribe(topic, 1).await?;
-            assert_eq!(late.take().await?.payload_text(), payload, "{topic}");
+            assert_eq!(late.receive_and_ack().await?.payload_text(), payload, "{topic}");
         }
     }
     Ok(())
@@ -114,7 +114,7 @@ async fn forbidden_messages_of_a_peer_are_skipped() -> Result<()> {
     let users =
         "auth: {accounts: [{name: A, max_payload: 1KiB}], users: [{name: u, password: p, account: A}]}\n";
     let topics = "{filter: \"#\", direction: in, remote_prefix: site/}";
-    let broker = start_connected(&(bridge(peer.address()?, "account: A,", topics) + users)).await?;
+    let broker = start_connected(&(bridge_yaml(peer.address()?, "account: A,", topics) + users)).await?;
     let mut here = Login::v5("s").user("u", "p").connect(broker.address()?).await?;
     here.subscribe("#", 1).await?;
     here.subscribe("$KV/#", 1).await?;
@@ -127,7 +127,7 @@ async fn forbidden_messages_of_a_peer_are_skipped() -> Result<()> {
     ] {
         there.publish(&message.qos(1)).await?;
     }
-    let got = here.take().await?;
+    let got = here.receive_and_ack().await?;
     assert_eq!(
         (&*got.topic, got.properties.bytes(id::RESPONSE_TOPIC)),
         ("request", None)

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::watch;
 
-use crate::common::Authority;
-use crate::peer::{Mosquitto, bridge, bridges, start_connected, subscriber, until_connected};
+use crate::common::CertificateAuthority;
+use crate::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
 
 #[tokio::test]
 async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
@@ -22,7 +22,7 @@ async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
     let mosquitto = Mosquitto::start_with(&format!("password_file {}", known.display()))?;
     std::fs::write(&used, "wrong\n")?;
     let keys = format!("user: hub, password_file: {:?},", used.display().to_string());
-    let broker = Broker::start_with(&bridge(mosquitto.address(), &keys, "{filter: a}"))?;
+    let broker = Broker::start_with(&bridge_yaml(mosquitto.address(), &keys, "{filter: a}"))?;
     let bridgez = watch::until(&broker.server, "/bridgez", |bridgez| {
         bridges(bridgez)[0]["failures"].as_u64() >= Some(3)
     })
@@ -37,7 +37,7 @@ async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
 
 #[tokio::test]
 async fn a_bridge_authenticates_with_a_client_certificate() -> Result<()> {
-    let authority = Authority::new()?;
+    let authority = CertificateAuthority::new()?;
     let file = |name| authority.path(name).display().to_string();
     let mosquitto = Mosquitto::start_with(&format!(
         "cafile {}\ncertfile {}\nkeyfile {}\nrequire_certificate true\nuse_identity_as_username true",
@@ -56,12 +56,13 @@ async fn a_bridge_authenticates_with_a_client_certificate() -> Result<()> {
         )
     };
     // Without a client certificate, the peer refuses the bridge.
-    let without_certificate = Broker::start_with(&bridge(mosquitto.address(), &keys(""), "{filter: a}"))?;
+    let without_certificate =
+        Broker::start_with(&bridge_yaml(mosquitto.address(), &keys(""), "{filter: a}"))?;
     without_certificate
         .server
         .await_log("bridge b has no connection")?;
     let certificate_keys = format!(", cert_file: {cert_file:?}, key_file: {key_file:?}");
-    start_connected(&bridge(
+    start_connected(&bridge_yaml(
         mosquitto.address(),
         &keys(&certificate_keys),
         "{filter: a}",
@@ -79,15 +80,15 @@ fn pem(certificate: &[u8]) -> String {
 async fn the_state_topic_reports_the_connection_to_the_peer() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let keys = "state_topic: bridges/b,";
-    let mut broker = start_connected(&bridge(mosquitto.address(), keys, "{filter: a}")).await?;
+    let mut broker = start_connected(&bridge_yaml(mosquitto.address(), keys, "{filter: a}")).await?;
     let mut watcher = subscriber(mosquitto.address(), "bridges/b").await?;
-    assert_eq!(watcher.take().await?.payload_text(), "1");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "1");
     // The state must drop to "0" both after a kill and after a clean shutdown.
-    broker.crash()?;
-    assert_eq!(watcher.take().await?.payload_text(), "0");
-    assert_eq!(watcher.take().await?.payload_text(), "1");
+    broker.kill_and_restart()?;
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "0");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "1");
     broker.server.signal(mainstem_tests::server::Signal::TERM)?;
-    assert_eq!(watcher.take().await?.payload_text(), "0");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "0");
     Ok(())
 }
 
@@ -96,7 +97,7 @@ async fn a_bridge_forwards_only_its_own_account() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let users = "auth:\n  accounts: [{name: A}]\n  users:\n    - {name: a, password: a, account: A}\n    \
                  - {name: g, password: g}\n";
-    let yaml = bridge(mosquitto.address(), "account: A,", "{filter: \"#\"}");
+    let yaml = bridge_yaml(mosquitto.address(), "account: A,", "{filter: \"#\"}");
     let broker = start_connected(&format!("{yaml}{users}")).await?;
     let mut there = subscriber(mosquitto.address(), "t").await?;
     for user in ["g", "a"] {
@@ -104,6 +105,6 @@ async fn a_bridge_forwards_only_its_own_account() -> Result<()> {
         let mut publisher = login.connect(broker.address()?).await?;
         publisher.publish(&Publish::new("t", user).qos(1)).await?;
     }
-    assert_eq!(there.take().await?.payload_text(), "a");
+    assert_eq!(there.receive_and_ack().await?.payload_text(), "a");
     Ok(())
 }

@@ -5,7 +5,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::Signal;
 use mainstem_tests::watch;
 
-use crate::peer::{Mosquitto, bridge, bridges, start_connected, subscriber, until_connected};
+use crate::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
 
 #[tokio::test]
 async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {
@@ -18,7 +18,7 @@ async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {
         (other.address()?, "3.1.1"),
     ] {
         let keys = format!("version: {version}, client_id: \"{version}\",");
-        let broker = start_connected(&bridge(address, &keys, "{filter: \"#\", qos: 2}")).await?;
+        let broker = start_connected(&bridge_yaml(address, &keys, "{filter: \"#\", qos: 2}")).await?;
         let sides = [broker.address()?, address];
         let mut subscribers = [
             subscriber(sides[0], "a/#").await?,
@@ -33,7 +33,7 @@ async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {
             // This end marker crosses the bridge after the messages, so any echo of them would show up.
             publisher.publish(&Publish::new("a/b", "end").qos(2)).await?;
             for subscriber in &mut subscribers {
-                let mut got = subscriber.take_until("end").await?;
+                let mut got = subscriber.receive_until("end").await?;
                 // Sort, because QoS 0 messages can overtake stored ones.
                 got.sort();
                 assert_eq!(got, [0, 1, 2].map(|qos| format!("{number}{qos}")), "{version}");
@@ -50,9 +50,9 @@ async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {
 async fn two_opposite_bridges_do_not_loop() -> Result<()> {
     let topics = "{filter: \"#\", direction: out}";
     let one = Broker::start()?;
-    let other = start_connected(&bridge(one.address()?, "", topics)).await?;
+    let other = start_connected(&bridge_yaml(one.address()?, "", topics)).await?;
     let file = one.server.dir().join("mainstem.yaml");
-    std::fs::write(file, bridge(other.address()?, "", topics))?;
+    std::fs::write(file, bridge_yaml(other.address()?, "", topics))?;
     one.server.signal(Signal::HUP)?;
     one.server.await_log("bridge b is connected")?;
     until_connected(&one).await?;
@@ -61,7 +61,7 @@ async fn two_opposite_bridges_do_not_loop() -> Result<()> {
     for payload in ["1", "2", "end"] {
         publisher.publish(&Publish::new("a", payload).qos(1)).await?;
     }
-    assert_eq!(watcher.take_until("end").await?, ["1", "2"]);
+    assert_eq!(watcher.receive_until("end").await?, ["1", "2"]);
     // Each message returns to its origin once, and is not forwarded again.
     watch::until(&other.server, "/bridgez", |bridgez| {
         bridges(bridgez)[0]["out"]["messages"] == 3 && bridges(bridgez)[0]["waiting"] == 0
@@ -71,7 +71,7 @@ async fn two_opposite_bridges_do_not_loop() -> Result<()> {
         bridges(bridgez)[0]["waiting"] == 0
     })
     .await?;
-    let bridgez = watch::json(&one.server, "/bridgez")?;
+    let bridgez = watch::get_json(&one.server, "/bridgez")?;
     assert_eq!(bridges(&bridgez)[0]["out"]["messages"], 3);
     assert!(watcher.round_trip().await?.is_empty());
     Ok(())

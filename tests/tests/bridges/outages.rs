@@ -6,10 +6,10 @@ use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 
-use crate::peer::{Mosquitto, bridge, send, start_connected, subscriber, until_connected};
+use crate::peer::{Mosquitto, bridge_yaml, send, start_connected, subscriber, until_connected};
 use crate::proxy::Proxy;
 
-const COUNT: usize = 300;
+const MESSAGE_COUNT: usize = 300;
 
 /// Publishes the numbers, alternating between QoS 1 (even) and QoS 2 (odd).
 async fn publish(wire: &mut Wire, numbers: std::ops::Range<usize>) -> Result<()> {
@@ -44,25 +44,25 @@ async fn outgoing_messages_are_queued_while_the_peer_is_down() -> Result<()> {
     let mut there = login.connect(mosquitto.address()).await?;
     there.subscribe("a", 2).await?;
     there.disconnect().await?;
-    let yaml = bridge(mosquitto.address(), "", "{filter: \"#\", direction: out, qos: 2}");
+    let yaml = bridge_yaml(mosquitto.address(), "", "{filter: \"#\", direction: out, qos: 2}");
     let mut broker = start_connected(&yaml).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publish(&mut publisher, 0..10).await?;
     mosquitto.stop()?;
-    publish(&mut publisher, 10..COUNT).await?;
+    publish(&mut publisher, 10..MESSAGE_COUNT).await?;
     // The backlog must also survive a crash of the local broker.
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publisher.publish(&Publish::new("a", "end").qos(2)).await?;
     mosquitto.start_again()?;
     let mut there = login.connect(mosquitto.address()).await?;
-    assert_complete(&there.take_until("end").await?, COUNT)
+    assert_complete(&there.receive_until("end").await?, MESSAGE_COUNT)
 }
 
 #[tokio::test]
 async fn incoming_messages_are_queued_at_the_peer_while_this_broker_is_down() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
-    let yaml = bridge(mosquitto.address(), "", "{filter: \"#\", direction: in, qos: 2}");
+    let yaml = bridge_yaml(mosquitto.address(), "", "{filter: \"#\", direction: in, qos: 2}");
     let mut broker = start_connected(&yaml).await?;
     let login = Login::v5("s").persistent();
     let mut here = login.connect(broker.address()?).await?;
@@ -71,12 +71,12 @@ async fn incoming_messages_are_queued_at_the_peer_while_this_broker_is_down() ->
     let mut publisher = Login::v5("p").connect(mosquitto.address()).await?;
     broker.server.signal(Signal::KILL)?;
     broker.server.await_exit()?;
-    publish(&mut publisher, 0..COUNT).await?;
+    publish(&mut publisher, 0..MESSAGE_COUNT).await?;
     broker.server.start_again()?;
     broker.server.await_ready()?;
     publisher.publish(&Publish::new("a", "end").qos(2)).await?;
     let mut here = login.connect(broker.address()?).await?;
-    assert_complete(&here.take_until("end").await?, COUNT)
+    assert_complete(&here.receive_until("end").await?, MESSAGE_COUNT)
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn messages_are_queued_before_the_first_connection() -> Result<()> {
     there.subscribe("a", 2).await?;
     there.disconnect().await?;
     mosquitto.stop()?;
-    let broker = Broker::start_with(&bridge(mosquitto.address(), "", "{filter: a, qos: 2}"))?;
+    let broker = Broker::start_with(&bridge_yaml(mosquitto.address(), "", "{filter: a, qos: 2}"))?;
     broker.server.await_log("bridge b has no connection")?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publish(&mut publisher, 0..5).await?;
@@ -95,7 +95,7 @@ async fn messages_are_queued_before_the_first_connection() -> Result<()> {
     mosquitto.start_again()?;
     until_connected(&broker).await?;
     let mut there = login.connect(mosquitto.address()).await?;
-    assert_complete(&there.take_until("end").await?, 5)
+    assert_complete(&there.receive_until("end").await?, 5)
 }
 
 #[tokio::test]
@@ -110,8 +110,12 @@ async fn a_reused_packet_id_is_not_mistaken_for_a_retransmission() -> Result<()>
         let mut mosquitto = Mosquitto::start()?;
         let (there, (dropped, mut has_dropped)) = (mosquitto.address(), tokio::sync::watch::channel(false));
         let proxy = Proxy::with_hook(there, move |kind, _| kind != PUBREC || dropped.send_replace(true))?;
-        let broker =
-            start_connected(&bridge(proxy.address, keys, "{filter: a, direction: in, qos: 2}")).await?;
+        let broker = start_connected(&bridge_yaml(
+            proxy.address,
+            keys,
+            "{filter: a, direction: in, qos: 2}",
+        ))
+        .await?;
         let mut reader = subscriber(broker.address()?, "a").await?;
         let message = |payload| Publish::new("a", payload).qos(2);
         // A clean stop makes mosquitto persist the session and its next packet ID.
@@ -121,7 +125,7 @@ async fn a_reused_packet_id_is_not_mistaken_for_a_retransmission() -> Result<()>
         tokio::time::timeout(WAIT_TIMEOUT, has_dropped.changed()).await??;
         proxy.take_down().await;
         if crashes {
-            mosquitto.crash()?;
+            mosquitto.kill_and_restart()?;
         } else {
             mosquitto.stop()?;
             mosquitto.start_again()?;
@@ -129,7 +133,7 @@ async fn a_reused_packet_id_is_not_mistaken_for_a_retransmission() -> Result<()>
         send(there, ["new", "end"].map(message)).await?;
         proxy.restore();
         assert_eq!(
-            reader.take_until("end").await?,
+            reader.receive_until("end").await?,
             ["unreleased", "new"],
             "{keys} {crashes}"
         );

@@ -28,7 +28,7 @@ impl Mosquitto {
     /// Starts mosquitto with `lines` appended after its `listener` option. `$DIR` expands to its directory.
     pub fn start_with(lines: &str) -> Result<Self> {
         let port = free_base(&[0])?;
-        let launch = Launch::program(&program()?, " running")?;
+        let launch = Launch::program(&find_mosquitto()?, " running")?;
         let dir = launch.dir().display().to_string();
         let config = format!(
             "user root\nlog_dest stderr\nlog_type all\npersistence true\npersistence_location {dir}/\n\
@@ -58,7 +58,7 @@ impl Mosquitto {
     }
 
     /// Kills and restarts mosquitto, which loses all state that it has not persisted.
-    pub fn crash(&mut self) -> Result<()> {
+    pub fn kill_and_restart(&mut self) -> Result<()> {
         self.server.signal(Signal::KILL)?;
         self.server.await_exit()?;
         self.start_again()
@@ -71,7 +71,7 @@ impl Mosquitto {
 }
 
 /// Finds mosquitto on `PATH` or in `/usr/sbin`, where Debian installs it.
-fn program() -> Result<PathBuf> {
+fn find_mosquitto() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
     let mut programs = dirs.map(|dir| dir.join("mosquitto"));
@@ -81,8 +81,8 @@ fn program() -> Result<PathBuf> {
 }
 
 /// Renders the YAML for a bridge named `b`, with extra YAML `settings` and the topic list `topics`.
-pub fn bridge(address: SocketAddr, keys: &str, topics: &str) -> String {
-    format!("bridges:\n  - {{name: b, address: \"{address}\", {keys} topics: [{topics}]}}\n")
+pub fn bridge_yaml(address: SocketAddr, settings: &str, topics: &str) -> String {
+    format!("bridges:\n  - {{name: b, address: \"{address}\", {settings} topics: [{topics}]}}\n")
 }
 
 /// Starts a Mainstem broker and waits until all its bridges are connected.
@@ -129,10 +129,10 @@ pub async fn send(address: SocketAddr, messages: impl IntoIterator<Item = Publis
 pub async fn assert_forwarded(from: SocketAddr, topic: &str, to: SocketAddr) -> Result<()> {
     let mut reader = subscriber(to, topic).await?;
     send(from, [Publish::new(topic, "probe").qos(1)]).await?;
-    reader.take_until("probe").await.map(drop)
+    reader.receive_until("probe").await.map(drop)
 }
 
-pub async fn retained(address: SocketAddr, filter: &str) -> Result<BTreeMap<String, String>> {
+pub async fn retained_messages(address: SocketAddr, filter: &str) -> Result<BTreeMap<String, String>> {
     let mut wire = Login::v5("retained").connect(address).await?;
     wire.subscribe(filter, 0).await?;
     let messages = wire
@@ -156,22 +156,22 @@ pub async fn until_status(broker: &Broker, pointer: &str, value: impl Into<Value
 }
 
 /// A broker that is bridged to mosquitto through a proxy.
-pub struct Pair {
+pub struct BridgedPair {
     pub broker: Broker,
     pub proxy: Proxy,
     pub mosquitto: Mosquitto,
 }
 
-impl Pair {
-    pub async fn start(keys: &str, topics: &str) -> Result<Self> {
-        Self::with_peer("", keys, topics).await
+impl BridgedPair {
+    pub async fn start(settings: &str, topics: &str) -> Result<Self> {
+        Self::with_peer("", settings, topics).await
     }
 
-    pub async fn with_peer(lines: &str, keys: &str, topics: &str) -> Result<Self> {
+    pub async fn with_peer(lines: &str, settings: &str, topics: &str) -> Result<Self> {
         let mosquitto =
             Mosquitto::start_with(&format!("allow_anonymous true\nset_tcp_nodelay true\n{lines}"))?;
         let proxy = Proxy::start(mosquitto.address())?;
-        let broker = start_connected(&bridge(proxy.address, keys, topics)).await?;
+        let broker = start_connected(&bridge_yaml(proxy.address, settings, topics)).await?;
         Ok(Self {
             broker,
             proxy,
@@ -180,7 +180,7 @@ impl Pair {
     }
 
     /// Returns the addresses of the local and the remote broker.
-    pub fn sides(&self) -> Result<[SocketAddr; 2]> {
+    pub fn local_and_remote_addresses(&self) -> Result<[SocketAddr; 2]> {
         Ok([self.broker.address()?, self.mosquitto.address()])
     }
 }

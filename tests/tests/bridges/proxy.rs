@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// Callback for each packet's type and mutable body. Returning false closes the connection.
-type Hook = dyn Fn(u8, &mut [u8]) -> bool + Send + Sync;
+type PacketHook = dyn Fn(u8, &mut [u8]) -> bool + Send + Sync;
 
 pub struct Proxy {
     pub address: SocketAddr,
@@ -33,7 +33,7 @@ impl Proxy {
         Self::listen(Ipv4Addr::LOCALHOST, target, Arc::new(hook))
     }
 
-    pub fn listen(host: Ipv4Addr, target: SocketAddr, hook: Arc<Hook>) -> Result<Self> {
+    pub fn listen(host: Ipv4Addr, target: SocketAddr, hook: Arc<PacketHook>) -> Result<Self> {
         let listener = std::net::TcpListener::bind((host, 0))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
@@ -80,7 +80,7 @@ async fn serve(
     mut client: TcpStream,
     target: SocketAddr,
     mut is_up: watch::Receiver<bool>,
-    hook: Arc<Hook>,
+    hook: Arc<PacketHook>,
 ) -> Result<()> {
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
@@ -93,7 +93,7 @@ async fn serve(
     }
 }
 
-async fn copy(from: ReadHalf<'_>, mut to: WriteHalf<'_>, hook: &Hook) -> Result<()> {
+async fn copy(from: ReadHalf<'_>, mut to: WriteHalf<'_>, hook: &PacketHook) -> Result<()> {
     let mut from = BufReader::new(from);
     loop {
         let (first, mut length) = (from.read_u8().await?, 0);

@@ -14,7 +14,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::peer::{
-    Mosquitto, assert_forwarded, bridge, bridges, start_connected, subscriber, until_connected, until_status,
+    Mosquitto, assert_forwarded, bridge_yaml, bridges, start_connected, subscriber, until_connected,
+    until_status,
 };
 use crate::proxy::Proxy;
 
@@ -35,7 +36,7 @@ fn reload(broker: &Broker, yaml: &str) -> Result<()> {
 }
 
 /// Returns each bridge's name and connection count from a `/bridgez` document.
-fn connections(bridgez: &Value) -> Vec<(String, u64)> {
+fn connection_counts(bridgez: &Value) -> Vec<(String, u64)> {
     let summarize = |bridge: &Value| {
         let name = bridge["name"].as_str().unwrap_or_default().to_owned();
         (name, bridge["connections"].as_u64().unwrap_or_default())
@@ -54,14 +55,17 @@ async fn a_reload_restarts_only_changed_bridges() -> Result<()> {
     )?;
     let expected = [("changes", 2), ("comes", 1), ("stays", 1)];
     let expected = expected.map(|(name, count)| (name.to_owned(), count));
-    watch::until(&broker.server, "/bridgez", |seen| connections(seen) == expected).await?;
+    watch::until(&broker.server, "/bridgez", |seen| {
+        connection_counts(seen) == expected
+    })
+    .await?;
     until_connected(&broker).await?;
     let mut there = subscriber(mosquitto.address(), "#").await?;
     let mut publisher = Login::v5("p").user("m", "m").connect(broker.address()?).await?;
     for topic in ["a", "b", "c", "d", "e"] {
         publisher.publish(&Publish::new(topic, topic).qos(1)).await?;
     }
-    let mut got = there.take_until("e").await?;
+    let mut got = there.receive_until("e").await?;
     got.sort();
     assert_eq!(got, ["a", "d"]);
     Ok(())
@@ -71,7 +75,7 @@ async fn a_reload_restarts_only_changed_bridges() -> Result<()> {
 async fn a_reload_restarts_a_bridge_that_stopped_retrying() -> Result<()> {
     let mut mosquitto = Mosquitto::start()?;
     mosquitto.stop()?;
-    let yaml = bridge(mosquitto.address(), "max_attempts: 2,", "{filter: a}");
+    let yaml = bridge_yaml(mosquitto.address(), "max_attempts: 2,", "{filter: a}");
     let broker = Broker::start_with(&yaml)?;
     broker.server.await_log("bridge b stopped retrying")?;
     mosquitto.start_again()?;
@@ -128,10 +132,10 @@ async fn a_new_filter_does_not_wait_for_the_backlog() -> Result<()> {
             let _ = sender.send((kind, String::from_utf8_lossy(body).contains("added")));
             true
         })?;
-        let broker = start_connected(&bridge(proxy.address, keys, "{filter: a}")).await?;
+        let broker = start_connected(&bridge_yaml(proxy.address, keys, "{filter: a}")).await?;
         reload(
             &broker,
-            &bridge(proxy.address, keys, "{filter: a}, {filter: added}"),
+            &bridge_yaml(proxy.address, keys, "{filter: a}, {filter: added}"),
         )?;
         until_status(&broker, "/connections", 2).await?;
         // The bridge sends PINGREQ when it starts waiting for the backlog, so the SUBSCRIBE must come before that.

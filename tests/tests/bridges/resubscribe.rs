@@ -9,8 +9,8 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 
 use crate::peer::{
-    Mosquitto, Pair, assert_forwarded, bridge, send, start_connected, subscriber, until_connected,
-    until_status,
+    BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, send, start_connected, subscriber,
+    until_connected, until_status,
 };
 use crate::proxy::Proxy;
 
@@ -23,25 +23,25 @@ const PINGREQ: u8 = 12;
 /// Pseudo packet type for the SUBSCRIBE on the bridge's second connection, which fetches the peer's retained messages (the
 /// snapshot). That SUBSCRIBE is recognized by its QoS 0.
 const SNAPSHOT_SUBSCRIBE: u8 = 0;
-const V3: &str = "version: 3.1.1,";
+const MQTT_3_SETTING: &str = "version: 3.1.1,";
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 
-fn value(payload: &str) -> Publish {
+fn retained_value(payload: &str) -> Publish {
     Publish::new("in/a", payload).qos(2).retained()
 }
 
 #[tokio::test]
 async fn a_queued_retained_message_arrives_once_after_a_restart() -> Result<()> {
-    let mut pair = Pair::start(V3, TOPICS).await?;
+    let mut pair = BridgedPair::start(MQTT_3_SETTING, TOPICS).await?;
     pair.proxy.take_down().await;
-    pair.broker.crash()?;
-    let [here, there] = pair.sides()?;
-    send(there, [value("queued")]).await?;
+    pair.broker.kill_and_restart()?;
+    let [here, there] = pair.local_and_remote_addresses()?;
+    send(there, [retained_value("queued")]).await?;
     let mut reader = subscriber(here, "in/a").await?;
     pair.proxy.restore();
     until_connected(&pair.broker).await?;
     send(there, [Publish::new("in/a", "end").qos(2)]).await?;
-    assert_eq!(reader.take_until("end").await?, ["queued"]);
+    assert_eq!(reader.receive_until("end").await?, ["queued"]);
     Ok(())
 }
 
@@ -49,14 +49,22 @@ async fn a_queued_retained_message_arrives_once_after_a_restart() -> Result<()> 
 async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> {
     let (mosquitto, (sender, packets)) = (Mosquitto::start()?, mpsc::sync_channel(4096));
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, _| sender.send(kind).is_ok())?;
-    send(mosquitto.address(), [value("known")]).await?;
-    let mut broker = start_connected(&bridge(proxy.address, V3, "{filter: in/a, direction: in}")).await?;
-    subscriber(broker.address()?, "in/a").await?.take().await?;
+    send(mosquitto.address(), [retained_value("known")]).await?;
+    let mut broker = start_connected(&bridge_yaml(
+        proxy.address,
+        MQTT_3_SETTING,
+        "{filter: in/a, direction: in}",
+    ))
+    .await?;
+    subscriber(broker.address()?, "in/a")
+        .await?
+        .receive_and_ack()
+        .await?;
     std::fs::write(
         broker.server.dir().join("mainstem.yaml"),
-        bridge(proxy.address, V3, TOPICS),
+        bridge_yaml(proxy.address, MQTT_3_SETTING, TOPICS),
     )?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     until_connected(&broker).await?;
     // The bridge sends PINGREQ when it starts waiting for the backlog, so the filter changes must come before that.
     let requests: Vec<_> = packets
@@ -92,7 +100,7 @@ async fn assert_repeated_value_is_delivered(
             .enable_all()
             .build()?;
         let others = (0..burst).map(|_| Publish::new("in/burst", "m").qos(2));
-        runtime.block_on(send(there, others.chain(["same", "other"].map(value))))
+        runtime.block_on(send(there, others.chain(["same", "other"].map(retained_value))))
     };
     let (counter, mut completed) = tokio::sync::watch::channel(0);
     let proxy = Proxy::with_hook(there, move |kind, body| {
@@ -108,30 +116,30 @@ async fn assert_repeated_value_is_delivered(
         };
         !is_due || matches!(std::thread::spawn(publish).join(), Ok(Ok(())))
     })?;
-    send(there, [value("same")]).await?;
-    let broker = start_connected(&bridge(proxy.address, keys, TOPICS)).await?;
+    send(there, [retained_value("same")]).await?;
+    let broker = start_connected(&bridge_yaml(proxy.address, keys, TOPICS)).await?;
     // Wait until nothing is in flight. A redelivery would show the bridge that its subscription still exists, so it would skip
     // the SUBSCRIBE that the hook waits for.
     send(there, [Publish::new("in/probe", "m").qos(2)]).await?;
     tokio::time::timeout(WAIT_TIMEOUT, completed.wait_for(|count| *count == 2)).await??;
     let mut reader = subscriber(broker.address()?, "in/a").await?;
-    reader.take().await?;
+    reader.receive_and_ack().await?;
     proxy.take_down().await;
-    send(there, is_deleted.then(|| value("").qos(0))).await?;
+    send(there, is_deleted.then(|| retained_value("").qos(0))).await?;
     proxy.restore();
-    assert_eq!(reader.take_until("other").await?, ["same"]);
+    assert_eq!(reader.receive_until("other").await?, ["same"]);
     // If the SUBSCRIBE arrives while the peer's window is full, the retained value may be delivered again, so skip the duplicate
     // check.
     if burst + 2 < window || packets.contains(&SNAPSHOT_SUBSCRIBE) {
         send(there, [Publish::new("in/a", "end").qos(2)]).await?;
-        assert_eq!(reader.take().await?.payload_text(), "end");
+        assert_eq!(reader.receive_and_ack().await?.payload_text(), "end");
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
-    for keys in ["snapshot_connection: false,", V3] {
+    for keys in ["snapshot_connection: false,", MQTT_3_SETTING] {
         assert_repeated_value_is_delivered(keys, &[PINGREQ, SUBSCRIBE], false, 0, 20).await?;
     }
     Ok(())
@@ -139,7 +147,7 @@ async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
 
 #[tokio::test]
 async fn values_around_the_snapshot_connection_arrive_once() -> Result<()> {
-    for keys in ["", V3] {
+    for keys in ["", MQTT_3_SETTING] {
         assert_repeated_value_is_delivered(keys, &[SNAPSHOT_SUBSCRIBE], false, 100, 1).await?;
         assert_repeated_value_is_delivered(keys, &[SNAPSHOT_SUBSCRIBE, PINGREQ], false, 0, 20).await?;
     }
@@ -148,7 +156,7 @@ async fn values_around_the_snapshot_connection_arrive_once() -> Result<()> {
 
 #[tokio::test]
 async fn a_repeated_value_that_the_snapshot_lacks_is_delivered() -> Result<()> {
-    for keys in ["", V3] {
+    for keys in ["", MQTT_3_SETTING] {
         assert_repeated_value_is_delivered(keys, &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0, 20).await?;
     }
     Ok(())
@@ -162,21 +170,22 @@ async fn a_repeated_value_with_the_snapshots_identifier_is_delivered() -> Result
 #[tokio::test]
 async fn a_repeated_value_queued_behind_the_suback_is_delivered() -> Result<()> {
     for (burst, window) in [(1, 1), (100, 1), (5, 5), (100, 20)] {
-        assert_repeated_value_is_delivered(V3, &[PINGREQ, SUBSCRIBE], false, burst, window).await?;
+        assert_repeated_value_is_delivered(MQTT_3_SETTING, &[PINGREQ, SUBSCRIBE], false, burst, window)
+            .await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_session_whose_first_connack_was_lost_gets_its_filters() -> Result<()> {
-    for keys in ["", V3] {
+    for keys in ["", MQTT_3_SETTING] {
         let mut mosquitto = Mosquitto::start_with("allow_anonymous true\npersistence false")?;
         let connacks = AtomicUsize::new(0);
         let proxy = Proxy::with_hook(mosquitto.address(), move |kind, _| {
             kind != CONNACK || connacks.fetch_add(1, Relaxed) != 1
         })?;
         let topics = "{filter: a}, {filter: b, retain: false}, {filter: $share/g/c, direction: in}";
-        let broker = start_connected(&bridge(proxy.address, keys, topics)).await?;
+        let broker = start_connected(&bridge_yaml(proxy.address, keys, topics)).await?;
         mosquitto.stop()?;
         mosquitto.start_again()?;
         until_status(&broker, "/connections", 2).await?;
@@ -193,11 +202,11 @@ async fn a_mainstem_peer_sends_a_snapshot_larger_than_its_window() -> Result<()>
     let peer = Broker::start()?;
     let values = (0..COUNT).map(|number| Publish::new(&format!("in/{number}"), "m").qos(1).retained());
     send(peer.address()?, values).await?;
-    let broker = start_connected(&bridge(peer.address()?, "", TOPICS)).await?;
+    let broker = start_connected(&bridge_yaml(peer.address()?, "", TOPICS)).await?;
     let mut reader = subscriber(broker.address()?, "in/#").await?;
     let mut topics = std::collections::HashSet::new();
     while topics.len() < COUNT {
-        topics.insert(reader.take().await?.topic);
+        topics.insert(reader.receive_and_ack().await?.topic);
     }
     Ok(())
 }

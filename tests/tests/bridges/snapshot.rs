@@ -9,11 +9,12 @@ use mainstem_tests::mqtt::{Login, Publish};
 use mainstem_tests::server::WAIT_TIMEOUT;
 
 use crate::peer::{
-    Mosquitto, Pair, assert_forwarded, bridge, retained, send, start_connected, subscriber, until_status,
+    BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, retained_messages, send, start_connected,
+    subscriber, until_status,
 };
 use crate::proxy::Proxy;
 
-const VERSIONS: [&str; 2] = ["version: 5,", "version: 3.1.1,"];
+const VERSION_SETTINGS: [&str; 2] = ["version: 5,", "version: 3.1.1,"];
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 const CONNECT: u8 = 1;
 const PUBLISH: u8 = 3;
@@ -23,36 +24,38 @@ const PINGREQ: u8 = 12;
 #[tokio::test]
 async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
     const COUNT: usize = 300;
-    for keys in VERSIONS {
+    for keys in VERSION_SETTINGS {
         let mosquitto =
             Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 50")?;
         let (there, proxy) = (mosquitto.address(), Proxy::start(mosquitto.address())?);
         let value = |number: usize, payload| Publish::new(&format!("in/{number}"), payload).retained();
         send(there, (0..COUNT).map(|number| value(number, "m").qos(1))).await?;
-        let broker = start_connected(&bridge(proxy.address, keys, TOPICS)).await?;
+        let broker = start_connected(&bridge_yaml(proxy.address, keys, TOPICS)).await?;
         let (mut reader, mut topics) = (subscriber(broker.address()?, "in/#").await?, HashSet::new());
         while topics.len() < COUNT {
-            topics.insert(reader.take().await?.topic);
+            topics.insert(reader.receive_and_ack().await?.topic);
         }
         proxy.take_down().await;
         // Deletions are reconciled last, so this one marks the end of the snapshot.
         send(there, [value(0, "")]).await?;
         proxy.restore();
-        reader.take_until("").await?;
+        reader.receive_until("").await?;
         until_status(&broker, "/in/messages", COUNT + 1).await?;
     }
     Ok(())
 }
 
 /// Checks that an outage loses no message, change or deletion. Returns how often an unchanged value was delivered again.
-async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
-    let ([here, there], login) = (pair.sides()?, |name| Login::v5(name).user(name, "secret"));
+async fn repeats_after_outage(pair: &BridgedPair) -> Result<usize> {
+    let ([here, there], login) = (pair.local_and_remote_addresses()?, |name| {
+        Login::v5(name).user(name, "secret")
+    });
     let mut reader = subscriber(here, "in/#").await?;
     let mut writer = login("writer").connect(there).await?;
     let value = |name: &str, payload| Publish::new(&format!("in/site/{name}"), payload).retained();
     for name in ["same", "changed", "deleted"] {
         writer.publish(&value(name, name).qos(2)).await?;
-        reader.take().await?;
+        reader.receive_and_ack().await?;
     }
     pair.proxy.take_down().await;
     for message in [
@@ -63,7 +66,7 @@ async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
         writer.publish(&message).await?;
     }
     pair.proxy.restore();
-    let mut got = reader.take_until("").await?;
+    let mut got = reader.receive_until("").await?;
     let repeats = got.extract_if(.., |payload| payload == "same").count();
     // Sort, because messages of different QoS are not ordered.
     got.sort();
@@ -72,10 +75,10 @@ async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
 }
 
 #[tokio::test]
-async fn a_takeover_keeps_the_session_and_is_no_failed_attempt() -> Result<()> {
-    for version in VERSIONS {
+async fn takeover_by_the_snapshot_connection_keeps_the_session_and_is_not_a_failed_attempt() -> Result<()> {
+    for version in VERSION_SETTINGS {
         let keys = format!("{version} user: site, max_attempts: 2,");
-        let pair = Pair::with_peer("use_username_as_clientid true", &keys, TOPICS).await?;
+        let pair = BridgedPair::with_peer("use_username_as_clientid true", &keys, TOPICS).await?;
         repeats_after_outage(&pair).await?;
         pair.broker.server.await_log("the snapshot connection failed")?;
         let log = pair.mosquitto.server.log();
@@ -89,7 +92,7 @@ async fn a_takeover_keeps_the_session_and_is_no_failed_attempt() -> Result<()> {
 }
 
 #[tokio::test]
-async fn link_failures_during_the_check_are_no_takeovers() -> Result<()> {
+async fn link_failures_on_the_snapshot_connection_are_not_session_takeovers() -> Result<()> {
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let (checks, is_down) = (AtomicUsize::new(0), AtomicBool::new(false));
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
@@ -101,8 +104,8 @@ async fn link_failures_during_the_check_are_no_takeovers() -> Result<()> {
         }
         kind != PINGREQ || !is_down.load(Relaxed)
     })?;
-    let broker = start_connected(&bridge(proxy.address, "", TOPICS)).await?;
-    let pair = Pair {
+    let broker = start_connected(&bridge_yaml(proxy.address, "", TOPICS)).await?;
+    let pair = BridgedPair {
         broker,
         proxy,
         mosquitto,
@@ -115,9 +118,9 @@ async fn link_failures_during_the_check_are_no_takeovers() -> Result<()> {
 async fn values_converge_if_the_second_client_id_cannot_read_them() -> Result<()> {
     let rules = tempfile::NamedTempFile::new()?;
     std::fs::write(rules.path(), "pattern read in/%c/#\nuser writer\ntopic #\n")?;
-    for version in VERSIONS {
+    for version in VERSION_SETTINGS {
         let lines = format!("acl_file {}", rules.path().display());
-        let pair = Pair::with_peer(&lines, &format!("{version} client_id: site,"), TOPICS).await?;
+        let pair = BridgedPair::with_peer(&lines, &format!("{version} client_id: site,"), TOPICS).await?;
         assert_eq!(repeats_after_outage(&pair).await?, 1);
         pair.broker
             .server
@@ -128,7 +131,7 @@ async fn values_converge_if_the_second_client_id_cannot_read_them() -> Result<()
 
 #[tokio::test]
 async fn values_converge_if_the_second_connection_is_refused_or_off() -> Result<()> {
-    for (version, is_on) in VERSIONS
+    for (version, is_on) in VERSION_SETTINGS
         .into_iter()
         .flat_map(|version| [(version, true), (version, false)])
     {
@@ -137,8 +140,8 @@ async fn values_converge_if_the_second_connection_is_refused_or_off() -> Result<
             kind != CONNECT || !body.ends_with(b".snapshot")
         })?;
         let keys = format!("{version} snapshot_connection: {is_on},");
-        let broker = start_connected(&bridge(proxy.address, &keys, TOPICS)).await?;
-        let pair = Pair {
+        let broker = start_connected(&bridge_yaml(proxy.address, &keys, TOPICS)).await?;
+        let pair = BridgedPair {
             broker,
             proxy,
             mosquitto,
@@ -166,7 +169,7 @@ async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
         }
         !*link.borrow()
     })?;
-    let broker = start_connected(&bridge(proxy.address, keys, "{filter: \"both/#\", qos: 2}")).await?;
+    let broker = start_connected(&bridge_yaml(proxy.address, keys, "{filter: \"both/#\", qos: 2}")).await?;
     let (here, value) = (broker.address()?, |payload| {
         Publish::new("both/a", payload).retained()
     });
@@ -180,19 +183,19 @@ async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
         [value("new"), Publish::new("barrier", "m").qos(1).retained()],
     )
     .await?;
-    local.take_until("new").await?;
+    local.receive_until("new").await?;
     is_down.send_replace(false);
     proxy.restore();
-    assert_eq!(remote.take_until("new").await?, ["old"]);
+    assert_eq!(remote.receive_until("new").await?, ["old"]);
     send(there, [Publish::new("both/a", "end").qos(2)]).await?;
-    let echoes = local.take_until("end").await?;
-    assert_eq!(retained(here, "both/a").await?["both/a"], "new");
+    let echoes = local.receive_until("end").await?;
+    assert_eq!(retained_messages(here, "both/a").await?["both/a"], "new");
     Ok(echoes)
 }
 
 #[tokio::test]
 async fn an_interrupted_probe_echoes_nothing() -> Result<()> {
-    for keys in VERSIONS {
+    for keys in VERSION_SETTINGS {
         assert_eq!(echoes_of_interrupted_probe(keys).await?, [""; 0]);
     }
     Ok(())
@@ -206,7 +209,8 @@ async fn a_copy_left_in_the_session_does_not_undo_a_local_change() -> Result<()>
 }
 
 #[tokio::test]
-async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> Result<()> {
+async fn idle_filter_with_many_retained_values_is_resubscribed_only_if_the_session_may_lack_it() -> Result<()>
+{
     const COUNT: usize = 120;
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let (there, is_renewed) = (mosquitto.address(), Arc::new(AtomicBool::new(false)));
@@ -219,7 +223,7 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
         let topics = format!(
             "{{filter: busy, direction: in, qos: 2}}, {{filter: \"in/#\", direction: in, qos: {qos}}}"
         );
-        bridge(proxy.address, "version: 3.1.1, client_id: site,", &topics)
+        bridge_yaml(proxy.address, "version: 3.1.1, client_id: site,", &topics)
     };
     let value = |number: usize, payload| Publish::new(&format!("in/{number}"), payload).retained();
     let mut broker = start_connected(&config(1)).await?;
@@ -241,7 +245,7 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
         }
         proxy.take_down().await;
         std::fs::write(broker.server.dir().join("mainstem.yaml"), config(qos))?;
-        broker.crash()?;
+        broker.kill_and_restart()?;
         if is_emptied {
             // Leave an empty session, as a CONNECT whose CONNACK is lost does on a peer that had lost the old session.
             Login::v5("site").connect(there).await?;
@@ -251,7 +255,7 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
         let mut reader = subscriber(broker.address()?, &format!("in/{round}")).await?;
         is_renewed.store(false, Relaxed);
         proxy.restore();
-        reader.take_until("").await?;
+        reader.receive_until("").await?;
         assert_eq!(is_renewed.load(Relaxed), expected, "round {round}");
     }
     assert_forwarded(there, "in/probe", broker.address()?).await

@@ -9,10 +9,10 @@ use mainstem_tests::watch;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::peer::{Mosquitto, bridge};
+use crate::peer::{Mosquitto, bridge_yaml};
 
 /// Script that generates the test certificates. Without extensions, OpenSSL before 3.2 issues X.509 version 1.
-const CERTIFICATES: &str = r#"
+const CERTIFICATE_SCRIPT: &str = r#"
 key="-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 own() { openssl req -x509 $key -keyout $1.key -out $1.crt -subj /CN=$2 ${3:+-addext "$3"}; }
 sign() {
@@ -32,7 +32,7 @@ sign expired localhost ca "" 0
 
 /// Starts a bridge that trusts `trusted` against a peer with the certificate `server`. Returns the connection error, or an empty
 /// string on success.
-async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String> {
+async fn tls_connection_error(directory: &Path, server: &str, trusted: &str) -> Result<String> {
     let dir = directory.display();
     let mosquitto = Mosquitto::start_with(&format!(
         "allow_anonymous true\ncafile {dir}/ca.crt\ncertfile {dir}/{server}.crt\nkeyfile {dir}/{server}.key\nrequire_certificate true"
@@ -40,7 +40,7 @@ async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String
     let keys = format!(
         "tls: {{ca_file: {dir}/{trusted}.crt, cert_file: {dir}/other.crt, key_file: {dir}/other.key, server_name: localhost}},"
     );
-    let broker = Broker::start_with(&bridge(mosquitto.address(), &keys, "{filter: a}"))?;
+    let broker = Broker::start_with(&bridge_yaml(mosquitto.address(), &keys, "{filter: a}"))?;
     let bridgez = watch::until(&broker.server, "/bridgez", |bridgez| {
         bridgez["bridges"][0]["state"] == "connected" || bridgez["bridges"][0]["error"].is_string()
     })
@@ -55,13 +55,17 @@ async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String
 async fn device_certificates_are_verified() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let output = Command::new("sh")
-        .args(["-ec", CERTIFICATES])
+        .args(["-ec", CERTIFICATE_SCRIPT])
         .current_dir(&directory)
         .output()?;
     ensure!(output.status.success(), "{output:?}");
     let expiry = tokio::time::sleep(std::time::Duration::from_secs(1));
     for (server, trusted) in [("self", "self"), ("v1", "ca"), ("v3", "ca"), ("chained", "ca")] {
-        assert_eq!(attempt(directory.path(), server, trusted).await?, "", "{server}");
+        assert_eq!(
+            tls_connection_error(directory.path(), server, trusted).await?,
+            "",
+            "{server}"
+        );
     }
     expiry.await;
     for (server, trusted, expected) in [
@@ -73,7 +77,7 @@ async fn device_certificates_are_verified() -> Result<()> {
         ("escaped", "limited", "UnknownIssuer"),
         ("expired", "ca", "Expired"),
     ] {
-        let error = attempt(directory.path(), server, trusted).await?;
+        let error = tls_connection_error(directory.path(), server, trusted).await?;
         assert!(error.contains(expected), "{server}: {error}");
     }
     Ok(())

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::clients::natscli;
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::operator::{publish, run, status, until, until_spread};
+use mainstem_tests::operator::{publish, run, status, until, until_replicas_on};
 use serde_json::Value;
 
 /// User that a command logs in as: the default one, or the system user.
@@ -14,7 +14,7 @@ enum CliUser {
 }
 
 /// Runs `nats` against the first node, and returns its stdout followed by its stderr.
-fn nats(cluster: &Cluster, user: CliUser, line: &str) -> Result<String> {
+fn run_natscli(cluster: &Cluster, user: CliUser, line: &str) -> Result<String> {
     let url = cluster.urls()?.swap_remove(0);
     let mut command = natscli(&url)?;
     if let CliUser::Operator = user {
@@ -29,7 +29,7 @@ fn nats(cluster: &Cluster, user: CliUser, line: &str) -> Result<String> {
 
 /// Runs `nats` and requires its output to contain every string in `wanted`.
 fn expect_output(cluster: &Cluster, user: CliUser, line: &str, wanted: &[&str]) -> Result<()> {
-    let text = nats(cluster, user, line)?;
+    let text = run_natscli(cluster, user, line)?;
     for wanted in wanted {
         ensure!(text.contains(wanted), "nats {line}: no {wanted:?} in\n{text}");
     }
@@ -38,7 +38,7 @@ fn expect_output(cluster: &Cluster, user: CliUser, line: &str, wanted: &[&str]) 
 
 /// Returns the names of the nodes that host stream `s`, leader first.
 fn nodes_of_stream(cluster: &Cluster) -> Result<Vec<String>> {
-    let info: Value = serde_json::from_str(&nats(cluster, CliUser::Client, "stream info s --json")?)?;
+    let info: Value = serde_json::from_str(&run_natscli(cluster, CliUser::Client, "stream info s --json")?)?;
     let leader = info["cluster"]["leader"].as_str().context("a leader")?;
     let others = info["cluster"]["replicas"].as_array().context("replicas")?;
     let others = others.iter().filter_map(|other| other["name"].as_str());
@@ -49,7 +49,7 @@ fn nodes_of_stream(cluster: &Cluster) -> Result<Vec<String>> {
 async fn natscli_inspects_and_reconfigures_a_cluster() -> Result<()> {
     run(4, async |cluster| {
         publish(cluster, 0, "a", 3).await?;
-        nats(cluster, CliUser::Client, "consumer add s c --pull --defaults")?;
+        run_natscli(cluster, CliUser::Client, "consumer add s c --pull --defaults")?;
         let all = ["n0", "n1", "n2", "n3"];
         // Retry each report, because a new cluster's links, leaders and followers are still changing.
         for line in ["server list 4", "server report jetstream", "server report health"] {
@@ -107,7 +107,7 @@ async fn natscli_inspects_and_reconfigures_a_cluster() -> Result<()> {
         )?;
 
         let leaving = nodes_of_stream(cluster)?.swap_remove(1);
-        nats(
+        run_natscli(
             cluster,
             CliUser::Client,
             &format!("stream cluster peer-remove s {leaving} --force"),
@@ -121,13 +121,13 @@ async fn natscli_inspects_and_reconfigures_a_cluster() -> Result<()> {
         // Remove neither the metadata leader, which natscli refuses to remove, nor n0, which serves the commands.
         let leader = status(cluster, 0)?["leader"].clone();
         let leaving = all[1..].iter().find(|name| leader != **name).context("a node")?;
-        nats(
+        run_natscli(
             cluster,
             CliUser::Operator,
             &format!("server cluster peer-remove {leaving} --force"),
         )?;
         let staying: Vec<&str> = all.into_iter().filter(|name| name != leaving).collect();
-        until_spread(cluster, 0, &staying).await
+        until_replicas_on(cluster, 0, &staying).await
     })
     .await
 }

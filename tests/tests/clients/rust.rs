@@ -40,7 +40,7 @@ impl Fixture {
     }
 
     /// Asserts that the client reported no event other than `Connected`.
-    fn assert_steady(mut self) -> Result<()> {
+    fn assert_no_connection_events(mut self) -> Result<()> {
         while let Ok(event) = self.events.try_recv() {
             ensure!(event == Event::Connected, "{event}\n{}", self.server.log());
         }
@@ -78,7 +78,7 @@ async fn connect() -> Result<()> {
     ensure!(info.max_payload == 1 << 20, "max_payload {}", info.max_payload);
     ensure!(info.headers, "no headers");
     round_trip(&fixture.client).await?;
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn pub_sub() -> Result<()> {
         receive_payloads(&mut subscriber, sent.len()).await? == sent,
         "other messages, or another order"
     );
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn wildcards() -> Result<()> {
         receive_payloads(&mut rest, 5).await?,
         ["w.a.end", "w.b.end", "w.a.b.end", "w.a", "w.z.end"]
     );
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn queue_group() -> Result<()> {
     got.sort();
     wanted.sort();
     assert_eq!(got, wanted);
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn request_reply() -> Result<()> {
         assert_eq!(response.payload, format!("re: {number}"));
     }
     service.abort();
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn no_responders() -> Result<()> {
     let response = fixture.client.request("nobody", "".into()).await;
     let kind = response.err().context("the request was answered")?.kind();
     assert_eq!(kind, RequestErrorKind::NoResponders);
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -195,7 +195,7 @@ async fn headers() -> Result<()> {
         .context("the subscription ended")?;
     assert_eq!(message.headers, Some(sent));
     assert_eq!(message.payload, "");
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -213,7 +213,7 @@ async fn auto_unsubscribe() -> Result<()> {
         timeout(RECEIVE_TIMEOUT, limited.next()).await?.is_none(),
         "a fourth message"
     );
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn large_payload() -> Result<()> {
             .is_err(),
         "one byte too many was sent"
     );
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }
 
 #[tokio::test]
@@ -254,5 +254,5 @@ async fn drain() -> Result<()> {
         timeout(RECEIVE_TIMEOUT, subscriber.next()).await?.is_none(),
         "a message after the drain"
     );
-    fixture.assert_steady()
+    fixture.assert_no_connection_events()
 }

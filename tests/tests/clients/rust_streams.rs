@@ -41,7 +41,11 @@ fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
 }
 
 /// Creates a stream and publishes the payloads `0` to `count - 1`, waiting for each PubAck.
-async fn fill(context: &Context, name: &str, count: usize) -> Result<jetstream::stream::Stream> {
+async fn create_filled_stream(
+    context: &Context,
+    name: &str,
+    count: usize,
+) -> Result<jetstream::stream::Stream> {
     let stream = context.create_stream(stream_config(name)).await?;
     for number in 0..count {
         let ack = context
@@ -69,14 +73,14 @@ fn texts(messages: &[Message]) -> Vec<String> {
         .collect()
 }
 
-async fn confirm(message: &Message) -> Result<()> {
+async fn ack_and_await_confirmation(message: &Message) -> Result<()> {
     message.double_ack().await.map_err(anyhow::Error::from_boxed)
 }
 
 #[tokio::test]
 async fn streams() -> Result<()> {
     let (_server, context) = setup().await?;
-    let mut stream = fill(&context, "s", 5).await?;
+    let mut stream = create_filled_stream(&context, "s", 5).await?;
     let mut config = stream_config("s");
     config.description = Some("second".to_owned());
     let info = context.update_stream(config).await?;
@@ -101,7 +105,7 @@ async fn streams() -> Result<()> {
 #[tokio::test]
 async fn publish() -> Result<()> {
     let (_server, context) = setup().await?;
-    fill(&context, "s", 0).await?;
+    create_filled_stream(&context, "s", 0).await?;
     let message = |id: &str| {
         jetstream::message::PublishMessage::build()
             .payload("x".into())
@@ -139,7 +143,7 @@ async fn publish() -> Result<()> {
 #[tokio::test]
 async fn pull_and_acknowledge() -> Result<()> {
     let (_server, context) = setup().await?;
-    let stream = fill(&context, "s", 6).await?;
+    let stream = create_filled_stream(&context, "s", 6).await?;
     let config = pull::Config {
         durable_name: Some("worker".to_owned()),
         ack_wait: Duration::from_secs(3),
@@ -151,7 +155,7 @@ async fn pull_and_acknowledge() -> Result<()> {
     assert_eq!(texts(&first), numbers(0..4));
     let info = first[0].info().map_err(anyhow::Error::from_boxed)?;
     assert_eq!((info.pending, info.delivered), (5, 1));
-    confirm(&first[0]).await?;
+    ack_and_await_confirmation(&first[0]).await?;
     for (message, kind) in [(&first[1], AckKind::Nak(None)), (&first[2], AckKind::Term)] {
         message.ack_with(kind).await.map_err(anyhow::Error::from_boxed)?;
     }
@@ -179,7 +183,7 @@ async fn pull_and_acknowledge() -> Result<()> {
 #[tokio::test]
 async fn a_pull_consumer_streams() -> Result<()> {
     let (_server, context) = setup().await?;
-    let stream = fill(&context, "s", 0).await?;
+    let stream = create_filled_stream(&context, "s", 0).await?;
     let consumer = stream.create_consumer(pull::Config::default()).await?;
     let mut messages = consumer.stream().max_messages_per_batch(50).messages().await?;
     let publisher = context.clone();
@@ -202,7 +206,7 @@ async fn a_pull_consumer_streams() -> Result<()> {
 #[tokio::test]
 async fn push_and_ordered() -> Result<()> {
     let (_server, context) = setup().await?;
-    let stream = fill(&context, "s", 300).await?;
+    let stream = create_filled_stream(&context, "s", 300).await?;
     let config = push::Config {
         deliver_subject: context.client().new_inbox(),
         ack_policy: AckPolicy::None,
@@ -242,7 +246,7 @@ async fn push_and_ordered() -> Result<()> {
 #[tokio::test]
 async fn filters() -> Result<()> {
     let (_server, context) = setup().await?;
-    let stream = fill(&context, "s", 0).await?;
+    let stream = create_filled_stream(&context, "s", 0).await?;
     for subject in ["s.a", "s.b", "s.c", "s.a"] {
         context.publish(subject, subject.into()).await?.await?;
     }
@@ -310,7 +314,7 @@ async fn messages() -> Result<()> {
 #[tokio::test]
 async fn data_outlives_a_restart() -> Result<()> {
     let (mut server, context) = setup().await?;
-    let stream = fill(&context, "kept", 200).await?;
+    let stream = create_filled_stream(&context, "kept", 200).await?;
     let mut memory = stream_config("memory");
     memory.storage = StorageType::Memory;
     context.create_stream(memory).await?;
@@ -320,7 +324,7 @@ async fn data_outlives_a_restart() -> Result<()> {
     };
     let consumer = stream.create_consumer(config).await?;
     for message in fetch(&consumer, 100).await? {
-        confirm(&message).await?;
+        ack_and_await_confirmation(&message).await?;
     }
     let bucket = kv::Config {
         bucket: "b".to_owned(),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use futures_util::{SinkExt, StreamExt};
 use mainstem_tests::server::Server;
-use mainstem_tests::watch::{start, until};
+use mainstem_tests::watch::{start_monitored_broker, until};
 use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -20,9 +20,9 @@ const CONNECT: &str = "CONNECT {\"verbose\":false,\"headers\":true,\"protocol\":
 
 /// Buffer of NATS protocol bytes reassembled from WebSocket messages.
 #[derive(Default)]
-struct Inbox(Vec<u8>);
+struct ReceiveBuffer(Vec<u8>);
 
-impl Inbox {
+impl ReceiveBuffer {
     /// Removes and returns the bytes up to and including `end`; `None` if `end` has not arrived yet.
     fn take_to(&mut self, end: &[u8]) -> Option<Vec<u8>> {
         let at = self.0.windows(end.len()).position(|window| window == end)?;
@@ -32,19 +32,19 @@ impl Inbox {
 }
 
 /// A client without compression.
-struct Plain {
+struct PlainClient {
     stream: WebSocketStream<TcpStream>,
-    inbox: Inbox,
+    inbox: ReceiveBuffer,
 }
 
-impl Plain {
+impl PlainClient {
     async fn open(server: &Server) -> Result<Self> {
         let address = server.address("websocket")?;
         let stream = TcpStream::connect(address).await?;
         let (stream, _) = client_async(format!("ws://{address}/"), stream).await?;
         Ok(Self {
             stream,
-            inbox: Inbox::default(),
+            inbox: ReceiveBuffer::default(),
         })
     }
 
@@ -105,9 +105,9 @@ fn payload(size: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn messages_of_every_size_pass_both_ways() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "to.tcp").await?;
-    let mut ws = Plain::login(&server).await?;
+    let mut ws = PlainClient::login(&server).await?;
     ws.send("SUB to.ws 1\r\nPING\r\n").await?;
     ws.read_to(b"PONG\r\n").await?;
     // Sizes at the boundaries of the frame length encodings, and the maximum payload.
@@ -133,9 +133,9 @@ async fn messages_of_every_size_pass_both_ways() -> Result<()> {
 
 #[tokio::test]
 async fn commands_may_be_split_across_websocket_messages() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "a").await?;
-    let mut ws = Plain::login(&server).await?;
+    let mut ws = PlainClient::login(&server).await?;
     for byte in encode_publish("a", "hello") {
         ws.send([byte]).await?;
     }
@@ -154,8 +154,8 @@ async fn commands_may_be_split_across_websocket_messages() -> Result<()> {
 
 #[tokio::test]
 async fn websocket_pings_get_pongs() -> Result<()> {
-    let server = start(CONFIG)?;
-    let mut ws = Plain::login(&server).await?;
+    let server = start_monitored_broker(CONFIG)?;
+    let mut ws = PlainClient::login(&server).await?;
     ws.stream.send(Message::Ping("there?".into())).await?;
     loop {
         match ws.next().await? {
@@ -171,8 +171,8 @@ async fn websocket_pings_get_pongs() -> Result<()> {
 
 #[tokio::test]
 async fn a_close_frame_ends_the_connection() -> Result<()> {
-    let server = start(CONFIG)?;
-    let mut ws = Plain::login(&server).await?;
+    let server = start_monitored_broker(CONFIG)?;
+    let mut ws = PlainClient::login(&server).await?;
     ws.stream.close(None).await?;
     let rest = async { while let Some(Ok(_)) = ws.stream.next().await {} };
     timeout(WAIT_TIMEOUT, rest)
@@ -184,12 +184,12 @@ async fn a_close_frame_ends_the_connection() -> Result<()> {
 
 #[tokio::test]
 async fn the_server_closes_with_a_code() -> Result<()> {
-    let server = start(&format!("max_payload: 100\n{CONFIG}"))?;
-    let mut too_large = Plain::login(&server).await?;
+    let server = start_monitored_broker(&format!("max_payload: 100\n{CONFIG}"))?;
+    let mut too_large = PlainClient::login(&server).await?;
     too_large.send(encode_publish("a", [b'x'; 101])).await?;
     too_large.read_to(b"-ERR 'Maximum Payload Violation'\r\n").await?;
     assert_eq!(too_large.close_code().await?, CloseCode::Size);
-    let mut nonsense = Plain::login(&server).await?;
+    let mut nonsense = PlainClient::login(&server).await?;
     nonsense.send("NONSENSE\r\n").await?;
     nonsense.read_to(b"-ERR 'Unknown Protocol Operation'\r\n").await?;
     assert_eq!(nonsense.close_code().await?, CloseCode::Protocol);
@@ -197,20 +197,20 @@ async fn the_server_closes_with_a_code() -> Result<()> {
 }
 
 /// A client with permessage-deflate that encodes its own WebSocket frames.
-struct Deflating {
+struct DeflateClient {
     stream: TcpStream,
-    inbox: Inbox,
+    inbox: ReceiveBuffer,
 }
 
 /// First byte of a compressed binary frame: FIN, RSV1 (compressed) and the binary opcode (RFC 7692, 6).
-const COMPRESSED: u8 = 0xc2;
-const BINARY: u8 = 0x82;
-const MASKED: u8 = 0x80;
+const COMPRESSED_BINARY_FRAME: u8 = 0xc2;
+const BINARY_FRAME: u8 = 0x82;
+const MASK_BIT: u8 = 0x80;
 const MASK: [u8; 4] = [0x5a, 0xa5, 0x3c, 0xc3];
 /// Trailer of a DEFLATE sync flush, which is stripped from each message (RFC 7692, 7.2.1).
-const FLUSH_MARK: &[u8] = &[0, 0, 0xff, 0xff];
+const DEFLATE_FLUSH_TRAILER: &[u8] = &[0, 0, 0xff, 0xff];
 
-impl Deflating {
+impl DeflateClient {
     async fn login(server: &Server) -> Result<Self> {
         let mut stream = TcpStream::connect(server.address("websocket")?).await?;
         stream
@@ -229,7 +229,7 @@ impl Deflating {
         ensure!(head.contains("permessage-deflate"), "{head}");
         let mut client = Self {
             stream,
-            inbox: Inbox::default(),
+            inbox: ReceiveBuffer::default(),
         };
         client.send(CONNECT).await?;
         client.read_to(b"PONG\r\n").await?;
@@ -241,15 +241,15 @@ impl Deflating {
         for (at, byte) in wire.iter_mut().enumerate() {
             *byte ^= MASK[at % 4];
         }
-        let mut frame = vec![COMPRESSED];
+        let mut frame = vec![COMPRESSED_BINARY_FRAME];
         match wire.len() {
-            short @ ..=125 => frame.push(MASKED | short as u8),
+            short @ ..=125 => frame.push(MASK_BIT | short as u8),
             middle @ ..=0xffff => {
-                frame.push(MASKED | 126);
+                frame.push(MASK_BIT | 126);
                 frame.extend_from_slice(&(middle as u16).to_be_bytes());
             }
             long => {
-                frame.push(MASKED | 127);
+                frame.push(MASK_BIT | 127);
                 frame.extend_from_slice(&(long as u64).to_be_bytes());
             }
         }
@@ -269,11 +269,11 @@ impl Deflating {
         let mut body = vec![0; usize::try_from(len)?];
         self.stream.read_exact(&mut body).await?;
         match kind {
-            COMPRESSED => self.inbox.0.append(&mut inflate(&body)?),
-            BINARY => self.inbox.0.append(&mut body),
+            COMPRESSED_BINARY_FRAME => self.inbox.0.append(&mut inflate(&body)?),
+            BINARY_FRAME => self.inbox.0.append(&mut body),
             other => bail!("a frame of kind {other:#x}"),
         }
-        Ok(kind == COMPRESSED)
+        Ok(kind == COMPRESSED_BINARY_FRAME)
     }
 
     /// Reads up to and including `end`. Also returns whether any frame was compressed.
@@ -295,13 +295,13 @@ fn deflate(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut wire = Vec::with_capacity(bytes.len() * 2 + 1024);
     deflater.compress_vec(bytes, &mut wire, FlushCompress::Sync)?;
     ensure!(deflater.total_in() == bytes.len() as u64, "room for all");
-    ensure!(wire.ends_with(FLUSH_MARK), "a flushed message");
-    wire.truncate(wire.len() - FLUSH_MARK.len());
+    ensure!(wire.ends_with(DEFLATE_FLUSH_TRAILER), "a flushed message");
+    wire.truncate(wire.len() - DEFLATE_FLUSH_TRAILER.len());
     Ok(wire)
 }
 
 fn inflate(wire: &[u8]) -> Result<Vec<u8>> {
-    let wire = [wire, FLUSH_MARK].concat();
+    let wire = [wire, DEFLATE_FLUSH_TRAILER].concat();
     let mut inflater = Decompress::new(false);
     let mut bytes = Vec::with_capacity(4 << 20);
     inflater.decompress_vec(&wire, &mut bytes, FlushDecompress::Sync)?;
@@ -311,9 +311,9 @@ fn inflate(wire: &[u8]) -> Result<Vec<u8>> {
 
 #[tokio::test]
 async fn compressed_messages_pass_both_ways() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "to.tcp").await?;
-    let mut ws = Deflating::login(&server).await?;
+    let mut ws = DeflateClient::login(&server).await?;
     ws.send("SUB to.ws 1\r\nPING\r\n").await?;
     ws.read_to(b"PONG\r\n").await?;
     let mut compressed = false;
@@ -338,9 +338,9 @@ async fn compressed_messages_pass_both_ways() -> Result<()> {
 
 #[tokio::test]
 async fn decompression_bomb_closes_only_its_connection() -> Result<()> {
-    let server = start(CONFIG)?;
+    let server = start_monitored_broker(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "a").await?;
-    let mut bomb = Deflating::login(&server).await?;
+    let mut bomb = DeflateClient::login(&server).await?;
     let before = mainstem_tests::watch::memory(&server)?.resident;
     // A single unterminated command of 256 MiB, about 250 KiB when compressed.
     let mut line = b"PUB a ".to_vec();

@@ -44,7 +44,7 @@ async fn wildcard_listeners_are_reachable_by_host_name() -> Result<()> {
 
 const WEBSOCKET: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true }\n";
 
-fn count(varz: &Value, key: &str) -> usize {
+fn array_len(varz: &Value, key: &str) -> usize {
     varz[key].as_array().map_or(0, Vec::len)
 }
 
@@ -66,7 +66,7 @@ async fn no_advertise_hides_a_node_from_connect_urls() -> Result<()> {
             })
             .await?;
             let varz = watch::until(cluster.node(number), "/varz", |varz| {
-                count(varz, "connect_urls") == 2 && count(varz, "ws_connect_urls") == 2
+                array_len(varz, "connect_urls") == 2 && array_len(varz, "ws_connect_urls") == 2
             })
             .await?;
             for (key, kind) in [("connect_urls", "nats"), ("ws_connect_urls", "websocket")] {
@@ -76,9 +76,9 @@ async fn no_advertise_hides_a_node_from_connect_urls() -> Result<()> {
                 }
             }
         }
-        let varz = watch::json(cluster.node(hidden), "/varz")?;
+        let varz = watch::get_json(cluster.node(hidden), "/varz")?;
         ensure!(
-            count(&varz, "connect_urls") + count(&varz, "ws_connect_urls") == 0,
+            array_len(&varz, "connect_urls") + array_len(&varz, "ws_connect_urls") == 0,
             "{varz}"
         );
         Ok(())

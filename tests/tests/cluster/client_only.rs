@@ -19,7 +19,7 @@ const LEADERLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Waits until the JetStream API responds.
-async fn until_served(api: &mut Api) -> Result<()> {
+async fn until_api_responds(api: &mut Api) -> Result<()> {
     let served = async {
         loop {
             // Requests in flight to a failing node are lost, so retry as a client would.
@@ -40,7 +40,7 @@ async fn client_only_node_serves_streams_of_its_peers() -> Result<()> {
         let client_only = cluster.start_client_only()?;
         let mut local_api = Api::open(&client_only).await?;
         let mut peer_api = Api::open(cluster.node(0)).await?;
-        until_served(&mut local_api).await?;
+        until_api_responds(&mut local_api).await?;
         for (name, replicas) in [("one", 1), ("three", 3), ("another", 1), ("more", 3)] {
             let config = json!({"num_replicas": replicas, "allow_direct": true});
             local_api.stream(name, config).await?;
@@ -67,7 +67,7 @@ async fn client_only_node_serves_streams_of_its_peers() -> Result<()> {
             peer_api
                 .call_ok(&format!("STREAM.UPDATE.{name}"), &config)
                 .await?;
-            ensure!(local_api.stored(&format!("new-{name}"), "x").await? == 101);
+            ensure!(local_api.publish_stored(&format!("new-{name}"), "x").await? == 101);
             let no_responders = local_api.request(&subject, &[], b"").await?;
             ensure!(no_responders.status() == Some(503), "{no_responders:?}");
             peer_api
@@ -76,7 +76,7 @@ async fn client_only_node_serves_streams_of_its_peers() -> Result<()> {
             let no_responders = local_api.request(&format!("new-{name}"), &[], b"").await?;
             ensure!(no_responders.status() == Some(503), "{no_responders:?}");
         }
-        ensure!(watch::json(&client_only, "/jsz")?["disabled"] == true);
+        ensure!(watch::get_json(&client_only, "/jsz")?["disabled"] == true);
         Ok(())
     })
     .await
@@ -88,12 +88,12 @@ async fn client_only_node_fails_over_to_another_peer() -> Result<()> {
         cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
         let client_only = cluster.start_client_only()?;
         let mut api = Api::open(&client_only).await?;
-        until_served(&mut api).await?;
+        until_api_responds(&mut api).await?;
         for number in 0..3 {
-            api.stored("s.a", "x").await?;
+            api.publish_stored("s.a", "x").await?;
             cluster.kill(number)?;
-            until_served(&mut api).await?;
-            api.stored("s.a", "x").await?;
+            until_api_responds(&mut api).await?;
+            api.publish_stored("s.a", "x").await?;
             cluster.start_again(number)?;
             cluster.await_ready().await?;
         }
@@ -109,7 +109,7 @@ async fn client_only_node_relays_the_no_quorum_error() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let client_only = cluster.start_client_only()?;
         let mut api = Api::open(&client_only).await?;
-        until_served(&mut api).await?;
+        until_api_responds(&mut api).await?;
         // Whichever peer the client-only node forwards to, one of these rounds kills it.
         for survivor in 0..2 {
             let others: Vec<usize> = (0..3).filter(|number| *number != survivor).collect();
@@ -145,8 +145,8 @@ async fn client_only_node_relays_the_no_quorum_error() -> Result<()> {
 /// The expected monitoring output was recorded from nats-server 2.14.5.
 #[test]
 fn monitoring_reports_jetstream_disabled() -> Result<()> {
-    let server = watch::start("")?;
-    let mut jsz = watch::json(&server, "/jsz?accounts=true&streams=true")?;
+    let server = watch::start_monitored_broker("")?;
+    let mut jsz = watch::get_json(&server, "/jsz?accounts=true&streams=true")?;
     for varies in ["server_id", "now"] {
         let value = jsz.as_object_mut().and_then(|jsz| jsz.remove(varies));
         ensure!(value.is_some_and(|value| value.is_string()), "{varies}");
@@ -158,14 +158,14 @@ fn monitoring_reports_jetstream_disabled() -> Result<()> {
         "streams": 0, "consumers": 0, "messages": 0, "bytes": 0, "total": 0,
     });
     ensure!(jsz == recorded, "{jsz}");
-    ensure!(watch::json(&server, "/varz")?["jetstream"] == json!({}));
+    ensure!(watch::get_json(&server, "/varz")?["jetstream"] == json!({}));
     for query in [
         "",
         "?js-enabled-only=true",
         "?js-server-only=true",
         "?account=A&stream=S",
     ] {
-        let health = watch::json(&server, &format!("/healthz{query}"))?;
+        let health = watch::get_json(&server, &format!("/healthz{query}"))?;
         ensure!(health == json!({"status": "ok"}), "{query}: {health}");
     }
     Ok(())
@@ -200,7 +200,7 @@ async fn a_push_consumer_created_through_a_node_without_streams_has_an_owner() -
     let cluster = Cluster::start_with(3, users).await?;
     let client_only = cluster.start_client_only()?;
     let mut api = Api::open(&client_only).await?;
-    until_served(&mut api).await?;
+    until_api_responds(&mut api).await?;
     api.stream("s", json!({})).await?;
     api.consumer("s", "c", json!({"deliver_subject": "out"})).await?;
     api.subscribe("out").await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{try_join, try_join_all};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{Api, texts};
+use mainstem_tests::jetstream::{Api, payload_texts};
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -15,13 +15,13 @@ use tokio::time::timeout;
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Number of clusters to start and use immediately, one after another.
-const STARTS: usize = 3;
+const CLUSTER_STARTS: usize = 3;
 
 /// Number of leadership transfers. It is high because few transfers hit the race with a publish.
 const LEADER_TRANSFERS: usize = 60;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-async fn clients(cluster: &Cluster) -> Result<Vec<Api>> {
+async fn connect_to_each_node(cluster: &Cluster) -> Result<Vec<Api>> {
     let mut clients = Vec::new();
     for number in 0..cluster.len() {
         clients.push(Api::open(cluster.node(number)).await?);
@@ -34,7 +34,7 @@ async fn round_trip_on_each_node(clients: &mut [Api], stream: &str, subject: &st
     let count = clients.len();
     for number in 0..count {
         let text = number.to_string();
-        clients[number].stored(subject, &text).await?;
+        clients[number].publish_stored(subject, &text).await?;
         let next = &mut clients[(number + 1) % count];
         let got = next.consume(stream, "c", 1).await?;
         ensure!(got == [text], "{got:?}");
@@ -44,7 +44,7 @@ async fn round_trip_on_each_node(clients: &mut [Api], stream: &str, subject: &st
 
 #[tokio::test]
 async fn acknowledged_changes_are_visible_on_all_nodes_of_a_new_cluster() -> Result<()> {
-    for start in 0..STARTS {
+    for start in 0..CLUSTER_STARTS {
         let cluster = Cluster::spawn(3, "", "")?;
         cluster
             .create_stream(start, "s", json!({"num_replicas": 3}))
@@ -56,7 +56,7 @@ async fn acknowledged_changes_are_visible_on_all_nodes_of_a_new_cluster() -> Res
 }
 
 async fn check_new_cluster(cluster: &Cluster, first: usize) -> Result<()> {
-    let mut clients = clients(cluster).await?;
+    let mut clients = connect_to_each_node(cluster).await?;
     let config = json!({"ack_policy": "explicit"});
     clients[first].consumer("s", "c", config).await?;
     round_trip_on_each_node(&mut clients, "s", "s.a").await?;
@@ -86,15 +86,15 @@ async fn check_new_cluster(cluster: &Cluster, first: usize) -> Result<()> {
 }
 
 /// Creates stream `s` with consumer `c`, and returns one client per node.
-async fn with_consumer(cluster: &Cluster, ack_wait_ns: u64) -> Result<Vec<Api>> {
+async fn create_stream_and_consumer(cluster: &Cluster, ack_wait_ns: u64) -> Result<Vec<Api>> {
     cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
-    let mut clients = clients(cluster).await?;
+    let mut clients = connect_to_each_node(cluster).await?;
     let config = json!({"ack_policy": "explicit", "ack_wait": ack_wait_ns});
     clients[0].consumer("s", "c", config).await?;
     Ok(clients)
 }
 
-async fn leader(api: &mut Api) -> Result<usize> {
+async fn leader_index(api: &mut Api) -> Result<usize> {
     let info = api.call_ok("STREAM.INFO.s", &Value::Null).await?;
     let leader = info["cluster"]["leader"].as_str().unwrap_or_default();
     Ok(leader.strip_prefix('n').context("nobody leads")?.parse()?)
@@ -103,7 +103,7 @@ async fn leader(api: &mut Api) -> Result<usize> {
 #[tokio::test]
 async fn waiting_pulls_survive_a_leadership_transfer() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut clients = with_consumer(cluster, 600 * SECOND_NS).await?;
+        let mut clients = create_stream_and_consumer(cluster, 600 * SECOND_NS).await?;
         let mut waiting = Vec::new();
         for client in &mut clients {
             let request = json!({"batch": 2, "expires": 20 * SECOND_NS, "idle_heartbeat": 9 * SECOND_NS});
@@ -111,13 +111,13 @@ async fn waiting_pulls_survive_a_leadership_transfer() -> Result<()> {
             client.round_trip().await?;
         }
         for text in ["a", "b", "c"] {
-            clients[0].stored("s.a", text).await?;
+            clients[0].publish_stored("s.a", text).await?;
         }
         clients[0]
             .call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null)
             .await?;
         for text in ["d", "e", "f"] {
-            clients[1].stored("s.a", text).await?;
+            clients[1].publish_stored("s.a", text).await?;
         }
         let mut got = Vec::new();
         for (client, sid) in clients.iter_mut().zip(&waiting) {
@@ -127,7 +127,7 @@ async fn waiting_pulls_survive_a_leadership_transfer() -> Result<()> {
                 got.push(message);
             }
         }
-        let mut got = texts(&got);
+        let mut got = payload_texts(&got);
         got.sort();
         ensure!(got == ["a", "b", "c", "d", "e", "f"], "{got:?}");
         Ok(())
@@ -140,10 +140,13 @@ async fn in_flight_publishes_survive_a_leadership_transfer() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"num_replicas": 3, "max_msgs": 1000});
         cluster.create_stream(0, "s", config).await?;
-        let (mut clients, mut operator) = (clients(cluster).await?, Api::open(cluster.node(0)).await?);
+        let (mut clients, mut operator) = (
+            connect_to_each_node(cluster).await?,
+            Api::open(cluster.node(0)).await?,
+        );
         let mut complete_bursts = 0;
         for _ in 0..LEADER_TRANSFERS {
-            let bursts = try_join_all(clients.iter_mut().map(burst));
+            let bursts = try_join_all(clients.iter_mut().map(publish_burst));
             let transfer = operator.call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null);
             // Skip bursts with a missing response: publishes that follow one with an unknown outcome may be refused.
             for responses in try_join(bursts, transfer).await?.0.into_iter().flatten() {
@@ -167,7 +170,7 @@ async fn in_flight_publishes_survive_a_leadership_transfer() -> Result<()> {
 
 /// Pipelines enough publishes to fill many log entries. Returns `None` if a response is missing, as when the old leader reports
 /// the outcome too late.
-async fn burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
+async fn publish_burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
     let (mut inboxes, mut responses) = (Vec::new(), Vec::new());
     for _ in 0..48 {
         inboxes.push(client.send_request("s.a", &[], &[b'x'; 20_000]).await?);
@@ -185,7 +188,10 @@ async fn burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
 async fn in_flight_api_changes_complete_during_a_leadership_transfer() -> Result<()> {
     Cluster::run(3, async |cluster| {
         cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
-        let (mut clients, mut operator) = (clients(cluster).await?, Api::open(cluster.node(0)).await?);
+        let (mut clients, mut operator) = (
+            connect_to_each_node(cluster).await?,
+            Api::open(cluster.node(0)).await?,
+        );
         for round in 0..LEADER_TRANSFERS {
             let client = &mut clients[round % cluster.len()];
             let is_over = Cell::new(false);
@@ -193,7 +199,7 @@ async fn in_flight_api_changes_complete_during_a_leadership_transfer() -> Result
                 let mut number = round * 1000;
                 while !is_over.get() {
                     number += 1;
-                    change(client, round / cluster.len(), number).await?;
+                    apply_api_change(client, round / cluster.len(), number).await?;
                 }
                 Ok(())
             };
@@ -210,7 +216,7 @@ async fn in_flight_api_changes_complete_during_a_leadership_transfer() -> Result
 }
 
 /// Makes one of three kinds of API change, and checks that it takes effect exactly once.
-async fn change(client: &mut Api, kind: usize, number: usize) -> Result<()> {
+async fn apply_api_change(client: &mut Api, kind: usize, number: usize) -> Result<()> {
     match kind % 3 {
         0 => {
             let config = json!({"name": "s", "subjects": ["s.>"], "num_replicas": 3, "max_msgs": number});
@@ -245,7 +251,7 @@ async fn change(client: &mut Api, kind: usize, number: usize) -> Result<()> {
 async fn waiting_pulls_survive_a_stream_move() -> Result<()> {
     Cluster::run(3, async |cluster| {
         cluster.create_stream(0, "s", json!({"num_replicas": 1})).await?;
-        let mut clients = clients(cluster).await?;
+        let mut clients = connect_to_each_node(cluster).await?;
         clients[0]
             .consumer("s", "c", json!({"ack_policy": "explicit"}))
             .await?;
@@ -264,7 +270,7 @@ async fn waiting_pulls_survive_a_stream_move() -> Result<()> {
         }
         // The order in which the pulls are served is unknown, so publish for all of them before reading any.
         for client in &mut clients {
-            client.stored("s.a", "x").await?;
+            client.publish_stored("s.a", "x").await?;
         }
         for (client, sid) in clients.iter_mut().zip(&waiting) {
             let message = client.next(sid).await?;
@@ -284,10 +290,10 @@ async fn follower_count(api: &mut Api) -> Result<usize> {
 #[tokio::test]
 async fn pulls_and_acks_during_an_election_wait_for_the_new_leader() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut clients = with_consumer(cluster, 2 * SECOND_NS).await?;
-        clients[0].stored("s.a", "a").await?;
-        clients[0].stored("s.a", "b").await?;
-        let dead = leader(&mut clients[0]).await?;
+        let mut clients = create_stream_and_consumer(cluster, 2 * SECOND_NS).await?;
+        clients[0].publish_stored("s.a", "a").await?;
+        clients[0].publish_stored("s.a", "b").await?;
+        let dead = leader_index(&mut clients[0]).await?;
         let other = (dead + 1) % cluster.len();
         let request = json!({"expires": 20 * SECOND_NS});
         let (first, _) = clients[other].fetch("s", "c", request).await?;

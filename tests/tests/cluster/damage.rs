@@ -11,7 +11,8 @@ use futures_util::StreamExt as _;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::faultfs::ErrorInjector;
 use mainstem_tests::operator::{
-    CONFIG, check, context, publish, run, run_binary, until, until_spread, until_voting,
+    CONFIG, check_stored, connect_jetstream, publish, run, run_binary, until, until_replicas_on,
+    until_three_voters,
 };
 use rustix::io::Errno;
 use serde_json::json;
@@ -21,7 +22,7 @@ fn data_dir(cluster: &Cluster, number: usize) -> PathBuf {
 }
 
 /// Applies `corrupt` to the largest file whose name ends in `suffix`.
-fn damage(dir: &Path, suffix: &str, corrupt: impl Fn(&mut Vec<u8>)) -> Result<()> {
+fn corrupt_largest_file(dir: &Path, suffix: &str, corrupt: impl Fn(&mut Vec<u8>)) -> Result<()> {
     let mut files = Vec::new();
     collect_files(dir, suffix, &mut files)?;
     files.sort();
@@ -73,13 +74,13 @@ async fn until_rejoined(cluster: &Cluster, number: usize) -> Result<()> {
 async fn check_recovery_from_damage(corrupt: impl Fn(&Path) -> Result<()>) -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 100).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
         let dir = data_dir(cluster, 2);
         corrupt(&dir)?;
         cluster.start_again(2)?;
         until_rejoined(cluster, 2).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         let siblings = std::fs::read_dir(dir.parent().context("a parent")?)?;
         let is_quarantined =
             |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("jetstream.damaged-");
@@ -89,21 +90,24 @@ async fn check_recovery_from_damage(corrupt: impl Fn(&Path) -> Result<()>) -> Re
         );
         acknowledged.extend(publish(cluster, 2, "after", 20).await?);
         cluster.kill(0)?;
-        check(cluster, 2, &acknowledged).await?;
+        check_stored(cluster, 2, &acknowledged).await?;
         acknowledged.extend(publish(cluster, 1, "end", 5).await?);
-        check(cluster, 1, &acknowledged).await
+        check_stored(cluster, 1, &acknowledged).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_log_on_one_node_loses_no_data() -> Result<()> {
-    check_recovery_from_damage(|dir| damage(&dir.join("log"), ".log", |bytes| flip_middle_bit(bytes))).await
+    check_recovery_from_damage(|dir| {
+        corrupt_largest_file(&dir.join("log"), ".log", |bytes| flip_middle_bit(bytes))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncated_log_loses_no_data() -> Result<()> {
-    check_recovery_from_damage(|dir| damage(&dir.join("log"), ".log", truncate_to_half)).await
+    check_recovery_from_damage(|dir| corrupt_largest_file(&dir.join("log"), ".log", truncate_to_half)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,24 +119,24 @@ async fn deleted_log_loses_no_data() -> Result<()> {
 async fn rolled_back_data_dir_loses_no_data() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
         let dir = data_dir(cluster, 2);
         let old = dir.with_extension("old");
-        copy(&dir, &old)?;
+        copy_dir(&dir, &old)?;
         for round in ["one", "two"] {
             cluster.start_again(2)?;
             acknowledged.extend(publish(cluster, 0, round, 20).await?);
-            until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+            until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
             cluster.kill(2)?;
         }
         std::fs::remove_dir_all(&dir)?;
-        copy(&old, &dir)?;
+        copy_dir(&old, &dir)?;
         cluster.start_again(2)?;
         until_rejoined(cluster, 2).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
-        check(cluster, 1, &acknowledged).await
+        check_stored(cluster, 1, &acknowledged).await
     })
     .await
 }
@@ -145,26 +149,26 @@ async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
         for round in 0..ROUNDS {
-            until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
-            let leader = leader(cluster).await?;
+            until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+            let leader = leader_index(cluster).await?;
             let follower = (0..3).find(|node| *node != leader).context("a follower")?;
             let dir = data_dir(cluster, follower);
             let old = dir.with_extension(format!("old-{round}"));
             cluster.pause(follower)?;
-            let copied = copy(&dir, &old);
+            let copied = copy_dir(&dir, &old);
             cluster.resume(follower)?;
             copied?;
             acknowledged.extend(publish(cluster, leader, &format!("after-{round}"), 20).await?);
-            until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
+            until_replicas_on(cluster, leader, &["n0", "n1", "n2"]).await?;
             cluster.kill(follower)?;
             std::fs::remove_dir_all(&dir)?;
             std::fs::rename(&old, &dir)?;
             cluster.start_again(follower)?;
             let log = cluster.node(follower).await_log("Server is ready")?;
             if log.contains("quarantined as") {
-                until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
+                until_replicas_on(cluster, leader, &["n0", "n1", "n2"]).await?;
                 cluster.kill(leader)?;
-                return check(cluster, follower, &acknowledged).await;
+                return check_stored(cluster, follower, &acknowledged).await;
             }
             // On a busy host, leadership may have passed to a node that does not know this follower's progress. Try again.
         }
@@ -174,9 +178,9 @@ async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
 }
 
 /// Returns the index of the node that leads stream `s`.
-async fn leader(cluster: &Cluster) -> Result<usize> {
+async fn leader_index(cluster: &Cluster) -> Result<usize> {
     until("somebody leads the stream", async || {
-        let mut stream = context(cluster, 0).await?.get_stream("s").await?;
+        let mut stream = connect_jetstream(cluster, 0).await?.get_stream("s").await?;
         let info = stream.info().await?.cluster.as_ref();
         let name = info.and_then(|cluster| cluster.leader.as_deref());
         Ok(name.and_then(|name| name.strip_prefix('n')?.parse().ok()))
@@ -184,7 +188,7 @@ async fn leader(cluster: &Cluster) -> Result<usize> {
     .await
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
     ensure!(copied.success(), "cp: {copied}");
     Ok(())
@@ -201,26 +205,26 @@ async fn seed_node_is_rebuilt_from_its_peers() -> Result<()> {
     let test = async |cluster: &mut Cluster| {
         let all = ["n0", "n1", "n2"];
         cluster.await_ready().await?;
-        until_voting(cluster).await?;
+        until_three_voters(cluster).await?;
         let config = json!({"subjects": ["s.>"], "num_replicas": 3, "allow_direct": true});
         cluster.create_stream(0, "s", config).await?;
         let mut acknowledged = publish(cluster, 0, "before", 100).await?;
-        until_spread(cluster, 1, &all).await?;
+        until_replicas_on(cluster, 1, &all).await?;
         cluster.kill(0)?;
-        damage(&data_dir(cluster, 0).join("log"), ".log", |bytes| {
+        corrupt_largest_file(&data_dir(cluster, 0).join("log"), ".log", |bytes| {
             flip_middle_bit(bytes)
         })?;
         cluster.start_again(0)?;
         until_rejoined(cluster, 0).await?;
-        until_spread(cluster, 1, &all).await?;
+        until_replicas_on(cluster, 1, &all).await?;
         // The node remembers its peers without configured routes, even after rejoining.
         cluster.kill(0)?;
         cluster.start_again(0)?;
-        until_spread(cluster, 0, &all).await?;
-        until_voting(cluster).await?;
+        until_replicas_on(cluster, 0, &all).await?;
+        until_three_voters(cluster).await?;
         acknowledged.extend(publish(cluster, 0, "after", 20).await?);
         cluster.kill(1)?;
-        check(cluster, 0, &acknowledged).await
+        check_stored(cluster, 0, &acknowledged).await
     };
     let tested = test(&mut cluster).await;
     tested.map_err(|error| cluster.attach_logs(error))
@@ -230,16 +234,16 @@ async fn seed_node_is_rebuilt_from_its_peers() -> Result<()> {
 async fn rejoined_node_can_restart() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
         std::fs::remove_dir_all(data_dir(cluster, 2).join("log"))?;
         cluster.start_again(2)?;
         until_rejoined(cluster, 2).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
         cluster.start_again(2)?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
-        check(cluster, 2, &acknowledged).await
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        check_stored(cluster, 2, &acknowledged).await
     })
     .await
 }
@@ -249,7 +253,7 @@ const PAYLOAD_BYTES: usize = 200_000;
 const MESSAGE_COUNT: u64 = 600;
 
 async fn publish_many(cluster: &Cluster) -> Result<()> {
-    let large = context(cluster, 0).await?;
+    let large = connect_jetstream(cluster, 0).await?;
     for number in 0..MESSAGE_COUNT {
         let publish = large.publish("s.large", vec![number as u8; PAYLOAD_BYTES].into());
         publish.await?.await?;
@@ -261,17 +265,17 @@ async fn publish_many(cluster: &Cluster) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_read_errors_lose_no_data() -> Result<()> {
     let errors = ErrorInjector::new()?;
-    run_binary(&errors.program()?, 3, async |cluster| {
+    run_binary(&errors.write_wrapper_script()?, 3, async |cluster| {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
-        let leader = leader(cluster).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        let leader = leader_index(cluster).await?;
         let other = (leader + 1) % 3;
         let mut files = Vec::new();
         collect_files(&data_dir(cluster, leader).join("log"), ".sst", &mut files)?;
         let (_, largest) = files.iter().max().context("a file")?;
         errors.inject("r", Errno::IO, largest)?;
-        let stream = context(cluster, other).await?.get_stream("s").await?;
+        let stream = connect_jetstream(cluster, other).await?.get_stream("s").await?;
         let config = pull::Config {
             durable_name: Some("reader".to_owned()),
             ..pull::Config::default()
@@ -308,8 +312,8 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
             errors.clear()?;
         }
         until_rejoined(cluster, leader).await?;
-        until_spread(cluster, other, &["n0", "n1", "n2"]).await?;
-        check(cluster, leader, &acknowledged).await
+        until_replicas_on(cluster, other, &["n0", "n1", "n2"]).await?;
+        check_stored(cluster, leader, &acknowledged).await
     })
     .await
 }
@@ -319,7 +323,7 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
     run(3, async |cluster| {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         let dir = data_dir(cluster, 2).join("log");
         let mut files = Vec::new();
         for suffix in [".log", ".sst", ".blob"] {
@@ -328,7 +332,7 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
         for (_, file) in &files {
             corrupt_in_place(file)?;
         }
-        let stream = context(cluster, 2).await?.get_stream("s").await?;
+        let stream = connect_jetstream(cluster, 2).await?.get_stream("s").await?;
         until("the node has read what is damaged", async || {
             for sequence in 1..=MESSAGE_COUNT {
                 // Errors are ignored: the node may already have stopped after detecting the corruption.
@@ -339,10 +343,10 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
         })
         .await?;
         until_rejoined(cluster, 2).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
-        check(cluster, 2, &acknowledged).await?;
-        let stream = context(cluster, 2).await?.get_stream("s").await?;
+        check_stored(cluster, 2, &acknowledged).await?;
+        let stream = connect_jetstream(cluster, 2).await?.get_stream("s").await?;
         for sequence in 1..=MESSAGE_COUNT {
             let message = stream.get_raw_message(sequence).await?;
             ensure!(

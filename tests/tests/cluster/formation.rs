@@ -76,7 +76,7 @@ async fn cluster_forms_with_password_authentication() -> Result<()> {
 }
 
 /// Changes the cluster name in a stopped node's configuration.
-fn rename(node: &Server, before: &str, after: &str) -> Result<()> {
+fn rename_cluster(node: &Server, before: &str, after: &str) -> Result<()> {
     let file = node.dir().join("server.conf");
     let config = std::fs::read_to_string(&file)?;
     let names = [before, after].map(|name| format!("cluster {{ name: {name},"));
@@ -97,11 +97,14 @@ async fn renamed_cluster_keeps_its_streams() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"subjects": ["s"], "num_replicas": 3});
         cluster.create_stream(0, "s", config).await?;
-        Api::open(cluster.node(0)).await?.stored("s", "kept").await?;
+        Api::open(cluster.node(0))
+            .await?
+            .publish_stored("s", "kept")
+            .await?;
         // Rename the cluster one node at a time, as in a rolling restart.
         for number in 0..3 {
             cluster.stop(number, Signal::TERM)?;
-            rename(cluster.node(number), "test", "proper")?;
+            rename_cluster(cluster.node(number), "test", "proper")?;
             cluster.start_again(number)?;
         }
         cluster.await_ready().await?;

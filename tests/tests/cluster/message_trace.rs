@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 /// Builds an `HPUB` whose trace reports go to the subject `told`.
-fn traced(subject: &str, trace_only: bool) -> String {
+fn traced_publish(subject: &str, trace_only: bool) -> String {
     let trace_only = if trace_only {
         "Nats-Trace-Only: true\r\n"
     } else {
@@ -26,7 +26,7 @@ async fn subscriber(node: &Server, name: &str, lines: &str) -> Result<Wire<TcpSt
     Ok(wire)
 }
 
-async fn report(wire: &mut Wire<TcpStream>) -> Result<Value> {
+async fn next_trace_report(wire: &mut Wire<TcpStream>) -> Result<Value> {
     let message = wire.message().await?;
     ensure!(message.subject == "told", "{message:?}");
     Ok(serde_json::from_slice(&message.payload)?)
@@ -63,8 +63,8 @@ async fn trace_only_message_is_not_delivered() -> Result<()> {
     tracer.send(request).await?;
     tracer.message().await?;
     for trace_only in [true, false] {
-        tracer.send(traced("a.b", trace_only)).await?;
-        let report = report(&mut tracer).await?;
+        tracer.send(traced_publish("a.b", trace_only)).await?;
+        let report = next_trace_report(&mut tracer).await?;
         assert_eq!(
             report["request"]["header"]["Nats-Trace-Dest"],
             json!(["told"]),
@@ -98,8 +98,10 @@ async fn trace_only_message_is_not_delivered() -> Result<()> {
     let info: Value = serde_json::from_slice(&tracer.message().await?.payload)?;
     assert_eq!(info["state"]["messages"], 1, "{info}");
     // A trace-only API request is not executed.
-    tracer.send(traced("$JS.API.STREAM.DELETE.S", true)).await?;
-    assert_eq!(events(&report(&mut tracer).await?, "si")?.len(), 1);
+    tracer
+        .send(traced_publish("$JS.API.STREAM.DELETE.S", true))
+        .await?;
+    assert_eq!(events(&next_trace_report(&mut tracer).await?, "si")?.len(), 1);
     tracer.send(request).await?;
     let info: Value = serde_json::from_slice(&tracer.message().await?.payload)?;
     assert_eq!(info["config"]["name"], "S", "{info}");
@@ -115,12 +117,12 @@ async fn each_node_reports_its_own_hop() -> Result<()> {
         // Retry until both remote subscriptions have propagated. Before that, only the local node reports, or the remote report
         // is incomplete.
         let (local, remote) = loop {
-            tracer.send(traced("a.b", true)).await?;
-            let first = report(&mut tracer).await?;
+            tracer.send(traced_publish("a.b", true)).await?;
+            let first = next_trace_report(&mut tracer).await?;
             let (local, remote) = if first["hops"] == 1 {
-                (first, report(&mut tracer).await?)
+                (first, next_trace_report(&mut tracer).await?)
             } else if first["request"]["header"]["Nats-Trace-Hop"] == json!(["1"]) {
-                (report(&mut tracer).await?, first)
+                (next_trace_report(&mut tracer).await?, first)
             } else {
                 continue;
             };
@@ -145,7 +147,7 @@ async fn each_node_reports_its_own_hop() -> Result<()> {
             "{remote}"
         );
         assert_eq!(remote_subscriber.round_trip().await?, [], "it goes nowhere");
-        tracer.send(traced("a.b", false)).await?;
+        tracer.send(traced_publish("a.b", false)).await?;
         assert_eq!(remote_subscriber.message().await?.payload, b"x");
         assert_eq!(remote_subscriber.message().await?.payload, b"x");
         Ok(())

@@ -33,7 +33,7 @@ async fn connect(urls: &[String]) -> Result<Client> {
 }
 
 /// Connects one client to each node. A client fails over to another node if its own dies.
-async fn contexts(cluster: &Cluster) -> Result<Vec<Context>> {
+async fn connect_to_each_node(cluster: &Cluster) -> Result<Vec<Context>> {
     let (mut contexts, mut urls) = (Vec::new(), cluster.urls()?);
     for _ in 0..urls.len() {
         contexts.push(jetstream::new(connect(&urls).await?));
@@ -60,7 +60,7 @@ async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Re
     }
 }
 
-fn stream(name: &str, replicas: usize) -> Config {
+fn stream_config(name: &str, replicas: usize) -> Config {
     Config {
         name: name.to_owned(),
         subjects: vec![format!("{name}.>")],
@@ -362,8 +362,8 @@ async fn fill(context: &Context, subject: &str, count: usize) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_moves_under_load() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
-        let create = async || Ok(contexts[0].get_or_create_stream(stream("S", 1)).await?);
+        let contexts = connect_to_each_node(cluster).await?;
+        let create = async || Ok(contexts[0].get_or_create_stream(stream_config("S", 1)).await?);
         retry("the stream", create).await?;
         fill(&contexts[1], "S.before", 5000).await?;
         let load = Load::start(&contexts, "S", &cluster.urls()?).await?;
@@ -391,8 +391,8 @@ async fn await_move_driver(cluster: &Cluster) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_survives_a_crash_of_the_driving_node() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
-        let create = async || Ok(contexts[0].get_or_create_stream(stream("S", 3)).await?);
+        let contexts = connect_to_each_node(cluster).await?;
+        let create = async || Ok(contexts[0].get_or_create_stream(stream_config("S", 3)).await?);
         retry("the stream", create).await?;
         fill(&contexts[1], "S.before", 20_000).await?;
         let load = Load::start(&contexts, "S", &cluster.urls()?).await?;
@@ -447,7 +447,7 @@ async fn placement_tags_select_the_nodes_of_a_stream() -> Result<()> {
         let nowhere = json!({"name": "T", "subjects": ["t"], "placement": {"tags": ["az:9"]}});
         api.call_refused(10005, "STREAM.CREATE.T", &nowhere).await?;
         // Changing the placement moves the stream.
-        api.stored("s", "one").await?;
+        api.publish_stored("s", "one").await?;
         let elsewhere = json!({"name": "S", "subjects": ["s"], "placement": {"tags": ["az:3"]}});
         api.call_ok("STREAM.UPDATE.S", &elsewhere).await?;
         await_leader(&mut api, "n2", 1).await?;
@@ -466,7 +466,7 @@ async fn placement_tags_select_the_nodes_of_a_stream() -> Result<()> {
 async fn one_node_grows_to_three() -> Result<()> {
     let standalone = Cluster::start_standalone()?;
     let context = jetstream::new(connect(&[format!("nats://{}", standalone.nats_address()?)]).await?);
-    context.create_stream(stream("S", 1)).await?;
+    context.create_stream(stream_config("S", 1)).await?;
     for number in 0..100 {
         context.publish("S.a", number.to_string().into()).await?.await?;
     }
@@ -498,17 +498,17 @@ async fn one_node_grows_to_three() -> Result<()> {
     let mut cluster = Cluster::grow(vec![standalone], 3)?;
     let test = async |cluster: &mut Cluster| {
         cluster.await_ready().await?;
-        for context in contexts(cluster).await? {
-            check_grown(&context).await?;
+        for context in connect_to_each_node(cluster).await? {
+            check_standalone_data_intact(&context).await?;
         }
-        let contexts = contexts(cluster).await?;
+        let contexts = connect_to_each_node(cluster).await?;
         for name in ["S", "KV_settings"] {
             set_replicas(&contexts[1], name, 3).await?;
             await_moved(&contexts[1], name, 3).await?;
         }
         cluster.kill(0)?;
         for context in &contexts[1..] {
-            check_grown(context).await?;
+            check_standalone_data_intact(context).await?;
         }
         Ok(())
     };
@@ -517,7 +517,7 @@ async fn one_node_grows_to_three() -> Result<()> {
 }
 
 /// Checks that the stream, consumer and bucket of the formerly standalone node are intact.
-async fn check_grown(context: &Context) -> Result<()> {
+async fn check_standalone_data_intact(context: &Context) -> Result<()> {
     retry("what there was", async || {
         let info = info(context, "S").await?;
         ensure!(

@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::{
-    Publisher, RunningCommand, check, context, publish, refused, run, run_command, status, until,
-    until_spread,
+    Publisher, RunningCommand, check_stored, connect_jetstream, expect_command_failure, publish, run,
+    run_command, status, until, until_replicas_on,
 };
 use serde_json::{Value, json};
 
@@ -23,9 +23,9 @@ async fn a_node_is_drained_under_load() -> Result<()> {
         for publisher in publishers {
             acknowledged.extend(publisher.stop().await?);
         }
-        until_spread(cluster, 0, &["n0", "n2", "n3"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n2", "n3"]).await?;
         cluster.kill(1)?;
-        check(cluster, 2, &acknowledged).await?;
+        check_stored(cluster, 2, &acknowledged).await?;
         // Poll, because the killed node may have been the metadata leader.
         until("n1 is drained", async || {
             let status = status(cluster, 0)?;
@@ -46,8 +46,8 @@ async fn a_node_is_drained_under_load() -> Result<()> {
 async fn drain_in_a_three_node_cluster_needs_a_fourth_node() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
-        refused(cluster, 0, &["drain", "n1"], "add a node first, or remove \"n1\"")?;
-        refused(cluster, 0, &["drain", "n1"], "s of account A")?;
+        expect_command_failure(cluster, 0, &["drain", "n1"], "add a node first, or remove \"n1\"")?;
+        expect_command_failure(cluster, 0, &["drain", "n1"], "s of account A")?;
         ensure!(
             node_status(cluster, "n1")?["state"] == "active",
             "it was changed all the same"
@@ -63,7 +63,7 @@ async fn drain_in_a_three_node_cluster_needs_a_fourth_node() -> Result<()> {
             drained["state"] == "drained" && drained["replicas"] == 0,
             "{drained}"
         );
-        check(cluster, new, &acknowledged).await
+        check_stored(cluster, new, &acknowledged).await
     })
     .await
 }
@@ -71,11 +71,11 @@ async fn drain_in_a_three_node_cluster_needs_a_fourth_node() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_needs_no_fourth_node_without_replicated_streams() -> Result<()> {
     run(3, async |cluster| {
-        context(cluster, 0).await?.delete_stream("s").await?;
+        connect_jetstream(cluster, 0).await?.delete_stream("s").await?;
         run_command(cluster, 0, &["drain", "n1"])?;
         run_command(cluster, 0, &["add", "n1"])?;
         // Groups that were unusable during the drain are restored.
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         let config = json!({"subjects": ["t.>"], "num_replicas": 3});
         cluster.create_stream(0, "t", config).await.map(drop)
     })
@@ -138,24 +138,24 @@ fn node_status(cluster: &Cluster, name: &str) -> Result<Value> {
 async fn a_dead_node_is_replaced() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 50).await?;
-        refused(cluster, 0, &["remove", "n2", "--force"], "is online")?;
-        refused(cluster, 0, &["remove", "nx"], "node \"nx\" not found")?;
+        expect_command_failure(cluster, 0, &["remove", "n2", "--force"], "is online")?;
+        expect_command_failure(cluster, 0, &["remove", "nx"], "node \"nx\" not found")?;
         cluster.kill(2)?;
         until("n2 is missed", async || {
-            refused(cluster, 0, &["remove", "n2"], "is unreachable")?;
+            expect_command_failure(cluster, 0, &["remove", "n2"], "is unreachable")?;
             Ok(Some(()))
         })
         .await?;
         run_command(cluster, 0, &["remove", "n2", "--force"])?;
         acknowledged.extend(publish(cluster, 1, "without", 50).await?);
         let new = cluster.add()?;
-        until_spread(cluster, 0, &["n0", "n1", "n3"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n3"]).await?;
         acknowledged.extend(publish(cluster, new, "with", 50).await?);
         // The new node is a full replacement, so the cluster tolerates another failure.
         cluster.kill(0)?;
-        check(cluster, new, &acknowledged).await?;
+        check_stored(cluster, new, &acknowledged).await?;
         acknowledged.extend(publish(cluster, new, "after", 5).await?);
-        check(cluster, 1, &acknowledged).await?;
+        check_stored(cluster, 1, &acknowledged).await?;
         // The removed node cannot rejoin.
         cluster.start_again(0)?;
         cluster.start_again(2)?;
@@ -197,7 +197,7 @@ async fn leaderless_stream_is_listed_and_can_be_deleted() -> Result<()> {
         let hosts = create_stream_per_node(cluster).await?;
         let name = hosts.get("n2").context("no stream is on n2")?;
         cluster.kill(2)?;
-        let context = context(cluster, 0).await?;
+        let context = connect_jetstream(cluster, 0).await?;
         until("it is missed", async || {
             let list: Value = context.request("STREAM.LIST", &()).await?;
             let streams = list["streams"].as_array().context("streams")?.len();
@@ -230,7 +230,7 @@ async fn removing_the_only_replica_requires_accept_loss() -> Result<()> {
         let name = hosts.get("n2").context("no stream is on n2")?;
         cluster.kill(2)?;
         until("n2 is missed", async || {
-            refused(
+            expect_command_failure(
                 cluster,
                 0,
                 &["remove", "n2", "--force"],
@@ -240,7 +240,7 @@ async fn removing_the_only_replica_requires_accept_loss() -> Result<()> {
         })
         .await?;
         run_command(cluster, 0, &["remove", "n2", "--force", "--accept-loss"])?;
-        let context = context(cluster, 0).await?;
+        let context = connect_jetstream(cluster, 0).await?;
         until("the stream is gone", async || {
             let found = context.get_stream(*name).await;
             let is_deleted = found.is_err_and(|error| error.to_string().contains("not found"));
@@ -259,12 +259,12 @@ async fn removing_a_live_node_moves_its_single_replica_streams() -> Result<()> {
             let config = json!({"subjects": [format!("{name}.>")], "num_replicas": 1});
             cluster.create_stream(0, name, config).await?;
         }
-        let one = context(cluster, 0).await?;
+        let one = connect_jetstream(cluster, 0).await?;
         for name in ["x", "y", "z"] {
             one.publish(format!("{name}.a"), name.into()).await?.await?;
         }
         run_command(cluster, 0, &["remove", "n2"])?;
-        until_spread(cluster, 0, &["n0", "n1"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1"]).await?;
         cluster.kill(2)?;
         for name in ["x", "y", "z"] {
             let message = until("a message is read", async || {
@@ -275,7 +275,7 @@ async fn removing_a_live_node_moves_its_single_replica_streams() -> Result<()> {
             ensure!(message.payload == name.as_bytes(), "{message:?}");
         }
         acknowledged.extend(publish(cluster, 1, "after", 20).await?);
-        check(cluster, 0, &acknowledged).await
+        check_stored(cluster, 0, &acknowledged).await
     })
     .await
 }
@@ -314,7 +314,7 @@ async fn rebalance_moves_replicas_to_a_fourth_node() -> Result<()> {
             max.zip(min).is_some_and(|(max, min)| max - min <= 2),
             "{shares:?}"
         );
-        check(cluster, new, &acknowledged).await
+        check_stored(cluster, new, &acknowledged).await
     })
     .await
 }
@@ -324,16 +324,16 @@ async fn memory_stream_survives_a_rolling_restart() -> Result<()> {
     run(3, async |cluster| {
         let config = json!({"subjects": ["m.>"], "num_replicas": 3, "storage": "memory"});
         cluster.create_stream(0, "m", config).await?;
-        let one = context(cluster, 0).await?;
+        let one = connect_jetstream(cluster, 0).await?;
         for number in 0..20 {
             one.publish("m.a", number.to_string().into()).await?.await?;
         }
         for number in 0..3 {
             cluster.kill(number)?;
             cluster.start_again(number)?;
-            until_spread(cluster, number, &["n0", "n1", "n2"]).await?;
+            until_replicas_on(cluster, number, &["n0", "n1", "n2"]).await?;
         }
-        let one = context(cluster, 1).await?;
+        let one = connect_jetstream(cluster, 1).await?;
         let stream = one.get_stream("m").await?;
         ensure!(
             stream.cached_info().state.messages == 20,
@@ -351,8 +351,8 @@ async fn memory_stream_survives_a_rolling_restart() -> Result<()> {
         for number in 0..3 {
             cluster.start_again(number)?;
         }
-        until_spread(cluster, 2, &["n0", "n1", "n2"]).await?;
-        let one = context(cluster, 2).await?;
+        until_replicas_on(cluster, 2, &["n0", "n1", "n2"]).await?;
+        let one = connect_jetstream(cluster, 2).await?;
         until("it is empty and takes messages", async || {
             let sequence = one.publish("m.a", "new".into()).await?.await?.sequence;
             ensure!(sequence == 1, "it was stored as {sequence}");
@@ -395,7 +395,7 @@ async fn peers_are_removed_as_with_nats_server() -> Result<()> {
             Ok(None)
         })
         .await?;
-        check(cluster, new, &acknowledged).await
+        check_stored(cluster, new, &acknowledged).await
     })
     .await
 }

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-async fn start() -> Result<Cluster> {
+async fn start_cluster_with_stream() -> Result<Cluster> {
     let cluster = Cluster::start_with(3, CONFIG).await?;
     for number in 0..3 {
         watch::until(cluster.node(number), "/routez", |routez| {
@@ -70,7 +70,7 @@ fn has_preferred_leader(raftz: &Value) -> bool {
 /// Waits until the node's `/healthz` result matches `is_healthy`.
 async fn until_health(cluster: &Cluster, number: usize, is_healthy: bool) -> Result<()> {
     let polling = async {
-        while watch::json(cluster.node(number), "/healthz").is_ok() != is_healthy {
+        while watch::get_json(cluster.node(number), "/healthz").is_ok() != is_healthy {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -78,7 +78,7 @@ async fn until_health(cluster: &Cluster, number: usize, is_healthy: bool) -> Res
     result.with_context(|| format!("n{number} does not become well: {is_healthy}"))
 }
 
-async fn operator(cluster: &Cluster, number: usize) -> Result<Client> {
+async fn connect_as_system_user(cluster: &Cluster, number: usize) -> Result<Client> {
     let url = cluster.urls()?.swap_remove(number);
     let options = ConnectOptions::with_user_and_password("sys".to_owned(), "secret".to_owned());
     Ok(options.connect(url).await?)
@@ -111,7 +111,7 @@ fn server_names(responses: &[Value]) -> Vec<String> {
 }
 
 /// Waits until node 0 reports a stream leader other than `before`, and returns its name.
-async fn leader(cluster: &Cluster, before: Option<&str>) -> Result<String> {
+async fn await_stream_leader(cluster: &Cluster, before: Option<&str>) -> Result<String> {
     let polling = async {
         loop {
             let mut api = Api::open(cluster.node(0)).await?;
@@ -127,7 +127,7 @@ async fn leader(cluster: &Cluster, before: Option<&str>) -> Result<String> {
 
 #[tokio::test]
 async fn every_node_shows_the_cluster() -> Result<()> {
-    let cluster = start().await?;
+    let cluster = start_cluster_with_stream().await?;
     let mut meta_leaders = Vec::new();
     for number in 0..3 {
         let node = cluster.node(number);
@@ -140,7 +140,7 @@ async fn every_node_shows_the_cluster() -> Result<()> {
         ensure!(varz["cluster"]["name"] == "test", "{varz}");
         ensure!(varz["routes"] == 2, "{varz}");
         let healthz = until("the node is healthy", async || {
-            watch::json(node, "/healthz").map(Some)
+            watch::get_json(node, "/healthz").map(Some)
         })
         .await?;
         ensure!(healthz["status"] == "ok", "{healthz}");
@@ -170,8 +170,8 @@ async fn every_node_shows_the_cluster() -> Result<()> {
 
 #[tokio::test]
 async fn the_system_account_reaches_every_node() -> Result<()> {
-    let cluster = start().await?;
-    let client = operator(&cluster, 1).await?;
+    let cluster = start_cluster_with_stream().await?;
+    let client = connect_as_system_user(&cluster, 1).await?;
     let all = request_many(&client, "$SYS.REQ.SERVER.PING", "", 3).await?;
     ensure!(server_names(&all) == ["n0", "n1", "n2"], "{all:?}");
     ensure!(
@@ -216,19 +216,19 @@ async fn the_system_account_reaches_every_node() -> Result<()> {
 
 #[tokio::test]
 async fn step_down_transfers_leadership_and_it_stays() -> Result<()> {
-    let cluster = start().await?;
+    let cluster = start_cluster_with_stream().await?;
     let mut api = Api::open(cluster.node(0)).await?;
     api.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
-    let before = leader(&cluster, None).await?;
+    let before = await_stream_leader(&cluster, None).await?;
     api.call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
-    let after = leader(&cluster, Some(&before)).await?;
+    let after = await_stream_leader(&cluster, Some(&before)).await?;
     let preferred = ["n0", "n1", "n2"]
         .into_iter()
         .find(|name| **name != *after)
         .unwrap_or_default();
     let placement = json!({"placement": {"preferred": preferred}});
     api.call_ok("CONSUMER.LEADER.STEPDOWN.s.c", &placement).await?;
-    ensure!(leader(&cluster, Some(&after)).await? == preferred);
+    ensure!(await_stream_leader(&cluster, Some(&after)).await? == preferred);
     let refused = api
         .call_refused(10005, "STREAM.LEADER.STEPDOWN.s", &placement)
         .await?;
@@ -242,16 +242,16 @@ async fn step_down_transfers_leadership_and_it_stays() -> Result<()> {
         .await?;
     api.call_refused(10014, "CONSUMER.LEADER.STEPDOWN.s.nope", &Value::Null)
         .await?;
-    api.stored("s.a", "still there").await?;
-    ensure!(leader(&cluster, None).await? == preferred);
+    api.publish_stored("s.a", "still there").await?;
+    ensure!(await_stream_leader(&cluster, None).await? == preferred);
     Ok(())
 }
 
 #[tokio::test]
 async fn metadata_leader_steps_down() -> Result<()> {
-    let cluster = start().await?;
-    let client = operator(&cluster, 0).await?;
-    let leader = || watch::json(cluster.node(0), "/jsz").map(|jsz| jsz["meta_cluster"]["leader"].clone());
+    let cluster = start_cluster_with_stream().await?;
+    let client = connect_as_system_user(&cluster, 0).await?;
+    let leader = || watch::get_json(cluster.node(0), "/jsz").map(|jsz| jsz["meta_cluster"]["leader"].clone());
     let before = leader()?;
     let response = request_many(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
     ensure!(response[0]["success"] == true, "{response:?}");
@@ -268,8 +268,8 @@ const LEADER_TRANSFERS: usize = 6;
 
 #[tokio::test]
 async fn streams_are_created_during_leadership_transfers() -> Result<()> {
-    let cluster = start().await?;
-    let client = operator(&cluster, 0).await?;
+    let cluster = start_cluster_with_stream().await?;
+    let client = connect_as_system_user(&cluster, 0).await?;
     let transfers = async {
         let mut api = Api::open(cluster.node(0)).await?;
         for round in 0..LEADER_TRANSFERS {
@@ -279,7 +279,7 @@ async fn streams_are_created_during_leadership_transfers() -> Result<()> {
             } else {
                 api.request("$JS.API.STREAM.LEADER.STEPDOWN.s", &[], b"").await?;
             }
-            leader(&cluster, None).await?;
+            await_stream_leader(&cluster, None).await?;
         }
         anyhow::Ok(())
     };
@@ -303,24 +303,24 @@ async fn streams_are_created_during_leadership_transfers() -> Result<()> {
 
 #[tokio::test]
 async fn node_without_quorum_is_unhealthy() -> Result<()> {
-    let mut cluster = start().await?;
+    let mut cluster = start_cluster_with_stream().await?;
     cluster.kill(1)?;
     cluster.kill(2)?;
     let node = cluster.node(0);
     until_health(&cluster, 0, false).await?;
     for query in ["js-enabled-only=true", "js-server-only=true"] {
-        ensure!(watch::json(node, &format!("/healthz?{query}"))?["status"] == "ok");
+        ensure!(watch::get_json(node, &format!("/healthz?{query}"))?["status"] == "ok");
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn cluster_status_shows_group_leaders() -> Result<()> {
-    let mut cluster = start().await?;
+    let mut cluster = start_cluster_with_stream().await?;
     cluster.kill(2)?;
     // Retry, because leadership can change between the two requests, and `cluster status` omits nodes that respond late.
     until("the status shows the surviving leader", async || {
-        let survivor = leader(&cluster, Some("n2")).await?;
+        let survivor = await_stream_leader(&cluster, Some("n2")).await?;
         check_status_without_n2(&cluster_status(&cluster)?, &survivor).map(Some)
     })
     .await

@@ -8,7 +8,7 @@ use mainstem_tests::watch::{self, POLL_INTERVAL};
 use serde_json::json;
 
 fn is_ready(cluster: &Cluster, number: usize) -> bool {
-    watch::json(cluster.node(number), "/readyz").is_ok()
+    watch::get_json(cluster.node(number), "/readyz").is_ok()
 }
 
 async fn until(condition: impl Fn() -> bool) -> Result<()> {
@@ -32,7 +32,7 @@ async fn a_node_is_ready_when_it_has_caught_up_and_stays_so_without_a_quorum() -
         cluster.kill(2)?;
         publish(cluster, 0, "missed", 100).await?;
         cluster.kill(1)?;
-        until(|| watch::json(cluster.node(0), "/healthz").is_err()).await?;
+        until(|| watch::get_json(cluster.node(0), "/healthz").is_err()).await?;
         ensure!(
             is_ready(cluster, 0),
             "a lost quorum takes the last node out of service"
@@ -48,7 +48,7 @@ async fn a_node_is_ready_when_it_has_caught_up_and_stays_so_without_a_quorum() -
         // After a full cluster stop, in-memory groups restart only once all nodes are back.
         cluster.start_again(1)?;
         until(|| is_ready(cluster, 2)).await?;
-        let jsz = watch::json(cluster.node(2), "/jsz")?;
+        let jsz = watch::get_json(cluster.node(2), "/jsz")?;
         ensure!(
             jsz["messages"] == 100,
             "it was ready without what it missed: {jsz}"

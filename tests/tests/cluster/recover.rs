@@ -5,10 +5,10 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::operator::{check, publish, run, until, until_spread};
+use mainstem_tests::operator::{check_stored, publish, run, until, until_replicas_on};
 use mainstem_tests::server::Signal;
 
-fn recover(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
+fn run_recover_command(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let dir = cluster.node(number).dir().join("store").join("jetstream");
     let output = Command::new(program)
@@ -24,16 +24,16 @@ fn recover(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
 async fn last_node_recovers_as_the_only_voter() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 50).await?;
-        until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
         cluster.kill(1)?;
         cluster.stop(2, Signal::TERM)?;
-        let stderr = recover(cluster, 2, &[])?;
+        let stderr = run_recover_command(cluster, 2, &[])?;
         ensure!(stderr.contains("Nothing was changed"), "{stderr}");
-        let stderr = recover(cluster, 2, &["--force"])?;
+        let stderr = run_recover_command(cluster, 2, &["--force"])?;
         ensure!(stderr.contains("are lost"), "{stderr}");
         cluster.start_again(2)?;
-        check(cluster, 2, &acknowledged).await?;
+        check_stored(cluster, 2, &acknowledged).await?;
         acknowledged.extend(publish(cluster, 2, "alone", 20).await?);
 
         // The old nodes form a majority of the old membership, but must not disturb or join the recovered cluster.
@@ -48,7 +48,7 @@ async fn last_node_recovers_as_the_only_voter() -> Result<()> {
         })
         .await?;
         acknowledged.extend(publish(cluster, 2, "after", 20).await?);
-        check(cluster, 2, &acknowledged).await?;
+        check_stored(cluster, 2, &acknowledged).await?;
         cluster.kill(0)?;
         cluster.kill(1)?;
 
@@ -57,8 +57,8 @@ async fn last_node_recovers_as_the_only_voter() -> Result<()> {
         cluster.start_again(2)?;
         cluster.add()?;
         cluster.add()?;
-        until_spread(cluster, 2, &["n2", "n3", "n4"]).await?;
-        check(cluster, 3, &acknowledged).await
+        until_replicas_on(cluster, 2, &["n2", "n3", "n4"]).await?;
+        check_stored(cluster, 3, &acknowledged).await
     })
     .await
 }

@@ -6,12 +6,12 @@ use mainstem_tests::operator::{self, until};
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 
-async fn until_reported(cluster: &Cluster, streams: &[Value]) -> Result<()> {
+async fn await_under_replicated(cluster: &Cluster, streams: &[Value]) -> Result<()> {
     let reported = until("the status and the metric report it", async || {
         let status = operator::status(cluster, 0)?;
         ensure!(status["replication"]["streams"] == json!(streams), "{status}");
         let metric = format!("\nmainstem_streams_under_replicated {}\n", streams.len());
-        Ok(watch::text(cluster.node(0), "/metrics")?
+        Ok(watch::get_text(cluster.node(0), "/metrics")?
             .contains(&metric)
             .then_some(()))
     });
@@ -24,11 +24,11 @@ async fn under_replication_shows_in_the_status_and_the_metrics() -> Result<()> {
     cluster
         .create_stream(0, "S", json!({"metadata": {"mainstem.replicas": "3"}}))
         .await?;
-    until_reported(
+    await_under_replicated(
         &cluster,
         &[json!({"account": "A", "stream": "S", "replicas": 1, "wanted": 3})],
     )
     .await?;
     cluster.add()?;
-    until_reported(&cluster, &[]).await
+    await_under_replicated(&cluster, &[]).await
 }

@@ -13,14 +13,14 @@ use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::json;
 
-const CORES: &str = "MAINSTEM_LIMITS_CORES";
-const FORMAT_5: &str = "format version 5 is now in use";
+const CORES_ENV_VAR: &str = "MAINSTEM_LIMITS_CORES";
+const FORMAT_5_LOG_LINE: &str = "format version 5 is now in use";
 
-fn yaml(groups: usize) -> String {
+fn stream_groups_config(groups: usize) -> String {
     format!("limits: {{stream_groups: {groups}}}\n")
 }
 
-fn threads(server: &Server, prefix: &str) -> Result<Vec<PathBuf>> {
+fn threads_with_prefix(server: &Server, prefix: &str) -> Result<Vec<PathBuf>> {
     let tasks = fs::read_dir(format!("/proc/{}/task", server.pid()))?
         .flatten()
         .map(|task| task.path());
@@ -40,13 +40,13 @@ fn last_log_indexes(server: &Server) -> Result<BTreeMap<u32, u64>> {
             index.parse().ok()?,
         ))
     };
-    Ok(watch::text(server, "/metrics")?
+    Ok(watch::get_text(server, "/metrics")?
         .lines()
         .filter_map(parse)
         .collect())
 }
 
-fn written_since(server: &Server, before: &BTreeMap<u32, u64>) -> Result<BTreeSet<u32>> {
+fn groups_written_since(server: &Server, before: &BTreeMap<u32, u64>) -> Result<BTreeSet<u32>> {
     let written = last_log_indexes(server)?
         .into_iter()
         .filter(|(group, index)| before.get(group) != Some(index));
@@ -58,7 +58,7 @@ async fn create_streams(server: &Server, numbers: std::ops::Range<usize>) -> Res
     let mut api = Api::open(server).await?;
     for name in numbers.map(|number| format!("s{number}")) {
         api.stream(&name, json!({})).await?;
-        api.stored(&format!("{name}.a"), &name).await?;
+        api.publish_stored(&format!("{name}.a"), &name).await?;
     }
     Ok(())
 }
@@ -73,12 +73,12 @@ async fn check_streams(server: &Server, count: usize) -> Result<()> {
             found["message"]["data"] == data_encoding::BASE64.encode(name.as_bytes()),
             "{found}"
         );
-        ensure!(api.stored(&format!("{name}.a"), "more").await? > 1);
+        ensure!(api.publish_stored(&format!("{name}.a"), "more").await? > 1);
     }
     Ok(())
 }
 
-fn mainstem(directory: &Path, arguments: &[&str]) -> Result<()> {
+fn run_mainstem(directory: &Path, arguments: &[&str]) -> Result<()> {
     let output = Command::new(fs::canonicalize(binaries::broker()?)?)
         .current_dir(directory)
         .args(arguments)
@@ -91,12 +91,12 @@ fn mainstem(directory: &Path, arguments: &[&str]) -> Result<()> {
 async fn pool_sizes_follow_the_core_count_and_overrides() -> Result<()> {
     let keys = "limits: {workers: 3, service_threads: 5, stream_threads: 6, reader_threads: 7, compute_threads: 1, storage_jobs: 4}";
     let cases = [
-        (kafka::launch("")?.env(CORES, "2"), [2, 2, 1, 4, 2, 2]),
+        (kafka::launch("")?.env(CORES_ENV_VAR, "2"), [2, 2, 1, 4, 2, 2]),
         (
-            Launch::jetstream(&binaries::broker()?, "")?.env(CORES, "16"),
+            Launch::jetstream(&binaries::broker()?, "")?.env(CORES_ENV_VAR, "16"),
             [16, 16, 16, 16, 8, 8],
         ),
-        (kafka::launch(keys)?.env(CORES, "16"), [3, 5, 6, 7, 1, 4]),
+        (kafka::launch(keys)?.env(CORES_ENV_VAR, "16"), [3, 5, 6, 7, 1, 4]),
     ];
     for (launch, sizes) in cases {
         let server = launch.start()?;
@@ -106,7 +106,7 @@ async fn pool_sizes_follow_the_core_count_and_overrides() -> Result<()> {
                 .into_iter()
                 .zip(sizes)
             {
-                let found = threads(&server, pool)?.len();
+                let found = threads_with_prefix(&server, pool)?.len();
                 // Two more threads have this name: the one that opens the store, and the RocksDB timer that it starts.
                 let others = if pool == "services" { 2 } else { 0 };
                 ensure!(
@@ -132,7 +132,10 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
                 .filter_map(|line| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok());
             Ok(counts.sum())
         };
-        threads(&server, "monitor")?.iter().map(context_switches).sum()
+        threads_with_prefix(&server, "monitor")?
+            .iter()
+            .map(context_switches)
+            .sum()
     };
     let mut clients = (0..32)
         .map(|_| kafka::Client::open(&server))
@@ -144,7 +147,7 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
             client.send(18, 0, &[])?;
         }
         mainstem_tests::protocols::retry(mainstem_tests::server::WAIT_TIMEOUT, || {
-            watch::text(&server, path)
+            watch::get_text(&server, path)
         })?;
     }
     ensure!(wakeups()? > before + 20, "the monitor threads were idle");
@@ -153,16 +156,16 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
 
 #[tokio::test]
 async fn the_group_count_can_change_between_restarts() -> Result<()> {
-    let mut server = kafka::start(&yaml(1))?;
+    let mut server = kafka::start(&stream_groups_config(1))?;
     create_streams(&server, 0..4).await?;
     let steps: [(usize, &[u32], usize); 3] = [(4, &[1, 4, 5, 6], 3), (2, &[1, 4], 6), (1, &[1], 6)];
     for ((count, written, opened), streams) in steps.into_iter().zip([4, 8, 12]) {
-        fs::write(server.dir().join("mainstem.yaml"), yaml(count))?;
+        fs::write(server.dir().join("mainstem.yaml"), stream_groups_config(count))?;
         server.restart(Signal::KILL)?;
         let before = last_log_indexes(&server)?;
         ensure!(before.len() == opened, "{before:?}");
         create_streams(&server, streams..streams + 4).await?;
-        let found = written_since(&server, &before)?;
+        let found = groups_written_since(&server, &before)?;
         ensure!(found.iter().eq(written), "{count} groups: {found:?}");
         check_streams(&server, streams + 4).await?;
     }
@@ -170,22 +173,22 @@ async fn the_group_count_can_change_between_restarts() -> Result<()> {
 }
 
 #[tokio::test]
-async fn only_a_second_group_activates_the_format() -> Result<()> {
-    let mut server = kafka::start(&yaml(4))?;
+async fn format_5_is_activated_only_when_a_second_group_is_used() -> Result<()> {
+    let mut server = kafka::start(&stream_groups_config(4))?;
     create_streams(&server, 0..1).await?;
     server.signal(Signal::TERM)?;
     server.await_exit()?;
-    ensure!(!server.log().contains(FORMAT_5), "{}", server.log());
+    ensure!(!server.log().contains(FORMAT_5_LOG_LINE), "{}", server.log());
     server.start_again()?;
     server.await_ready()?;
     create_streams(&server, 1..2).await?;
-    server.await_log(FORMAT_5).map(drop)
+    server.await_log(FORMAT_5_LOG_LINE).map(drop)
 }
 
 #[tokio::test]
 async fn the_partitions_of_a_topic_are_spread() -> Result<()> {
     let server = kafka::launch("kafka: {partitions: 8}")?
-        .env(CORES, "16")
+        .env(CORES_ENV_VAR, "16")
         .start()?;
     kafka::kcat(&server, &["-P", "-t", "t", "-p", "7"], "last\n")?;
     ensure!(last_log_indexes(&server)?.into_keys().eq(1..=10));
@@ -197,7 +200,7 @@ async fn the_partitions_of_a_topic_are_spread() -> Result<()> {
 async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
     let cluster = Cluster::start(3).await?;
     until("the node knows several replicated groups", async || {
-        let known = watch::text(cluster.node(0), "/raftz")?;
+        let known = watch::get_text(cluster.node(0), "/raftz")?;
         Ok(known.contains("R3M").then_some(()))
     })
     .await?;
@@ -233,10 +236,13 @@ async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
 
 #[tokio::test]
 async fn a_backup_is_restored_into_another_group_count() -> Result<()> {
-    let (source, target) = (kafka::start(&yaml(5))?, kafka::start(&yaml(3))?);
+    let (source, target) = (
+        kafka::start(&stream_groups_config(5))?,
+        kafka::start(&stream_groups_config(3))?,
+    );
     create_streams(&source, 0..6).await?;
     for (command, server) in [("backup", &source), ("restore", &target)] {
-        mainstem(
+        run_mainstem(
             source.dir(),
             &[
                 command,
@@ -252,7 +258,7 @@ async fn a_backup_is_restored_into_another_group_count() -> Result<()> {
 
 #[tokio::test]
 async fn a_repair_finds_all_groups_without_the_watermark() -> Result<()> {
-    let mut server = kafka::start(&yaml(4))?;
+    let mut server = kafka::start(&stream_groups_config(4))?;
     create_streams(&server, 0..4).await?;
     server.signal(Signal::TERM)?;
     server.await_exit()?;
@@ -264,7 +270,7 @@ async fn a_repair_finds_all_groups_without_the_watermark() -> Result<()> {
             fs::write(path, "damaged")?;
         }
     }
-    mainstem(&data, &["doctor", "--accept-loss", "."])?;
+    run_mainstem(&data, &["doctor", "--accept-loss", "."])?;
     server.start_again()?;
     server.await_ready()?;
     check_streams(&server, 4).await

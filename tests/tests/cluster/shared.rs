@@ -18,7 +18,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-async fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
+async fn connect_to_each_node(cluster: &Cluster) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for url in cluster.urls()? {
         let options = ConnectOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
@@ -27,11 +27,15 @@ async fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
-async fn contexts(cluster: &Cluster) -> Result<Vec<Context>> {
-    Ok(clients(cluster).await?.into_iter().map(jetstream::new).collect())
+async fn jetstream_contexts(cluster: &Cluster) -> Result<Vec<Context>> {
+    Ok(connect_to_each_node(cluster)
+        .await?
+        .into_iter()
+        .map(jetstream::new)
+        .collect())
 }
 
-fn stream(name: &str, replicas: usize) -> Config {
+fn stream_config(name: &str, replicas: usize) -> Config {
     Config {
         name: name.to_owned(),
         subjects: vec![format!("{name}.>")],
@@ -87,7 +91,7 @@ fn sequences(messages: &[Message]) -> Result<Vec<u64>> {
     messages.iter().map(sequence).collect()
 }
 
-async fn leader(context: &Context, name: &str) -> Result<usize> {
+async fn await_leader_node(context: &Context, name: &str) -> Result<usize> {
     retry("a leader", async || {
         let info = context.get_stream(name).await?.get_info().await?;
         let leader = info
@@ -103,9 +107,9 @@ async fn leader(context: &Context, name: &str) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reports_the_same_account_usage() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
+        let contexts = jetstream_contexts(cluster).await?;
         let created = retry("a stream", async || {
-            Ok(contexts[0].get_or_create_stream(stream("S", 1)).await?)
+            Ok(contexts[0].get_or_create_stream(stream_config("S", 1)).await?)
         })
         .await?;
         let durable = pull::Config {
@@ -130,7 +134,7 @@ async fn every_node_reports_the_same_account_usage() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_and_requests_are_routed_between_nodes() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let clients = clients(cluster).await?;
+        let clients = connect_to_each_node(cluster).await?;
         let mut subscriptions = Vec::new();
         for client in &clients {
             subscriptions.push(client.subscribe("all").await?);
@@ -180,10 +184,12 @@ async fn messages_and_requests_are_routed_between_nodes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_are_served_through_any_node() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
+        let contexts = jetstream_contexts(cluster).await?;
         for (replicas, name) in [(1, "one"), (3, "three")] {
             retry("the stream", async || {
-                Ok(contexts[0].get_or_create_stream(stream(name, replicas)).await?)
+                Ok(contexts[0]
+                    .get_or_create_stream(stream_config(name, replicas))
+                    .await?)
             })
             .await?;
             for round in 0..5 {
@@ -239,7 +245,7 @@ async fn streams_are_served_through_any_node() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_get_on_any_node_sees_the_latest_put() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
+        let contexts = jetstream_contexts(cluster).await?;
         let config = kv::Config {
             bucket: "settings".into(),
             num_replicas: 3,
@@ -274,16 +280,16 @@ async fn kv_get_on_any_node_sees_the_latest_put() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_stays_available_while_a_node_is_down() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let contexts = contexts(cluster).await?;
+        let contexts = jetstream_contexts(cluster).await?;
         retry("the stream", async || {
-            Ok(contexts[0].get_or_create_stream(stream("S", 3)).await?)
+            Ok(contexts[0].get_or_create_stream(stream_config("S", 3)).await?)
         })
         .await?;
         let mut acknowledged = Vec::new();
         for number in 0..100 {
             acknowledged.push(publish(&contexts[number % 3], "S.a", &number.to_string()).await?);
         }
-        let killed = leader(&contexts[0], "S").await?;
+        let killed = await_leader_node(&contexts[0], "S").await?;
         cluster.kill(killed)?;
         let survivors: Vec<&Context> = (0..3)
             .filter(|at| *at != killed)

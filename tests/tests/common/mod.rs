@@ -20,13 +20,13 @@ pub type TlsWire = Wire<TlsStream<TcpStream>>;
 pub type Identity = (CertificateDer<'static>, KeyPair);
 
 /// A certificate authority, and a directory with its certificate and a server certificate and key for localhost.
-pub struct Authority {
+pub struct CertificateAuthority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub fn new() -> Result<Self> {
         let mut params = CertificateParams::new(Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

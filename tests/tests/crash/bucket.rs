@@ -13,9 +13,9 @@ use crate::findings::{Findings, Violation};
 use crate::stream::acked_sequence;
 
 const STREAM: &str = "KV_crash";
-const KEYS: u64 = 5;
+const KEY_COUNT: u64 = 5;
 /// JetStream error code of a failed compare-and-set: another client updated the key first.
-const CONFLICT: u64 = 10071;
+const WRONG_LAST_SEQUENCE: u64 = 10071;
 const NO_MESSAGE_FOUND: u64 = 10037;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct KeyHistory {
     /// Successful updates: maps the expected revision to the new revision and value.
     updates: BTreeMap<u64, (u64, String)>,
     /// Values of updates with an unknown outcome, and the revision that each expected.
-    unknown: BTreeMap<String, u64>,
+    unconfirmed: BTreeMap<String, u64>,
     /// Highest revision acknowledged to any client.
     last_revision: u64,
 }
@@ -56,14 +56,14 @@ impl Bucket {
         self.keys.lock()
     }
 
-    pub fn count(&self) -> u64 {
+    pub fn acknowledged_updates(&self) -> u64 {
         self.keys().values().map(|key| key.updates.len() as u64).sum()
     }
 
     /// Updates random keys until the connection fails.
     pub async fn run(&self, client: u64, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
-            let key = random.within(0..KEYS);
+            let key = random.within(0..KEY_COUNT);
             let acknowledged = self.keys().entry(key).or_default().last_revision;
             let (revision, value) = read_key(api, key).await?;
             self.check_read(key, acknowledged, revision, &value);
@@ -71,7 +71,7 @@ impl Bucket {
             self.keys()
                 .entry(key)
                 .or_default()
-                .unknown
+                .unconfirmed
                 .insert(value.clone(), revision);
             let expected = revision.to_string();
             let mut headers = vec![("Nats-Expected-Last-Subject-Sequence", expected.as_str())];
@@ -89,7 +89,7 @@ impl Bucket {
         let mut keys = self.keys();
         let history = keys.entry(key).or_default();
         if let Some(revision) = acked_sequence(response) {
-            history.unknown.remove(value);
+            history.unconfirmed.remove(value);
             history.last_revision = history.last_revision.max(revision);
             let before = history.updates.insert(expected, (revision, value.to_owned()));
             self.findings.check(before.is_none(), Violation::Twice, || {
@@ -99,8 +99,8 @@ impl Bucket {
                 .check(revision > expected, Violation::Backwards, || {
                     format!("key {key}: {revision} replaces {expected}")
                 });
-        } else if response["error"]["err_code"] == CONFLICT {
-            history.unknown.remove(value);
+        } else if response["error"]["err_code"] == WRONG_LAST_SEQUENCE {
+            history.unconfirmed.remove(value);
         } else {
             self.findings
                 .add(Violation::Refused, format!("key {key}: {response}"));
@@ -125,7 +125,7 @@ impl Bucket {
             });
         } else if revision > 0 {
             // The value must come from an update whose outcome is unknown.
-            let is_possible = history.unknown.contains_key(value);
+            let is_possible = history.unconfirmed.contains_key(value);
             self.findings.check(is_possible, Violation::Twice, || {
                 format!("key {key}: nobody set {value}")
             });
@@ -134,18 +134,18 @@ impl Bucket {
 
     /// Checks all keys after a crash, while no client is writing.
     pub async fn check(&self, api: &mut Api) -> Result<()> {
-        for key in 0..KEYS {
+        for key in 0..KEY_COUNT {
             let acknowledged = self.keys().entry(key).or_default().last_revision;
             let (revision, value) = read_key(api, key).await?;
             self.check_read(key, acknowledged, revision, &value);
             // Resolve unknown outcomes: an update that is not visible now must never take effect later.
             let mut keys = self.keys();
             let history = keys.entry(key).or_default();
-            if let Some(expected) = history.unknown.remove(&value) {
+            if let Some(expected) = history.unconfirmed.remove(&value) {
                 history.updates.insert(expected, (revision, value));
                 history.last_revision = history.last_revision.max(revision);
             }
-            history.unknown.clear();
+            history.unconfirmed.clear();
         }
         Ok(())
     }

@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::findings::{Findings, Violation};
 use crate::producer::STREAM;
 
-const NAME: &str = "worker";
+const CONSUMER_NAME: &str = "worker";
 const SECOND: u64 = 1_000_000_000;
 
-pub struct Consumer {
+pub struct ConsumerWorkload {
     /// Sequences whose acknowledgement was confirmed.
     confirmed: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
@@ -24,9 +24,9 @@ pub struct Consumer {
     findings: Findings,
 }
 
-impl Consumer {
-    pub fn new(findings: Findings) -> Consumer {
-        Consumer {
+impl ConsumerWorkload {
+    pub fn new(findings: Findings) -> ConsumerWorkload {
+        ConsumerWorkload {
             confirmed: BTreeSet::new(),
             delivered: BTreeSet::new(),
             ack_floor: 0,
@@ -37,13 +37,13 @@ impl Consumer {
 
     pub async fn create(api: &mut Api) -> Result<()> {
         let config = json!({
-            "durable_name": NAME, "ack_policy": "explicit", "ack_wait": 2 * SECOND, "max_ack_pending": 2000,
+            "durable_name": CONSUMER_NAME, "ack_policy": "explicit", "ack_wait": 2 * SECOND, "max_ack_pending": 2000,
         });
-        api.consumer(STREAM, NAME, config).await?;
+        api.consumer(STREAM, CONSUMER_NAME, config).await?;
         Ok(())
     }
 
-    pub fn count(&self) -> u64 {
+    pub fn confirmed_acks(&self) -> u64 {
         self.confirmed.len() as u64
     }
 
@@ -51,13 +51,13 @@ impl Consumer {
     pub async fn run(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
             let request = json!({"batch": random.within(1..60), "expires": SECOND / 5});
-            let (messages, _) = api.fetch(STREAM, NAME, request).await?;
+            let (messages, _) = api.fetch(STREAM, CONSUMER_NAME, request).await?;
             let mut waiting = Vec::new();
             for message in &messages {
                 self.record_delivery(message)?;
                 match random.within(0..10) {
                     0..6 => waiting.push((
-                        message.delivery(3)?,
+                        message.ack_subject_field(3)?,
                         api.send_request(&message.reply, &[], b"+ACK").await?,
                     )),
                     6 | 7 => api.send(&message.reply, b"+ACK").await?,
@@ -74,7 +74,7 @@ impl Consumer {
     }
 
     fn record_delivery(&mut self, message: &Message) -> Result<()> {
-        let sequence = message.delivery(3)?;
+        let sequence = message.ack_subject_field(3)?;
         self.delivered.insert(sequence);
         self.findings
             .check(!self.confirmed.contains(&sequence), Violation::Twice, || {
@@ -85,7 +85,7 @@ impl Consumer {
 
     /// Checks that the ack floor never regresses or exceeds the delivered sequence.
     pub async fn check_positions(&mut self, api: &mut Api) -> Result<()> {
-        let info = api.consumer_info(STREAM, NAME).await?;
+        let info = api.consumer_info(STREAM, CONSUMER_NAME).await?;
         let ack_floor = info["ack_floor"]["stream_seq"].as_u64().context("a floor")?;
         let last_delivered = info["delivered"]["stream_seq"].as_u64().context("a sequence")?;
         self.findings
@@ -107,13 +107,13 @@ impl Consumer {
     pub async fn drain(&mut self, api: &mut Api, last: u64) -> Result<()> {
         // Allow 1000 fetches plus one per 100 messages, because a fetch may return less than a full batch.
         for _ in 0..1000 + last / 100 {
-            let info = api.consumer_info(STREAM, NAME).await?;
+            let info = api.consumer_info(STREAM, CONSUMER_NAME).await?;
             let left = |field: &str| info[field].as_u64().unwrap_or(0);
             if left("num_pending") + left("num_ack_pending") == 0 {
                 break;
             }
             let (messages, _) = api
-                .fetch(STREAM, NAME, json!({"batch": 500, "expires": SECOND}))
+                .fetch(STREAM, CONSUMER_NAME, json!({"batch": 500, "expires": SECOND}))
                 .await?;
             for message in &messages {
                 self.record_delivery(message)?;

@@ -7,17 +7,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::future;
 use mainstem_tests::binaries;
-use mainstem_tests::faultfs::{Loss, Power};
+use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 
 use crate::bucket::Bucket;
-use crate::consumer::Consumer;
+use crate::consumer::ConsumerWorkload;
 use crate::deletions::DeletionWorkload;
 use crate::findings::{Findings, RunSummary, Violation};
 use crate::producer::{Producer, StreamContents};
-use crate::weak_durability::WeakDurability;
+use crate::weak_durability::WeakDurabilityWorkload;
 
 /// Kind of crash to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub enum Fault {
 /// A crash test run: one broker and data directory, with the workloads and their expected state.
 pub struct CrashRun {
     server: Server,
-    power: Option<Power>,
+    power_simulator: Option<PowerFailureSimulator>,
     random: Random,
     producers: Vec<Producer>,
     contents: StreamContents,
     bucket: Bucket,
-    consumer: Consumer,
+    consumer: ConsumerWorkload,
     deletions: DeletionWorkload,
-    weak: WeakDurability,
+    weak_durability: WeakDurabilityWorkload,
     pub findings: Findings,
     cycles: u64,
     kills_at_start: u64,
@@ -51,37 +51,37 @@ impl CrashRun {
     /// Starts a broker. `with_power` enables simulated power failures, and `ignore_syncs` also makes fsync ineffective.
     pub async fn start(seed: u64, with_power: bool, ignore_syncs: bool) -> Result<CrashRun> {
         let mut launch = Launch::jetstream(&binaries::broker()?, "")?;
-        let mut power = None;
+        let mut power_simulator = None;
         if with_power {
-            let failing = Power::new(&launch.dir().join("store"), launch.dir())?;
+            let failing = PowerFailureSimulator::new(&launch.dir().join("store"), launch.dir())?;
             for (name, value) in failing.environment()? {
                 launch = launch.env(name, value);
             }
             if ignore_syncs {
                 failing.fake_syncs()?;
             }
-            power = Some(failing);
+            power_simulator = Some(failing);
         }
         let server = launch.start()?;
         let mut api = Api::open(&server).await?;
         Producer::create(&mut api).await?;
         Bucket::create(&mut api).await?;
-        Consumer::create(&mut api).await?;
+        ConsumerWorkload::create(&mut api).await?;
         DeletionWorkload::create(&mut api).await?;
-        WeakDurability::create(&mut api).await?;
+        WeakDurabilityWorkload::create(&mut api).await?;
         let findings = Findings::default();
         Ok(CrashRun {
             server,
-            power,
+            power_simulator,
             random: Random::new(seed),
             producers: (0..3)
                 .map(|id| Producer::new(id, id == 2, findings.clone()))
                 .collect(),
             contents: StreamContents::default(),
             bucket: Bucket::new(findings.clone()),
-            consumer: Consumer::new(findings.clone()),
+            consumer: ConsumerWorkload::new(findings.clone()),
             deletions: DeletionWorkload::new(findings.clone()),
-            weak: WeakDurability::new(findings.clone()),
+            weak_durability: WeakDurabilityWorkload::new(findings.clone()),
             findings,
             cycles: 0,
             kills_at_start: 0,
@@ -130,10 +130,10 @@ impl CrashRun {
         clients.push(Box::pin(async move {
             deletions.run(&mut Api::open(server).await?, &mut random).await
         }));
-        let weak = &mut self.weak;
-        clients.push(Box::pin(
-            async move { weak.run(&mut Api::open(server).await?).await },
-        ));
+        let weak_durability = &mut self.weak_durability;
+        clients.push(Box::pin(async move {
+            weak_durability.run(&mut Api::open(server).await?).await
+        }));
         let watched = clients.into_iter().map(|client| {
             let killed = killed.clone();
             async move {
@@ -166,15 +166,17 @@ impl CrashRun {
     }
 
     fn apply_power_loss(&mut self, fault: Fault) -> Result<()> {
-        match (fault, &self.power) {
-            (Fault::Power(loss), Some(power)) => {
-                let lost = power.fail(loss, &mut self.random).context("the power failure")?;
+        match (fault, &self.power_simulator) {
+            (Fault::Power(loss), Some(power_simulator)) => {
+                let lost = power_simulator
+                    .simulate_failure(loss, &mut self.random)
+                    .context("the power failure")?;
                 self.power_failures += 1;
                 self.lost_bytes += lost.bytes;
-                self.lost_dir_entries += lost.names;
+                self.lost_dir_entries += lost.directory_changes;
                 Ok(())
             }
-            (_, Some(power)) => power.reset_journal(),
+            (_, Some(power_simulator)) => power_simulator.reset_journal(),
             (_, None) => Ok(()),
         }
     }
@@ -192,7 +194,7 @@ impl CrashRun {
             .await
             .context("the consumer")?;
         self.deletions.check(&mut api).await.context("the scrap")?;
-        self.weak
+        self.weak_durability
             .check(&mut api)
             .await
             .context("the async and the memory stream")
@@ -211,9 +213,14 @@ impl CrashRun {
             power_failures: self.power_failures,
             lost_bytes: self.lost_bytes,
             lost_dir_entries: self.lost_dir_entries,
-            published: self.producers.iter().map(Producer::count).sum::<u64>() + self.deletions.published,
-            updates: self.bucket.count(),
-            acks: self.consumer.count(),
+            published: self
+                .producers
+                .iter()
+                .map(Producer::acknowledged_count)
+                .sum::<u64>()
+                + self.deletions.published,
+            updates: self.bucket.acknowledged_updates(),
+            acks: self.consumer.confirmed_acks(),
             deletes: self.deletions.deletes,
             purges: self.deletions.purges,
             findings: self.findings,

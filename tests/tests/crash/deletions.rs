@@ -11,10 +11,10 @@ use crate::findings::{Findings, Violation};
 use crate::stream;
 
 const STREAM: &str = "scrap";
-const NO_MESSAGE: u64 = 10057;
+const MESSAGE_DELETE_FAILED: u64 = 10057;
 
 pub struct DeletionWorkload {
-    next: u64,
+    next_payload_number: u64,
     /// Payloads that must be present, by sequence.
     live: BTreeMap<u64, String>,
     deleted: BTreeSet<u64>,
@@ -23,7 +23,7 @@ pub struct DeletionWorkload {
     /// The `maybe_` fields hold the request in flight, whose outcome is unknown after a crash.
     maybe_published: Option<String>,
     maybe_deleted: Option<u64>,
-    maybe_purged: u64,
+    maybe_purged_below: u64,
     pub deletes: u64,
     pub purges: u64,
     pub published: u64,
@@ -33,13 +33,13 @@ pub struct DeletionWorkload {
 impl DeletionWorkload {
     pub fn new(findings: Findings) -> DeletionWorkload {
         DeletionWorkload {
-            next: 1,
+            next_payload_number: 1,
             live: BTreeMap::new(),
             deleted: BTreeSet::new(),
             purged_below: 0,
             maybe_published: None,
             maybe_deleted: None,
-            maybe_purged: 0,
+            maybe_purged_below: 0,
             deletes: 0,
             purges: 0,
             published: 0,
@@ -64,8 +64,12 @@ impl DeletionWorkload {
     }
 
     async fn publish(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
-        let payload = format!("{} {}", self.next, "y".repeat(random.within(0..300) as usize));
-        self.next += 1;
+        let payload = format!(
+            "{} {}",
+            self.next_payload_number,
+            "y".repeat(random.within(0..300) as usize)
+        );
+        self.next_payload_number += 1;
         self.maybe_published = Some(payload.clone());
         let response = api
             .put(&format!("{STREAM}.{}", random.within(0..10)), &[], &payload)
@@ -97,7 +101,7 @@ impl DeletionWorkload {
         let response = api.call(&format!("STREAM.MSG.DELETE.{STREAM}"), &body).await?;
         self.maybe_deleted = None;
         let done = self.succeeded(&response);
-        if done || response["error"]["err_code"] == NO_MESSAGE {
+        if done || response["error"]["err_code"] == MESSAGE_DELETE_FAILED {
             self.live.remove(&sequence);
             self.deleted.insert(sequence);
             self.deletes += 1;
@@ -109,11 +113,11 @@ impl DeletionWorkload {
         let Some(sequence) = self.random_live_sequence(random) else {
             return Ok(());
         };
-        self.maybe_purged = sequence;
+        self.maybe_purged_below = sequence;
         let response = api
             .call(&format!("STREAM.PURGE.{STREAM}"), &json!({"seq": sequence}))
             .await?;
-        self.maybe_purged = 0;
+        self.maybe_purged_below = 0;
         if self.succeeded(&response) {
             self.purged_below = self.purged_below.max(sequence);
             self.live = self.live.split_off(&sequence);
@@ -132,9 +136,9 @@ impl DeletionWorkload {
 
     /// Checks the stream after a crash, then adopts its contents as the expected state.
     pub async fn check(&mut self, api: &mut Api) -> Result<()> {
-        let found = stream::read(api, STREAM, 1).await?;
+        let found = stream::read_from(api, STREAM, 1).await?;
         for (sequence, payload) in &self.live {
-            let may_be_deleted = self.maybe_deleted == Some(*sequence) || *sequence < self.maybe_purged;
+            let may_be_deleted = self.maybe_deleted == Some(*sequence) || *sequence < self.maybe_purged_below;
             let stored = found.get(sequence);
             self.findings.check(
                 stored == Some(payload) || may_be_deleted && stored.is_none(),
@@ -151,23 +155,23 @@ impl DeletionWorkload {
                     format!("scrap {sequence} is there: {payload:?}")
                 });
         }
-        let purge_took_effect = self.maybe_purged > 0
+        let purge_took_effect = self.maybe_purged_below > 0
             && found
                 .keys()
                 .next()
-                .is_none_or(|first| *first >= self.maybe_purged);
+                .is_none_or(|first| *first >= self.maybe_purged_below);
         let some_left = found
             .keys()
             .next()
-            .is_some_and(|first| *first < self.maybe_purged);
+            .is_some_and(|first| *first < self.maybe_purged_below);
         let all_left = self
             .live
-            .range(..self.maybe_purged)
+            .range(..self.maybe_purged_below)
             .all(|(sequence, _)| found.contains_key(sequence));
         self.findings.check(
             purge_took_effect || !some_left || all_left,
             Violation::Lost,
-            || format!("a purge up to {} took effect in part", self.maybe_purged),
+            || format!("a purge up to {} took effect in part", self.maybe_purged_below),
         );
         for sequence in self.live.keys() {
             if !found.contains_key(sequence) {
@@ -175,7 +179,7 @@ impl DeletionWorkload {
             }
         }
         self.live = found;
-        (self.maybe_published, self.maybe_deleted, self.maybe_purged) = (None, None, 0);
+        (self.maybe_published, self.maybe_deleted, self.maybe_purged_below) = (None, None, 0);
         Ok(())
     }
 }

@@ -12,28 +12,28 @@ use crate::stream;
 
 pub const STREAM: &str = "log";
 /// Maximum unacknowledged publishes per producer.
-const WINDOW: usize = 32;
+const MAX_IN_FLIGHT: usize = 32;
 
 /// A client that publishes payloads of the form `<id> <n> <filler>`, with the message number `n` counting from 1.
 pub struct Producer {
     id: usize,
     /// Whether to resend, with the same message ID, the publishes left unacknowledged by a crash.
     retries: bool,
-    next: u64,
+    next_number: u64,
     acknowledged: BTreeMap<u64, u64>,
-    unknown: BTreeSet<u64>,
+    unacknowledged: BTreeSet<u64>,
     findings: Findings,
 }
 
 impl Producer {
     pub fn new(id: usize, retries: bool, findings: Findings) -> Producer {
-        let (acknowledged, unknown) = (BTreeMap::new(), BTreeSet::new());
+        let (acknowledged, unacknowledged) = (BTreeMap::new(), BTreeSet::new());
         Producer {
             id,
             retries,
-            next: 1,
+            next_number: 1,
             acknowledged,
-            unknown,
+            unacknowledged,
             findings,
         }
     }
@@ -47,7 +47,7 @@ impl Producer {
         Ok(())
     }
 
-    pub fn count(&self) -> u64 {
+    pub fn acknowledged_count(&self) -> u64 {
         self.acknowledged.len() as u64
     }
 
@@ -55,15 +55,15 @@ impl Producer {
     pub async fn run(&mut self, api: &mut Api, random: &mut Random) -> Result<()> {
         let mut waiting = VecDeque::new();
         if self.retries {
-            for n in self.unknown.clone() {
+            for n in self.unacknowledged.clone() {
                 waiting.push_back((n, self.send(api, n, random).await?));
             }
         }
         loop {
-            while waiting.len() < WINDOW {
-                let n = self.next;
-                self.next += 1;
-                self.unknown.insert(n);
+            while waiting.len() < MAX_IN_FLIGHT {
+                let n = self.next_number;
+                self.next_number += 1;
+                self.unacknowledged.insert(n);
                 waiting.push_back((n, self.send(api, n, random).await?));
             }
             let (n, reply) = waiting.pop_front().context("something waits")?;
@@ -75,7 +75,7 @@ impl Producer {
                 );
                 continue;
             };
-            self.unknown.remove(&n);
+            self.unacknowledged.remove(&n);
             self.acknowledged.insert(n, sequence);
         }
     }
@@ -147,7 +147,7 @@ impl StreamContents {
         findings.check(last >= self.found.len() as u64, Violation::Lost, || {
             format!("the stream ends at {last}, and had {} before", self.found.len())
         });
-        let read = stream::read(api, STREAM, from).await?;
+        let read = stream::read_from(api, STREAM, from).await?;
         for (at, (sequence, payload)) in (from..).zip(&read) {
             findings.check(at == *sequence, Violation::Lost, || {
                 format!("sequence {at}: the next is {sequence}")

@@ -7,10 +7,10 @@ use mainstem_tests::jetstream::Api;
 use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
-const BATCH: u64 = 1000;
+const FETCH_BATCH_SIZE: u64 = 1000;
 
 /// Reads all messages from sequence `from` onwards, keyed by sequence.
-pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64, String>> {
+pub async fn read_from(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64, String>> {
     let name = format!("reader{}", std::process::id());
     let config = json!({
         "ack_policy": "none", "deliver_policy": "by_start_sequence", "opt_start_seq": from.max(1), "mem_storage": true,
@@ -22,7 +22,7 @@ pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64
     let mut all = BTreeMap::new();
     let mut last = 0;
     while remaining > 0 {
-        let batch = remaining.min(BATCH);
+        let batch = remaining.min(FETCH_BATCH_SIZE);
         let (messages, status) = api
             .fetch(stream, &name, json!({"batch": batch, "expires": 10 * SECOND}))
             .await?;
@@ -31,7 +31,7 @@ pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64
             "status {status} with {remaining} left to read of {stream}"
         );
         for message in &messages {
-            let sequence = message.delivery(3)?;
+            let sequence = message.ack_subject_field(3)?;
             ensure!(
                 sequence > last,
                 "{stream}: sequence {sequence} is read after {last}"

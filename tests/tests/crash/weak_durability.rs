@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 use crate::findings::{Findings, Violation};
 use crate::stream;
 
-const ASYNC: &str = "loose";
-const MEMORY: &str = "ram";
-const WINDOW: usize = 16;
-const NO_STREAM: u64 = 10059;
+const ASYNC_STREAM: &str = "loose";
+const MEMORY_STREAM: &str = "ram";
+const MAX_IN_FLIGHT: usize = 16;
+const STREAM_NOT_FOUND: u64 = 10059;
 
 /// Creates the memory stream. A crash loses both its messages and its configuration.
-async fn create_memory(api: &mut Api) -> Result<()> {
-    api.stream(MEMORY, json!({"storage": "memory"})).await?;
+async fn create_memory_stream(api: &mut Api) -> Result<()> {
+    api.stream(MEMORY_STREAM, json!({"storage": "memory"})).await?;
     Ok(())
 }
 
 /// Publishes the same numbers, counting from 1, to the async stream and the memory stream.
-pub struct WeakDurability {
+pub struct WeakDurabilityWorkload {
     next: u64,
     /// First number published since the last restart.
     first: u64,
@@ -31,9 +31,9 @@ pub struct WeakDurability {
     findings: Findings,
 }
 
-impl WeakDurability {
-    pub fn new(findings: Findings) -> WeakDurability {
-        WeakDurability {
+impl WeakDurabilityWorkload {
+    pub fn new(findings: Findings) -> WeakDurabilityWorkload {
+        WeakDurabilityWorkload {
             next: 1,
             first: 1,
             survivors: Vec::new(),
@@ -42,18 +42,18 @@ impl WeakDurability {
     }
 
     pub async fn create(api: &mut Api) -> Result<()> {
-        api.stream(ASYNC, json!({"persist_mode": "async"})).await?;
-        create_memory(api).await
+        api.stream(ASYNC_STREAM, json!({"persist_mode": "async"})).await?;
+        create_memory_stream(api).await
     }
 
     /// Publishes until the connection fails.
     pub async fn run(&mut self, api: &mut Api) -> Result<()> {
         let mut waiting = VecDeque::new();
         loop {
-            while waiting.len() < WINDOW {
+            while waiting.len() < MAX_IN_FLIGHT {
                 let number = self.next.to_string();
                 self.next += 1;
-                for stream in [ASYNC, MEMORY] {
+                for stream in [ASYNC_STREAM, MEMORY_STREAM] {
                     let subject = format!("{stream}.a");
                     waiting.push_back(api.send_request(&subject, &[], number.as_bytes()).await?);
                 }
@@ -71,7 +71,10 @@ impl WeakDurability {
     /// Checks after a crash that the async stream holds all earlier survivors, followed by a prefix of the numbers published
     /// since.
     pub async fn check(&mut self, api: &mut Api) -> Result<()> {
-        let found: Vec<String> = stream::read(api, ASYNC, 1).await?.into_values().collect();
+        let found: Vec<String> = stream::read_from(api, ASYNC_STREAM, 1)
+            .await?
+            .into_values()
+            .collect();
         let (before, new) = found.split_at(self.survivors.len().min(found.len()));
         self.findings
             .check(before == self.survivors, Violation::Lost, || {
@@ -87,15 +90,17 @@ impl WeakDurability {
         self.findings.check(is_prefix, Violation::Disorder, || {
             format!("the async stream has {new:?} behind {}", self.first - 1)
         });
-        let info = api.call(&format!("STREAM.INFO.{MEMORY}"), &json!(null)).await?;
-        let is_missing = info["error"]["err_code"] == NO_STREAM;
+        let info = api
+            .call(&format!("STREAM.INFO.{MEMORY_STREAM}"), &json!(null))
+            .await?;
+        let is_missing = info["error"]["err_code"] == STREAM_NOT_FOUND;
         // The memory stream may exist but be empty if the previous check recreated it and there was no crash since.
         let is_new = info["state"]["last_seq"] == 0;
         self.findings.check(is_missing || is_new, Violation::Twice, || {
             format!("the memory stream is still there: {info}")
         });
         if is_missing {
-            create_memory(api).await?;
+            create_memory_stream(api).await?;
         }
         self.survivors = found;
         self.first = self.next;

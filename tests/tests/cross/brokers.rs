@@ -16,7 +16,7 @@ const LOG_LINES: usize = 30;
 
 pub struct Brokers {
     nodes: Vec<(Server, [SocketAddr; 5])>,
-    gateways: Vec<u16>,
+    http_gateway_ports: Vec<u16>,
 }
 
 pub fn user(name: &str) -> Value {
@@ -29,13 +29,13 @@ impl Brokers {
             .iter()
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
-        let (mut nodes, gateways) = (Vec::new(), free_ports(count)?);
+        let (mut nodes, http_gateway_ports) = (Vec::new(), free_ports(count)?);
         for (number, peer) in peers.iter().enumerate() {
             let ports = free_ports(Protocol::ALL.len())?;
             let mut launch = Launch::program(&binaries::broker()?.canonicalize()?, "Server is ready")?
                 .free_http_ports()
                 .args(["serve", "--config", "mainstem.yaml", "--admin-port", "0"])
-                .arg(format!("--http-port={}", gateways[number]))
+                .arg(format!("--http-port={}", http_gateway_ports[number]))
                 .args(["--server-name", &format!("n{number}")]);
             std::fs::write(launch.dir().join("mainstem.yaml"), config.to_string())?;
             for (name, port) in Protocol::ALL.map(Protocol::name).iter().zip(&ports) {
@@ -50,7 +50,10 @@ impl Brokers {
             let addresses = std::array::from_fn(|index| (Ipv4Addr::LOCALHOST, ports[index]).into());
             nodes.push((launch.start()?, addresses));
         }
-        let brokers = Self { nodes, gateways };
+        let brokers = Self {
+            nodes,
+            http_gateway_ports,
+        };
         retry(WAIT_TIMEOUT, || {
             Nats::connect(&brokers.endpoint(0, ADMIN))?.create_stream("ready", json!({}))
         })?;
@@ -70,7 +73,11 @@ impl Brokers {
     }
 
     pub fn gateway_address(&self, node: usize) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.gateways[node % self.nodes.len()]).into()
+        (
+            Ipv4Addr::LOCALHOST,
+            self.http_gateway_ports[node % self.nodes.len()],
+        )
+            .into()
     }
 
     pub fn server(&self, node: usize) -> &Server {
@@ -80,7 +87,7 @@ impl Brokers {
     pub fn await_ready(&self) -> Result<()> {
         for (server, _) in &self.nodes {
             retry(WAIT_TIMEOUT, || {
-                watch::text(server, "/readyz").and_then(|_| watch::text(server, "/healthz"))
+                watch::get_text(server, "/readyz").and_then(|_| watch::get_text(server, "/healthz"))
             })?;
         }
         Ok(())

@@ -28,7 +28,7 @@ fn a_large_filter_set_selects_the_same_messages_as_a_small_one() -> Result<()> {
 }
 
 #[test]
-fn a_share_keeps_its_parent_topic_only_for_a_permitted_member() -> Result<()> {
+fn shared_subscription_delivers_the_parent_topic_only_to_permitted_members() -> Result<()> {
     let mut app = user("app");
     app["permissions"] = json!({"subscribe": {"allow": ["a.>", "b.>"]}});
     // A short grace period makes the broker check often for stored MQTT messages that it can delete.

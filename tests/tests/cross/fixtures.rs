@@ -14,12 +14,12 @@ use crate::brokers::{ADMIN, Brokers, user};
 /// A user that is restricted to the subjects and topics under `open`.
 const GUEST: &str = "guest";
 
-struct Setup {
+struct FixtureSetup {
     brokers: Brokers,
     directory: TempDir,
 }
 
-impl Setup {
+impl FixtureSetup {
     fn start(nodes: usize, owner: Option<&str>, fixture: &str) -> Result<Self> {
         let (directory, mut guest) = (tempfile::tempdir()?, user(GUEST));
         std::fs::write(directory.path().join("a.yaml"), fixture)?;
@@ -31,12 +31,12 @@ impl Setup {
         })
     }
 
-    fn write(&self, fixture: &str) -> Result<()> {
+    fn write_fixture(&self, fixture: &str) -> Result<()> {
         Ok(std::fs::write(self.directory.path().join("a.yaml"), fixture)?)
     }
 
-    fn run(&self, node: usize, user: &str, command: &str) -> Result<String> {
-        mainstem(&format!(
+    fn run_command(&self, node: usize, user: &str, command: &str) -> Result<String> {
+        run_mainstem(&format!(
             "{command} --server nats://{user}:{user}@{}",
             self.brokers.endpoint(node, user).address(Protocol::Nats)
         ))
@@ -46,7 +46,7 @@ impl Setup {
     fn await_numbers(&self, node: usize, topic: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
         let expected = Vec::from_iter(expected);
         retry(WAIT_TIMEOUT, || {
-            let lines = self.run(node, ADMIN, &format!("topic consume {topic} --no-follow"))?;
+            let lines = self.run_command(node, ADMIN, &format!("topic consume {topic} --no-follow"))?;
             let found: Vec<u64> = lines
                 .lines()
                 .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
@@ -62,7 +62,7 @@ impl Setup {
 
     fn await_metric(&self, sample: &str) -> Result<()> {
         retry(WAIT_TIMEOUT, || {
-            watch::text(self.brokers.server(0), "/metrics")?
+            watch::get_text(self.brokers.server(0), "/metrics")?
                 .lines()
                 .any(|line| line.ends_with(sample))
                 .then_some(())
@@ -71,7 +71,7 @@ impl Setup {
     }
 }
 
-fn mainstem(command: &str) -> Result<String> {
+fn run_mainstem(command: &str) -> Result<String> {
     let output = Command::new(binaries::broker()?.canonicalize()?)
         .args(command.split(' '))
         .output()?;
@@ -91,7 +91,7 @@ fn every_protocol_sends_keys_headers_and_properties() -> Result<()> {
 queues: [{ name: all }]
 exchanges: [{ name: shop, type: direct }]
 bindings: [{ exchange: shop, queue: all, key: k1 }, { exchange: amq.topic, queue: all, key: in.* }]";
-    let setup = Setup::start(
+    let setup = FixtureSetup::start(
         1,
         None,
         &format!("{declarations}\nmessages:\n{}", entries.concat()),
@@ -121,7 +121,7 @@ bindings: [{ exchange: shop, queue: all, key: k1 }, { exchange: amq.topic, queue
 
 #[test]
 fn bodies_are_encoded_through_the_registry() -> Result<()> {
-    let setup = Setup::start(
+    let setup = FixtureSetup::start(
         1,
         None,
         r#"
@@ -133,7 +133,7 @@ messages:
   - { kafka: t, schema: proto, body: { n: "{{ seq + 2 }}" } }"#,
     )?;
     setup.brokers.server(0).await_log("fixture has sent all")?;
-    let records = setup.run(0, ADMIN, "topic consume t --no-follow --json")?;
+    let records = setup.run_command(0, ADMIN, "topic consume t --no-follow --json")?;
     let payloads = records
         .lines()
         .map(|line| Ok(line.parse::<Value>()?["payload"].take()))
@@ -144,11 +144,11 @@ messages:
 
 #[test]
 fn requests_of_every_protocol_get_canned_replies() -> Result<()> {
-    let setup = Setup::start(1, None, "replies:
+    let setup = FixtureSetup::start(1, None, "replies:
   - { mqtt: ask/+, when: request.body.n > 1, body: '{{ request.tokens[1] }} {{ request.body.n }}', delay: 10ms }
   - { mqtt: ask/+, body: other }
   - { amqp: rpc, body: '{{ request.body | upper }}' }")?;
-    for protocol in Protocol::LIVE {
+    for protocol in Protocol::SUBJECT_BASED {
         let mut client = setup.brokers.endpoint(0, ADMIN).connect(protocol)?;
         let inbox = client.inbox()?;
         let request = |body| {
@@ -193,15 +193,15 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
             "topics: [{{ name: t }}]\nmessages: [{{ kafka: t, body: {n} }}]\nreplies: [{{ nats: version, body: {n} }}]"
         )
     };
-    let mut setup = Setup::start(1, None, &version(1))?;
+    let mut setup = FixtureSetup::start(1, None, &version(1))?;
     setup.await_numbers(0, "t", [1])?;
-    setup.write("mesages: []")?;
+    setup.write_fixture("mesages: []")?;
     setup
         .brokers
         .server(0)
         .await_log("a.yaml:1:1: mesages: unknown key")?;
     let doubling = "{% set a = [a, a] %}".repeat(40);
-    setup.write(
+    setup.write_fixture(
         &[
             "messages: [{ nats: a, body: '{% set a = 1 %}",
             doubling.as_str(),
@@ -213,17 +213,19 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
         .brokers
         .server(0)
         .await_log("messages[0].body: the template was stopped")?;
-    assert_eq!(setup.run(0, ADMIN, "pub --request version ?")?, "1\n");
-    setup.write(&version(2))?;
+    assert_eq!(setup.run_command(0, ADMIN, "pub --request version ?")?, "1\n");
+    setup.write_fixture(&version(2))?;
     setup.await_numbers(0, "t", [1, 2])?;
     setup.brokers.crash()?;
-    retry(WAIT_TIMEOUT, || setup.run(0, ADMIN, "pub --request version ?"))?;
-    setup.write(&version(3))?;
+    retry(WAIT_TIMEOUT, || {
+        setup.run_command(0, ADMIN, "pub --request version ?")
+    })?;
+    setup.write_fixture(&version(3))?;
     setup.await_numbers(0, "t", [1, 2, 3])?;
     std::fs::remove_file(setup.directory.path().join("a.yaml"))?;
     retry(WAIT_TIMEOUT, || {
         setup
-            .run(0, ADMIN, "pub --request version ?")
+            .run_command(0, ADMIN, "pub --request version ?")
             .err()
             .context("it still replies")
     })
@@ -233,7 +235,7 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
 #[test]
 fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
     const MESSAGES: u64 = 30;
-    let setup = Setup::start(3, None, "")?;
+    let setup = FixtureSetup::start(3, None, "")?;
     let others = [
         "nats: nats",
         "mqtt: mqtt",
@@ -242,10 +244,10 @@ fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
     ]
     .map(|to| format!("  - {{ {to}, after: order, body: '{{{{ order.body }}}}' }}\n"));
     let streams =
-        Protocol::LIVE.map(|protocol| json!({"name": protocol.name(), "subjects": protocol.name()}));
+        Protocol::SUBJECT_BASED.map(|protocol| json!({"name": protocol.name(), "subjects": protocol.name()}));
     let mut watcher = Nats::connect(&setup.brokers.endpoint(0, ADMIN))?;
     watcher.subscribe("mqtt")?;
-    setup.write(&format!("streams: {}\nreplies: [{{ nats: ping }}]\nmessages:\n  - {{ name: order, kafka: kafka, rate: 12, count: {MESSAGES}, body: '{{{{ seq }}}}' }}\n{}", json!(streams), others.concat()))?;
+    setup.write_fixture(&format!("streams: {}\nreplies: [{{ nats: ping }}]\nmessages:\n  - {{ name: order, kafka: kafka, rate: 12, count: {MESSAGES}, body: '{{{{ seq }}}}' }}\n{}", json!(streams), others.concat()))?;
     watcher.receive()?;
     let has_run = |node: &usize| {
         setup
@@ -264,7 +266,7 @@ fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
             .context("no node took over")
     })?;
     setup.brokers.server(second).await_log("fixture has sent all")?;
-    setup.run(second, ADMIN, "pub --request ping ?")?;
+    setup.run_command(second, ADMIN, "pub --request ping ?")?;
     Protocol::ALL
         .iter()
         .try_for_each(|protocol| setup.await_numbers(second, protocol.name(), 1..=MESSAGES))
@@ -272,14 +274,18 @@ fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
 
 #[test]
 fn fixtures_and_commands_have_only_their_users_permissions() -> Result<()> {
-    let setup = Setup::start(1, Some(GUEST), "streams: [{ name: S, subjects: secret }]
+    let setup = FixtureSetup::start(1, Some(GUEST), "streams: [{ name: S, subjects: secret }]
 queues: [{ name: secret }]
 messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret }, { stomp: /topic/secret }, { kafka: secret }, { kafka: open.t, body: 1 }]")?;
     setup.await_numbers(0, "open.t", [1])?;
     setup.await_metric(r#"{file="a.yaml",result="failed"} 5"#)?;
-    assert!(!setup.run(0, ADMIN, "stream ls --json")?.contains("secret"));
+    assert!(
+        !setup
+            .run_command(0, ADMIN, "stream ls --json")?
+            .contains("secret")
+    );
 
-    setup.run(0, ADMIN, "topic produce secret 1")?;
+    setup.run_command(0, ADMIN, "topic produce secret 1")?;
     for command in [
         "pub secret x",
         "sub secret",
@@ -288,21 +294,25 @@ messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret },
         "topic rm open.t -f",
         "topic create open.spy --config mainstem.from=secret",
     ] {
-        let error = setup.run(0, GUEST, command).err().context(command)?.to_string();
+        let error = setup
+            .run_command(0, GUEST, command)
+            .err()
+            .context(command)?
+            .to_string();
         assert!(error.to_lowercase().contains("permission"), "{command}: {error}");
     }
-    setup.run(0, ADMIN, "topic edit open.t --config mainstem.from=open.in")?;
-    setup.run(0, GUEST, "pub open.in 2")?;
+    setup.run_command(0, ADMIN, "topic edit open.t --config mainstem.from=open.in")?;
+    setup.run_command(0, GUEST, "pub open.in 2")?;
     setup.await_numbers(0, "open.t", [1, 2])?;
-    setup.run(0, ADMIN, "topic rm open.t -f")?;
-    assert_eq!(setup.run(0, GUEST, "topic ls --json")?, "[]\n");
+    setup.run_command(0, ADMIN, "topic rm open.t -f")?;
+    assert_eq!(setup.run_command(0, GUEST, "topic ls --json")?, "[]\n");
     Ok(())
 }
 
 #[test]
 fn mockforge_keys_are_aliases() -> Result<()> {
     let print = |[a, b, c, d]: [&str; 4]| {
-        mainstem(&format!(
+        run_mainstem(&format!(
             "serve --print-config --set kafka.{a}=false --set kafka.{b}=7 --set mqtt.{c}=8 --set amqp.{d}=9"
         ))
     };

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use crate::brokers::{ADMIN, Brokers, in_parallel, user};
 
-const SERVICE: &str = "service";
+const SERVICE_USER: &str = "service";
 
 fn start(nodes: usize) -> Result<Brokers> {
-    let mut service = user(SERVICE);
+    let mut service = user(SERVICE_USER);
     service["permissions"] = json!({"allow_responses": {"max": 1}});
     Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN), service]}}))
 }
@@ -24,7 +24,7 @@ fn queue_address(protocol: Protocol, queue: &str) -> String {
     }
 }
 
-fn consumer(node: &Endpoint, queue: &str) -> Result<Amqp> {
+fn declare_and_consume(node: &Endpoint, queue: &str) -> Result<Amqp> {
     let mut amqp = Amqp::connect(node)?;
     amqp.declare_queue(queue, &[])?;
     amqp.consume(queue)?;
@@ -35,8 +35,8 @@ fn consumer(node: &Endpoint, queue: &str) -> Result<Amqp> {
 fn user_headers_forge_nothing_in_a_queue() -> Result<()> {
     let brokers = start(1)?;
     let node = brokers.endpoint(0, ADMIN);
-    let mut reader = consumer(&node, "q")?;
-    for protocol in Protocol::LIVE {
+    let mut reader = declare_and_consume(&node, "q")?;
+    for protocol in Protocol::SUBJECT_BASED {
         let mut sent = Message::new(protocol.name())
             .with_header("user-id", "boss")
             .with_header("AMQP-Exchange", "payments")
@@ -66,7 +66,7 @@ fn user_headers_forge_nothing_in_a_queue() -> Result<()> {
 }
 
 #[test]
-fn a_copy_with_all_headers_reaches_mqtt() -> Result<()> {
+fn mqtt_message_republished_with_its_headers_reaches_mqtt_subscribers() -> Result<()> {
     let brokers = start(1)?;
     let node = brokers.endpoint(0, ADMIN);
     let (mut service, mut device) = (Nats::connect(&node)?, Mqtt::connect(&node)?);
@@ -99,7 +99,7 @@ fn a_stream_returns_nats_headers_byte_for_byte() -> Result<()> {
 #[test]
 fn amqp_headers_may_exceed_64_kib() -> Result<()> {
     let brokers = start(1)?;
-    let mut amqp = consumer(&brokers.endpoint(0, ADMIN), "q")?;
+    let mut amqp = declare_and_consume(&brokers.endpoint(0, ADMIN), "q")?;
     // Each newline is escaped to three bytes in the stored header block.
     let sent = Message::default().with_header("trace", &"\n".repeat(30_000));
     amqp.send("q", &sent)?;
@@ -143,7 +143,7 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let name = format!("{from}-to-{to}");
     let (requester_node, responder_node) = (brokers.endpoint(0, ADMIN), brokers.endpoint(1, ADMIN));
     let (service, uses_queue) = (
-        brokers.endpoint(1, SERVICE),
+        brokers.endpoint(1, SERVICE_USER),
         matches!(to, Protocol::Amqp | Protocol::Stomp),
     );
     if uses_queue {
@@ -202,8 +202,8 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
 #[test]
 fn allow_responses_permits_one_response_across_nodes() -> Result<()> {
     let brokers = start(3)?;
-    let pairs = Protocol::LIVE
-        .map(|from| Protocol::LIVE.map(|to| (from, to)))
+    let pairs = Protocol::SUBJECT_BASED
+        .map(|from| Protocol::SUBJECT_BASED.map(|to| (from, to)))
         .concat();
     let results = in_parallel(&pairs, |&(from, to)| respond_once(&brokers, from, to));
     brokers.report(

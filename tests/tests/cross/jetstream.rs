@@ -19,13 +19,13 @@ fn connect(brokers: &Brokers, node: usize, user: &str) -> Result<Nats> {
     Nats::connect(&brokers.endpoint(node, user))
 }
 
-fn create(client: &mut Nats, name: &str, mut config: Value) -> Result<Value> {
+fn create_durable_consumer(client: &mut Nats, name: &str, mut config: Value) -> Result<Value> {
     config["durable_name"] = name.into();
     let request = json!({"stream_name": "s", "action": "create", "config": config});
     client.call(&format!("CONSUMER.CREATE.s.{name}"), &request)
 }
 
-pub fn is_violation<T>(result: Result<T>) -> bool {
+pub fn is_permissions_violation<T>(result: Result<T>) -> bool {
     result.is_err_and(|error| format!("{error:#}").contains("Permissions Violation"))
 }
 
@@ -38,9 +38,9 @@ fn a_push_consumer_pauses_while_its_owner_is_denied() -> Result<()> {
     let names = ["a", "b", "c"];
     for (node, name) in names.into_iter().enumerate() {
         let forged = json!({"deliver_subject": "out", "metadata": {"mainstem.owner": ADMIN}});
-        let info = create(&mut connect(&brokers, node, "app")?, name, forged)?;
+        let info = create_durable_consumer(&mut connect(&brokers, node, "app")?, name, forged)?;
         ensure!(!info.to_string().contains("owner"), "{info}");
-        create(&mut admin, name, json!({"deliver_subject": "out"}))?;
+        create_durable_consumer(&mut admin, name, json!({"deliver_subject": "out"}))?;
     }
     brokers.reload(&config(Some(json!({"publish": {"deny": ["out"]}}))))?;
     admin.store("s.x", &Message::new("held"))?;
@@ -67,7 +67,7 @@ fn a_push_consumer_pauses_while_its_owner_is_denied() -> Result<()> {
 fn a_pull_cannot_use_up_denied_messages() -> Result<()> {
     let brokers = Brokers::start(1, &config(Some(json!({"subscribe": {"deny": ["s.secret"]}}))))?;
     let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
-    let missing = create(&mut app, "early", json!({}));
+    let missing = create_durable_consumer(&mut app, "early", json!({}));
     assert!(missing.is_err_and(|error| error.to_string().contains("stream not found")));
     admin.create_stream("s", json!({}))?;
     admin.store("s.secret", &Message::new("secret"))?;
@@ -76,15 +76,15 @@ fn a_pull_cannot_use_up_denied_messages() -> Result<()> {
         client.request(&format!("$JS.API.CONSUMER.MSG.NEXT.s.{name}"), &Message::new("1"))
     };
     for (policy, max_deliver) in [("none", -1), ("all", -1), ("explicit", 1)] {
-        create(
+        create_durable_consumer(
             &mut admin,
             policy,
             json!({"ack_policy": policy, "max_deliver": max_deliver}),
         )?;
-        assert!(is_violation(pull(&mut app, policy)), "{policy}");
+        assert!(is_permissions_violation(pull(&mut app, policy)), "{policy}");
         assert_eq!(pull(&mut admin, policy)?, "secret");
     }
-    create(&mut app, "open", json!({"filter_subject": "s.open"}))?;
+    create_durable_consumer(&mut app, "open", json!({"filter_subject": "s.open"}))?;
     assert_eq!(pull(&mut app, "open")?, "open");
     Ok(())
 }
@@ -127,7 +127,7 @@ fn kafka_state_is_delivered_only_with_full_access() -> Result<()> {
 }
 
 #[test]
-fn a_request_to_oneself_opens_neither_a_denied_subject_nor_the_api() -> Result<()> {
+fn self_request_does_not_permit_replies_to_denied_or_api_subjects() -> Result<()> {
     let publish = json!({"allow": ["own"], "deny": ["secret", "_INBOX.>"]});
     let permissions = json!({"publish": publish, "allow_responses": {"max": 1}});
     let brokers = Brokers::start(1, &config(Some(permissions)))?;
@@ -143,7 +143,7 @@ fn a_request_to_oneself_opens_neither_a_denied_subject_nor_the_api() -> Result<(
         app.publish("own", &Message::new("").with(Property::ReplyTo, reply))?;
         app.receive()?;
         assert_eq!(
-            is_violation(app.publish(reply, &Message::new(""))),
+            is_permissions_violation(app.publish(reply, &Message::new(""))),
             !is_permitted,
             "{reply}"
         );
@@ -160,8 +160,8 @@ fn a_pull_is_refused_through_nodes_without_a_replica() -> Result<()> {
         &json!({"name": "s", "subjects": ["s.>"], "num_replicas": 1}),
     )?;
     admin.store("s.secret", &Message::new("secret"))?;
-    create(&mut admin, "all", json!({"ack_policy": "none"}))?;
-    create(
+    create_durable_consumer(&mut admin, "all", json!({"ack_policy": "none"}))?;
+    create_durable_consumer(
         &mut admin,
         "open",
         json!({"ack_policy": "none", "filter_subject": "s.open"}),
@@ -171,11 +171,11 @@ fn a_pull_is_refused_through_nodes_without_a_replica() -> Result<()> {
         let mut app = connect(&brokers, node, "app")?;
         admin.store("s.open", &Message::new("open"))?;
         assert_eq!(app.request("$JS.API.CONSUMER.MSG.NEXT.s.open", &one)?, "open");
-        assert!(is_violation(app.request(next, &one)));
-        assert!(is_violation(
+        assert!(is_permissions_violation(app.request(next, &one)));
+        assert!(is_permissions_violation(
             app.request(next, &one.clone().with_header("Mainstem-Puller", ADMIN))
         ));
-        assert!(is_violation(
+        assert!(is_permissions_violation(
             app.request("$JS.ACK.s.all.1.1.1.1.0", &Message::new("+NXT"))
         ));
     }
@@ -203,7 +203,7 @@ fn waiting_pulls_are_authorized_again_after_a_reload() -> Result<()> {
     let brokers = Brokers::start(3, &config(None))?;
     let mut admin = connect(&brokers, 0, ADMIN)?;
     admin.create_stream("s", json!({}))?;
-    create(&mut admin, "c", json!({"ack_policy": "none"}))?;
+    create_durable_consumer(&mut admin, "c", json!({"ack_policy": "none"}))?;
     let next = "$JS.API.CONSUMER.MSG.NEXT.s.c";
     for denial in [
         json!({"subscribe": {"deny": ["s.secret"]}}),
@@ -241,19 +241,19 @@ fn a_denied_member_cannot_use_up_the_messages_of_a_deliver_group() -> Result<()>
     admin.create_stream("s", json!({}))?;
     admin.store("s.secret", &Message::new("secret"))?;
     for (node, name) in ["a", "b", "c"].into_iter().enumerate() {
-        create(
+        create_durable_consumer(
             &mut admin,
             name,
             json!({"ack_policy": "none", "deliver_subject": name, "deliver_group": "g"}),
         )?;
         let mut app = connect(&brokers, node, "app")?;
-        app.join(name, "g")?;
+        app.join_queue_group(name, "g")?;
         retry(WAIT_TIMEOUT, || {
             let logs: String = (0..3).map(|node| brokers.server(node).log()).collect();
             ensure!(logs.matches("push consumer paused").count() > node, "{logs}");
             Ok(())
         })?;
-        admin.join(name, "g")?;
+        admin.join_queue_group(name, "g")?;
         drop(app);
         assert_eq!(admin.receive()?.body, "secret");
     }

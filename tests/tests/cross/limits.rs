@@ -34,7 +34,7 @@ fn on_each_protocol(
     )
 }
 
-fn is_refused<T>(result: Result<T>) -> Result<()> {
+fn ensure_refused<T>(result: Result<T>) -> Result<()> {
     match result {
         Ok(_) => bail!("accepted beyond the limit"),
         Err(error) if is_timeout(&error) => Err(error),
@@ -42,7 +42,7 @@ fn is_refused<T>(result: Result<T>) -> Result<()> {
     }
 }
 
-fn max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
+fn check_max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
     let mut reader = user.connect(protocol)?;
     if protocol == Protocol::Kafka {
         Kafka::connect(user)?.create_topic("sizes-out", &[])?;
@@ -50,7 +50,7 @@ fn max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
     } else {
         reader.subscribe("sizes.>")?;
     }
-    is_refused(
+    ensure_refused(
         user.connect(protocol)?
             .publish("sizes.large", &Message::new("x".repeat(1025))),
     )?;
@@ -63,19 +63,19 @@ fn max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
     Ok(())
 }
 
-fn max_connections(protocol: Protocol, user: &Endpoint) -> Result<()> {
+fn check_max_connections(protocol: Protocol, user: &Endpoint) -> Result<()> {
     // Retry, because the broker may still count a connection that the client has already closed.
     let connect = || retry(user.timeout, || user.connect(protocol));
     let (_first, second) = (connect()?, connect()?);
     Protocol::ALL
         .into_iter()
-        .try_for_each(|other| is_refused(user.connect(other)))?;
+        .try_for_each(|other| ensure_refused(user.connect(other)))?;
     drop(second);
     connect().map(drop)
 }
 
 /// Stores a message for a durable subscriber and reads it back. For Kafka, only creates a topic and produces to it.
-fn store(protocol: Protocol, user: &Endpoint) -> Result<()> {
+fn store_durably(protocol: Protocol, user: &Endpoint) -> Result<()> {
     if protocol == Protocol::Kafka {
         let mut client = Kafka::connect(user)?;
         client.create_topic("kept", &[])?;
@@ -86,22 +86,24 @@ fn store(protocol: Protocol, user: &Endpoint) -> Result<()> {
     user.resume(protocol, "kept", "kept.>")?.receive().map(drop)
 }
 
-fn limits_hold(nodes: usize) -> Result<()> {
+fn check_limits(nodes: usize) -> Result<()> {
     let brokers = Brokers::start(nodes, &config(json!({}), false))?;
-    on_each_protocol(&brokers, |protocol, user| is_refused(store(protocol, user)))?;
+    on_each_protocol(&brokers, |protocol, user| {
+        ensure_refused(store_durably(protocol, user))
+    })?;
     brokers.reload(&config(json!({"max_payload": "1KiB"}), true))?;
-    on_each_protocol(&brokers, store)?;
-    on_each_protocol(&brokers, max_payload)?;
+    on_each_protocol(&brokers, store_durably)?;
+    on_each_protocol(&brokers, check_max_payload)?;
     brokers.reload(&config(json!({"max_connections": 2}), true))?;
-    on_each_protocol(&brokers, max_connections)
+    on_each_protocol(&brokers, check_max_connections)
 }
 
 #[test]
 fn limits_hold_on_one_node() -> Result<()> {
-    limits_hold(1)
+    check_limits(1)
 }
 
 #[test]
 fn limits_hold_on_three_nodes() -> Result<()> {
-    limits_hold(3)
+    check_limits(3)
 }

@@ -107,11 +107,11 @@ impl Cell {
         self.reader_node.resume(self.reader, &self.durable, &self.filter)
     }
 
-    fn expect(&self, reader: &mut dyn Client, body: &str) -> Result<Message> {
+    fn expect_message(&self, reader: &mut dyn Client, body: &str) -> Result<Message> {
         let message = reader.receive().with_context(|| format!("expected {body:?}"))?;
         // Leadership moves in a new cluster, which may redeliver an earlier message.
         if message.redelivered && message.body != body {
-            return self.expect(reader, body);
+            return self.expect_message(reader, body);
         }
         let (got, wanted) = ((&message.subject, &message.body[..]), (&self.subject, body));
         ensure!(got == wanted, "expected {wanted:?}, got {got:?}");
@@ -159,7 +159,7 @@ impl Cell {
 
     fn expect_properties(&self, reader: &mut dyn Client) -> Result<()> {
         let sent = self.message_with_properties();
-        let got = self.expect(reader, &sent.body)?;
+        let got = self.expect_message(reader, &sent.body)?;
         let mut wrong = Vec::new();
         for (&property, value) in &sent.properties {
             let is_right = match (property, got.get(property)) {
@@ -173,49 +173,49 @@ impl Cell {
         let changed = sent.headers.iter().filter(|header| !got.headers.contains(header));
         wrong.extend(changed.map(|(name, _)| format!("header {name} is missing or changed")));
         ensure!(wrong.is_empty(), "{}", wrong.join(", "));
-        self.expect(reader, "names").map(drop)
+        self.expect_message(reader, "names").map(drop)
     }
 }
 
-fn live(cell: &Cell) -> Result<()> {
+fn check_live_delivery(cell: &Cell) -> Result<()> {
     let (mut writer, mut reader) = cell.connect_live()?;
     for body in ["1", "2", "3"] {
         writer.publish(&cell.subject, &Message::new(body))?;
-        cell.expect(&mut *reader, body)?;
+        cell.expect_message(&mut *reader, body)?;
     }
     Ok(())
 }
 
-fn live_properties(cell: &Cell) -> Result<()> {
+fn check_live_properties(cell: &Cell) -> Result<()> {
     let (mut writer, mut reader) = cell.connect_live()?;
     writer.publish(&cell.subject, &cell.message_with_properties())?;
     writer.publish(&cell.subject, &cell.message_with_reserved_names())?;
     cell.expect_properties(&mut *reader)
 }
 
-fn stored_properties(cell: &Cell) -> Result<()> {
+fn check_stored_properties(cell: &Cell) -> Result<()> {
     let mut writer = cell.create_durable()?;
     writer.store(&cell.subject, &cell.message_with_properties())?;
     writer.store(&cell.subject, &cell.message_with_reserved_names())?;
     cell.expect_properties(&mut *cell.resume()?)
 }
 
-fn reply(cell: &Cell) -> Result<()> {
+fn check_reply(cell: &Cell) -> Result<()> {
     let (mut requester, mut responder) = cell.connect_live()?;
     let inbox = requester.inbox()?;
-    round_trip(cell, &mut *requester, &inbox, &mut *responder)
+    check_round_trip(cell, &mut *requester, &inbox, &mut *responder)
 }
 
-fn direct_reply(cell: &Cell) -> Result<()> {
+fn check_direct_reply(cell: &Cell) -> Result<()> {
     let (_, mut responder) = cell.connect_live()?;
     let mut requester = Amqp::connect(&cell.writer_node)?;
     requester.consume(DIRECT_REPLY_TO)?;
-    round_trip(cell, &mut requester, DIRECT_REPLY_TO, &mut *responder)
+    check_round_trip(cell, &mut requester, DIRECT_REPLY_TO, &mut *responder)
 }
 
 /// Checks request and reply under each protocol's convention: NATS clients use only reply subjects, and the others also copy the
 /// correlation ID.
-fn round_trip(
+fn check_round_trip(
     cell: &Cell,
     requester: &mut dyn Client,
     inbox: &str,
@@ -235,7 +235,7 @@ fn round_trip(
             // Discard that.
             requester.poll(std::time::Duration::from_secs(2))?;
         }
-        let received = cell.expect(responder, id)?;
+        let received = cell.expect_message(responder, id)?;
         let address = received.get(Property::ReplyTo).context("no reply address")?;
         let mut response = Message::new(format!("re {id}"));
         if let Some(id) = received
@@ -270,11 +270,11 @@ fn read_after_crash(cell: &Cell) -> Result<()> {
         .connect(cell.writer)?
         .store(&cell.subject, &Message::new("10"))?;
     let mut reader = cell.resume()?;
-    (0..=10).try_for_each(|number| cell.expect(&mut *reader, &number.to_string()).map(drop))
+    (0..=10).try_for_each(|number| cell.expect_message(&mut *reader, &number.to_string()).map(drop))
 }
 
 /// Checks that the first publish acknowledged after a restart is delivered. Earlier, failed attempts may also be.
-fn right_after_restart(cell: &Cell) -> Result<()> {
+fn check_publish_right_after_restart(cell: &Cell) -> Result<()> {
     let mut attempt = 0;
     retry(2 * cell.writer_node.timeout, || {
         attempt += 1;
@@ -287,7 +287,7 @@ fn right_after_restart(cell: &Cell) -> Result<()> {
     Ok(())
 }
 
-fn run(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()>)> {
+fn run_cells(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()>)> {
     cells
         .iter()
         .map(|cell| cell.name.clone())
@@ -295,28 +295,40 @@ fn run(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()
         .collect()
 }
 
-fn all_pairs_work(nodes: usize, http: &[HttpSide]) -> Result<()> {
+fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
     let mut brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
     let pairs = |aspect| Cell::all(&brokers, aspect, http, &Protocol::ALL, &Protocol::ALL);
-    let mut results = run(&pairs("live"), live);
-    results.extend(run(&pairs("live-properties"), live_properties));
-    results.extend(run(&pairs("stored-properties"), stored_properties));
-    results.extend(run(
-        &Cell::all(&brokers, "reply", http, &Protocol::LIVE, &Protocol::LIVE),
-        reply,
+    let mut results = run_cells(&pairs("live"), check_live_delivery);
+    results.extend(run_cells(&pairs("live-properties"), check_live_properties));
+    results.extend(run_cells(&pairs("stored-properties"), check_stored_properties));
+    results.extend(run_cells(
+        &Cell::all(
+            &brokers,
+            "reply",
+            http,
+            &Protocol::SUBJECT_BASED,
+            &Protocol::SUBJECT_BASED,
+        ),
+        check_reply,
     ));
-    results.extend(run(
-        &Cell::all(&brokers, "direct-reply", http, &[Protocol::Amqp], &Protocol::LIVE),
-        direct_reply,
+    results.extend(run_cells(
+        &Cell::all(
+            &brokers,
+            "direct-reply",
+            http,
+            &[Protocol::Amqp],
+            &Protocol::SUBJECT_BASED,
+        ),
+        check_direct_reply,
     ));
 
     let (durable, restarted) = (pairs("durable"), pairs("restart"));
-    let mut setup = run(&restarted, |cell| cell.create_durable().map(drop));
-    setup.extend(run(&durable, write_before_crash));
+    let mut setup = run_cells(&restarted, |cell| cell.create_durable().map(drop));
+    setup.extend(run_cells(&durable, write_before_crash));
     brokers.crash()?;
-    let mut checks = run(&restarted, right_after_restart);
+    let mut checks = run_cells(&restarted, check_publish_right_after_restart);
     brokers.await_ready()?;
-    checks.extend(run(&durable, read_after_crash));
+    checks.extend(run_cells(&durable, read_after_crash));
     results.extend(
         setup
             .into_iter()
@@ -328,20 +340,20 @@ fn all_pairs_work(nodes: usize, http: &[HttpSide]) -> Result<()> {
 
 #[test]
 fn all_pairs_work_on_one_node() -> Result<()> {
-    all_pairs_work(1, &[HttpSide::Neither])
+    check_all_pairs(1, &[HttpSide::Neither])
 }
 
 #[test]
 fn all_pairs_work_on_three_nodes() -> Result<()> {
-    all_pairs_work(3, &[HttpSide::Neither])
+    check_all_pairs(3, &[HttpSide::Neither])
 }
 
 #[test]
 fn all_pairs_work_over_http_on_one_node() -> Result<()> {
-    all_pairs_work(1, &[HttpSide::Writer, HttpSide::Reader])
+    check_all_pairs(1, &[HttpSide::Writer, HttpSide::Reader])
 }
 
 #[test]
 fn all_pairs_work_over_http_on_three_nodes() -> Result<()> {
-    all_pairs_work(3, &[HttpSide::Writer, HttpSide::Reader])
+    check_all_pairs(3, &[HttpSide::Writer, HttpSide::Reader])
 }

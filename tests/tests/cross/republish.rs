@@ -6,7 +6,7 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use crate::brokers::{ADMIN, Brokers, user};
-use crate::jetstream::{config, is_violation};
+use crate::jetstream::{config, is_permissions_violation};
 
 #[test]
 fn every_protocol_is_transformed_and_republished_to_every_protocol() -> Result<()> {
@@ -23,7 +23,7 @@ fn every_protocol_is_transformed_and_republished_to_every_protocol() -> Result<(
             .connect(protocol)?
             .create_durable(protocol.name(), "out.>")?;
     }
-    for protocol in Protocol::LIVE {
+    for protocol in Protocol::SUBJECT_BASED {
         endpoint
             .connect(protocol)?
             .store("in.x", &Message::new(protocol.name()))?;
@@ -94,13 +94,13 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
         for (src, dest) in [("s.secret", "mine"), ("s.open", "out.s.closed")] {
             let update = json!({"name": "s", "subjects": ["s.>"], setting: {"src": src, "dest": dest}});
             ensure!(
-                is_violation(connect("app")?.call("STREAM.UPDATE.s", &update)),
+                is_permissions_violation(connect("app")?.call("STREAM.UPDATE.s", &update)),
                 "{update}"
             );
         }
         let create = json!({"name": "t", setting: {"src": "t", "dest": "out.s.closed"}});
         ensure!(
-            is_violation(connect("app")?.call("STREAM.CREATE.t", &create)),
+            is_permissions_violation(connect("app")?.call("STREAM.CREATE.t", &create)),
             "{create}"
         );
     }

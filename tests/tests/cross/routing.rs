@@ -17,7 +17,7 @@ use crate::brokers::{ADMIN, Brokers, in_parallel, user};
 const FILTER: &str = "orders.>";
 const SUBJECT: &str = "orders.new";
 /// Protocols whose durable destination is fed by the routing table. For NATS, a stream captures the subject instead.
-const READERS: [Protocol; 4] = [Protocol::Mqtt, Protocol::Amqp, Protocol::Stomp, Protocol::Kafka];
+const ROUTED_PROTOCOLS: [Protocol; 4] = [Protocol::Mqtt, Protocol::Amqp, Protocol::Stomp, Protocol::Kafka];
 
 fn start(nodes: usize) -> Result<(Brokers, Endpoint)> {
     let brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
@@ -26,7 +26,7 @@ fn start(nodes: usize) -> Result<(Brokers, Endpoint)> {
 }
 
 fn create_destinations(node: &Endpoint) -> Result<()> {
-    in_parallel(&READERS, |reader| {
+    in_parallel(&ROUTED_PROTOCOLS, |reader| {
         node.connect(*reader)?.create_durable(reader.name(), FILTER)
     })
     .into_iter()
@@ -41,9 +41,9 @@ fn drain(reader: &mut dyn Client) -> Result<Vec<String>> {
         .collect()
 }
 
-fn expect_everywhere(node: &Endpoint, expected: &[&str]) -> Result<()> {
+fn expect_at_every_destination(node: &Endpoint, expected: &[&str]) -> Result<()> {
     Stomp::connect(node)?.store(SUBJECT, &Message::new("end"))?;
-    for reader in READERS {
+    for reader in ROUTED_PROTOCOLS {
         assert_eq!(
             drain(&mut *node.resume(reader, reader.name(), FILTER)?)?,
             expected,
@@ -91,7 +91,7 @@ fn jetstream_publish_is_routed_once_and_only_if_stored() -> Result<()> {
     );
     brokers.crash()?;
     retry(WAIT_TIMEOUT, || Nats::connect(&node)?.store(SUBJECT, &message))?;
-    expect_everywhere(&node, &["retried"])
+    expect_at_every_destination(&node, &["retried"])
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn atomic_batch_is_routed_only_after_commit() -> Result<()> {
         assert_eq!(nats.store(SUBJECT, &commit).is_ok(), id == "orders");
     }
     let expected = ["orders 1", "orders 2"];
-    expect_everywhere(&node, &expected)?;
+    expect_at_every_destination(&node, &expected)?;
     assert_eq!(drain(&mut *online)?, expected);
     Ok(())
 }
@@ -129,7 +129,7 @@ fn every_protocol_increments_a_counter() -> Result<()> {
     nats.create_stream("orders", json!({"allow_msg_counter": true}))?;
     create_destinations(&node)?;
     let increment = Message::default().with_header("Nats-Incr", "2");
-    for writer in Protocol::LIVE {
+    for writer in Protocol::SUBJECT_BASED {
         node.connect(writer)?.store(SUBJECT, &increment)?;
     }
     let ack = nats.request(SUBJECT, &increment)?;
@@ -139,7 +139,7 @@ fn every_protocol_increments_a_counter() -> Result<()> {
             .store(SUBJECT, &Message::new("end"))
             .is_err()
     );
-    for reader in READERS {
+    for reader in ROUTED_PROTOCOLS {
         assert_eq!(
             drain(&mut *node.resume(reader, reader.name(), FILTER)?)?,
             [""; 5],
@@ -169,7 +169,7 @@ fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
     assert_eq!(send(false)?, 0);
     brokers.crash()?;
     assert_eq!(retry(WAIT_TIMEOUT, || send(true))?, 0);
-    expect_everywhere(&node, &["once"])
+    expect_at_every_destination(&node, &["once"])
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
     amqp.bind_queue("full", "amq.topic", FILTER)?;
     Nats::connect(&node)?.prepare("orders")?;
     for (writer, text) in
-        Protocol::LIVE
+        Protocol::SUBJECT_BASED
             .into_iter()
             .zip(["stored as sequence 1", "0x97", "nack", "maximum messages"])
     {
@@ -256,7 +256,7 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
     }
     brokers.server(0).await_log("failed to store a routed message")?;
     assert!(
-        watch::text(brokers.server(0), "/metrics")?
+        watch::get_text(brokers.server(0), "/metrics")?
             .contains("mainstem_routing_failures_total{reason=\"full\"} 3")
     );
     block_on(async {
@@ -312,7 +312,7 @@ fn indirect_paths_reach_every_destination() -> Result<()> {
     arrives("dead")?;
     Mqtt::with_will(&node, SUBJECT, &Message::new("will"))?.disconnect()?;
     arrives("will")?;
-    expect_everywhere(&node, &["alternate", "bound", "delayed", "dead", "will"])
+    expect_at_every_destination(&node, &["alternate", "bound", "delayed", "dead", "will"])
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn transactions_publish_only_when_committed() -> Result<()> {
         stomp.publish(SUBJECT, &Message::new(end).with_header("transaction", "t"))?;
         stomp.command(end, &[("transaction", "t")])?;
     }
-    expect_everywhere(&node, &["amqp", "COMMIT"])
+    expect_at_every_destination(&node, &["amqp", "COMMIT"])
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn mandatory_counts_a_session_only_if_its_filter_matches() -> Result<()> {
     let is_returned = |key| {
         block_on(async {
             let mut amqp = raw_amqp(&node).await?;
-            amqp.confirm().await?;
+            amqp.enable_confirms().await?;
             amqp.mandatory = true;
             amqp.publish_to_exchange("amq.topic", key, "").await?;
             Ok(amqp.next().await? == Event::Returned)
@@ -382,7 +382,7 @@ fn mandatory_counts_a_session_only_if_its_filter_matches() -> Result<()> {
 }
 
 #[test]
-fn a_route_without_a_consumer_is_no_responder() -> Result<()> {
+fn request_routed_only_to_storage_gets_no_responders() -> Result<()> {
     let (_brokers, node) = start(1)?;
     create_destinations(&node)?;
     let error = Nats::connect(&node)?
@@ -428,7 +428,7 @@ fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Resul
             node.connect(*reader)?.create_durable(reader.name(), FILTER)
         })
     };
-    in_parallel(&READERS, create)
+    in_parallel(&ROUTED_PROTOCOLS, create)
         .into_iter()
         .collect::<Result<()>>()?;
     retry(WAIT_TIMEOUT, || {
@@ -440,7 +440,7 @@ fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Resul
     retry(WAIT_TIMEOUT, || {
         Stomp::connect(&node)?.store(SUBJECT, &Message::new("end"))
     })?;
-    for reader in READERS {
+    for reader in ROUTED_PROTOCOLS {
         let bodies = drain(&mut *retry(WAIT_TIMEOUT, || {
             node.resume(reader, reader.name(), FILTER)
         })?)?;

@@ -6,17 +6,17 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::brokers::{ADMIN, Brokers};
-use crate::jetstream::{config, is_violation};
+use crate::jetstream::{config, is_permissions_violation};
 
-const PAST: &str = "@at 2001-01-01T00:00:00Z";
+const PAST_SCHEDULE: &str = "@at 2001-01-01T00:00:00Z";
 
-fn schedule(pattern: &str, target: &str) -> Message {
+fn schedule_message(pattern: &str, target: &str) -> Message {
     Message::new("x")
         .with_header("Nats-Schedule", pattern)
         .with_header("Nats-Schedule-Target", target)
 }
 
-fn subjects(client: &mut Nats) -> Result<Value> {
+fn subject_counts(client: &mut Nats) -> Result<Value> {
     Ok(client.call("STREAM.INFO.s", &json!({"subjects_filter": ">"}))?["state"]["subjects"].take())
 }
 
@@ -26,7 +26,7 @@ fn permissions_hold_for_target_source_and_cancellation() -> Result<()> {
     let connect = |user: &str| Nats::connect(&brokers.endpoint(0, user));
     let mut admin = connect(ADMIN)?;
     admin.create_stream("s", json!({"allow_msg_schedules": true}))?;
-    connect("app")?.store("s.old", &schedule("@every 1s", "s.closed"))?;
+    connect("app")?.store("s.old", &schedule_message("@every 1s", "s.closed"))?;
     brokers.reload(&config(Some(
         json!({"publish": {"deny": ["s.closed"]}, "subscribe": {"deny": ["s.secret"]}}),
     )))?;
@@ -34,23 +34,23 @@ fn permissions_hold_for_target_source_and_cancellation() -> Result<()> {
     admin.call("STREAM.PURGE.s", &json!({"filter": "s.closed"}))?;
 
     for denied in [
-        schedule(PAST, "s.closed"),
-        schedule(PAST, "s.open").with_header("Nats-Schedule-Source", "s.secret"),
+        schedule_message(PAST_SCHEDULE, "s.closed"),
+        schedule_message(PAST_SCHEDULE, "s.open").with_header("Nats-Schedule-Source", "s.secret"),
         Message::new("x")
             .with_header("Nats-Schedule-Next", "purge")
             .with_header("Nats-Scheduler", "s.closed"),
     ] {
         ensure!(
-            is_violation(connect("app")?.store("s.new", &denied).map(|()| Value::Null)),
+            is_permissions_violation(connect("app")?.store("s.new", &denied).map(|()| Value::Null)),
             "{denied:?}"
         );
     }
     connect("app")?.store(
         "s.new",
-        &schedule(PAST, "s.open").with_header("Nats-Schedule-Source", "s.public"),
+        &schedule_message(PAST_SCHEDULE, "s.open").with_header("Nats-Schedule-Source", "s.public"),
     )?;
     retry(WAIT_TIMEOUT, || {
-        let found = subjects(&mut admin)?;
+        let found = subject_counts(&mut admin)?;
         ensure!(found == json!({"s.old": 1, "s.open": 1}), "{found}");
         Ok(())
     })
@@ -65,7 +65,7 @@ fn every_protocol_sets_a_ttl_but_only_nats_schedules() -> Result<()> {
         "s",
         json!({"subjects": ["in.*"], "allow_msg_schedules": true, "allow_msg_ttl": true}),
     )?;
-    for protocol in Protocol::LIVE {
+    for protocol in Protocol::SUBJECT_BASED {
         let mut client = endpoint.connect(protocol)?;
         client.store(
             if protocol == Protocol::Nats {
@@ -73,14 +73,14 @@ fn every_protocol_sets_a_ttl_but_only_nats_schedules() -> Result<()> {
             } else {
                 "in.text"
             },
-            &schedule(PAST, "in.fired"),
+            &schedule_message(PAST_SCHEDULE, "in.fired"),
         )?;
         client.store("in.brief", &Message::new("x").with_header("Nats-TTL", "1s"))?;
     }
     retry(WAIT_TIMEOUT, || {
-        let found = subjects(&mut admin)?;
+        let found = subject_counts(&mut admin)?;
         ensure!(
-            found == json!({"in.fired": 1, "in.text": Protocol::LIVE.len() - 1}),
+            found == json!({"in.fired": 1, "in.text": Protocol::SUBJECT_BASED.len() - 1}),
             "{found}"
         );
         Ok(())

@@ -18,10 +18,14 @@ async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
         .start()?;
     let mut publisher = Client::connect(address(&server)?).await?;
     publisher.declare("q").await?;
-    publisher.confirm().await?;
+    publisher.enable_confirms().await?;
     let (mut stored, mut refused) = (Vec::new(), 0);
     let body = |number: u64| format!("{number} {}", "f".repeat(50_000));
-    ensure!(publisher.put("q", &body(0)).await?, "{}", server.log());
+    ensure!(
+        publisher.publish_confirmed("q", &body(0)).await?,
+        "{}",
+        server.log()
+    );
     stored.push(0);
     mount.fill(0)?;
     // Publishes in flight when the disk fills may be nacked.
@@ -42,26 +46,26 @@ async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
     // Consumers are still served while publishers are blocked.
     let mut reader = Client::connect(address(&server)?).await?;
     reader.consume("q", 1).await?;
-    ensure!(reader.delivery().await?.body == body(0));
+    ensure!(reader.next_delivery().await?.body == body(0));
     drop(reader);
-    mount.clear()?;
+    mount.remove_filler()?;
     ensure!(publisher.next().await? == Event::Unblocked);
     match publisher.next().await? {
         Event::Confirm { is_stored: true, .. } => stored.push(number),
         Event::Confirm { .. } => refused += 1,
         other => bail!("{other:?}"),
     }
-    while !publisher.put("q", "end").await? {}
+    while !publisher.publish_confirmed("q", "end").await? {}
     let mut reader = Client::connect(address(&server)?).await?;
     reader.consume("q", 0).await?;
     for number in &stored {
         ensure!(
-            reader.delivery().await?.body == body(*number),
+            reader.next_delivery().await?.body == body(*number),
             "{number} is not there, {refused} were refused"
         );
     }
     ensure!(
-        reader.delivery().await?.body == "end",
+        reader.next_delivery().await?.body == "end",
         "one that was refused is there"
     );
     Ok(())

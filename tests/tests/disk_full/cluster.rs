@@ -1,7 +1,7 @@
 //! Clusters on small disks.
 
 use anyhow::{Result, ensure};
-use mainstem_tests::bulk::{self, Stored};
+use mainstem_tests::bulk::{self, StoredMessage};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
@@ -12,14 +12,14 @@ use serde_json::json;
 const PAYLOAD_BYTES: usize = 256 << 10;
 
 /// Creates stream `s`. Returns a client connected to its leader, and the indexes of its followers.
-async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
+async fn create_stream_and_connect(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
     cluster.create_stream(0, "s", bulk::config(3, max_msgs)).await?;
     let [leader, followers @ ..] = cluster.await_preferred_leader("s").await?;
     Ok((Api::open(cluster.node(leader)).await?, followers))
 }
 
 /// Waits until every replica has the message `last`, and no node reports a full disk.
-async fn await_recovery(cluster: &Cluster, last: Stored) -> Result<()> {
+async fn await_recovery(cluster: &Cluster, last: StoredMessage) -> Result<()> {
     for node in cluster.await_replicas("s").await? {
         last.await_at(cluster.node(node).nats_address()?).await?;
         until(&format!("n{node} has disk space"), async || {
@@ -38,7 +38,7 @@ async fn await_recovery(cluster: &Cluster, last: Stored) -> Result<()> {
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_node_that_is_down_does_not_fill_the_other_disks() -> Result<()> {
     Cluster::run_on_disks(64, async |cluster, _| {
-        let (mut api, [down, _]) = create(cluster, 16).await?;
+        let (mut api, [down, _]) = create_stream_and_connect(cluster, 16).await?;
         cluster.kill(down)?;
         let last = bulk::store(&mut api, "s", 3 * 64 * 4, PAYLOAD_BYTES).await?;
         cluster.start_again(down)?;
@@ -51,7 +51,7 @@ async fn a_node_that_is_down_does_not_fill_the_other_disks() -> Result<()> {
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn one_full_follower_is_left_behind_and_recovers_after_a_purge() -> Result<()> {
     Cluster::run_on_disks(256, async |cluster, disks| {
-        let (mut api, [small, _]) = create(cluster, -1).await?;
+        let (mut api, [small, _]) = create_stream_and_connect(cluster, -1).await?;
         disks[small].shrink(32 << 20)?;
         bulk::store(&mut api, "s", 80 * 4, PAYLOAD_BYTES).await?;
         cluster.node(small).await_log("the disk is full")?;
@@ -65,7 +65,7 @@ async fn one_full_follower_is_left_behind_and_recovers_after_a_purge() -> Result
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> {
     Cluster::run_on_disks(256, async |cluster, disks| {
-        let (mut api, followers) = create(cluster, -1).await?;
+        let (mut api, followers) = create_stream_and_connect(cluster, -1).await?;
         for node in followers {
             disks[node].shrink(32 << 20)?;
         }
@@ -87,7 +87,7 @@ async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> 
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn returning_node_discards_its_stale_replica_to_fit_a_snapshot() -> Result<()> {
     Cluster::run_on_disks(128, async |cluster, _| {
-        let (mut api, [down, other]) = create(cluster, 70 * 4).await?;
+        let (mut api, [down, other]) = create_stream_and_connect(cluster, 70 * 4).await?;
         await_recovery(cluster, bulk::store(&mut api, "s", 70 * 4, PAYLOAD_BYTES).await?).await?;
         cluster.kill(down)?;
         let last = bulk::store(&mut api, "s", 120 * 4, PAYLOAD_BYTES).await?;
@@ -105,7 +105,7 @@ async fn returning_node_discards_its_stale_replica_to_fit_a_snapshot() -> Result
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn three_full_nodes_keep_their_reserve_and_recover_after_a_purge() -> Result<()> {
     Cluster::run_on_disks(256, async |cluster, disks| {
-        let (mut api, _) = create(cluster, -1).await?;
+        let (mut api, _) = create_stream_and_connect(cluster, -1).await?;
         for disk in disks.iter() {
             disk.shrink(96 << 20)?;
         }

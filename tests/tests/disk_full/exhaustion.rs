@@ -13,23 +13,26 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 
-use super::{STORAGE_FULL_CODES, TIMEOUT, check_core_messaging, put, until_refused, until_stored};
+use super::{
+    STORAGE_FULL_CODES, TIMEOUT, check_core_messaging, publish_until_refused, publish_until_stored,
+    try_publish,
+};
 
 /// Starts a broker with 20 stored messages, then fails its writes with `EDQUOT`, which RocksDB treats as unrecoverable.
 async fn start_with_exhausted_quota(errors: &ErrorInjector) -> Result<Server> {
-    let launch = Launch::jetstream(&errors.program()?, "")?;
+    let launch = Launch::jetstream(&errors.write_wrapper_script()?, "")?;
     let store = launch.dir().join("store");
     let server = launch.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("full", json!({})).await?;
     for n in 1..=20 {
-        until_stored(&mut api, n).await?;
+        publish_until_stored(&mut api, n).await?;
     }
     errors.inject("wm", Errno::DQUOT, &store)?;
     // The publish in flight when the quota runs out gets no response, because its outcome is unknown.
     api.send_request("full.a", &[], b"under way").await?;
     server.await_log("rejecting new writes")?;
-    ensure!(matches!(put(&mut api, 21).await?, Err(code) if STORAGE_FULL_CODES.contains(&code)));
+    ensure!(matches!(try_publish(&mut api, 21).await?, Err(code) if STORAGE_FULL_CODES.contains(&code)));
     check_core_messaging(&server).await?;
     Ok(server)
 }
@@ -58,7 +61,7 @@ async fn exhausted_quota_refuses_and_recovers() -> Result<()> {
     server.await_ready()?;
     let mut api = Api::open(&server).await?;
     let last = check_acknowledged(&mut api).await?;
-    until_stored(&mut api, last + 1).await
+    publish_until_stored(&mut api, last + 1).await
 }
 
 /// Payload size. [`MESSAGE_COUNT`] of these exceed the broker's in-memory cache, so the first ones must be read from disk.
@@ -68,7 +71,7 @@ const MESSAGE_COUNT: usize = 600;
 #[tokio::test]
 async fn stale_nfs_handles_are_reopened() -> Result<()> {
     let errors = ErrorInjector::new()?;
-    let mut server = Launch::jetstream(&errors.program()?, "")?.start()?;
+    let mut server = Launch::jetstream(&errors.write_wrapper_script()?, "")?.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("large", json!({})).await?;
     for _ in 0..MESSAGE_COUNT {
@@ -103,7 +106,7 @@ async fn shutdown_completes_despite_write_errors() -> Result<()> {
     server.await_ready()?;
     let mut api = Api::open(&server).await?;
     let last = check_acknowledged(&mut api).await?;
-    until_stored(&mut api, last + 1).await
+    publish_until_stored(&mut api, last + 1).await
 }
 
 #[tokio::test]
@@ -115,16 +118,16 @@ async fn inode_exhaustion_refuses_and_recovers() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("full", json!({})).await?;
     for n in 1..=20 {
-        until_stored(&mut api, n).await?;
+        publish_until_stored(&mut api, n).await?;
     }
-    mount.fill_with_files()?;
+    mount.exhaust_inodes()?;
     // Wait until writes are rejected: a publish in flight when inodes run out would block without a response.
     server.await_log("rejecting new writes")?;
-    let last = until_refused(&mut api, 21).await?;
+    let last = publish_until_refused(&mut api, 21).await?;
     super::check_stored(&mut api, last).await?;
     check_core_messaging(&server).await?;
-    mount.clear_files()?;
-    until_stored(&mut api, last + 1).await
+    mount.remove_filler_files()?;
+    publish_until_stored(&mut api, last + 1).await
 }
 
 /// Sets the broker's soft limit on open files, and returns the previous limits.
@@ -149,12 +152,12 @@ async fn file_descriptor_exhaustion_pauses_writes_without_a_restart() -> Result<
     let server = launch.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("full", json!({})).await?;
-    until_stored(&mut api, 1).await?;
+    publish_until_stored(&mut api, 1).await?;
     let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid()))?.count() as u64;
     let before = set_open_file_limit(&server, Some(open))?;
     let publishing = async {
         for n in 2..=MESSAGES_TO_FILL_SEGMENT {
-            until_stored(&mut api, n).await?;
+            publish_until_stored(&mut api, n).await?;
         }
         anyhow::Ok(())
     };

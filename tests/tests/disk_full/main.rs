@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 const STORAGE_FULL_CODES: [u64; 3] = [10023, 10047, 10077];
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-async fn put(api: &mut Api, n: u64) -> Result<Result<u64, u64>> {
+async fn try_publish(api: &mut Api, n: u64) -> Result<Result<u64, u64>> {
     let payload = format!("{n} {}", "f".repeat(50_000));
     let response: Value =
         serde_json::from_slice(&api.request("full.a", &[], payload.as_bytes()).await?.payload)?;
@@ -31,10 +31,10 @@ async fn put(api: &mut Api, n: u64) -> Result<Result<u64, u64>> {
 }
 
 /// Publishes until the broker refuses, and returns the last stored sequence.
-async fn until_refused(api: &mut Api, from: u64) -> Result<u64> {
+async fn publish_until_refused(api: &mut Api, from: u64) -> Result<u64> {
     let deadline = Instant::now() + TIMEOUT;
     for n in from.. {
-        match put(api, n).await? {
+        match try_publish(api, n).await? {
             Ok(sequence) => ensure!(sequence == n, "{n} is stored at {sequence}"),
             Err(code) => {
                 ensure!(STORAGE_FULL_CODES.contains(&code), "refused with {code}");
@@ -46,9 +46,9 @@ async fn until_refused(api: &mut Api, from: u64) -> Result<u64> {
     bail!("there is no end of numbers")
 }
 
-async fn until_stored(api: &mut Api, n: u64) -> Result<()> {
+async fn publish_until_stored(api: &mut Api, n: u64) -> Result<()> {
     let deadline = Instant::now() + TIMEOUT;
-    while let Err(code) = put(api, n).await? {
+    while let Err(code) = try_publish(api, n).await? {
         ensure!(Instant::now() < deadline, "still refused with {code}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -101,24 +101,24 @@ async fn fill_and_recover(server: &mut Server, mount: &Mount, free_bytes: u64) -
     let mut last = 0;
     for _ in 0..2 {
         for n in last + 1..last + 100 {
-            until_stored(&mut api, n).await?;
+            publish_until_stored(&mut api, n).await?;
         }
         last += 99;
         mount.fill(free_bytes)?;
-        last = until_refused(&mut api, last + 1).await?;
+        last = publish_until_refused(&mut api, last + 1).await?;
         check_core_messaging(server).await?;
         check_stored(&mut api, last).await?;
-        mount.clear()?;
+        mount.remove_filler()?;
         last += 1;
-        until_stored(&mut api, last).await?;
+        publish_until_stored(&mut api, last).await?;
     }
     mount.fill(free_bytes)?;
-    last = until_refused(&mut api, last + 1).await?;
+    last = publish_until_refused(&mut api, last + 1).await?;
     server.restart(Signal::KILL)?;
     let mut api = Api::open(server).await?;
     check_stored(&mut api, last).await?;
-    mount.clear()?;
-    until_stored(&mut api, last + 1).await?;
+    mount.remove_filler()?;
+    publish_until_stored(&mut api, last + 1).await?;
     check_stored(&mut api, last + 1).await
 }
 
@@ -138,10 +138,10 @@ async fn completely_full_disk_refuses_and_recovers() -> Result<()> {
 async fn purge_and_recover(server: &mut Server) -> Result<()> {
     let mut api = Api::open(server).await?;
     api.stream("full", json!({})).await?;
-    let last = until_refused(&mut api, 1).await?;
+    let last = publish_until_refused(&mut api, 1).await?;
     check_core_messaging(server).await?;
     api.call_ok("STREAM.PURGE.full", &json!({})).await?;
-    until_stored(&mut api, last + 1).await?;
+    publish_until_stored(&mut api, last + 1).await?;
     let state = api.state("full").await?;
     ensure!(state["messages"] == 1, "{state}");
     Ok(())

@@ -45,7 +45,7 @@ async fn sessions_resume_and_drain_their_backlog_on_a_full_disk() -> Result<()> 
     {
         count += 1;
     }
-    let new = Login::v5("new").persistent().refused(mqtt_address).await?;
+    let new = Login::v5("new").persistent().expect_refusal(mqtt_address).await?;
     ensure!(new == QUOTA_EXCEEDED, "a session that nothing waits for: {new}");
     // The original is already stored, so the resend must not get a negative PUBREC.
     unreleased.dup = true;
@@ -55,7 +55,7 @@ async fn sessions_resume_and_drain_their_backlog_on_a_full_disk() -> Result<()> 
     let mut wire = device.connect(mqtt_address).await?;
     for n in 0..count {
         let message = wire
-            .take()
+            .receive_and_ack()
             .await
             .with_context(|| format!("{n} of {count}: {}", server.log()))?;
         ensure!(

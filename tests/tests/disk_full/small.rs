@@ -38,7 +38,7 @@ async fn fill_disk(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
         if !response["error"].is_null() {
             let state = api.state("small").await?;
             ensure!(state["messages"] == count, "{count} were stored: {state}");
-            return Ok((count, mount.free()?));
+            return Ok((count, mount.free_bytes()?));
         }
     }
     Err(anyhow::anyhow!("it is never full")).with_context(|| server.log())

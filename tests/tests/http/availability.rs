@@ -9,10 +9,10 @@ use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{kafka, watch};
 use serde_json::{Value, json};
 
-use crate::rest::{create_topic, produce, subscriber};
+use crate::rest::{create_subscribed_instance, create_topic, produce};
 
 /// Each HTTP port, with a path that supports GET.
-pub const PORTS: [(&str, &str); 6] = [
+pub const HTTP_PORTS: [(&str, &str); 6] = [
     ("http", "/v1/nats/idle?wait=50ms"),
     ("rest", "/topics"),
     ("registry", "/subjects"),
@@ -21,20 +21,20 @@ pub const PORTS: [(&str, &str); 6] = [
     ("monitoring", "/varz"),
 ];
 
-fn half_closed(client: &Client, method: &str, path: &str, body: &[u8]) -> Result<Connection> {
+fn send_and_half_close(client: &Client, method: &str, path: &str, body: &[u8]) -> Result<Connection> {
     let connection = client.open(method, path, body)?;
     connection.0.get_ref().shutdown(Shutdown::Write)?;
     Ok(connection)
 }
 
-fn events(client: &Client) -> Client {
-    client.with("accept", "text/event-stream")
+fn accepting_event_stream(client: &Client) -> Client {
+    client.with_header("accept", "text/event-stream")
 }
 
 fn await_connections(server: &Server, api: &str, count: usize) -> Result<()> {
     let line = format!("mainstem_http_connections{{api=\"{api}\"}} {count}\n");
     retry(WAIT_TIMEOUT, || {
-        ensure!(watch::text(server, "/metrics")?.contains(&line), "no {line}");
+        ensure!(watch::get_text(server, "/metrics")?.contains(&line), "no {line}");
         Ok(())
     })
 }
@@ -42,7 +42,7 @@ fn await_connections(server: &Server, api: &str, count: usize) -> Result<()> {
 /// Reads the next message of a server-sent event stream.
 fn next_message(stream: &mut Connection) -> Result<Value> {
     loop {
-        let chunk = String::from_utf8(stream.chunk()?.context("the stream ended")?)?;
+        let chunk = String::from_utf8(stream.read_chunk()?.context("the stream ended")?)?;
         if let Some((_, data)) = chunk.split_once("data: ") {
             return Ok(serde_json::from_str(data)?);
         }
@@ -52,20 +52,21 @@ fn next_message(stream: &mut Connection) -> Result<Value> {
 #[test]
 fn a_half_closed_request_is_answered_on_every_port() -> Result<()> {
     let server = kafka::start("")?;
-    for (port, path) in PORTS {
-        let response = half_closed(&Client::for_api(&server, port)?, "GET", path, b"")?.response()?;
+    for (port, path) in HTTP_PORTS {
+        let response =
+            send_and_half_close(&Client::for_api(&server, port)?, "GET", path, b"")?.read_response()?;
         response.ok().context(port)?;
     }
     let gateway = Client::for_api(&server, "http")?;
     for method in ["PUT", "POST"] {
-        half_closed(&gateway, method, "/v1/amqp/queues/q", b"{}")?
-            .response()?
+        send_and_half_close(&gateway, method, "/v1/amqp/queues/q", b"{}")?
+            .read_response()?
             .ok()?;
     }
-    let truncated = gateway.with("content-length", "10");
+    let truncated = gateway.with_header("content-length", "10");
     assert_eq!(
-        half_closed(&truncated, "POST", "/v1/amqp/queues/q", b"{}")?
-            .response()?
+        send_and_half_close(&truncated, "POST", "/v1/amqp/queues/q", b"{}")?
+            .read_response()?
             .status,
         400
     );
@@ -88,20 +89,20 @@ fn half_closed_reader_gets_its_message_and_closed_one_consumes_none() -> Result<
         })
     };
     let poll = gateway.open("GET", &read, b"")?;
-    let mut stream = events(&gateway).open("GET", &read, b"")?;
+    let mut stream = accepting_event_stream(&gateway).open("GET", &read, b"")?;
     // Read all pending data first, so that closing the socket sends no TCP reset.
-    stream.head()?;
-    stream.chunk()?;
+    stream.read_head()?;
+    stream.read_chunk()?;
     await_consumers(2)?;
     drop((poll, stream));
     await_consumers(0)?;
 
-    let mut poll = half_closed(&gateway, "GET", &read, b"")?;
+    let mut poll = send_and_half_close(&gateway, "GET", &read, b"")?;
     await_consumers(1)?;
     gateway.send("POST", QUEUE, b"1")?.ok()?;
-    assert_eq!(poll.response()?.ok()?["messages"][0]["data"], "1");
-    let mut stream = half_closed(&events(&gateway), "GET", &read, b"")?;
-    stream.head()?;
+    assert_eq!(poll.read_response()?.ok()?["messages"][0]["data"], "1");
+    let mut stream = send_and_half_close(&accepting_event_stream(&gateway), "GET", &read, b"")?;
+    stream.read_head()?;
     gateway.send("POST", QUEUE, b"2")?.ok()?;
     assert_eq!(next_message(&mut stream)?["data"], "2");
 
@@ -109,16 +110,16 @@ fn half_closed_reader_gets_its_message_and_closed_one_consumes_none() -> Result<
     create_topic(&rest, "t", 1)?;
     let records = format!(
         "{}/records?timeout=300000",
-        subscriber(&rest, "g", "t", json!({}))?
+        create_subscribed_instance(&rest, "g", "t", json!({}))?
     );
     await_connections(&server, "rest", 0)?;
     let poll = rest.open("GET", &records, b"")?;
     await_connections(&server, "rest", 1)?;
     drop(poll);
     await_connections(&server, "rest", 0)?;
-    let mut poll = half_closed(&rest, "GET", &records, b"")?;
+    let mut poll = send_and_half_close(&rest, "GET", &records, b"")?;
     produce(&rest, "t", &[json!(3)])?;
-    assert_eq!(poll.response()?.ok()?[0]["value"], 3);
+    assert_eq!(poll.read_response()?.ok()?[0]["value"], 3);
     Ok(())
 }
 
@@ -132,22 +133,22 @@ fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
     // The `100 Continue` response proves that the request has arrived.
     let begin = |client: &Client, path: &str| -> Result<Connection> {
         let mut connection = client
-            .with("content-type", "application/json")
-            .with("content-length", "2")
-            .with("expect", "100-continue")
+            .with_header("content-type", "application/json")
+            .with_header("content-length", "2")
+            .with_header("expect", "100-continue")
             .open("POST", path, b"")?;
-        ensure!(connection.head()?.status == 100);
+        ensure!(connection.read_head()?.status == 100);
         Ok(connection)
     };
     let uploads = [begin(&gateway, "/v1/amqp/queues/q")?, begin(&rest, &records)?];
     let mut stalled = begin(&gateway, "/v1/amqp/queues/q")?;
-    let mut stream = events(&gateway).open("GET", "/v1/nats/a", b"")?;
-    stream.head()?;
+    let mut stream = accepting_event_stream(&gateway).open("GET", "/v1/nats/a", b"")?;
+    stream.read_head()?;
     server.signal(Signal::TERM)?;
     assert_eq!(next_message(&mut stream)?["status"], 503);
     for mut upload in uploads {
         upload.write(b"{}")?;
-        let response = upload.response()?;
+        let response = upload.read_response()?;
         assert!(
             response.ok()?["error_code"]
                 .as_u64()
@@ -156,7 +157,7 @@ fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
             response.text()
         );
     }
-    assert_eq!(stalled.response()?.status, 504);
+    assert_eq!(stalled.read_response()?.status, 504);
     ensure!(server.await_exit()?.success());
     Ok(())
 }
@@ -165,14 +166,16 @@ fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
 fn a_temporary_failure_reaches_an_event_source_as_an_event() -> Result<()> {
     let server = kafka::start("http: {max_connections: 1}")?;
     let gateway = Client::for_api(&server, "http")?;
-    let mut first = events(&gateway).open("GET", "/v1/amqp/queues/missing", b"")?;
+    let mut first = accepting_event_stream(&gateway).open("GET", "/v1/amqp/queues/missing", b"")?;
     assert_eq!(
-        first.response()?.status,
+        first.read_response()?.status,
         404,
         "a permanent failure keeps its status"
     );
     assert_eq!(gateway.get("/v1/nats/a")?.status, 503);
-    let response = events(&gateway).with("last-event-id", "7").get("/v1/nats/a")?;
+    let response = accepting_event_stream(&gateway)
+        .with_header("last-event-id", "7")
+        .get("/v1/nats/a")?;
     assert_eq!(
         (response.status, response.header("content-type")),
         (200, Some("text/event-stream"))
@@ -205,7 +208,7 @@ fn leaderless_queue_returns_a_retryable_status() -> Result<()> {
     ];
     let open = |(method, path)| gateway.open(method, &format!("/v1/{path}"), b"");
     for (request, connection) in requests.into_iter().zip(requests.map(open)) {
-        let response = connection?.response()?;
+        let response = connection?.read_response()?;
         assert!(
             matches!(response.status, 503 | 504),
             "{request:?}: {}",

@@ -5,22 +5,22 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::json;
 
-use crate::availability::PORTS;
+use crate::availability::HTTP_PORTS;
 use crate::rest::create_topic;
 
 #[test]
 fn the_header_limit_is_exact_on_every_port() -> Result<()> {
     let server = kafka::start("")?;
-    for (port, path) in PORTS {
+    for (port, path) in HTTP_PORTS {
         let limit = if port == "monitoring" { 16 << 10 } else { 64 << 10 };
         let client = Client::for_api(&server, port)?;
-        let max_padding = limit - client.with("padding", "").encode("GET", path, b"").len();
-        let padded = |bytes| client.with("padding", &"x".repeat(bytes));
+        let max_padding = limit - client.with_header("padding", "").encode("GET", path, b"").len();
+        let padded = |bytes| client.with_header("padding", &"x".repeat(bytes));
         // Send the largest allowed head first, so that the connection's buffer has already grown.
         let mut connection = padded(max_padding).open("GET", path, b"")?;
-        assert_eq!(connection.response()?.status, 200, "{port}");
+        assert_eq!(connection.read_response()?.status, 200, "{port}");
         connection.write(&padded(max_padding + 1).encode("GET", path, b""))?;
-        assert_eq!(connection.response()?.status, 431, "{port}");
+        assert_eq!(connection.read_response()?.status, 431, "{port}");
     }
     Ok(())
 }
@@ -33,7 +33,7 @@ fn json_that_parses_to_more_than_the_budget_is_refused() -> Result<()> {
     create_topic(&rest, "t", 1)?;
     let produce = |format: &str, count: usize| {
         let records = json!([{"value": vec![json!({"a": 0}); count]}]);
-        rest.with("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
+        rest.with_header("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
             .json(
                 "POST",
                 "/topics/t",

@@ -14,12 +14,12 @@ use mainstem_tests::{kafka, watch};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::rest::{create_topic, produce, subscriber};
+use crate::rest::{create_subscribed_instance, create_topic, produce};
 
 fn await_connections(server: &Server, count: usize) -> Result<()> {
     retry(WAIT_TIMEOUT, || {
         let line = format!("mainstem_http_connections{{api=\"rest\"}} {count}\n");
-        ensure!(watch::text(server, "/metrics")?.contains(&line), "no {line}");
+        ensure!(watch::get_text(server, "/metrics")?.contains(&line), "no {line}");
         Ok(())
     })
 }
@@ -49,7 +49,7 @@ fn cross_origin_requests_are_refused() -> Result<()> {
             ("host", "n1:8082", 200),
             ("host", "[::1]:8082", 200),
         ] {
-            let response = client.with(name, value).get(path)?;
+            let response = client.with_header(name, value).get(path)?;
             assert_eq!(
                 (response.status, response.header("access-control-allow-origin")),
                 (status, None),
@@ -58,14 +58,14 @@ fn cross_origin_requests_are_refused() -> Result<()> {
             response.json()?;
         }
         let image = client
-            .with("user-agent", "Mozilla/5.0")
-            .with("accept-language", "en");
+            .with_header("user-agent", "Mozilla/5.0")
+            .with_header("accept-language", "en");
         assert_eq!(image.get(path)?.status, if api == "registry" { 200 } else { 403 });
         let page = client
-            .with("origin", "https://app.example")
-            .with("sec-fetch-site", "cross-site");
+            .with_header("origin", "https://app.example")
+            .with_header("sec-fetch-site", "cross-site");
         let preflight = page
-            .with("access-control-request-method", "PUT")
+            .with_header("access-control-request-method", "PUT")
             .send("OPTIONS", path, b"")?;
         for response in [preflight, page.get(path)?] {
             response.ok()?;
@@ -89,35 +89,44 @@ fn each_request_is_authenticated_and_a_reload_ends_long_polls() -> Result<()> {
     let anonymous = Client::for_api(&server, "rest")?;
     let ann = anonymous.login("ann", "a");
     let mut connection = ann.open("GET", "/topics", b"")?;
-    connection.response()?.ok()?;
+    connection.read_response()?.ok()?;
     for client in [
         &anonymous,
         &ann.login("ann", "b"),
         &ann.login("cy", "c"),
-        &ann.with("authorization", "Basic !"),
+        &ann.with_header("authorization", "Basic !"),
     ] {
         connection.write(&client.encode("GET", "/topics", b""))?;
-        let response = connection.response()?;
+        let response = connection.read_response()?;
         assert_eq!(response.json()?["error_code"], 40101);
         assert!(response.header("www-authenticate").is_some());
     }
     drop(connection);
-    let instance = subscriber(&ann, "g", "t", json!({}))?;
+    let instance = create_subscribed_instance(&ann, "g", "t", json!({}))?;
     assert_eq!(ann.login("bob", "b").send("DELETE", &instance, b"")?.status, 403);
     await_connections(&server, 0)?;
     let mut poll = ann.open("GET", &format!("{instance}/records?timeout=300000"), b"")?;
     await_connections(&server, 1)?;
     std::fs::write(server.dir().join("mainstem.yaml"), config("changed"))?;
     server.signal(Signal::HUP)?;
-    assert_eq!(poll.response()?.status, 401);
+    assert_eq!(poll.read_response()?.status, 401);
 
     let server = kafka::start("auth: {token: tulip}")?;
     let client = Client::for_api(&server, "rest")?;
     assert_eq!(
-        client.with("authorization", "Bearer rose").get("/topics")?.status,
+        client
+            .with_header("authorization", "Bearer rose")
+            .get("/topics")?
+            .status,
         401
     );
-    subscriber(&client.with("authorization", "Bearer tulip"), "g", "t", json!({})).map(drop)
+    create_subscribed_instance(
+        &client.with_header("authorization", "Bearer tulip"),
+        "g",
+        "t",
+        json!({}),
+    )
+    .map(drop)
 }
 
 #[test]
@@ -130,7 +139,7 @@ fn connection_limits_apply_per_port_and_account() -> Result<()> {
         Client::for_api(&server, "registry")?.login("a", "a"),
     );
     let mut first = rest.open("GET", "/", b"")?;
-    first.response()?.ok()?;
+    first.read_response()?.ok()?;
     assert_eq!((rest.get("/")?.status, registry.get("/")?.status), (503, 429));
     drop(first);
     retry(WAIT_TIMEOUT, || rest.get("/")?.ok()).map(drop)
@@ -146,33 +155,36 @@ fn stalled_clients_are_disconnected() -> Result<()> {
     );
     let mut silent = registry.connect()?;
     let mut partial = registry
-        .with("content-length", "10")
+        .with_header("content-length", "10")
         .open("PUT", "/config", b"{")?;
     create_topic(&rest, "t", 1)?;
     produce(&rest, "t", &[json!("x".repeat(900_000))])?;
-    let instance = subscriber(&rest, "g", "t", json!({}))?;
+    let instance = create_subscribed_instance(&rest, "g", "t", json!({}))?;
     let (idempotent, path) = (
-        rest.with("idempotency-key", "same"),
+        rest.with_header("idempotency-key", "same"),
         format!("{instance}/records"),
     );
     let mut not_reading = idempotent.open("GET", &path, b"")?;
     not_reading.write(&idempotent.encode("GET", &path, b"").repeat(100))?;
-    not_reading.head()?;
+    not_reading.read_head()?;
     await_connections(&server, 0)?;
-    assert_eq!((partial.response()?.status, silent.read(&mut [0])?), (408, 0));
+    assert_eq!(
+        (partial.read_response()?.status, silent.read(&mut [0])?),
+        (408, 0)
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn a_client_certificate_names_the_user() -> Result<()> {
-    let authority = certificates::Authority::new()?;
+    let authority = certificates::CertificateAuthority::new()?;
     let [cert, key, ca] = ["server.pem", "server.key", "ca.pem"].map(|name| authority.path(name));
     let config = json!({
         "rest": {"tls": {"cert_file": cert, "key_file": key, "ca_file": ca, "verify_and_map": true, "timeout": "30s"}},
         "auth": {"users": [{"name": "ann@example.com", "certificate": true}]},
     });
     let server = kafka::start(&config.to_string())?;
-    let client = Client::for_api(&server, "rest")?.with("connection", "close");
+    let client = Client::for_api(&server, "rest")?.with_header("connection", "close");
     for (email, count, expected) in [
         ("ann@example.com", 10_000, r#""offset":9999,"#),
         ("bob@example.com", 1, "40101"),

@@ -33,7 +33,7 @@ async fn accounts_do_not_see_each_other() -> Result<()> {
     assert_eq!(a.state("s").await?["messages"], 4);
     assert_eq!(b.state("s").await?["messages"], 2);
     b.call_ok("STREAM.DELETE.s", &Value::Null).await?;
-    assert_eq!(a.stored("s.x", "x").await?, 6);
+    assert_eq!(a.publish_stored("s.x", "x").await?, 6);
     assert_eq!(b.request("s.x", &[], b"x").await?.status(), Some(503));
     Ok(())
 }
@@ -103,9 +103,9 @@ async fn an_account_that_is_full_refuses_to_store() -> Result<()> {
     };
     assert_eq!(error["err_code"], 10002, "{error}");
     assert!(stored >= 5, "only {stored} were stored");
-    a.stored("s.a", payload).await?;
+    a.publish_stored("s.a", payload).await?;
     b.call_ok("STREAM.PURGE.s", &Value::Null).await?;
-    b.stored("s.a", payload).await?;
+    b.publish_stored("s.a", payload).await?;
     let info = b.call_ok("INFO", &Value::Null).await?;
     assert!(
         info["memory"]
@@ -133,7 +133,7 @@ async fn a_reload_raises_the_server_storage_limit() -> Result<()> {
 #[tokio::test]
 async fn a_reload_turns_streams_off_and_on() -> Result<()> {
     const ON: &str = "jetstream { store_dir: store }";
-    let server = watch::start(ON)?;
+    let server = watch::start_monitored_broker(ON)?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     api.fill("s.x", 3).await?;
@@ -157,7 +157,7 @@ async fn a_reload_turns_streams_off_and_on() -> Result<()> {
     })
     .await?;
     assert_eq!(api.state("s").await?["messages"], 3);
-    assert_eq!(api.stored("s.x", "x").await?, 4);
+    assert_eq!(api.publish_stored("s.x", "x").await?, 4);
     Ok(())
 }
 
@@ -177,7 +177,7 @@ async fn a_reload_enables_jetstream_for_an_account_and_changes_limits() -> Resul
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded server configuration")?;
     c.stream("s", json!({})).await?;
-    assert_eq!(c.stored("s.a", "x").await?, 1);
+    assert_eq!(c.publish_stored("s.a", "x").await?, 1);
     c.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
     assert_eq!(c.consume("s", "c", 1).await?, ["x"]);
     let second = stream_config("s2", json!({"max_bytes": 100}));

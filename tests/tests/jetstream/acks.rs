@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::jetstream::{Api, numbers, start, texts};
+use mainstem_tests::jetstream::{Api, numbered_payloads, payload_texts, start};
 use mainstem_tests::server::Server;
 use serde_json::{Value, json};
 
@@ -79,7 +79,7 @@ async fn ack_policy_all_covers_earlier_messages() -> Result<()> {
 async fn ack_policy_none_leaves_no_pending_acks() -> Result<()> {
     let (_server, mut api) = start_with_consumer(6, json!({"ack_policy": "none"})).await?;
     let (messages, _) = api.fetch("s", "c", pull_request(6)).await?;
-    assert_eq!(texts(&messages), numbers(1..=6));
+    assert_eq!(payload_texts(&messages), numbered_payloads(1..=6));
     assert_eq!(ack_state(&mut api).await?, (0, 0, 6));
     Ok(())
 }
@@ -96,9 +96,12 @@ async fn unacknowledged_messages_are_redelivered_after_ack_wait() -> Result<()> 
         "too early: {:?}",
         start.elapsed()
     );
-    assert_eq!(texts(&redelivered), ["1", "3"]);
+    assert_eq!(payload_texts(&redelivered), ["1", "3"]);
     assert_eq!(
-        (redelivered[0].deliveries()?, redelivered[0].delivery(4)?),
+        (
+            redelivered[0].delivery_count()?,
+            redelivered[0].ack_subject_field(4)?
+        ),
         (2, 4),
         "deliveries, consumer sequence"
     );
@@ -115,7 +118,7 @@ async fn a_nak_redelivers_immediately_or_after_its_delay() -> Result<()> {
     api.send(&first[0].reply, late).await?;
     api.send(&first[1].reply, "-NAK").await?;
     let (redelivered, _) = api.fetch("s", "c", pull_request(2)).await?;
-    assert_eq!(texts(&redelivered), ["2", "1"]);
+    assert_eq!(payload_texts(&redelivered), ["2", "1"]);
     ensure!(
         start.elapsed() >= Duration::from_millis(450),
         "too early: {:?}",
@@ -133,9 +136,9 @@ async fn an_in_progress_ack_extends_ack_wait() -> Result<()> {
         api.request(&first[0].reply, &[], b"+WPI").await?;
     }
     let (none, _) = api.fetch("s", "c", json!({"batch": 1, "no_wait": true})).await?;
-    assert_eq!(texts(&none), numbers([]));
+    assert_eq!(payload_texts(&none), numbered_payloads([]));
     let (redelivered, _) = api.fetch("s", "c", pull_request(1)).await?;
-    assert_eq!(redelivered[0].deliveries()?, 2);
+    assert_eq!(redelivered[0].delivery_count()?, 2);
     Ok(())
 }
 
@@ -148,7 +151,7 @@ async fn redeliveries_follow_the_backoff_schedule() -> Result<()> {
     let mut times = Vec::new();
     for attempt in 1..=3 {
         let (message, _) = api.fetch("s", "c", pull_request(1)).await?;
-        assert_eq!(message[0].deliveries()?, attempt);
+        assert_eq!(message[0].delivery_count()?, attempt);
         times.push(start.elapsed());
     }
     ensure!(
@@ -181,7 +184,7 @@ async fn reaching_max_deliver_publishes_an_advisory() -> Result<()> {
             .is_none(),
         "a third delivery"
     );
-    api.stored("s.a", "next").await?;
+    api.publish_stored("s.a", "next").await?;
     assert_eq!(api.next(&waiting).await?.text(), "next");
     Ok(())
 }

@@ -36,7 +36,7 @@ async fn malformed_json_is_refused() -> Result<()> {
         }
     }
     api.call_refused(10025, "STREAM.CREATE.t", &json!([])).await?;
-    assert_eq!(api.stored("s.a", "x").await?, 1);
+    assert_eq!(api.publish_stored("s.a", "x").await?, 1);
     Ok(())
 }
 
@@ -185,7 +185,7 @@ async fn bad_input_does_not_affect_other_clients() -> Result<()> {
         bad.round_trip().await
     });
     for number in 1..=200 {
-        assert_eq!(good.stored("s.a", "x").await?, number);
+        assert_eq!(good.publish_stored("s.a", "x").await?, number);
     }
     flood.await??;
     let mut rejected = Api::open(&server).await?;
@@ -195,7 +195,7 @@ async fn bad_input_does_not_affect_other_clients() -> Result<()> {
         rejected.round_trip().await.is_err(),
         "an oversized message passed"
     );
-    assert_eq!(good.stored("s.a", "x").await?, 201);
+    assert_eq!(good.publish_stored("s.a", "x").await?, 201);
     Ok(())
 }
 
@@ -211,7 +211,7 @@ async fn a_partial_publish_is_not_stored_on_disconnect() -> Result<()> {
     api.until_state("s", |state| state["messages"] == 1).await?;
     drop(leaving);
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(api.stored("s.a", "x").await?, 2);
+    assert_eq!(api.publish_stored("s.a", "x").await?, 2);
     Ok(())
 }
 

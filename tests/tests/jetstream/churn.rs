@@ -17,7 +17,7 @@ const MILLISECOND: u64 = 1_000_000;
 
 /// Number of durable consumers, each with its own subjects and its own pulling clients.
 const CONSUMERS: u64 = 3;
-const CLIENTS: u64 = 6;
+const CLIENTS_PER_CONSUMER: u64 = 6;
 const MESSAGES: u64 = 2000;
 
 /// Number of clients that create consumers and delete them with pull requests pending.
@@ -33,7 +33,7 @@ enum PullOutcome {
 /// Sends the subscription and the pull request in one write, then receives and acknowledges messages until the request ends.
 async fn pull(api: &mut Api, consumer: &str, request: Value, inbox: &str) -> Result<(Vec<u64>, PullOutcome)> {
     let sid = send_pull(api, consumer, &request, inbox).await?;
-    collect(api, &sid, &request).await
+    receive_until_pull_ends(api, &sid, &request).await
 }
 
 async fn send_pull(api: &mut Api, consumer: &str, request: &Value, inbox: &str) -> Result<String> {
@@ -51,7 +51,11 @@ async fn send_pull(api: &mut Api, consumer: &str, request: &Value, inbox: &str) 
     Ok(sid)
 }
 
-async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>, PullOutcome)> {
+async fn receive_until_pull_ends(
+    api: &mut Api,
+    sid: &str,
+    request: &Value,
+) -> Result<(Vec<u64>, PullOutcome)> {
     let batch = request["batch"].as_u64().unwrap_or(1);
     let mut sequences = Vec::new();
     let end = loop {
@@ -64,7 +68,7 @@ async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>,
             .with_context(|| format!("{request} has no end after {sequences:?}"))?;
         match message.status() {
             None => {
-                sequences.push(message.delivery(3)?);
+                sequences.push(message.ack_subject_field(3)?);
                 api.send(&message.reply, "+ACK").await?;
             }
             Some(100) => {}
@@ -89,27 +93,31 @@ fn random_request(random: &mut Random) -> Value {
 }
 
 /// State shared by all tasks of the test.
-struct Churn {
+struct ChurnTest {
     server: Server,
     /// Number of messages received across all consumers.
     received: AtomicU64,
     finished: AtomicBool,
 }
 
-impl Churn {
+impl ChurnTest {
     fn is_finished(&self) -> bool {
         self.finished.load(Ordering::Relaxed)
     }
 
     /// Pulls from a durable consumer until the test ends. Returns the consumer's number and the sequences that this client
     /// received.
-    async fn client(self: Arc<Self>, consumer: u64, client: u64) -> Result<(u64, Vec<u64>)> {
-        let mut random = Random::new(consumer * 100 + client);
+    async fn run_pull_client(
+        self: Arc<Self>,
+        consumer: u64,
+        run_pull_client: u64,
+    ) -> Result<(u64, Vec<u64>)> {
+        let mut random = Random::new(consumer * 100 + run_pull_client);
         let mut api = Api::open(&self.server).await?;
         let (mut client_sequences, mut number) = (Vec::new(), 0);
         while !self.is_finished() {
             number += 1;
-            let inbox = format!("1{consumer}{client}0{number}");
+            let inbox = format!("1{consumer}{run_pull_client}0{number}");
             let (sequences, _) = pull(
                 &mut api,
                 &format!("c{consumer}"),
@@ -126,21 +134,33 @@ impl Churn {
     }
 
     /// Repeatedly creates a consumer, sends it pull requests, and deletes it while they are pending.
-    async fn churner(self: Arc<Self>, churner: u64) -> Result<()> {
-        let mut random = Random::new(1000 + churner);
+    async fn run_consumer_churn(self: Arc<Self>, run_consumer_churn: u64) -> Result<()> {
+        let mut random = Random::new(1000 + run_consumer_churn);
         let mut api = Api::open(&self.server).await?;
         let mut number = 0;
         while !self.is_finished() {
             number += 1;
             // Pick from two names, so that consumers are recreated under the name of a deleted one.
-            let name = format!("e{churner}{}", random.within(0..2));
+            let name = format!("e{run_consumer_churn}{}", random.within(0..2));
             let config = json!({"ack_policy": "explicit", "filter_subject": "s.nobody"});
             let create = format!("CONSUMER.CREATE.s.{name}");
             api.call_ok(&create, &consumer_config("s", &name, config)).await?;
             let request = json!({"batch": 3, "expires": 30_000 * MILLISECOND});
-            let waiting = send_pull(&mut api, &name, &request, &format!("2{churner}0{number}")).await?;
+            let waiting = send_pull(
+                &mut api,
+                &name,
+                &request,
+                &format!("2{run_consumer_churn}0{number}"),
+            )
+            .await?;
             let other = random_request(&mut random);
-            let second = send_pull(&mut api, &name, &other, &format!("3{churner}0{number}")).await?;
+            let second = send_pull(
+                &mut api,
+                &name,
+                &other,
+                &format!("3{run_consumer_churn}0{number}"),
+            )
+            .await?;
             if random.chance(50) {
                 let info = api.consumer_info("s", &name).await?;
                 ensure!(
@@ -151,11 +171,17 @@ impl Churn {
             api.call_ok(&format!("CONSUMER.DELETE.s.{name}"), &Value::Null)
                 .await?;
             // This request races with the removal of the consumer, and must terminate either way.
-            let late = send_pull(&mut api, &name, &other, &format!("4{churner}0{number}")).await?;
-            let (none, end) = collect(&mut api, &waiting, &request).await?;
+            let late = send_pull(
+                &mut api,
+                &name,
+                &other,
+                &format!("4{run_consumer_churn}0{number}"),
+            )
+            .await?;
+            let (none, end) = receive_until_pull_ends(&mut api, &waiting, &request).await?;
             ensure!(none.is_empty() && end == PullOutcome::Status(409), "{end:?}");
             for sid in [second, late] {
-                match collect(&mut api, &sid, &other).await? {
+                match receive_until_pull_ends(&mut api, &sid, &other).await? {
                     (none, PullOutcome::Status(_)) if none.is_empty() => {}
                     unexpected => bail!("{other} ended with {unexpected:?}"),
                 }
@@ -164,13 +190,13 @@ impl Churn {
         Ok(())
     }
 
-    async fn publisher(self: Arc<Self>) -> Result<()> {
+    async fn run_publisher(self: Arc<Self>) -> Result<()> {
         let mut api = Api::open(&self.server).await?;
         for number in 0..MESSAGES {
             for consumer in 0..CONSUMERS {
                 let subject = format!("s.{consumer}.{}", number % 7);
                 match number % 50 {
-                    0 => drop(api.stored(&subject, "now").await?),
+                    0 => drop(api.publish_stored(&subject, "now").await?),
                     _ => api.send(&subject, "soon").await?,
                 }
             }
@@ -203,20 +229,20 @@ async fn every_request_ends_and_every_message_arrives() -> Result<()> {
         });
         api.consumer("s", &format!("c{consumer}"), config).await?;
     }
-    let churn = Arc::new(Churn {
+    let churn = Arc::new(ChurnTest {
         server,
         received: AtomicU64::new(0),
         finished: AtomicBool::new(false),
     });
     let mut others = JoinSet::new();
     let mut clients = JoinSet::new();
-    others.spawn(Arc::clone(&churn).publisher());
+    others.spawn(Arc::clone(&churn).run_publisher());
     for churner in 0..CHURNERS {
-        others.spawn(Arc::clone(&churn).churner(churner));
+        others.spawn(Arc::clone(&churn).run_consumer_churn(churner));
     }
     for consumer in 0..CONSUMERS {
-        for client in 0..CLIENTS {
-            clients.spawn(Arc::clone(&churn).client(consumer, client));
+        for client in 0..CLIENTS_PER_CONSUMER {
+            clients.spawn(Arc::clone(&churn).run_pull_client(consumer, client));
         }
     }
     let mut arrived: Vec<BTreeSet<u64>> = vec![BTreeSet::new(); CONSUMERS as usize];
@@ -262,7 +288,7 @@ async fn pull_requests_end_when_racing_with_stream_deletion() -> Result<()> {
         }
         other.await_response(&deleted).await?;
         for sid in sids {
-            let (none, end) = collect(&mut api, &sid, &request).await?;
+            let (none, end) = receive_until_pull_ends(&mut api, &sid, &request).await?;
             ensure!(
                 none.is_empty() && matches!(end, PullOutcome::Status(409 | 503)),
                 "{end:?}"

@@ -12,7 +12,7 @@ async fn a_direct_get_batch_returns_many_and_large_messages() -> Result<()> {
     api.fill("s.a", 2000).await?;
     let large = "x".repeat(200_000);
     for _ in 0..20 {
-        api.stored("s.b", &large).await?;
+        api.publish_stored("s.b", &large).await?;
     }
     for get in [
         json!({"seq": 1, "batch": 5000}),

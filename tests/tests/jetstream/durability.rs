@@ -1,7 +1,7 @@
 //! Durability guarantees of publish and consumer acknowledgements across restarts.
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::jetstream::{Api, consumer_config, numbers, start, texts};
+use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, payload_texts, start};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ async fn kill_under_load(server: &mut Server, stream: &str, acknowledged: usize)
 }
 
 /// Reads all payloads of a stream, in order.
-async fn contents(server: &Server, stream: &str) -> Result<Vec<String>> {
+async fn read_payloads(server: &Server, stream: &str) -> Result<Vec<String>> {
     let mut api = Api::open(server).await?;
     let messages = api.state(stream).await?["messages"].as_u64().context("a count")?;
     if messages == 0 {
@@ -43,7 +43,7 @@ async fn contents(server: &Server, stream: &str) -> Result<Vec<String>> {
         "status {status} after {} of {messages}",
         read.len()
     );
-    Ok(texts(&read))
+    Ok(payload_texts(&read))
 }
 
 #[tokio::test]
@@ -59,9 +59,13 @@ async fn a_file_stream_keeps_acknowledged_messages_after_a_crash() -> Result<()>
         ensure!(before >= last, "{last} was acknowledged, {state} is left");
         assert_eq!(state["messages"], before, "{state}");
     }
-    let all = contents(&server, "kept").await?;
+    let all = read_payloads(&server, "kept").await?;
     for round in all.split(|payload| payload == "1").skip(1) {
-        assert_eq!(round, numbers(2..=round.len() as u64 + 1), "order of a producer");
+        assert_eq!(
+            round,
+            numbered_payloads(2..=round.len() as u64 + 1),
+            "order of a producer"
+        );
     }
     Ok(())
 }
@@ -78,7 +82,7 @@ async fn a_memory_stream_is_gone_after_a_restart() -> Result<()> {
     api.call_refused(10059, "STREAM.INFO.memory", &Value::Null)
         .await?;
     api.stream("memory", json!({"storage": "memory"})).await?;
-    assert_eq!(api.stored("memory.a", "x").await?, 1);
+    assert_eq!(api.publish_stored("memory.a", "x").await?, 1);
     Ok(())
 }
 
@@ -90,10 +94,10 @@ async fn an_async_stream_may_lose_its_tail_but_has_no_gaps() -> Result<()> {
         .stream("fast", json!({"persist_mode": "async"}))
         .await?;
     kill_under_load(&mut server, "fast", 500).await?;
-    let read = contents(&server, "fast").await?;
-    assert_eq!(read, numbers(1..=read.len() as u64));
+    let read = read_payloads(&server, "fast").await?;
+    assert_eq!(read, numbered_payloads(1..=read.len() as u64));
     let mut api = Api::open(&server).await?;
-    assert_eq!(api.stored("fast.a", "x").await?, read.len() as u64 + 1);
+    assert_eq!(api.publish_stored("fast.a", "x").await?, read.len() as u64 + 1);
     Ok(())
 }
 
@@ -104,7 +108,7 @@ async fn an_async_stream_is_complete_after_a_clean_stop() -> Result<()> {
     api.stream("fast", json!({"persist_mode": "async"})).await?;
     api.fill("fast.a", 300).await?;
     server.restart(Signal::TERM)?;
-    assert_eq!(contents(&server, "fast").await?, numbers(1..=300));
+    assert_eq!(read_payloads(&server, "fast").await?, numbered_payloads(1..=300));
     Ok(())
 }
 
@@ -132,7 +136,7 @@ async fn a_confirmed_ack_survives_a_crash() -> Result<()> {
         .await?;
     let mut sequences = Vec::new();
     for message in &rest {
-        let (seq, deliveries) = (message.delivery(3)?, message.deliveries()?);
+        let (seq, deliveries) = (message.ack_subject_field(3)?, message.delivery_count()?);
         ensure!(
             seq > 10 || deliveries > 1,
             "{seq} was delivered before, but this is delivery {deliveries}"
@@ -158,7 +162,7 @@ async fn updates_purges_and_deletions_survive_a_crash() -> Result<()> {
     let update = json!({"name": "s", "subjects": ["s.>", "t"], "max_msgs": 50, "metadata": {"a": "c"}});
     api.call_ok("STREAM.UPDATE.s", &update).await?;
     api.stream("deleted", json!({})).await?;
-    api.stored("deleted.a", "x").await?;
+    api.publish_stored("deleted.a", "x").await?;
     api.call_ok("STREAM.DELETE.deleted", &Value::Null).await?;
     let before = api
         .call_ok("STREAM.INFO.s", &json!({"deleted_details": true}))
@@ -174,7 +178,7 @@ async fn updates_purges_and_deletions_survive_a_crash() -> Result<()> {
     assert_eq!(after["state"]["messages"], 10);
     api.call_refused(10059, "STREAM.INFO.deleted", &Value::Null)
         .await?;
-    assert_eq!(api.stored("t", "x").await?, 21);
+    assert_eq!(api.publish_stored("t", "x").await?, 21);
     Ok(())
 }
 

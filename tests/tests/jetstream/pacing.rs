@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::jetstream::{Api, numbers, start, texts};
+use mainstem_tests::jetstream::{Api, numbered_payloads, payload_texts, start};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
@@ -34,12 +34,12 @@ async fn a_rate_limit_throttles_delivery() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for _ in 0..COUNT {
-        api.stored("s.a", [b'x'; BYTES]).await?;
+        api.publish_stored("s.a", [b'x'; BYTES]).await?;
     }
     let started = Instant::now();
     let sid = create_push_consumer(&mut api, json!({"rate_limit_bps": BITS_PER_SECOND})).await?;
     for seq in 1..=COUNT as u64 {
-        assert_eq!(api.next(&sid).await?.delivery(3)?, seq);
+        assert_eq!(api.next(&sid).await?.ack_subject_field(3)?, seq);
     }
     // The first one or two messages are not delayed.
     let elapsed = started.elapsed();
@@ -55,17 +55,17 @@ async fn replay_policy_original_keeps_the_publish_intervals() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
-    for number in numbers(1..=4) {
-        api.stored("s.a", number).await?;
+    for number in numbered_payloads(1..=4) {
+        api.publish_stored("s.a", number).await?;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let started = Instant::now();
     let sid = create_push_consumer(&mut api, json!({"replay_policy": "original"})).await?;
     let mut times = Vec::new();
-    for expected in numbers(1..=4) {
+    for expected in numbered_payloads(1..=4) {
         let message = api.next(&sid).await?;
         assert_eq!(message.text(), expected);
-        times.push(message.delivery(5)?);
+        times.push(message.ack_subject_field(5)?);
     }
     let published = Duration::from_nanos(times[3] - times[0]);
     let elapsed = started.elapsed();
@@ -74,7 +74,7 @@ async fn replay_policy_original_keeps_the_publish_intervals() -> Result<()> {
         "what was published within {published:?} came within {elapsed:?}"
     );
     // Once the consumer has caught up, a new message is delivered despite the long gap since the previous publish.
-    api.stored("s.a", "5").await?;
+    api.publish_stored("s.a", "5").await?;
     assert_eq!(api.next(&sid).await?.text(), "5");
 
     let config = json!({"ack_policy": "explicit", "replay_policy": "original"});
@@ -83,7 +83,7 @@ async fn replay_policy_original_keeps_the_publish_intervals() -> Result<()> {
     let (messages, _) = api
         .fetch("s", "pull", json!({"batch": 4, "expires": 20 * SECOND}))
         .await?;
-    assert_eq!(texts(&messages), numbers(1..=4));
+    assert_eq!(payload_texts(&messages), numbered_payloads(1..=4));
     ensure!(started.elapsed() >= published, "pulled faster than published");
     Ok(())
 }
@@ -104,7 +104,7 @@ async fn idle_heartbeats_are_sent_before_and_after_the_first_delivery() -> Resul
         ensure!(is_heartbeat(&heartbeat), "{heartbeat:?}");
         assert_eq!(last_sequences(&heartbeat), both("0"));
     }
-    api.stored("s.a", "1").await?;
+    api.publish_stored("s.a", "1").await?;
     let mut message = api.next(&sid).await?;
     while is_heartbeat(&message) {
         message = api.next(&sid).await?;
@@ -118,7 +118,7 @@ async fn idle_heartbeats_are_sent_before_and_after_the_first_delivery() -> Resul
     // Delivery and heartbeats resume after an unsubscribe and a new subscription.
     api.unsubscribe(&sid).await?;
     api.round_trip().await?;
-    api.stored("s.a", "2").await?;
+    api.publish_stored("s.a", "2").await?;
     let new_sid = api.subscribe("d").await?;
     let mut message = api.next(&new_sid).await?;
     while is_heartbeat(&message) {
@@ -166,7 +166,7 @@ async fn a_stalled_consumer_reports_its_flow_control_subject_in_heartbeats() -> 
         match message.status() {
             None => {
                 received += 1;
-                assert_eq!(message.delivery(3)?, received);
+                assert_eq!(message.ack_subject_field(3)?, received);
             }
             Some(_) if !is_heartbeat(&message) => api.send(&message.reply, "").await?,
             Some(_) => {}

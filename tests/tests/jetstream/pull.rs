@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::jetstream::{Api, consumer_config, numbers, start, texts};
+use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, payload_texts, start};
 use mainstem_tests::watch;
 use mainstem_tests::wire::WAIT_TIMEOUT;
 use serde_json::json;
@@ -21,10 +21,10 @@ async fn pull_requests_honor_batch_no_wait_and_expires() -> Result<()> {
     assert_eq!((none.len(), status), (0, 404));
     api.fill("s.a", 5).await?;
     let (some, status) = api.fetch("s", "c", json!({"batch": 3})).await?;
-    assert_eq!((texts(&some), status), (numbers(1..=3), 200));
+    assert_eq!((payload_texts(&some), status), (numbered_payloads(1..=3), 200));
     let (rest, status) = api.fetch("s", "c", json!({"batch": 9, "no_wait": true})).await?;
     ensure!(
-        texts(&rest) == numbers(4..=5) && (status == 404 || status == 408),
+        payload_texts(&rest) == numbered_payloads(4..=5) && (status == 404 || status == 408),
         "{status}: {rest:?}"
     );
     let (none, status) = api
@@ -69,7 +69,7 @@ async fn a_request_can_be_bounded_in_bytes() -> Result<()> {
     api.stream("s", json!({})).await?;
     api.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
     for _ in 0..4 {
-        api.stored("s.a", [b'x'; 400]).await?;
+        api.publish_stored("s.a", [b'x'; 400]).await?;
     }
     let request = json!({"batch": 10, "max_bytes": 1200, "expires": 2 * SECOND});
     let (messages, status) = api.fetch("s", "c", request).await?;
@@ -96,7 +96,7 @@ async fn a_waiting_pull_receives_heartbeats() -> Result<()> {
             (Some(100), "Idle Heartbeat")
         );
     }
-    api.stored("s.a", "x").await?;
+    api.publish_stored("s.a", "x").await?;
     let mut message = api.next(&sid).await?;
     while message.status() == Some(100) {
         message = api.next(&sid).await?;
@@ -133,7 +133,7 @@ async fn invalid_pull_requests_get_an_error_status() -> Result<()> {
         .fetch("s", "c", json!({"batch": 1, "expires": SECOND}))
         .await?;
     assert_eq!(status, 409, "one too many waits");
-    api.stored("s.a", "x").await?;
+    api.publish_stored("s.a", "x").await?;
     assert_eq!(api.next(&first).await?.text(), "x");
     let no_responders = api
         .request("$JS.API.CONSUMER.MSG.NEXT.s.missing", &[], b"")
@@ -179,7 +179,7 @@ async fn waiting_pulls_share_new_messages() -> Result<()> {
     let mut received = Vec::new();
     for (other, sid) in &mut others {
         for _ in 0..25 {
-            received.push(other.next(sid).await?.delivery(3)?);
+            received.push(other.next(sid).await?.ack_subject_field(3)?);
         }
     }
     received.sort_unstable();
@@ -206,9 +206,12 @@ async fn a_disconnected_requester_gets_no_deliveries() -> Result<()> {
         .await?;
     let mut deliveries = Vec::new();
     for message in &messages {
-        deliveries.push(message.deliveries()?);
+        deliveries.push(message.delivery_count()?);
     }
-    assert_eq!((texts(&messages), deliveries), (numbers(1..=3), vec![1, 1, 1]));
+    assert_eq!(
+        (payload_texts(&messages), deliveries),
+        (numbered_payloads(1..=3), vec![1, 1, 1])
+    );
     Ok(())
 }
 
@@ -251,8 +254,12 @@ async fn num_pending_is_exact_for_every_filter() -> Result<()> {
             .await?;
         let mut before = 0;
         for (index, message) in messages.iter().enumerate() {
-            assert_eq!(message.delivery(6)?, expected - 1 - index as u64, "{filter}");
-            let seq = message.delivery(3)?;
+            assert_eq!(
+                message.ack_subject_field(6)?,
+                expected - 1 - index as u64,
+                "{filter}"
+            );
+            let seq = message.ack_subject_field(3)?;
             ensure!(seq > before, "{filter}: {seq} after {before}");
             before = seq;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::jetstream::{Api, consumer_config, numbers, start};
+use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, start};
 use mainstem_tests::wire::{Message, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
@@ -42,14 +42,14 @@ async fn delivery_waits_for_a_subscriber() -> Result<()> {
     );
     ensure!(info["push_bound"].as_bool() != Some(true), "{info}");
     let sid = api.subscribe("d").await?;
-    for expected in numbers(1..=3) {
+    for expected in numbered_payloads(1..=3) {
         let message = api.next(&sid).await?;
         assert_eq!((message.text(), message.subject.as_str()), (expected, "s.a"));
     }
     assert_eq!(api.consumer_info("s", "c").await?["push_bound"], true);
     api.unsubscribe(&sid).await?;
     api.round_trip().await?;
-    api.stored("s.a", "4").await?;
+    api.publish_stored("s.a", "4").await?;
     let new_sid = api.subscribe("d").await?;
     assert_eq!(api.next(&new_sid).await?.text(), "4");
     Ok(())
@@ -75,7 +75,7 @@ async fn a_deliver_group_shares_messages_among_its_members() -> Result<()> {
     while received.len() < 90 && Instant::now() < deadline {
         for (member, share) in members.iter_mut().zip(&mut shares) {
             while let Some(message) = member.next_within("900", Duration::from_millis(500)).await? {
-                received.push(message.delivery(3)?);
+                received.push(message.ack_subject_field(3)?);
                 *share += 1;
             }
         }
@@ -95,7 +95,7 @@ async fn an_idle_consumer_sends_heartbeats() -> Result<()> {
     let sid = api.subscribe("d").await?;
     let config = json!({"deliver_subject": "d", "ack_policy": "none", "idle_heartbeat": SECOND / 4});
     api.consumer("s", "c", config).await?;
-    for expected in numbers(1..=2) {
+    for expected in numbered_payloads(1..=2) {
         assert_eq!(next_message(&mut api, &sid).await?.text(), expected);
     }
     let heartbeat = api.next(&sid).await?;
@@ -140,7 +140,7 @@ async fn flow_control_pauses_delivery_until_the_client_replies() -> Result<()> {
     while received < COUNT {
         let message = next_message(&mut api, &sid).await?;
         received += 1;
-        assert_eq!(message.delivery(3)?, received);
+        assert_eq!(message.ack_subject_field(3)?, received);
     }
     Ok(())
 }
@@ -151,11 +151,11 @@ async fn deliver_policy_selects_the_start_sequence() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for subject in ["s.a", "s.b", "s.a"] {
-        api.stored(subject, "old").await?;
+        api.publish_stored(subject, "old").await?;
     }
     let third = api.call_ok("STREAM.MSG.GET.s", &json!({"seq": 3})).await?;
     let time = third["message"]["time"].as_str().context("a time")?.to_owned();
-    api.stored("s.b", "old").await?;
+    api.publish_stored("s.b", "old").await?;
     let policies = [
         (json!({}), vec![1, 2, 3, 4, 5]),
         (json!({"deliver_policy": "all"}), vec![1, 2, 3, 4, 5]),
@@ -187,11 +187,11 @@ async fn deliver_policy_selects_the_start_sequence() -> Result<()> {
         api.consumer("s", &name, config.clone()).await?;
         expected.insert(sid, (config, sequences));
     }
-    api.stored("s.b", "new").await?;
+    api.publish_stored("s.b", "new").await?;
     for (sid, (config, sequences)) in expected {
         for seq in sequences {
             let message = api.next(&sid).await.with_context(|| format!("{config}, {seq}"))?;
-            assert_eq!(message.delivery(3)?, seq, "{config}");
+            assert_eq!(message.ack_subject_field(3)?, seq, "{config}");
         }
         ensure!(
             api.next_within(&sid, Duration::from_millis(50)).await?.is_none(),

@@ -1,7 +1,7 @@
 //! Work queue and interest retention.
 
 use anyhow::Result;
-use mainstem_tests::jetstream::{Api, consumer_config, numbers, start};
+use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, start};
 use serde_json::json;
 
 #[tokio::test]
@@ -12,7 +12,7 @@ async fn a_work_queue_removes_acknowledged_messages() -> Result<()> {
     api.fill("q.a", 10).await?;
     api.consumer("q", "worker", json!({"ack_policy": "explicit"}))
         .await?;
-    assert_eq!(api.consume("q", "worker", 4).await?, numbers(1..=4));
+    assert_eq!(api.consume("q", "worker", 4).await?, numbered_payloads(1..=4));
     let state = api.until_state("q", |state| state["messages"] == 6).await?;
     assert_eq!(state["first_seq"], 5);
     let (messages, _) = api.fetch("q", "worker", json!({"batch": 2})).await?;
@@ -60,8 +60,8 @@ async fn consumers_of_a_work_queue_do_not_overlap() -> Result<()> {
         .await?;
     let all = consumer_config("q", "d", json!({"ack_policy": "explicit"}));
     api.call_refused(10099, "CONSUMER.CREATE.q.d", &all).await?;
-    api.stored("q.a", "1").await?;
-    api.stored("q.b", "2").await?;
+    api.publish_stored("q.a", "1").await?;
+    api.publish_stored("q.b", "2").await?;
     assert_eq!(api.consume("q", "b", 1).await?, ["2"]);
     assert_eq!(api.consume("q", "a", 1).await?, ["1"]);
     api.until_state("q", |state| state["messages"] == 0).await?;
@@ -73,7 +73,7 @@ async fn an_interest_stream_keeps_messages_until_every_consumer_acks() -> Result
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("i", json!({"retention": "interest"})).await?;
-    api.stored("i.a", "nobody wants it").await?;
+    api.publish_stored("i.a", "nobody wants it").await?;
     assert_eq!(api.state("i").await?["messages"], 0);
     api.consumer("i", "one", json!({"ack_policy": "explicit"}))
         .await?;
@@ -85,7 +85,7 @@ async fn an_interest_stream_keeps_messages_until_every_consumer_acks() -> Result
     .await?;
     api.fill("i.a", 2).await?;
     api.fill("i.b", 1).await?;
-    api.stored("i.b", "4").await?;
+    api.publish_stored("i.b", "4").await?;
     assert_eq!(api.state("i").await?["messages"], 4);
     assert_eq!(api.consume("i", "one", 3).await?, ["1", "2", "1"]);
     let state = api.until_state("i", |state| state["messages"] == 3).await?;
@@ -125,7 +125,7 @@ async fn limits_hold_for_a_work_queue_too() -> Result<()> {
     api.consumer("q", "worker", json!({"ack_policy": "explicit"}))
         .await?;
     api.fill("q.a", 5).await?;
-    assert_eq!(api.consume("q", "worker", 3).await?, numbers(3..=5));
+    assert_eq!(api.consume("q", "worker", 3).await?, numbered_payloads(3..=5));
     api.until_state("q", |state| state["messages"] == 0).await?;
     Ok(())
 }

@@ -16,7 +16,7 @@ fn count_and_range(state: &Value) -> (u64, u64, u64) {
 }
 
 /// Publishes a message that must be refused, and returns the error code and description.
-async fn refusal(api: &mut Api, subject: &str, payload: &[u8]) -> Result<(u64, String)> {
+async fn expect_refusal(api: &mut Api, subject: &str, payload: &[u8]) -> Result<(u64, String)> {
     let ack = api.put(subject, &[], payload).await?;
     let error = &ack["error"];
     ensure!(!error.is_null(), "{subject} was stored: {ack}");
@@ -69,14 +69,14 @@ async fn discard_new_refuses_publishes_to_a_full_stream() -> Result<()> {
             ensure!(stored < 10, "{name} has no limit");
         }
         assert_eq!(
-            refusal(&mut api, &subject, b"1").await?,
+            expect_refusal(&mut api, &subject, b"1").await?,
             (STORE_FAILED, text.to_owned())
         );
         assert_eq!(count_and_range(&api.state(name).await?), (stored, 1, stored));
         api.call_ok(&format!("STREAM.MSG.DELETE.{name}"), &json!({"seq": 1}))
             .await?;
         assert_eq!(
-            api.stored(&subject, "1").await?,
+            api.publish_stored(&subject, "1").await?,
             stored + 1,
             "{name}: after a delete"
         );
@@ -90,7 +90,7 @@ async fn max_msgs_per_subject_is_enforced() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("old", json!({"max_msgs_per_subject": 2})).await?;
     for subject in ["old.a", "old.b", "old.a", "old.a", "old.c", "old.a"] {
-        api.stored(subject, "x").await?;
+        api.publish_stored(subject, "x").await?;
     }
     let info = api
         .call_ok(
@@ -108,13 +108,13 @@ async fn max_msgs_per_subject_is_enforced() -> Result<()> {
     let config =
         json!({"max_msgs_per_subject": 1, "discard": "new", "discard_new_per_subject": true, "max_msgs": 9});
     api.stream("new", config).await?;
-    api.stored("new.a", "x").await?;
-    let (code, text) = refusal(&mut api, "new.a", b"y").await?;
+    api.publish_stored("new.a", "x").await?;
+    let (code, text) = expect_refusal(&mut api, "new.a", b"y").await?;
     assert_eq!(
         (code, text.as_str()),
         (STORE_FAILED, "maximum messages per subject exceeded")
     );
-    assert_eq!(api.stored("new.b", "x").await?, 2);
+    assert_eq!(api.publish_stored("new.b", "x").await?, 2);
     Ok(())
 }
 
@@ -132,7 +132,7 @@ async fn old_messages_expire() -> Result<()> {
         assert_eq!(count_and_range(&api.state(storage).await?), (5, 1, 5));
         let state = api.until_state(storage, |state| state["messages"] == 0).await?;
         assert_eq!(count_and_range(&state), (0, 6, 5));
-        assert_eq!(api.stored(&format!("{storage}.a"), "x").await?, 6);
+        assert_eq!(api.publish_stored(&format!("{storage}.a"), "x").await?, 6);
     }
     Ok(())
 }
@@ -142,8 +142,8 @@ async fn max_msg_size_is_enforced() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"max_msg_size": 10})).await?;
-    api.stored("s.a", "0123456789").await?;
-    assert_eq!(refusal(&mut api, "s.a", b"0123456789a").await?.0, 10054);
+    api.publish_stored("s.a", "0123456789").await?;
+    assert_eq!(expect_refusal(&mut api, "s.a", b"0123456789a").await?.0, 10054);
     assert_eq!(count_and_range(&api.state("s").await?), (1, 1, 1));
     Ok(())
 }
@@ -170,7 +170,7 @@ async fn nats_expected_headers_are_enforced() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     api.put("s.a", &[("Nats-Msg-Id", "one")], "x").await?;
-    api.stored("s.b", "x").await?;
+    api.publish_stored("s.b", "x").await?;
     let refused = [
         ("Nats-Expected-Stream", "other", 10060),
         ("Nats-Expected-Last-Sequence", "1", 10071),
@@ -223,8 +223,8 @@ async fn a_purge_honors_filter_seq_and_keep() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for _ in 0..5 {
-        api.stored("s.a", "x").await?;
-        api.stored("s.b", "x").await?;
+        api.publish_stored("s.a", "x").await?;
+        api.publish_stored("s.b", "x").await?;
     }
     let steps = [
         (json!({"filter": "s.a", "keep": 4}), 1, (9, 2, 10)),
@@ -249,7 +249,7 @@ async fn a_stream_can_deny_deletes_and_purges() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"deny_delete": true, "deny_purge": true}))
         .await?;
-    api.stored("s.a", "x").await?;
+    api.publish_stored("s.a", "x").await?;
     api.call_refused(10057, "STREAM.MSG.DELETE.s", &json!({"seq": 1}))
         .await?;
     api.call_refused(10110, "STREAM.PURGE.s", &Value::Null).await?;
@@ -272,7 +272,7 @@ async fn an_update_changes_limits_at_once() -> Result<()> {
     let info = api.call_ok("STREAM.UPDATE.s", &changed).await?;
     assert_eq!(info["config"]["metadata"]["owner"], "b");
     assert_eq!(count_and_range(&api.state("s").await?), (4, 7, 10));
-    assert_eq!(api.stored("t", "x").await?, 11);
+    assert_eq!(api.publish_stored("t", "x").await?, 11);
     let memory = update(json!({"subjects": ["s.>"], "storage": "memory"}));
     api.call_refused(10052, "STREAM.UPDATE.s", &memory).await?;
     api.call_ok("STREAM.UPDATE.s", &update(json!({"subjects": ["s.>"]})))
@@ -305,8 +305,8 @@ async fn live_subscribers_receive_both_stored_and_refused_messages() -> Result<(
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"max_msgs": 1, "discard": "new"})).await?;
     let live = api.subscribe("s.*").await?;
-    api.stored("s.a", "taken").await?;
-    refusal(&mut api, "s.b", b"refused").await?;
+    api.publish_stored("s.a", "taken").await?;
+    expect_refusal(&mut api, "s.b", b"refused").await?;
     let mut payloads = Vec::new();
     for _ in 0..2 {
         payloads.push(api.next(&live).await?.text());

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::{request, retry};
 
-async fn next(api: &mut Api, sid: &str) -> Result<Value> {
+async fn next_advisory(api: &mut Api, sid: &str) -> Result<Value> {
     Ok(serde_json::from_slice(&api.next(sid).await?.payload)?)
 }
 
@@ -32,7 +32,7 @@ async fn a_stream_can_keep_the_audit_trail() -> Result<()> {
     api.call_ok("STREAM.MSG.GET.audit", &json!({"seq": 1})).await?;
     api.call("STREAM.INFO.$MQTT_sess", &json!({"subjects_filter": ">"}))
         .await?;
-    let audit = next(&mut api, &audits).await?;
+    let audit = next_advisory(&mut api, &audits).await?;
     ensure!(
         audit["subject"] == "$JS.API.STREAM.INFO.$MQTT_sess" && audit["response"] == "",
         "{audit}"
@@ -64,8 +64,8 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
         let (stream, consumer) = retry("an election is announced", async || {
             api.call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
             Ok((
-                next(&mut system, &stream).await?,
-                next(&mut api, &consumer).await?,
+                next_advisory(&mut system, &stream).await?,
+                next_advisory(&mut api, &consumer).await?,
             ))
         })
         .await?;
@@ -79,7 +79,7 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
         );
         retry("a metadata election is announced", async || {
             system.call_ok("META.LEADER.STEPDOWN", &Value::Null).await?;
-            next(&mut system, &domain).await
+            next_advisory(&mut system, &domain).await
         })
         .await?;
 
@@ -89,7 +89,7 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
         for kind in ["stream", "consumer"] {
             let kind = format!("io.nats.jetstream.advisory.v1.{kind}_quorum_lost");
             operator::until(&kind, async || {
-                Ok((next(&mut api, &lost).await?["type"] == kind).then_some(()))
+                Ok((next_advisory(&mut api, &lost).await?["type"] == kind).then_some(()))
             })
             .await?;
         }
@@ -106,7 +106,7 @@ async fn the_removal_of_a_node_is_announced() -> Result<()> {
         let added = cluster.add()?;
         cluster.await_node(added).await?;
         request(&mut system, "SERVER.REMOVE", &json!({"peer": "n3"})).await?;
-        ensure!(next(&mut system, &removed).await?["server"] == "n3");
+        ensure!(next_advisory(&mut system, &removed).await?["server"] == "n3");
         Ok(())
     })
     .await

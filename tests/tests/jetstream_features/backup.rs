@@ -11,7 +11,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
 
-use crate::sources::{await_info, configure};
+use crate::sources::{await_info, configure_stream};
 use crate::support::{self, Disruption};
 
 const ACCOUNTS: &str = r#"accounts {
@@ -32,7 +32,7 @@ fn run(command: &mut Command) -> Result<String> {
     Ok(text)
 }
 
-fn mainstem(server: &Server, user: &str, verb: &str, file: &Path) -> Result<String> {
+fn run_mainstem(server: &Server, user: &str, verb: &str, file: &Path) -> Result<String> {
     let url = format!("--server=nats://{user}:{user}@{}", server.nats_address()?);
     run(Command::new(binaries::broker()?)
         .args([verb, &url, "--timeout=60s"])
@@ -54,7 +54,7 @@ async fn login(server: &Server, user: &str) -> Result<Api> {
 }
 
 /// Publishes about 600 KiB of incompressible data.
-async fn fill(api: &mut Api) -> Result<()> {
+async fn publish_incompressible(api: &mut Api) -> Result<()> {
     for number in 0..30_u32 {
         let payload: Vec<u8> = (0..5000)
             .flat_map(|at| crc32c::crc32c(&(number * 5000 + at).to_le_bytes()).to_le_bytes())
@@ -73,7 +73,7 @@ async fn fill(api: &mut Api) -> Result<()> {
 
 /// Starts a snapshot of stream `s` with at most one unacknowledged chunk, and returns the ID of the subscription that receives
 /// the chunks.
-async fn snapshot(api: &mut Api, no_consumers: bool) -> Result<String> {
+async fn start_snapshot(api: &mut Api, no_consumers: bool) -> Result<String> {
     let sid = api.subscribe("_INBOX.chunks").await?;
     let request = json!({"deliver_subject": "_INBOX.chunks", "chunk_size": 16384, "window_size": 1, "no_consumers": no_consumers});
     api.call_ok("STREAM.SNAPSHOT.s", &request).await?;
@@ -118,7 +118,7 @@ async fn restore(api: &mut Api, config: Value, archive: &[u8]) -> Result<()> {
     send_chunk(api, &subject, b"").await
 }
 
-async fn contents(api: &mut Api) -> Result<Value> {
+async fn stream_fingerprint(api: &mut Api) -> Result<Value> {
     let info = support::request(api, "STREAM.INFO.s", &json!({"deleted_details": true})).await?;
     let message = support::request(api, "STREAM.MSG.GET.s", &json!({"seq": 20})).await?;
     Ok(json!([
@@ -131,19 +131,19 @@ async fn contents(api: &mut Api) -> Result<Value> {
 #[tokio::test]
 async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut api = support::create(cluster, "s", json!({"subjects": ["s.>"]})).await?;
-        fill(&mut api).await?;
+        let mut api = support::create_replicated_stream(cluster, "s", json!({"subjects": ["s.>"]})).await?;
+        publish_incompressible(&mut api).await?;
         let consumer = consumer_config("s", "c", json!({"durable_name": "c", "ack_policy": "explicit"}));
         support::request(&mut api, "CONSUMER.CREATE.s.c", &consumer).await?;
         api.consume("s", "c", 5).await?;
         for seq in [1, 10, 30] {
             api.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
         }
-        let (before, directory) = (contents(&mut api).await?, tempfile::tempdir()?);
+        let (before, directory) = (stream_fingerprint(&mut api).await?, tempfile::tempdir()?);
         let (url, path) = (
             cluster
                 .urls()?
-                .swap_remove((support::leader(cluster, 0, "s").await? + 1) % 3),
+                .swap_remove((support::find_leader(cluster, 0, "s").await? + 1) % 3),
             directory.path().join("s"),
         );
         run(natscli(&url)?.args(["stream", "backup", "s"]).arg(&path))?;
@@ -151,7 +151,7 @@ async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()
         run(natscli(&url)?.args(["stream", "restore"]).arg(&path))?;
         for disruption in Disruption::ALL {
             api = disruption.apply(cluster, "s").await?;
-            assert_eq!(contents(&mut api).await?, before, "{disruption:?}");
+            assert_eq!(stream_fingerprint(&mut api).await?, before, "{disruption:?}");
         }
         let consumer = support::request(&mut api, "CONSUMER.INFO.s.c", &Value::Null).await?;
         assert_eq!(consumer["ack_floor"]["stream_seq"], 5);
@@ -168,8 +168,8 @@ async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Re
     let advisories = api.subscribe("$JS.EVENT.ADVISORY.STREAM.*.s").await?;
     for storage in ["file", "memory"] {
         api.stream("s", json!({"storage": storage})).await?;
-        fill(api).await?;
-        let (before, sid) = (contents(api).await?, snapshot(api, false).await?);
+        publish_incompressible(api).await?;
+        let (before, sid) = (stream_fingerprint(api).await?, start_snapshot(api, false).await?);
         api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         let (archive, config) = (download(api, &sid).await?, json!({"storage": storage}));
         let mut damaged = archive.clone();
@@ -185,7 +185,7 @@ async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Re
         )?;
         api.call_refused(10059, "STREAM.INFO.s", &Value::Null).await?;
         restore(api, config, &archive).await?;
-        assert_eq!(contents(api).await?, before);
+        assert_eq!(stream_fingerprint(api).await?, before);
         api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         restore(api, json!({"max_msgs_per_subject": 3}), &archive).await?;
         assert_eq!(api.state("s").await?["first_seq"], 28);
@@ -210,9 +210,9 @@ async fn the_consumer_of_a_mirror_does_not_count_in_a_restore() -> Result<()> {
     api.stream("s", config.clone()).await?;
     api.consumer("s", "c", json!({"durable_name": "c", "ack_policy": "explicit"}))
         .await?;
-    configure(api, "CREATE", "m", json!({"mirror": {"name": "s"}})).await?;
+    configure_stream(api, "CREATE", "m", json!({"mirror": {"name": "s"}})).await?;
     await_info(api, "s", "/state/consumer_count", 2).await?;
-    let sid = snapshot(api, false).await?;
+    let sid = start_snapshot(api, false).await?;
     let archive = download(api, &sid).await?;
     api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
     restore(api, config, &archive).await?;
@@ -227,7 +227,7 @@ async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
         &mut login(&server, "mute").await?,
     );
     api.stream("s", json!({})).await?;
-    api.stored("s.a", [0; 8192]).await?;
+    api.publish_stored("s.a", [0; 8192]).await?;
     api.consumer(
         "s",
         "c",
@@ -236,12 +236,12 @@ async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
     .await?;
     let mut archives = Vec::new();
     for (no_consumers, next) in [(true, "s.a"), (false, "s.secret"), (true, "s.a")] {
-        let sid = snapshot(api, no_consumers).await?;
+        let sid = start_snapshot(api, no_consumers).await?;
         archives.push(download(api, &sid).await?);
-        api.stored(next, "x").await?;
+        api.publish_stored(next, "x").await?;
     }
     expect_error(
-        snapshot(&mut login(&server, "blind").await?, true).await,
+        start_snapshot(&mut login(&server, "blind").await?, true).await,
         "Permissions Violation",
     )?;
     publish_denied
@@ -267,7 +267,7 @@ async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
     )?;
     restore(publish_denied, json!({}), &archives[0]).await?;
     expect_error(
-        mainstem(&server, "a", "backup", &server.dir().join("backup")),
+        run_mainstem(&server, "a", "backup", &server.dir().join("backup")),
         "system account",
     )?;
     api.call_refused(10003, "BACKUP.RESTORE", &Value::Null)
@@ -282,14 +282,14 @@ async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> 
     b.stream("s", json!({})).await?;
     b.fill("s.a", 20).await?;
     a.stream("s", json!({})).await?;
-    fill(a).await?;
+    publish_incompressible(a).await?;
     let (file, damaged) = (source.dir().join("backup"), source.dir().join("damaged"));
-    mainstem(&source, "sys", "backup", &file)?;
-    expect_error(mainstem(&source, "sys", "backup", &file), "exists")?;
-    expect_error(mainstem(&source, "sys", "restore", &file), "not empty")?;
+    run_mainstem(&source, "sys", "backup", &file)?;
+    expect_error(run_mainstem(&source, "sys", "backup", &file), "exists")?;
+    expect_error(run_mainstem(&source, "sys", "restore", &file), "not empty")?;
     let archive = std::fs::read(&file)?;
     std::fs::write(&damaged, &archive[..archive.len() - 1])?;
-    expect_error(mainstem(&target, "sys", "restore", &damaged), "damaged")?;
+    expect_error(run_mainstem(&target, "sys", "restore", &damaged), "damaged")?;
 
     upload(
         &mut login(&target, "sys").await?,
@@ -305,19 +305,19 @@ async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> 
         .await?
         .call_refused(10059, "STREAM.INFO.s", &Value::Null)
         .await?;
-    mainstem(&target, "sys", "restore", &file)?;
+    run_mainstem(&target, "sys", "restore", &file)?;
     ensure!(
         send_chunk(stalled, &subject, b"").await.is_err(),
         "a cancelled restore completed"
     );
     target.restart(Signal::KILL)?;
     assert_eq!(
-        contents(&mut login(&target, "a").await?).await?,
-        contents(a).await?
+        stream_fingerprint(&mut login(&target, "a").await?).await?,
+        stream_fingerprint(a).await?
     );
     assert_eq!(
-        contents(&mut login(&target, "b").await?).await?,
-        contents(b).await?
+        stream_fingerprint(&mut login(&target, "b").await?).await?,
+        stream_fingerprint(b).await?
     );
     Ok(())
 }
@@ -336,9 +336,10 @@ async fn compare_all_protocols(source: &[Server], target: &[Server]) -> Result<(
         for node in nodes {
             support::retry("the node is ready", async || {
                 ensure!(
-                    nodes.len() == 1 || watch::json(node, "/raftz")?["$SYS"]["_meta_"]["size"] == nodes.len()
+                    nodes.len() == 1
+                        || watch::get_json(node, "/raftz")?["$SYS"]["_meta_"]["size"] == nodes.len()
                 );
-                watch::text(node, "/healthz")
+                watch::get_text(node, "/healthz")
             })
             .await?;
         }

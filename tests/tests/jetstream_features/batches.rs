@@ -12,7 +12,7 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 const PLUS_ONE: (&str, &str) = ("Nats-Incr", "+1");
 
 /// Sends messages of an atomic batch, without committing it.
-async fn stage(
+async fn stage_atomic_batch(
     api: &mut Api,
     subject: &str,
     id: &str,
@@ -28,7 +28,7 @@ async fn stage(
     Ok(())
 }
 
-async fn commit(api: &mut Api, subject: &str, id: &str, count: u64) -> Result<Value> {
+async fn commit_atomic_batch(api: &mut Api, subject: &str, id: &str, count: u64) -> Result<Value> {
     let headers = [
         ("Nats-Batch-Id", id),
         ("Nats-Batch-Sequence", &(count + 1).to_string()),
@@ -39,7 +39,7 @@ async fn commit(api: &mut Api, subject: &str, id: &str, count: u64) -> Result<Va
 
 /// Sends a fast-ingest batch of `count` messages, in the mode where a sequence gap fails the batch, and returns its final
 /// PubAck.
-async fn ingest(
+async fn send_fast_batch(
     api: &mut Api,
     subject: &str,
     id: &str,
@@ -75,7 +75,7 @@ fn counter_config() -> Value {
     json!({"subjects": ["s.>"], "allow_msg_counter": true, "allow_atomic": true, "allow_batched": true})
 }
 
-async fn total(api: &mut Api, subject: &str) -> Result<String> {
+async fn read_counter(api: &mut Api, subject: &str) -> Result<String> {
     let ack = api.put(subject, &[("Nats-Incr", "0")], "").await?;
     ensure!(ack["val"].is_string(), "{ack}");
     Ok(ack["val"].as_str().unwrap_or_default().to_owned())
@@ -86,14 +86,14 @@ async fn batches_and_counters_survive_disruptions() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let mut config = counter_config();
         config["duplicate_window"] = json!(3_600_000_000_000_u64);
-        let mut api = support::create(cluster, "s", config).await?;
+        let mut api = support::create_replicated_stream(cluster, "s", config).await?;
         let (mut attempt, mut committed) = (0, Vec::new());
         for (round, disruption) in (1_u64..).zip(Disruption::ALL.map(Some).into_iter().chain([None])) {
             let subject = support::retry("the batches are stored", async || {
                 attempt += 1;
                 let (id, subject) = (attempt.to_string(), format!("s.{attempt}"));
                 // The filler makes the batch larger than a normal log entry.
-                stage(
+                stage_atomic_batch(
                     &mut api,
                     &subject,
                     &id,
@@ -102,22 +102,23 @@ async fn batches_and_counters_survive_disruptions() -> Result<()> {
                     b"",
                 )
                 .await?;
-                let ack = commit(&mut api, &subject, &id, 50).await?;
+                let ack = commit_atomic_batch(&mut api, &subject, &id, 50).await?;
                 ensure!(ack["error"].is_null(), "{ack}");
                 assert_eq!(ack["count"], 50);
                 // Each round resends the message IDs of earlier rounds, which must be deduplicated.
                 let headers =
                     |seq: u64| vec![("Nats-Incr", "1".to_owned()), ("Nats-Msg-Id", seq.to_string())];
-                let ack = ingest(&mut api, "s.fast", &id, round * 20, headers).await?;
+                let ack = send_fast_batch(&mut api, "s.fast", &id, round * 20, headers).await?;
                 ensure!(ack["count"] == round * 20, "{ack}");
-                stage(&mut api, "s.open", &format!("open{id}"), 3, &[PLUS_ONE], b"").await?;
+                stage_atomic_batch(&mut api, "s.open", &format!("open{id}"), 3, &[PLUS_ONE], b"").await?;
                 Ok(subject)
             })
             .await?;
             committed.push((subject, 50));
             let others = [("s.fast".to_owned(), round * 20), ("s.open".to_owned(), 0)];
             for (subject, expected) in committed.iter().chain(&others) {
-                let found = support::retry("the total", async || total(&mut api, subject).await).await?;
+                let found =
+                    support::retry("the total", async || read_counter(&mut api, subject).await).await?;
                 assert_eq!(found, expected.to_string(), "{subject} in round {round}");
             }
             if let Some(disruption) = disruption {
@@ -190,7 +191,7 @@ async fn counters_add_up_through_sources() -> Result<()> {
         }
     }
     api.stream("plain", json!({})).await?;
-    api.stored("plain.hits", "not a counter").await?;
+    api.publish_stored("plain.hits", "not a counter").await?;
     let mut config = counter_config();
     config["sources"] = json!(["a", "b", "plain"].map(
         |name| json!({"name": name, "subject_transforms": [{"src": format!("{name}.>"), "dest": "s.>"}]})
@@ -201,7 +202,7 @@ async fn counters_add_up_through_sources() -> Result<()> {
     assert_eq!(api.put("s.hits", &[PLUS_ONE, forged], "").await?["val"], "7");
     api.put("a.hits", &[("Nats-Incr", "-10")], "").await?;
     api.until_state("s", |state| state["messages"] == 4).await?;
-    assert_eq!(total(&mut api, "s.hits").await?, "-3");
+    assert_eq!(read_counter(&mut api, "s.hits").await?, "-3");
     Ok(())
 }
 
@@ -216,7 +217,10 @@ async fn a_fast_batch_stores_nothing_after_a_refused_message() -> Result<()> {
             if seq == 2500 { "other" } else { "s" }.to_owned(),
         )]
     };
-    assert_eq!(ingest(&mut api, "s.a", "id", 3000, headers).await?["count"], 2499);
+    assert_eq!(
+        send_fast_batch(&mut api, "s.a", "id", 3000, headers).await?["count"],
+        2499
+    );
     assert_eq!(api.state("s").await?["messages"], 2499);
     Ok(())
 }
@@ -232,9 +236,9 @@ async fn size_and_account_limits_apply_to_the_whole_batch() -> Result<()> {
         .subscribe("$JS.EVENT.ADVISORY.STREAM.BATCH_ABANDONED.s")
         .await?;
     for (count, code) in [(34, Some(10176)), (5, Some(10002)), (3, None)] {
-        stage(&mut api, "s.a", "id", count, &[], &vec![0; 1_000_000]).await?;
+        stage_atomic_batch(&mut api, "s.a", "id", count, &[], &vec![0; 1_000_000]).await?;
         assert_eq!(
-            commit(&mut api, "s.a", "id", count).await?["error"]["err_code"].as_u64(),
+            commit_atomic_batch(&mut api, "s.a", "id", count).await?["error"]["err_code"].as_u64(),
             code
         );
     }

@@ -12,13 +12,12 @@ use crate::support;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Returns the size of the largest fully written SST file under `path`.
-fn largest_table(path: &Path) -> Result<u64> {
+fn largest_sst_bytes(path: &Path) -> Result<u64> {
     const FOOTER_MAGIC: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
     if path.is_dir() {
-        return path.read_dir()?.try_fold(
-            0,
-            |largest, entry| Ok(largest_table(&entry?.path())?.max(largest)),
-        );
+        return path.read_dir()?.try_fold(0, |largest, entry| {
+            Ok(largest_sst_bytes(&entry?.path())?.max(largest))
+        });
     }
     if path.extension().is_none_or(|extension| extension != "sst") {
         return Ok(0);
@@ -32,7 +31,7 @@ fn largest_table(path: &Path) -> Result<u64> {
 }
 
 /// Fills one segment with JSON lines, checks them after a crash, and returns the size of its file.
-async fn segment_bytes(compression: &str) -> Result<u64> {
+async fn measure_segment_bytes(compression: &str) -> Result<u64> {
     let lines = (0..1000)
         .map(|id| format!(r#"{{"order":{id},"status":"shipped","warehouse":"north","currency":"EUR"}}"#));
     let payload = lines.collect::<Vec<_>>().join("\n");
@@ -41,10 +40,10 @@ async fn segment_bytes(compression: &str) -> Result<u64> {
     api.stream("s", json!({"compression": compression, "allow_direct": true}))
         .await?;
     for _ in 0..SEGMENT_BYTES / payload.len() as u64 + 10 {
-        api.stored("s.a", &payload).await?;
+        api.publish_stored("s.a", &payload).await?;
     }
     let bytes = support::retry("the segment is flushed", async || {
-        Some(largest_table(server.dir())?)
+        Some(largest_sst_bytes(server.dir())?)
             .filter(|bytes| *bytes > SEGMENT_BYTES / 100)
             .context("no segment file")
     })
@@ -63,7 +62,10 @@ async fn segment_bytes(compression: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn compressed_segments_take_less_disk() -> Result<()> {
-    let (plain, compressed) = (segment_bytes("none").await?, segment_bytes("s2").await?);
+    let (plain, compressed) = (
+        measure_segment_bytes("none").await?,
+        measure_segment_bytes("s2").await?,
+    );
     ensure!(
         compressed * 4 < plain,
         "{compressed} bytes compressed, {plain} plain"

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, start, texts};
+use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, payload_texts, start};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
@@ -59,7 +59,9 @@ async fn await_delivery(api: &mut Api, consumer: &str) -> Result<Message> {
 
 async fn check_settings_survive(storage: &str, disruptions: &[Disruption]) -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut api = support::create(cluster, "s", json!({"subjects": ["s.>"], "storage": storage})).await?;
+        let mut api =
+            support::create_replicated_stream(cluster, "s", json!({"subjects": ["s.>"], "storage": storage}))
+                .await?;
         for number in 1..=10 {
             let id = number.to_string();
             retry("a message is stored", async || {
@@ -151,7 +153,7 @@ async fn a_reset_keeps_waiting_pulls_and_releases_skipped_messages() -> Result<(
     let waiting = api.pull("s", "c", json!({})).await?;
     api.call_ok("CONSUMER.RESET.s.c", &json!({"seq": 3})).await?;
     let message = api.next(&waiting).await?;
-    assert_eq!((message.text().as_str(), message.deliveries()?), ("3", 1));
+    assert_eq!((message.text().as_str(), message.delivery_count()?), ("3", 1));
     assert_eq!(api.state("s").await?["messages"], 2);
     api.call_refused(10204, "CONSUMER.RESET.s.c", &json!({"seq": u64::MAX}))
         .await?;
@@ -173,7 +175,10 @@ async fn only_a_client_that_got_a_message_is_pinned() -> Result<()> {
     assert_eq!(api.next(&too_small).await?.status(), Some(409));
     let first = api.next(&active).await?;
     let next = json!({"group": "g", "batch": 2, "id": first.header("Nats-Pin-Id")});
-    assert_eq!(texts(&api.fetch("s", "c", next.clone()).await?.0), ["2", "3"]);
+    assert_eq!(
+        payload_texts(&api.fetch("s", "c", next.clone()).await?.0),
+        ["2", "3"]
+    );
     api.call_ok("CONSUMER.UNPIN.s.c", &json!({"group": "g"})).await?;
     assert_eq!(api.next(&standby).await?.text(), "4");
     assert_eq!(pull(&mut api, "c", next).await?.status(), Some(423));
@@ -186,7 +191,7 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"retention": "workqueue"})).await?;
     for subject in ["s.a", "s.other", "s.a", "s.a"] {
-        api.stored(subject, "x").await?;
+        api.publish_stored(subject, "x").await?;
     }
     let pushed = api.subscribe("d").await?;
     let config = json!({"ack_policy": "flow_control", "deliver_subject": "d", "filter_subject": "s.a", "max_ack_pending": 2});
@@ -195,7 +200,7 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
     while acknowledged < 4 {
         let message = api.next(&pushed).await?;
         if message.status().is_none() {
-            last = message.delivery(3)?;
+            last = message.ack_subject_field(3)?;
         } else if !message.reply.is_empty() {
             acknowledged = last;
             api.send_raw(&encode_publish(

@@ -6,14 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{self, Api, numbers};
+use mainstem_tests::jetstream::{self, Api, numbered_payloads};
 use mainstem_tests::server::{Launch, Server};
 use serde_json::{Value, json};
 
-use crate::sources::{await_info, configure, get_message};
+use crate::sources::{await_info, configure_stream, get_message};
 use crate::support::{self, Disruption};
 
-fn origin() -> Result<Server> {
+fn start_origin() -> Result<Server> {
     let program = std::env::var_os("MIGRATE_FROM").map_or_else(binaries::broker, |path| Ok(path.into()))?;
     Launch::jetstream(&program, "")?.start()
 }
@@ -40,7 +40,7 @@ fn migrate_err(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stderr)?)
 }
 
-async fn create_worker(api: &mut Api, stream: &str, name: &str) -> Result<Value> {
+async fn create_durable_consumer(api: &mut Api, stream: &str, name: &str) -> Result<Value> {
     api.consumer(
         stream,
         name,
@@ -50,7 +50,7 @@ async fn create_worker(api: &mut Api, stream: &str, name: &str) -> Result<Value>
 }
 
 /// Imports the payload `x` at a sequence.
-async fn import(api: &mut Api, stream: &str, seq: u64, subject: &str) -> Result<()> {
+async fn import_message(api: &mut Api, stream: &str, seq: u64, subject: &str) -> Result<()> {
     let item = json!({"seq": seq, "time": "2020-01-01T00:00:00Z", "sizes": [subject.len(), 0, 1]});
     let route = format!("$JS.API.STREAM.IMPORT.{stream}");
     let response = api.put(&route, &[], format!("{{}}\n{item}\n{subject}x")).await?;
@@ -60,7 +60,7 @@ async fn import(api: &mut Api, stream: &str, seq: u64, subject: &str) -> Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let old = &mut Api::open(&origin).await?;
     for name in ["limits", "workqueue", "interest"] {
         old.stream(name, json!({"retention": name, "first_seq": 101}))
@@ -70,10 +70,10 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
         old.fill(&format!("{name}.a"), 6).await?;
         old.consume(name, "c", 2).await?;
     }
-    configure(old, "CREATE", "copy", json!({"sources": [{"name": "limits"}]})).await?;
+    configure_stream(old, "CREATE", "copy", json!({"sources": [{"name": "limits"}]})).await?;
     await_info(old, "copy", "/state/messages", 6).await?;
     Cluster::run(3, async |cluster| {
-        support::create(cluster, "ready", json!({})).await?;
+        support::create_replicated_stream(cluster, "ready", json!({})).await?;
         let output = migrate(&origin, cluster.node(0), &["--replicas=3", "--keep-open"])?;
         ensure!(output.status.success(), "{output:?}");
         let new = &mut Disruption::Crash.apply(cluster, "limits").await?;
@@ -82,7 +82,7 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
             old.consume(name, "c", 1).await?;
             old.put(&format!("{name}.b"), &[("A", "b")], "7").await?;
         }
-        old.stored("limits.a", "deleted").await?;
+        old.publish_stored("limits.a", "deleted").await?;
         await_info(old, "copy", "/state/messages", 8).await?;
         await_info(old, "workqueue", "/state/messages", 4).await?;
         await_info(old, "interest", "/state/messages", 4).await?;
@@ -113,7 +113,7 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
                     get_message(old, name, seq).await?
                 );
             }
-            assert_eq!(new.consume(name, "c", 4).await?, numbers(4..=7));
+            assert_eq!(new.consume(name, "c", 4).await?, numbered_payloads(4..=7));
         }
         support::retry("the publish", async || {
             ensure!(new.put("limits.a", &[("Nats-Msg-Id", "new")], "new").await?["seq"] == 109);
@@ -131,7 +131,7 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
 
 #[tokio::test]
 async fn imports_must_be_valid_and_target_a_stream_being_migrated() -> Result<()> {
-    let (origin, target) = (origin()?, jetstream::start("")?);
+    let (origin, target) = (start_origin()?, jetstream::start("")?);
     let (old, new) = (&mut Api::open(&origin).await?, &mut Api::open(&target).await?);
     for name in ["a", "b"] {
         old.stream(name, json!({})).await?;
@@ -176,13 +176,13 @@ async fn imports_must_be_valid_and_target_a_stream_being_migrated() -> Result<()
 
 #[tokio::test]
 async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;
     let new = &mut Api::open(&target).await?;
     old.stream("o", json!({})).await?;
     old.fill("o.job", 5).await?;
-    old.stored("o.key", "old").await?;
+    old.publish_stored("o.key", "old").await?;
     let renamed = json!([{"name": "o", "subject_transforms": [{"src": "o.key", "dest": "bucket.key"}]}]);
     let jobs = json!([{"name": "o", "filter_subject": "o.job"}]);
     for (name, config, count) in [
@@ -202,11 +202,11 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
             4,
         ),
     ] {
-        configure(old, "CREATE", name, config).await?;
+        configure_stream(old, "CREATE", name, config).await?;
         await_info(old, name, "/state/messages", count).await?;
     }
-    old.stored("bucket.key", "newer").await?;
-    create_worker(old, "jobs", "c").await?;
+    old.publish_stored("bucket.key", "newer").await?;
+    create_durable_consumer(old, "jobs", "c").await?;
     old.consume("jobs", "c", 5).await?;
     await_info(old, "jobs", "/state/messages", 0).await?;
 
@@ -218,17 +218,17 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
         "{printed}"
     );
 
-    new.stored("o.job", "6").await?;
+    new.publish_stored("o.job", "6").await?;
     assert_eq!(new.consume("jobs", "c", 1).await?, ["6"]);
-    new.stored("o.key", "newest").await?;
+    new.publish_stored("o.key", "newest").await?;
     await_info(new, "bucket", "/state/first_seq", 3).await?;
     assert_eq!(
         get_message(new, "bucket", 3).await?["data"],
         get_message(new, "o", 8).await?["data"]
     );
-    configure(new, "UPDATE", "full", json!({"sources": jobs})).await?;
-    create_worker(new, "full", "c").await?;
-    assert_eq!(new.consume("full", "c", 6).await?, numbers(1..=6));
+    configure_stream(new, "UPDATE", "full", json!({"sources": jobs})).await?;
+    create_durable_consumer(new, "full", "c").await?;
+    assert_eq!(new.consume("full", "c", 6).await?, numbered_payloads(1..=6));
     Ok(())
 }
 
@@ -242,10 +242,10 @@ async fn an_imported_holding_consumer_releases_only_copied_messages() -> Result<
     let importing = json!({"mainstem.importing": "test"});
     let mut queue = json!({"subjects": ["q"], "retention": "workqueue", "metadata": importing});
     let mut copy = json!({"sources": [{"name": "q"}], "metadata": importing});
-    configure(new, "CREATE", "q", queue.clone()).await?;
-    configure(new, "CREATE", "copy", copy.clone()).await?;
+    configure_stream(new, "CREATE", "q", queue.clone()).await?;
+    configure_stream(new, "CREATE", "copy", copy.clone()).await?;
     for seq in 1..=4 {
-        import(new, "q", seq, "q").await?;
+        import_message(new, "q", seq, "q").await?;
     }
     let time = "2020-01-01T00:00:00Z";
     let hold = |stream: &str, floor: u64| {
@@ -265,7 +265,7 @@ async fn an_imported_holding_consumer_releases_only_copied_messages() -> Result<
     .await?;
     for (name, config) in [("q", &mut queue), ("copy", &mut copy)] {
         config["metadata"] = json!({});
-        configure(new, "UPDATE", name, config.clone()).await?;
+        configure_stream(new, "UPDATE", name, config.clone()).await?;
     }
     await_info(new, "q", "/state/messages", 1).await?;
     assert_eq!(new.state("q").await?["first_seq"], 1);
@@ -277,7 +277,7 @@ async fn an_imported_holding_consumer_releases_only_copied_messages() -> Result<
 
 #[tokio::test]
 async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;
     let new = &mut Api::open(&target).await?;
@@ -311,12 +311,12 @@ async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
 
 #[tokio::test]
 async fn a_named_consumer_is_copied_and_keeps_the_messages_of_an_interest_stream() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;
     let new = &mut Api::open(&target).await?;
     old.stream("s", json!({"retention": "interest"})).await?;
-    create_worker(old, "s", "replaced").await?;
+    create_durable_consumer(old, "s", "replaced").await?;
     old.fill("s.a", 3).await?;
     migrate_ok(&origin, &target, &["--keep-open"])?;
     let named =
@@ -329,25 +329,25 @@ async fn a_named_consumer_is_copied_and_keeps_the_messages_of_an_interest_stream
     old.consume("s", "named", 1).await?;
     old.call_ok("CONSUMER.DELETE.s.replaced", &Value::Null).await?;
     migrate_ok(&origin, &target, &[])?;
-    new.stored("s.a", "4").await?;
-    assert_eq!(new.consume("s", "named", 3).await?, numbers(2..=4));
+    new.publish_stored("s.a", "4").await?;
+    assert_eq!(new.consume("s", "named", 3).await?, numbered_payloads(2..=4));
     assert_eq!(new.state("s").await?["consumer_count"], 1);
     Ok(())
 }
 
 #[tokio::test]
 async fn a_stream_of_advisories_and_its_mirror_are_completed() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;
-    configure(
+    configure_stream(
         old,
         "CREATE",
         "audit",
         json!({"subjects": ["$JS.EVENT.ADVISORY.API"]}),
     )
     .await?;
-    configure(old, "CREATE", "mirror", json!({"mirror": {"name": "audit"}})).await?;
+    configure_stream(old, "CREATE", "mirror", json!({"mirror": {"name": "audit"}})).await?;
     get_message(old, "mirror", 1).await?;
     let printed = migrate_ok(&origin, &target, &[])?;
     assert!(
@@ -369,7 +369,7 @@ async fn ten_million_deleted_sequences_do_not_stop_a_later_run() -> Result<()> {
     old.stream("s", json!({"metadata": {"mainstem.importing": "test"}}))
         .await?;
     for seq in [1, 2, 10_000_000] {
-        import(old, "s", seq, "s.a").await?;
+        import_message(old, "s", seq, "s.a").await?;
     }
     old.call_ok("STREAM.UPDATE.s", &jetstream::stream_config("s", json!({})))
         .await?;
@@ -377,13 +377,13 @@ async fn ten_million_deleted_sequences_do_not_stop_a_later_run() -> Result<()> {
     old.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": 2})).await?;
     migrate_ok(&origin, &target, &["--compare-new"])?;
     assert_eq!(new.state("s").await?["messages"], 2);
-    assert_eq!(new.stored("s.a", "next").await?, 10_000_001);
+    assert_eq!(new.publish_stored("s.a", "next").await?, 10_000_001);
     Ok(())
 }
 
 #[tokio::test]
 async fn missing_or_different_messages_fail_a_run() -> Result<()> {
-    let origin = origin()?;
+    let origin = start_origin()?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;
     let new = &mut Api::open(&target).await?;
@@ -398,8 +398,8 @@ async fn missing_or_different_messages_fail_a_run() -> Result<()> {
     migrate_ok(&origin, &target, &["--keep-open"])?;
     new.call_ok("STREAM.MSG.DELETE.missing", &json!({"seq": 2}))
         .await?;
-    old.stored("different.a", "y").await?;
-    import(new, "different", 4, "different.a").await?;
+    old.publish_stored("different.a", "y").await?;
+    import_message(new, "different", 4, "different.a").await?;
     for options in [&["--keep-open"][..], &[]] {
         let errors = migrate_err(&origin, &target, options)?;
         for error in [

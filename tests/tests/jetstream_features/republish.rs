@@ -27,7 +27,7 @@ fn republish_config(from: &str, to: &str) -> Value {
 async fn pending_messages_arrive_once_and_in_order() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let destination = |limit: u64| json!({"name": "d", "subjects": ["out.>"], "num_replicas": 3, "discard": "new", "max_msgs": limit});
-        support::create(cluster, "d", destination(2)).await?;
+        support::create_replicated_stream(cluster, "d", destination(2)).await?;
         let origin = json!({
             "subjects": ["in.>"],
             "max_msgs": 1,
@@ -35,7 +35,7 @@ async fn pending_messages_arrive_once_and_in_order() -> Result<()> {
             "subject_transform": {"src": "in.*", "dest": "stored.$1"},
             "republish": {"src": "stored.*", "dest": "out.$1"},
         });
-        let (mut api, mut total) = (support::create(cluster, "s", origin).await?, 0);
+        let (mut api, mut total) = (support::create_replicated_stream(cluster, "s", origin).await?, 0);
         for disruption in Disruption::ALL {
             for _ in 0..6 {
                 total += 1;
@@ -88,7 +88,7 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
     let mut api = Api::open(&server).await?;
     let blocked = json!({"subjects": ["a.blocked", "b.blocked"], "discard": "new", "max_msgs": 1});
     api.stream("blocked", blocked).await?;
-    api.stored("a.blocked", "").await?;
+    api.publish_stored("a.blocked", "").await?;
     for (name, other) in [("a", "b"), ("b", "a")] {
         let republish = json!({"src": format!("{name}.to.>"), "dest": format!("{other}.>")});
         api.stream(
@@ -98,7 +98,7 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
         .await?;
         // This message is large enough to be republished in a batch of its own, but small enough that the backlog stays full
         // once it is removed.
-        api.stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
+        api.publish_stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
             .await?;
     }
     let (payload, mut stored) = (vec![b'x'; 1_000_000], 0);
@@ -119,7 +119,7 @@ async fn a_cycle_through_two_streams_ends() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("a", republish_config("a", "b")).await?;
     api.stream("b", republish_config("b", "a")).await?;
-    api.stored("a.x", "x").await?;
+    api.publish_stored("a.x", "x").await?;
     server.await_log("it is in a cycle")?;
     until_metric(&server, r#"mainstem_routing_failures_total{reason="cycle"} 1"#).await?;
     await_messages(&mut api, "b", 8).await
@@ -140,13 +140,13 @@ async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
             "max_msgs_per_subject": 1,
         });
         api.stream(name, config).await?;
-        api.stored(&format!("{name}.gate"), "").await?;
+        api.publish_stored(&format!("{name}.gate"), "").await?;
     }
     let payload = vec![b'x'; 1_000_000];
     let mut stored = 0;
     for name in ["a", "b"] {
         // The copy of this message is refused until the `gate` subject is purged, which blocks all later copies.
-        api.stored(&format!("{name}.to.gate"), "").await?;
+        api.publish_stored(&format!("{name}.to.gate"), "").await?;
         while api
             .request(&format!("{name}.to.to.{stored}"), &[], &payload)
             .await?
@@ -180,7 +180,7 @@ async fn a_destination_stores_a_message_id_once() -> Result<()> {
             .await?;
         assert_eq!(api.next(&live).await?.text(), name);
     }
-    api.stored("west.last", "last").await?;
+    api.publish_stored("west.last", "last").await?;
     let last = support::request(&mut api, "STREAM.MSG.GET.d", &json!({"last_by_subj": "d.last"})).await?;
     assert_eq!(last["message"]["seq"], 2);
     Ok(())
@@ -212,14 +212,14 @@ async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
     const COUNT: u64 = 20;
     Cluster::run(3, async |cluster| {
         let full = |limit: u64| json!({"name": "full", "subjects": ["out.full"], "num_replicas": 3, "discard": "new", "max_msgs": limit});
-        support::create(cluster, "full", full(1)).await?;
-        support::create(cluster, "open", json!({"subjects": ["out.open"]})).await?;
+        support::create_replicated_stream(cluster, "full", full(1)).await?;
+        support::create_replicated_stream(cluster, "open", json!({"subjects": ["out.open"]})).await?;
         let origin = json!({"subjects": ["in.*"], "republish": {"src": "in.*", "dest": "out.$1"}});
-        let mut subscriber = support::create(cluster, "s", origin).await?;
+        let mut subscriber = support::create_replicated_stream(cluster, "s", origin).await?;
         let live = subscriber.subscribe("out.open").await?;
         for number in 1..=COUNT {
-            subscriber.stored("in.full", "").await?;
-            subscriber.stored("in.open", number.to_string()).await?;
+            subscriber.publish_stored("in.full", "").await?;
+            subscriber.publish_stored("in.open", number.to_string()).await?;
             assert_eq!(subscriber.next(&live).await?.text(), number.to_string());
         }
         await_messages(&mut subscriber, "open", COUNT).await?;
@@ -257,8 +257,8 @@ async fn republish_and_transforms_cannot_target_reserved_subjects() -> Result<()
     api.stream("s", json!({"republish": {"src": "s.*.>", "dest": "$1.>"}}))
         .await?;
     let out = api.subscribe("out.>").await?;
-    api.stored("s.$JS.API.STREAM.PURGE.s", "").await?;
-    api.stored("s.out.x", "after").await?;
+    api.publish_stored("s.$JS.API.STREAM.PURGE.s", "").await?;
+    api.publish_stored("s.out.x", "after").await?;
     assert_eq!(api.next(&out).await?.text(), "after");
     server.await_log("its destination is reserved")?;
     await_messages(&mut api, "s", 2).await

@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{self, Api, numbers};
+use mainstem_tests::jetstream::{self, Api, numbered_payloads};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
 use crate::support::{self, Disruption};
 
-pub async fn configure(api: &mut Api, verb: &str, name: &str, mut config: Value) -> Result<Value> {
+pub async fn configure_stream(api: &mut Api, verb: &str, name: &str, mut config: Value) -> Result<Value> {
     config["name"] = name.into();
     api.call_ok(&format!("STREAM.{verb}.{name}"), &config).await
 }
@@ -37,7 +37,7 @@ pub async fn get_message(api: &mut Api, stream: &str, seq: u64) -> Result<Value>
     )
 }
 
-async fn create_worker(api: &mut Api, stream: &str) -> Result<Value> {
+async fn create_durable_consumer(api: &mut Api, stream: &str) -> Result<Value> {
     api.consumer(
         stream,
         "c",
@@ -49,15 +49,17 @@ async fn create_worker(api: &mut Api, stream: &str) -> Result<Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        support::create(cluster, "o", json!({"duplicate_window": 3_600_000_000_000_u64})).await?;
-        support::create(cluster, "m", json!({"mirror": {"name": "o"}})).await?;
-        support::create(
+        support::create_replicated_stream(cluster, "o", json!({"duplicate_window": 3_600_000_000_000_u64}))
+            .await?;
+        support::create_replicated_stream(cluster, "m", json!({"mirror": {"name": "o"}})).await?;
+        support::create_replicated_stream(
             cluster,
             "q",
             json!({"sources": [{"name": "m"}], "retention": "workqueue"}),
         )
         .await?;
-        let mut api = support::create(cluster, "s", json!({"sources": [{"name": "q"}]})).await?;
+        let mut api =
+            support::create_replicated_stream(cluster, "s", json!({"sources": [{"name": "q"}]})).await?;
         let mut count = 0_u64;
         let steps = [
             (Disruption::Failover, "m"),
@@ -104,11 +106,11 @@ async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
 async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
     let mut server = jetstream::start("")?;
     let api = &mut Api::open(&server).await?;
-    let info = configure(api, "CREATE", "s", json!({"sources": [{"name": "o"}]})).await?;
+    let info = configure_stream(api, "CREATE", "s", json!({"sources": [{"name": "o"}]})).await?;
     assert_eq!(info["sources"][0]["error"]["err_code"], 10059);
     assert_eq!(info["sources"][0]["active"], -1);
     api.stream("o", json!({"allow_direct": true})).await?;
-    configure(
+    configure_stream(
         api,
         "CREATE",
         "m",
@@ -130,7 +132,7 @@ async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
     api.call_ok("STREAM.PURGE.s", &Value::Null).await?;
     server.restart(Signal::KILL)?;
     let api = &mut Api::open(&server).await?;
-    api.stored("o.a", "last").await?;
+    api.publish_stored("o.a", "last").await?;
     assert_eq!(
         get_message(api, "s", 8).await?["data"],
         get_message(api, "o", 3).await?["data"]
@@ -154,20 +156,20 @@ async fn a_re_added_source_starts_at_its_configured_position() -> Result<()> {
     ];
     let config = |name: &str, sources: Value| json!({"subjects": [name], "sources": sources});
     for (name, is_purged, ..) in &cases {
-        configure(api, "CREATE", name, config(name, json!([{"name": "o"}]))).await?;
+        configure_stream(api, "CREATE", name, config(name, json!([{"name": "o"}]))).await?;
         await_info(api, name, "/state/last_seq", 3).await?;
-        configure(api, "UPDATE", name, config(name, json!([]))).await?;
+        configure_stream(api, "UPDATE", name, config(name, json!([]))).await?;
         if *is_purged {
             api.call_ok(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
         }
         // Add direct publishes, which the search for the last copied message must skip.
         api.fill(name, 300).await?;
     }
-    api.stored("o.a", "4").await?;
-    api.stored("o.a", "5").await?;
+    api.publish_stored("o.a", "4").await?;
+    api.publish_stored("o.a", "5").await?;
     for (name, _, source, first) in cases {
         let config = config(name, json!([source]));
-        configure(api, "UPDATE", name, config.clone()).await?;
+        configure_stream(api, "UPDATE", name, config.clone()).await?;
         let last_seq = 303 + (6 - first);
         await_info(api, name, "/state/last_seq", last_seq).await?;
         assert_eq!(
@@ -178,7 +180,7 @@ async fn a_re_added_source_starts_at_its_configured_position() -> Result<()> {
 
         // An update that keeps the source does not restart it.
         api.call_ok(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
-        configure(api, "UPDATE", name, config).await?;
+        configure_stream(api, "UPDATE", name, config).await?;
         assert_eq!(
             await_info(api, name, "/sources/0/lag", 0).await?["state"]["last_seq"],
             last_seq
@@ -196,10 +198,10 @@ async fn an_origin_keeps_messages_until_a_full_destination_takes_them() -> Resul
             .await?;
         let config =
             json!({"sources": [{"name": origin}], "retention": "workqueue", "discard": "new", "max_msgs": 3});
-        configure(api, "CREATE", "s", config).await?;
-        create_worker(api, origin).await?;
+        configure_stream(api, "CREATE", "s", config).await?;
+        create_durable_consumer(api, origin).await?;
         api.fill(&format!("{origin}.a"), 12).await?;
-        assert_eq!(api.consume(origin, "c", 12).await?, numbers(1..=12));
+        assert_eq!(api.consume(origin, "c", 12).await?, numbered_payloads(1..=12));
         await_info(api, origin, "/state/messages", 9).await?;
         await_info(api, "s", "/sources/0/lag", 9).await?;
         await_info(
@@ -209,9 +211,9 @@ async fn an_origin_keeps_messages_until_a_full_destination_takes_them() -> Resul
             "maximum messages exceeded",
         )
         .await?;
-        create_worker(api, "s").await?;
-        assert_eq!(api.consume("s", "c", 3).await?, numbers(1..=3));
-        assert_eq!(api.consume("s", "c", 3).await?, numbers(4..=6));
+        create_durable_consumer(api, "s").await?;
+        assert_eq!(api.consume("s", "c", 3).await?, numbered_payloads(1..=3));
+        assert_eq!(api.consume("s", "c", 3).await?, numbered_payloads(4..=6));
         api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         assert_eq!(
             await_info(api, origin, "/state/consumer_count", 1).await?["state"]["messages"],
@@ -226,7 +228,7 @@ async fn a_source_acknowledges_for_a_named_consumer() -> Result<()> {
     let server = jetstream::start("")?;
     let api = &mut Api::open(&server).await?;
     api.stream("o", json!({"retention": "workqueue"})).await?;
-    let info = configure(
+    let info = configure_stream(
         api,
         "CREATE",
         "s",
@@ -236,7 +238,7 @@ async fn a_source_acknowledges_for_a_named_consumer() -> Result<()> {
     assert_eq!(info["sources"][0]["error"]["err_code"], 10014);
     api.consumer("o", "c", json!({"durable_name": "c", "deliver_subject": "d", "ack_policy": "flow_control", "filter_subject": "o.a"})).await?;
     for subject in ["o.a", "o.b", "o.a"] {
-        api.stored(subject, "").await?;
+        api.publish_stored(subject, "").await?;
     }
     await_info(api, "s", "/state/messages", 2).await?;
     assert_eq!(
@@ -253,14 +255,14 @@ async fn a_mirror_acknowledges_nothing_uncopied_in_a_recreated_origin() -> Resul
     let consumer = json!({"durable_name": "c", "deliver_subject": "d", "ack_policy": "flow_control"});
     api.stream("o", json!({"retention": "workqueue"})).await?;
     api.consumer("o", "c", consumer.clone()).await?;
-    api.stored("o.a", "old").await?;
+    api.publish_stored("o.a", "old").await?;
     let mirror = json!({"mirror": {"name": "o", "consumer": {"name": "c", "deliver_subject": "d"}}});
-    configure(api, "CREATE", "m", mirror).await?;
+    configure_stream(api, "CREATE", "m", mirror).await?;
     await_info(api, "o", "/state/messages", 0).await?;
 
     api.call_ok("STREAM.DELETE.o", &Value::Null).await?;
     api.stream("o", json!({"retention": "workqueue"})).await?;
-    api.stored("o.a", "new").await?;
+    api.publish_stored("o.a", "new").await?;
     api.consumer("o", "c", consumer).await?;
     let reason = "the origin was created again: create the mirror again too";
     await_info(api, "m", "/mirror/error/description", reason).await?;
@@ -275,9 +277,10 @@ async fn a_message_that_never_fits_is_skipped_unless_that_would_lose_it() -> Res
     for origin in ["limits", "workqueue"] {
         api.stream(origin, json!({"retention": origin})).await?;
         for size in [1, 500, 1] {
-            api.stored(&format!("{origin}.a"), "x".repeat(size)).await?;
+            api.publish_stored(&format!("{origin}.a"), "x".repeat(size))
+                .await?;
         }
-        configure(
+        configure_stream(
             api,
             "CREATE",
             &origin[..1],
@@ -293,7 +296,7 @@ async fn a_message_that_never_fits_is_skipped_unless_that_would_lose_it() -> Res
         await_info(api, "w", "/mirror/error/err_code", 10029).await?["mirror"]["lag"],
         2
     );
-    configure(api, "UPDATE", "w", json!({"mirror": {"name": "workqueue"}})).await?;
+    configure_stream(api, "UPDATE", "w", json!({"mirror": {"name": "workqueue"}})).await?;
     await_info(api, "w", "/state/messages", 3).await.map(drop)
 }
 
@@ -313,7 +316,7 @@ async fn mirrors_and_sources_use_the_permissions_of_the_configuring_user() -> Re
     )?;
     let api = &mut login(&server, "admin").await?;
     api.stream("o", json!({})).await?;
-    configure(api, "CREATE", "all", json!({"mirror": {"name": "o"}})).await?;
+    configure_stream(api, "CREATE", "all", json!({"mirror": {"name": "o"}})).await?;
     api.call_refused(
         10052,
         "STREAM.CREATE.x",
@@ -358,18 +361,18 @@ async fn mirrors_and_sources_use_the_permissions_of_the_configuring_user() -> Re
         std::fs::write(&file, std::fs::read_to_string(&file)?.replace(from, to))?;
         server.signal(Signal::HUP)
     };
-    configure(
+    configure_stream(
         &mut login(&server, "ann").await?,
         "CREATE",
         "mine",
         json!({"sources": [{"name": "o", "filter_subject": "o.open"}]}),
     )
     .await?;
-    api.stored("o.open", "1").await?;
+    api.publish_stored("o.open", "1").await?;
     await_info(api, "mine", "/state/messages", 1).await?;
     reload("o.secret", "o.open")?;
     server.await_log("Reloaded")?;
-    api.stored("o.open", "2").await?;
+    api.publish_stored("o.open", "2").await?;
     assert_eq!(
         await_info(api, "mine", "/sources/0/error/err_code", 10045).await?["state"]["messages"],
         1

@@ -26,22 +26,22 @@ pub async fn request(api: &mut Api, route: &str, body: &Value) -> Result<Value> 
 }
 
 /// Creates a stream with three replicas, and returns a connection to one of its followers.
-pub async fn create(cluster: &Cluster, stream: &str, mut config: Value) -> Result<Api> {
+pub async fn create_replicated_stream(cluster: &Cluster, stream: &str, mut config: Value) -> Result<Api> {
     config["name"] = json!(stream);
     config["num_replicas"] = json!(3);
     let mut api = connect(cluster, 0).await?;
     request(&mut api, &format!("STREAM.CREATE.{stream}"), &config).await?;
-    follower(cluster, stream).await
+    connect_to_follower(cluster, stream).await
 }
 
 /// Connects to a node that does not lead the stream.
-pub async fn follower(cluster: &Cluster, stream: &str) -> Result<Api> {
-    let leader = leader(cluster, 0, stream).await?;
+pub async fn connect_to_follower(cluster: &Cluster, stream: &str) -> Result<Api> {
+    let leader = find_leader(cluster, 0, stream).await?;
     connect(cluster, (leader + 1) % cluster.len()).await
 }
 
 /// The stream's leader, as reported through node `via`.
-pub async fn leader(cluster: &Cluster, via: usize, stream: &str) -> Result<usize> {
+pub async fn find_leader(cluster: &Cluster, via: usize, stream: &str) -> Result<usize> {
     let mut api = connect(cluster, via).await?;
     retry("the stream has a leader", async || {
         let info = api
@@ -84,17 +84,17 @@ impl Disruption {
             }
         }
         cluster.await_ready().await?;
-        follower(cluster, stream).await
+        connect_to_follower(cluster, stream).await
     }
 }
 
 async fn fail_over(cluster: &mut Cluster, stream: &str) -> Result<()> {
     await_replicas(cluster, stream, 3).await?;
-    let killed = leader(cluster, 0, stream).await?;
+    let killed = find_leader(cluster, 0, stream).await?;
     cluster.kill(killed)?;
     let via = (killed + 1) % cluster.len();
     operator::until("another node leads", async || {
-        Ok((leader(cluster, via, stream).await? != killed).then_some(()))
+        Ok((find_leader(cluster, via, stream).await? != killed).then_some(()))
     })
     .await?;
     cluster.start_again(killed)

@@ -11,7 +11,7 @@ use crate::support::{self, Disruption};
 const HOUR_NS: u64 = 3_600_000_000_000;
 
 /// Publishes with retries, using a message ID so that the message is stored once. Returns its sequence.
-async fn put(api: &mut Api, subject: &str, headers: &[(&str, &str)]) -> Result<u64> {
+async fn publish_once(api: &mut Api, subject: &str, headers: &[(&str, &str)]) -> Result<u64> {
     let id = format!("{subject}-{}", headers.len());
     let headers = [headers, &[("Nats-Msg-Id", id.as_str())]].concat();
     support::retry(subject, async || {
@@ -22,8 +22,8 @@ async fn put(api: &mut Api, subject: &str, headers: &[(&str, &str)]) -> Result<u
     .await
 }
 
-async fn schedule(api: &mut Api, name: &str, pattern: &str) -> Result<u64> {
-    put(
+async fn publish_schedule(api: &mut Api, name: &str, pattern: &str) -> Result<u64> {
+    publish_once(
         api,
         &format!("s.schedule.{name}"),
         &[
@@ -62,7 +62,7 @@ async fn await_messages(
     .await
 }
 
-async fn update(api: &mut Api, stream: &str, key: &str, value: Value) -> Result<Value> {
+async fn update_stream_setting(api: &mut Api, stream: &str, key: &str, value: Value) -> Result<Value> {
     let mut info = support::request(api, &format!("STREAM.INFO.{stream}"), &Value::Null).await?;
     info["config"][key] = value;
     support::request(api, &format!("STREAM.UPDATE.{stream}"), &info["config"]).await
@@ -71,17 +71,17 @@ async fn update(api: &mut Api, stream: &str, key: &str, value: Value) -> Result<
 #[tokio::test]
 async fn schedules_fire_once_across_disruptions() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut api = support::create(
+        let mut api = support::create_replicated_stream(
             cluster,
             "s",
             json!({"subjects": ["s.>"], "allow_msg_schedules": true, "allow_direct": true}),
         )
         .await?;
-        schedule(&mut api, "tick", "* * * * * *").await?;
+        publish_schedule(&mut api, "tick", "* * * * * *").await?;
         // Overwrite the schedule and delete the overwriting message. The schedule must stay stopped although no stored message
         // records that.
-        schedule(&mut api, "stopped", "@every 1s").await?;
-        let seq = put(&mut api, "s.schedule.stopped", &[]).await?;
+        publish_schedule(&mut api, "stopped", "@every 1s").await?;
+        let seq = publish_once(&mut api, "s.schedule.stopped", &[]).await?;
         support::retry("deleted", async || {
             api.call("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await
         })
@@ -97,7 +97,7 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
                 .and_then(|tick| tick.header("Nats-Schedule-Next"))
                 .context("no next firing")?;
             for tenth in 0..10 {
-                schedule(
+                publish_schedule(
                     &mut api,
                     &format!("once.{disruption:?}{tenth}"),
                     &format!("@at {}.{tenth}Z", next.trim_end_matches('Z')),
@@ -141,12 +141,12 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
 async fn keys_expire_with_one_marker_across_disruptions() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"subjects": ["s.>"], "subject_delete_marker_ttl": HOUR_NS, "max_msgs_per_subject": 1, "allow_direct": true});
-        let mut api = support::create(cluster, "s", config).await?;
-        put(&mut api, "s.never", &[("Nats-TTL", "never")]).await?;
-        put(&mut api, "s.later", &[("Nats-TTL", "1h")]).await?;
+        let mut api = support::create_replicated_stream(cluster, "s", config).await?;
+        publish_once(&mut api, "s.never", &[("Nats-TTL", "never")]).await?;
+        publish_once(&mut api, "s.later", &[("Nats-TTL", "1h")]).await?;
         for disruption in Disruption::ALL {
             for ttl in ["1", "3s"] {
-                put(&mut api, &format!("s.key.{disruption:?}{ttl}"), &[("Nats-TTL", ttl)]).await?;
+                publish_once(&mut api, &format!("s.key.{disruption:?}{ttl}"), &[("Nats-TTL", ttl)]).await?;
             }
             api = disruption.apply(cluster, "s").await?;
         }
@@ -155,7 +155,7 @@ async fn keys_expire_with_one_marker_across_disruptions() -> Result<()> {
         assert!(info["state"]["messages"] == 8 && info["state"]["last_seq"] == 14, "{info}");
 
         for key in ["duplicate_window", "max_age"] {
-            update(&mut api, "s", key, json!(100_000_000)).await?;
+            update_stream_setting(&mut api, "s", key, json!(100_000_000)).await?;
         }
         await_messages(&mut api, ("s", "s.>"), |left| matches!(left, [only] if only.header("Nats-TTL") == Some("never"))).await.map(drop)
     })
@@ -165,20 +165,20 @@ async fn keys_expire_with_one_marker_across_disruptions() -> Result<()> {
 #[tokio::test]
 async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut api = support::create(
+        let mut api = support::create_replicated_stream(
             cluster,
             "s",
             json!({"subjects": ["s.>"], "allow_msg_ttl": true, "allow_msg_schedules": true}),
         )
         .await?;
-        support::create(
+        support::create_replicated_stream(
             cluster,
             "archive",
             json!({"mirror": {"name": "s", "filter_subject": "s.a"}, "allow_direct": true}),
         )
         .await?;
         // Use a repeating schedule, so that at least one fired message is mirrored before its TTL expires.
-        put(
+        publish_once(
             &mut api,
             "s.schedule",
             &[
@@ -189,20 +189,20 @@ async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
         )
         .await?;
         await_messages(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
-        put(
+        publish_once(
             &mut api,
             "s.done",
             &[("Nats-Schedule-Next", "purge"), ("Nats-Scheduler", "s.schedule")],
         )
         .await?;
 
-        support::create(
+        support::create_replicated_stream(
             cluster,
             "mirror",
             json!({"mirror": {"name": "archive"}, "allow_msg_ttl": true}),
         )
         .await?;
-        support::create(
+        support::create_replicated_stream(
             cluster,
             "sourced",
             json!({"sources": [{"name": "archive"}], "allow_msg_ttl": true, "storage": "memory"}),
@@ -216,7 +216,7 @@ async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
             .await?;
         }
         await_messages(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
-        update(&mut api, "archive", "allow_msg_ttl", json!(true)).await?;
+        update_stream_setting(&mut api, "archive", "allow_msg_ttl", json!(true)).await?;
         await_messages(&mut api, ("archive", "s.a"), <[_]>::is_empty)
             .await
             .map(drop)

@@ -2,35 +2,35 @@
 
 use anyhow::Result;
 use mainstem_tests::clients::{Client, check_kafka_python};
-use mainstem_tests::kafka::{address, addresses, on_one_and_three};
+use mainstem_tests::kafka::{address, addresses, on_standalone_and_cluster};
 
 const CHECKS: [&str; 4] = ["records", "group", "topics", "transactions"];
 
-fn check(client: Client, program: &str, checks: &[&str]) -> Result<()> {
-    on_one_and_three(|nodes| client.passes(program, &[address(&nodes[0])?.to_string()], checks))
+fn run_client_checks(client: Client, program: &str, checks: &[&str]) -> Result<()> {
+    on_standalone_and_cluster(|nodes| client.run_checks(program, &[address(&nodes[0])?.to_string()], checks))
 }
 
 #[test]
 fn kafka_python_works() -> Result<()> {
-    on_one_and_three(|nodes| check_kafka_python(&addresses(nodes)?))
+    on_standalone_and_cluster(|nodes| check_kafka_python(&addresses(nodes)?))
 }
 
 #[test]
 fn confluent_kafka_works() -> Result<()> {
-    check(Client::Python, "confluent_py", &CHECKS[..3])
+    run_client_checks(Client::Python, "confluent_py", &CHECKS[..3])
 }
 
 #[test]
 fn kafkajs_works() -> Result<()> {
-    check(Client::Node, "kafka", &CHECKS)
+    run_client_checks(Client::Node, "kafka", &CHECKS)
 }
 
 #[test]
 fn franz_go_works() -> Result<()> {
-    check(Client::Go, "kafka", &CHECKS)
+    run_client_checks(Client::Go, "kafka", &CHECKS)
 }
 
 #[test]
 fn rdkafka_works() -> Result<()> {
-    check(Client::Rust, "kafka", &CHECKS[3..])
+    run_client_checks(Client::Rust, "kafka", &CHECKS[3..])
 }

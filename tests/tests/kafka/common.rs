@@ -33,26 +33,26 @@ pub fn await_metric(server: &Server, line: &str) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(watch::until_metric(server, &format!("mainstem_kafka_{line}")))
 }
 
-pub fn string(text: &str) -> Vec<u8> {
+pub fn encode_string(text: &str) -> Vec<u8> {
     [&(text.len() as i16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-pub fn ints(numbers: &[i32]) -> Vec<u8> {
+pub fn encode_i32s(numbers: &[i32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
 /// Encodes a Kafka array of `count` copies of `item`.
-pub fn list(count: usize, item: &[u8]) -> Vec<u8> {
-    [ints(&[count as i32]), item.repeat(count)].concat()
+pub fn encode_array(count: usize, item: &[u8]) -> Vec<u8> {
+    [encode_i32s(&[count as i32]), item.repeat(count)].concat()
 }
 
 /// The body of a long-polling Fetch v4 that names partition 0 `count` times.
 pub fn fetch_request(topic: &str, offset: i32, count: usize) -> Vec<u8> {
     [
-        ints(&[-1, 300_000, 1, i32::MAX]),
+        encode_i32s(&[-1, 300_000, 1, i32::MAX]),
         vec![0],
-        list(1, &string(topic)),
-        list(count, &ints(&[0, 0, offset, i32::MAX])),
+        encode_array(1, &encode_string(topic)),
+        encode_array(count, &encode_i32s(&[0, 0, offset, i32::MAX])),
     ]
     .concat()
 }

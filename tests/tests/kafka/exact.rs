@@ -5,39 +5,41 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::{address, kcat, on_one_and_three, start_cluster};
+use mainstem_tests::kafka::{address, kcat, on_standalone_and_cluster, start_cluster};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::Server;
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-fn run(node: &Server, checks: &[&str]) -> Result<()> {
+fn run_python_checks(node: &Server, checks: &[&str]) -> Result<()> {
     let (nats, kafka) = (
         format!("nats://{}", node.nats_address()?),
         address(node)?.to_string(),
     );
-    Client::Python.passes("kafka_exact", &[&[&*nats, &kafka], checks].concat(), checks)
+    Client::Python.run_checks("kafka_exact", &[&[&*nats, &kafka], checks].concat(), checks)
 }
 
 #[test]
 fn transactions_are_atomic() -> Result<()> {
-    on_one_and_three(|nodes| run(&nodes[0], &["isolation", "fencing", "offsets", "other_protocols"]))
+    on_standalone_and_cluster(|nodes| {
+        run_python_checks(&nodes[0], &["isolation", "fencing", "offsets", "other_protocols"])
+    })
 }
 
 #[test]
 fn compaction_keeps_the_last_record_of_each_key() -> Result<()> {
-    on_one_and_three(|nodes| run(&nodes[0], &["compaction"]))
+    on_standalone_and_cluster(|nodes| run_python_checks(&nodes[0], &["compaction"]))
 }
 
 #[test]
 fn offsets_are_looked_up_by_producer_timestamp() -> Result<()> {
-    on_one_and_three(|nodes| run(&nodes[0], &["times"]))
+    on_standalone_and_cluster(|nodes| run_python_checks(&nodes[0], &["times"]))
 }
 
 #[test]
 fn the_broker_assigns_partitions() -> Result<()> {
-    on_one_and_three(|nodes| run(&nodes[0], &["assigned"]))
+    on_standalone_and_cluster(|nodes| run_python_checks(&nodes[0], &["assigned"]))
 }
 
 #[tokio::test]
@@ -61,7 +63,7 @@ async fn a_partition_move_does_not_restore_deleted_records() -> Result<()> {
 
 #[test]
 fn group_lag_is_shown_by_the_cli_and_metrics() -> Result<()> {
-    on_one_and_three(|nodes| {
+    on_standalone_and_cluster(|nodes| {
         kcat(&nodes[0], &["-t", "t", "-P"], "a\n")?;
         kcat(
             &nodes[0],
@@ -97,7 +99,7 @@ fn group_lag_is_shown_by_the_cli_and_metrics() -> Result<()> {
         Runtime::new()?.block_on(until("one node reports the lag", async || {
             let mut metrics = String::new();
             for node in nodes {
-                metrics += &watch::text(node, "/metrics")?;
+                metrics += &watch::get_text(node, "/metrics")?;
             }
             let lags: Vec<_> = metrics
                 .lines()

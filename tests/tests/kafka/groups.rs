@@ -25,7 +25,7 @@ fn read_i16(response: &[u8], at: usize) -> Result<i16> {
 }
 
 /// Sends JoinGroup for group `g` with 30-minute session and rebalance timeouts. Up to version 3, a member ID is not required.
-fn join(client: &mut Client, version: i16, member: &str) -> Result<()> {
+fn send_join_group(client: &mut Client, version: i16, member: &str) -> Result<()> {
     let half_an_hour = 1_800_000_i32.to_be_bytes();
     let message = [
         &encode_string("g")[..],
@@ -53,7 +53,7 @@ fn read_join_response(client: &mut Client) -> Result<(i16, String)> {
 }
 
 /// Returns the coordinator of group `g`.
-async fn coordinator(nodes: &[Server]) -> Result<&Server> {
+async fn find_coordinator(nodes: &[Server]) -> Result<&Server> {
     let mut client = Client::open(&nodes[0])?;
     operator::until("a coordinator", async || {
         client.send(FIND_COORDINATOR, 0, &encode_string("g"))?;
@@ -68,15 +68,15 @@ async fn coordinator(nodes: &[Server]) -> Result<&Server> {
 /// Starts a rebalance that cannot complete. Returns the coordinator, and a client whose JoinGroup waits for another member to
 /// rejoin. Returns `None` if the coordinator changed meanwhile, which is common in a new cluster.
 async fn start_stalled_rebalance(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
-    let node = coordinator(nodes).await?;
+    let node = find_coordinator(nodes).await?;
     let (mut silent, mut waiting) = (Client::open(node)?, Client::open(node)?);
-    join(&mut silent, 3, "")?;
+    send_join_group(&mut silent, 3, "")?;
     let (code, member) = read_join_response(&mut silent)?;
     if code == NOT_COORDINATOR {
         return Ok(None);
     }
     assert_eq!(code, 0);
-    join(&mut waiting, 3, "")?;
+    send_join_group(&mut waiting, 3, "")?;
     let heartbeat = [&encode_string("g")[..], &[0, 0, 0, 1], &encode_string(&member)].concat();
     let code = operator::until("a second member", async || {
         silent.send(HEARTBEAT, 0, &heartbeat)?;
@@ -108,15 +108,15 @@ async fn a_pending_join_gets_not_coordinator_after_a_stepdown() -> Result<()> {
 async fn a_pending_member_id_survives_a_metrics_scrape() -> Result<()> {
     let server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "x\n")?;
-    coordinator(std::slice::from_ref(&server)).await?;
+    find_coordinator(std::slice::from_ref(&server)).await?;
     let mut client = Client::open(&server)?;
-    join(&mut client, 4, "")?;
+    send_join_group(&mut client, 4, "")?;
     let (code, member) = read_join_response(&mut client)?;
     assert_eq!(code, MEMBER_ID_REQUIRED);
     // A metrics scrape evicts unused groups. It must keep this one, which has a pending member ID.
-    let metrics = watch::text(&server, "/metrics")?;
+    let metrics = watch::get_text(&server, "/metrics")?;
     ensure!(metrics.contains("mainstem_kafka_"), "{metrics}");
-    join(&mut client, 4, &member)?;
+    send_join_group(&mut client, 4, &member)?;
     assert_eq!(read_join_response(&mut client)?, (0, member));
     Ok(())
 }

@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
-use mainstem_tests::kafka::{addresses, bootstrap, on_one_and_three, run, start_cluster};
+use mainstem_tests::kafka::{addresses, bootstrap_servers, on_standalone_and_cluster, run, start_cluster};
 use mainstem_tests::server::Signal;
 
 use crate::common::reload;
 
-fn java() -> Result<Command> {
+fn java_command() -> Result<Command> {
     let libraries = std::env::var("KAFKA_LIBRARIES").context("run `make test-kafka-tools`")?;
     let mut command = Command::new("java");
     command.args(["-XX:TieredStopAtLevel=1", "-cp", &format!("{libraries}/*")]);
@@ -19,7 +19,7 @@ fn java() -> Result<Command> {
 
 /// One step per line: a tool and its arguments, then `|` and a substring of its expected output. Every tool gets two lines on
 /// stdin.
-const STEPS: &str = "\
+const TOOL_STEPS: &str = "\
 TopicCommand --create --topic t --partitions 2 --config segment.bytes=10000000 | Created topic t
 TopicCommand --describe --topic t | PartitionCount: 2
 ConsoleProducer --topic t |
@@ -41,14 +41,14 @@ TopicCommand --delete --topic t | ";
 #[test]
 #[ignore = "needs Java: make test-kafka-tools"]
 fn kafkas_tools_work() -> Result<()> {
-    on_one_and_three(|nodes| {
-        for step in STEPS.lines() {
+    on_standalone_and_cluster(|nodes| {
+        for step in TOOL_STEPS.lines() {
             let (line, expected) = step.split_once(" |").context("a step")?;
             let (tool, arguments) = line.split_once(' ').context("a tool")?;
-            let mut command = java()?;
+            let mut command = java_command()?;
             command.arg(format!("org.apache.kafka.tools.{tool}"));
             command
-                .args(["--bootstrap-server", &bootstrap(&addresses(nodes)?)])
+                .args(["--bootstrap-server", &bootstrap_servers(&addresses(nodes)?)])
                 .args(arguments.split(' '));
             let output = run(&mut command, "one\ntwo\n")?;
             ensure!(output.contains(expected.trim()), "{line}: {output}");
@@ -61,10 +61,10 @@ fn kafkas_tools_work() -> Result<()> {
 #[ignore = "needs Java: make test-kafka-tools"]
 fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
     let (mut nodes, state) = (start_cluster()?, tempfile::tempdir()?);
-    let mut command = java()?;
+    let mut command = java_command()?;
     command
         .arg("clients/java/Counts.java")
-        .arg(bootstrap(&addresses(&nodes)?))
+        .arg(bootstrap_servers(&addresses(&nodes)?))
         .arg(state.path());
     let mut client = command.stdout(Stdio::piped()).spawn()?;
     let mut output = BufReader::new(client.stdout.take().context("it has an output")?).lines();
@@ -87,7 +87,7 @@ fn mirror_maker_migrates_records_settings_and_offsets() -> Result<()> {
     python.args([
         "-B",
         "differential/migrate_kafka.py",
-        &bootstrap(&addresses(&nodes)?),
+        &bootstrap_servers(&addresses(&nodes)?),
     ]);
     run(&mut python, "").with_context(|| nodes[0].log()).map(drop)
 }

@@ -14,16 +14,16 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::common::{endpoint, fetch_request, ints, list, reload, string};
+use crate::common::{encode_array, encode_i32s, encode_string, endpoint, fetch_request, reload};
 use crate::malformed::gzip_batch;
 use crate::users::login;
 
-const CAP_BYTES: u64 = 1 << 30;
+const MEMORY_LIMIT_BYTES: u64 = 1 << 30;
 const MESSAGE_TOO_LARGE: i16 = 10;
 const POLICY_VIOLATION: [u8; 2] = [0, 44];
 
 /// Starts a broker with topic `t` and a memory limit of `MEMORY_LIMIT_BYTES`. Exceeding the limit aborts the process.
-fn start_capped(yaml: &str) -> Result<Server> {
+fn start_with_memory_limit(yaml: &str) -> Result<Server> {
     // By default jemalloc keeps freed address space mapped, which the cap would count.
     let server = launch(&format!("limits: {{workers: 2}}\n{yaml}"))?
         .env("MALLOC_CONF", "retain:false")
@@ -33,8 +33,8 @@ fn start_capped(yaml: &str) -> Result<Server> {
         Some(pid),
         Resource::Data,
         Rlimit {
-            current: Some(CAP_BYTES),
-            maximum: Some(CAP_BYTES),
+            current: Some(MEMORY_LIMIT_BYTES),
+            maximum: Some(MEMORY_LIMIT_BYTES),
         },
     )?;
     Kafka::connect(&endpoint(&server, "guest"))?.create_topic("t", &[])?;
@@ -46,12 +46,12 @@ fn assert_healthy(server: &Server) -> Result<()> {
     assert_eq!(produced.with_context(|| server.log())?.0, 0);
     Nats::connect(&endpoint(server, "guest"))?.publish("x", &Message::new("x"))?;
     let peak = watch::memory(server)?.peak;
-    assert!(peak < CAP_BYTES * 3 / 4, "peak of {} MiB", peak >> 20);
+    assert!(peak < MEMORY_LIMIT_BYTES * 3 / 4, "peak of {} MiB", peak >> 20);
     Ok(())
 }
 
 /// Encodes a record without key or headers. Its length varints are padded to four bytes.
-fn record(value_bytes: usize) -> Vec<u8> {
+fn encode_record(value_bytes: usize) -> Vec<u8> {
     let length = |bytes: usize| {
         [0, 7, 14, 21].map(|shift| ((2 * bytes) >> shift) as u8 & 0x7f | if shift < 21 { 0x80 } else { 0 })
     };
@@ -72,7 +72,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
     let frame = |kind: u8, payload: &[u8]| {
         [
             &[kind, 0, 1],
-            &ints(&[payload.len() as i32])[..],
+            &encode_i32s(&[payload.len() as i32])[..],
             payload,
             &[0xce],
         ]
@@ -89,7 +89,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
             b"CONNECT\naccept-version:1.2\nhost:/\n\n\0",
             format!("SEND\ndestination:/topic/x\ncontent-length:{BYTES}\n\n").into(),
         ),
-        Protocol::Kafka => (b"", ints(&[BYTES, 3])),
+        Protocol::Kafka => (b"", encode_i32s(&[BYTES, 3])),
         Protocol::Amqp => {
             stream.set_nonblocking(true)?;
             Runtime::new()?.block_on(async {
@@ -104,7 +104,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
                 b"",
                 [
                     frame(1, b"\0\x3c\0\x28\0\0\0\x01x\0"),
-                    frame(2, &[ints(&[60 << 16, 0, BYTES]), vec![0, 0]].concat()),
+                    frame(2, &[encode_i32s(&[60 << 16, 0, BYTES]), vec![0, 0]].concat()),
                 ]
                 .concat(),
             )
@@ -124,7 +124,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
 fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
     let yaml = "nats: {max_payload: 64MiB}\nmqtt: {max_packet: 64MiB}\nstomp: {max_frame: 64MiB}\namqp: {max_message: 64MiB}";
     for protocol in Protocol::ALL {
-        let server = start_capped(yaml)?;
+        let server = start_with_memory_limit(yaml)?;
         let connections = std::thread::scope(|scope| {
             let senders: Vec<_> = (0..24)
                 .map(|_| scope.spawn(|| send_partial_message(&server, protocol)))
@@ -154,7 +154,7 @@ fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
 
 #[test]
 fn long_lists_are_rejected_or_answered_once() -> Result<()> {
-    let server = start_capped("")?;
+    let server = start_with_memory_limit("")?;
     assert_healthy(&server)?;
     let mut client = Client::open(&server)?;
     let mut call = |key, version, parts: &[Vec<u8>]| {
@@ -162,26 +162,30 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
             .send(key, version, &parts.concat())
             .and_then(|()| client.read_response())
     };
-    let topic = || list(1, &string("t"));
+    let topic = || encode_array(1, &encode_string("t"));
     // Send FindCoordinator (API key 10), then OffsetCommit (8) with the longest allowed metadata.
-    call(10, 0, &[string("g")])?;
+    call(10, 0, &[encode_string("g")])?;
     let commit = [
-        string("g"),
-        ints(&[-1]),
-        string(""),
-        ints(&[-1, -1]),
+        encode_string("g"),
+        encode_i32s(&[-1]),
+        encode_string(""),
+        encode_i32s(&[-1, -1]),
         topic(),
-        ints(&[1, 0, 0, 1]),
-        string(&"m".repeat(4096)),
+        encode_i32s(&[1, 0, 0, 1]),
+        encode_string(&"m".repeat(4096)),
     ];
     assert!(call(8, 2, &commit)?.ends_with(&[0, 0]));
     // Builds OffsetFetch, Fetch, Metadata and DescribeGroups requests that list the same item `count` times.
     let requests = |count| {
         [
-            (9, 1, vec![string("g"), topic(), list(count, &[0; 4])]),
+            (
+                9,
+                1,
+                vec![encode_string("g"), topic(), encode_array(count, &[0; 4])],
+            ),
             (1, 4, vec![fetch_request("t", 0, count)]),
-            (3, 1, vec![list(count, &string("t"))]),
-            (15, 0, vec![list(count, &string("g"))]),
+            (3, 1, vec![encode_array(count, &encode_string("t"))]),
+            (15, 0, vec![encode_array(count, &encode_string("g"))]),
         ]
     };
     for ((key, version, once), (_, _, repeated)) in requests(1).into_iter().zip(requests(100_000)) {
@@ -202,7 +206,15 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
     )?;
     assert!(groups.len() < 40 << 20 && groups[groups.len() - 4..].starts_with(&POLICY_VIOLATION));
     // DescribeConfigs (API key 32) for the same topic 100,000 times must get a bounded response.
-    assert!(call(32, 1, &[list(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]])?.len() < 64 << 20);
+    assert!(
+        call(
+            32,
+            1,
+            &[encode_array(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]]
+        )?
+        .len()
+            < 64 << 20
+    );
     for (key, version, request) in requests(200_000) {
         let mut client = Client::open(&server)?;
         client.send(key, version, &request.concat())?;
@@ -213,20 +225,20 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
 
 #[test]
 fn group_members_of_an_account_have_a_memory_limit() -> Result<()> {
-    let server = start_capped("")?;
+    let server = start_with_memory_limit("")?;
     let mut codes = Vec::new();
     for group in 0..20 {
         // FindCoordinator, then JoinGroup with 7 MiB of metadata.
         let mut client = Client::open(&server)?;
-        client.send(10, 0, &string("g"))?;
+        client.send(10, 0, &encode_string("g"))?;
         client.read_response()?;
         let join = [
-            string(&group.to_string()),
-            ints(&[600_000]),
-            string(""),
-            string("consumer"),
-            list(1, &string("range")),
-            list(7 << 20, &[0]),
+            encode_string(&group.to_string()),
+            encode_i32s(&[600_000]),
+            encode_string(""),
+            encode_string("consumer"),
+            encode_array(1, &encode_string("range")),
+            encode_array(7 << 20, &[0]),
         ];
         client.send(11, 0, &join.concat())?;
         codes.push(client.read_response()?[1]);
@@ -237,13 +249,16 @@ fn group_members_of_an_account_have_a_memory_limit() -> Result<()> {
 
 #[test]
 fn highly_compressed_batches_are_readable_or_rejected() -> Result<()> {
-    let server = start_capped("")?;
+    let server = start_with_memory_limit("")?;
     let mut client = Client::open(&server)?;
     assert_eq!(
-        client.produce("t", &gzip_batch(140, &record(500_000))?)?.0,
+        client.produce("t", &gzip_batch(140, &encode_record(500_000))?)?.0,
         MESSAGE_TOO_LARGE
     );
-    assert_eq!(client.produce("t", &gzip_batch(30, &record(500_000))?)?, (0, 0));
+    assert_eq!(
+        client.produce("t", &gzip_batch(30, &encode_record(500_000))?)?,
+        (0, 0)
+    );
     Runtime::new()?.block_on(async {
         let mut api = Api::open(&server).await?;
         api.call_ok("STREAM.MSG.GET.t", &json!({"seq": 30})).await?;
@@ -270,17 +285,20 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
     let server = start(&config(true))?;
     let mut client = login(&server, "PLAIN", "\0a\0a")?.unwrap();
     let create = |client: &mut Client, partitions, retention_bytes: &str| {
-        let settings = list(1, &[string("retention.bytes"), string(retention_bytes)].concat());
+        let settings = encode_array(
+            1,
+            &[encode_string("retention.bytes"), encode_string(retention_bytes)].concat(),
+        );
         client.send(
             19,
             2,
             &[
-                list(1, &string("t")),
-                ints(&[partitions]),
+                encode_array(1, &encode_string("t")),
+                encode_i32s(&[partitions]),
                 vec![0, 1],
-                ints(&[0]),
+                encode_i32s(&[0]),
                 settings,
-                ints(&[30_000]),
+                encode_i32s(&[30_000]),
                 vec![0],
             ]
             .concat(),
@@ -295,7 +313,12 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
     client.send(
         37,
         0,
-        &[list(1, &string("t")), ints(&[5, -1, 30_000]), vec![0]].concat(),
+        &[
+            encode_array(1, &encode_string("t")),
+            encode_i32s(&[5, -1, 30_000]),
+            vec![0],
+        ]
+        .concat(),
     )?;
     assert_eq!(client.read_response()?[11..13], POLICY_VIOLATION);
     let names = Runtime::new()?.block_on(async {
@@ -306,9 +329,9 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
     })?;
     assert_eq!(names["streams"], json!(["t"]));
 
-    assert_eq!(client.produce("t", &gzip_batch(10, &record(1024))?)?.0, 0);
+    assert_eq!(client.produce("t", &gzip_batch(10, &encode_record(1024))?)?.0, 0);
     assert_eq!(
-        client.produce("t", &gzip_batch(1, &record(1025))?)?.0,
+        client.produce("t", &gzip_batch(1, &encode_record(1025))?)?.0,
         MESSAGE_TOO_LARGE
     );
     let mut plain = Kafka::connect(&endpoint(&server, "a"))?;

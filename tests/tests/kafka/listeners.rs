@@ -7,7 +7,7 @@ use mainstem_tests::kafka::{kcat, launch, start};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
-use crate::certificates::Authority;
+use crate::certificates::CertificateAuthority;
 use crate::common::reload;
 
 const HOST: &str = "127.0.0.1";
@@ -27,7 +27,7 @@ const LISTENERS: [&str; 12] = [
     "registry",
 ];
 
-fn tls(authority: &Authority, verify: bool) -> Value {
+fn tls_settings(authority: &CertificateAuthority, verify: bool) -> Value {
     json!({
         "cert_file": authority.path("server.pem"),
         "key_file": authority.path("server.key"),
@@ -53,9 +53,9 @@ fn config(tls: &Value) -> Value {
     config
 }
 
-fn run(task: &str, authority: &Authority, cases: &[Value]) -> Result<()> {
+fn run_python_check(task: &str, authority: &CertificateAuthority, cases: &[Value]) -> Result<()> {
     let ca = authority.path("ca.pem").display().to_string();
-    Client::Python.passes("listeners", &[task, &ca, &json!(cases).to_string()], &[task])
+    Client::Python.run_checks("listeners", &[task, &ca, &json!(cases).to_string()], &[task])
 }
 
 fn port(server: &Server, listener: &str) -> u16 {
@@ -64,8 +64,8 @@ fn port(server: &Server, listener: &str) -> u16 {
 
 #[test]
 fn every_protocol_serves_tls_and_plaintext_side_by_side() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&config(&tls(&authority, false)).to_string())?;
+    let authority = CertificateAuthority::new()?;
+    let server = start(&config(&tls_settings(&authority, false)).to_string())?;
     let mut attempts = Vec::new();
     for name in LISTENERS {
         attempts.push(json!([name, port(&server, name), true, "app", true]));
@@ -80,14 +80,14 @@ fn every_protocol_serves_tls_and_plaintext_side_by_side() -> Result<()> {
     for name in ["amqp", "websocket", "rest"] {
         attempts.push(json!([name, port(&server, name), false, "app", false]));
     }
-    run("logins", &authority, &attempts)
+    run_python_check("logins", &authority, &attempts)
 }
 
 #[test]
 fn certificates_stay_required_beside_a_plaintext_port_with_passwords() -> Result<()> {
-    let authority = Authority::new()?;
-    let server = start(&config(&tls(&authority, false)).to_string())?;
-    reload(&server, &config(&tls(&authority, true)).to_string())?;
+    let authority = CertificateAuthority::new()?;
+    let server = start(&config(&tls_settings(&authority, false)).to_string())?;
+    reload(&server, &config(&tls_settings(&authority, true)).to_string())?;
     let mut attempts = Vec::new();
     for name in LISTENERS {
         let plaintext = port(&server, &format!("{name}_plaintext"));
@@ -97,10 +97,10 @@ fn certificates_stay_required_beside_a_plaintext_port_with_passwords() -> Result
     for name in ["amqp", "kafka_external", "websocket", "rest"] {
         attempts.push(json!([name, port(&server, name), true, "app", false]));
     }
-    run("logins", &authority, &attempts)?;
+    run_python_check("logins", &authority, &attempts)?;
 
     // This configuration is valid at startup, but not on reload, because closing the plaintext ports needs a restart.
-    let mut certificates_only = tls(&authority, true);
+    let mut certificates_only = tls_settings(&authority, true);
     certificates_only["plaintext_port"] = json!("off");
     let mut open = config(&certificates_only);
     open["auth"] = Value::Null;
@@ -112,12 +112,13 @@ fn certificates_stay_required_beside_a_plaintext_port_with_passwords() -> Result
 
 #[test]
 fn contradictory_listeners_are_refused() -> Result<()> {
-    let authority = Authority::new()?;
-    let (taken, mut clashing) = (free_ports(1)?[0], tls(&authority, false));
+    let authority = CertificateAuthority::new()?;
+    let taken = free_ports(1)?[0];
+    let mut clashing = tls_settings(&authority, false);
     clashing["plaintext_port"] = json!(taken);
     let config = json!({
         "nats": {"allow_non_tls": true, "tls": clashing},
-        "mqtt": {"tls": tls(&authority, true)},
+        "mqtt": {"tls": tls_settings(&authority, true)},
         "kafka": {"external": {"port": taken, "tls": {}}},
     });
     let error = format!("{:#}", start(&config.to_string()).unwrap_err());
@@ -155,7 +156,8 @@ fn the_external_address_is_reloaded_and_may_name_another_port() -> Result<()> {
 
 #[test]
 fn clients_get_all_brokers_of_their_listener_with_racks() -> Result<()> {
-    let (authority, zones) = (Authority::new()?, ["a", "b", "c"]);
+    let authority = CertificateAuthority::new()?;
+    let zones = ["a", "b", "c"];
     let peers: Vec<_> = free_ports(3)?
         .iter()
         .map(|port| format!("{HOST}:{port}"))
@@ -163,7 +165,7 @@ fn clients_get_all_brokers_of_their_listener_with_racks() -> Result<()> {
     let mut nodes = Vec::new();
     for (peer, zone) in peers.iter().zip(zones) {
         let mut config = config(&Value::Null);
-        config["kafka"]["external"]["tls"] = tls(&authority, false);
+        config["kafka"]["external"]["tls"] = tls_settings(&authority, false);
         config["cluster"] = json!({"listen": peer, "peers": peers});
         let node = launch(&config.to_string())?.env("MAINSTEM_CLUSTER_ZONE", zone);
         nodes.push(
@@ -184,5 +186,5 @@ fn clients_get_all_brokers_of_their_listener_with_racks() -> Result<()> {
         let brokers: Vec<_> = brokers.collect();
         json!([name, port(&nodes[0], name), tls, brokers])
     });
-    run("kafka", &authority, &cases)
+    run_python_check("kafka", &authority, &cases)
 }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use anyhow::Result;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use mainstem_tests::jetstream::{Api, texts};
+use mainstem_tests::jetstream::{Api, payload_texts};
 use mainstem_tests::kafka::{Client, batch, kcat, start};
 use mainstem_tests::server::Signal;
 use serde_json::json;
@@ -156,6 +156,6 @@ async fn a_small_compressed_batch_can_hold_many_records() -> Result<()> {
         json!({"ack_policy": "explicit", "deliver_policy": "by_start_sequence", "opt_start_seq": 105_001});
     api.consumer("t", "c", from).await?;
     let (got, _) = api.fetch("t", "c", json!({"batch": 2})).await?;
-    assert_eq!(texts(&got), ["x", "last"]);
+    assert_eq!(payload_texts(&got), ["x", "last"]);
     Ok(())
 }

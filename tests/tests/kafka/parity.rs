@@ -6,14 +6,16 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::{self, address, addresses, bootstrap, kcat, run, start, start_cluster};
+use mainstem_tests::kafka::{self, address, addresses, bootstrap_servers, kcat, run, start, start_cluster};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
 /// Runs `checks` of the Python program, and restarts all nodes whenever it prints `restart`.
-fn check(nodes: &mut [Server], checks: &str) -> Result<()> {
+fn run_python_checks(nodes: &mut [Server], checks: &str) -> Result<()> {
     let mut command = Client::Python.program("kafka_parity")?;
-    command.arg(bootstrap(&addresses(nodes)?)).args(checks.split(' '));
+    command
+        .arg(bootstrap_servers(&addresses(nodes)?))
+        .args(checks.split(' '));
     let mut client = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -27,7 +29,7 @@ fn check(nodes: &mut [Server], checks: &str) -> Result<()> {
     for line in BufReader::new(output).lines() {
         assert_eq!(line?, "restart");
         nodes.iter_mut().try_for_each(|node| node.restart(Signal::KILL))?;
-        writeln!(input, "{}", bootstrap(&addresses(nodes)?))?;
+        writeln!(input, "{}", bootstrap_servers(&addresses(nodes)?))?;
     }
     let output = client.wait_with_output()?;
     ensure!(
@@ -40,12 +42,12 @@ fn check(nodes: &mut [Server], checks: &str) -> Result<()> {
 
 #[test]
 fn topic_settings_follow_kafka() -> Result<()> {
-    check(&mut [start("")?], "settings large_batches dry_runs compression")
+    run_python_checks(&mut [start("")?], "settings large_batches dry_runs compression")
 }
 
 #[test]
 fn produce_and_fetch_follow_kafka() -> Result<()> {
-    check(
+    run_python_checks(
         &mut [start("")?],
         "malformed_batches timestamps acks_and_full_fetches recreated_topic",
     )
@@ -53,18 +55,18 @@ fn produce_and_fetch_follow_kafka() -> Result<()> {
 
 #[test]
 fn static_members_and_leader_epochs_survive_a_restart() -> Result<()> {
-    check(&mut [start("")?], "static_members leader_epochs")
+    run_python_checks(&mut [start("")?], "static_members leader_epochs")
 }
 
 #[test]
 fn records_and_offsets_expire_by_the_broker_defaults() -> Result<()> {
     let config = "kafka: {retention: 1h, retention_bytes: 2500B, offsets_retention: 1s}";
-    check(&mut [start(config)?], "retention")
+    run_python_checks(&mut [start(config)?], "retention")
 }
 
 #[test]
 fn members_keep_their_partitions_under_a_new_coordinator() -> Result<()> {
-    check(&mut start_cluster()?, "failover")
+    run_python_checks(&mut start_cluster()?, "failover")
 }
 
 #[tokio::test]
@@ -73,7 +75,7 @@ async fn deleted_last_messages_yield_neither_junk_nor_repeats() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("stream", json!({"subjects": ["s"]})).await?;
     for value in ["a", "b", "c", "d"] {
-        api.stored("s", value).await?;
+        api.publish_stored("s", value).await?;
         kcat(&server, &["-t", "topic", "-P"], value)?;
     }
     for topic in ["stream", "topic"] {

@@ -1,7 +1,7 @@
 //! Records as seen by kcat and by NATS clients.
 
 use anyhow::{Context, Result};
-use mainstem_tests::jetstream::{Api, texts};
+use mainstem_tests::jetstream::{Api, payload_texts};
 use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::Signal;
 use mainstem_tests::watch;
@@ -76,7 +76,7 @@ fn a_fetch_reads_ahead_for_the_next_one() -> Result<()> {
         assert!(client.fetch("t", offset, max_bytes)? > 1000);
         // The next request on the connection is handled only after the fetch's read-ahead has finished.
         client.leader("t")?;
-        let metrics = watch::text(&server, "/metrics")?;
+        let metrics = watch::get_text(&server, "/metrics")?;
         let mut lines = metrics.lines();
         let reads = lines.find_map(|line| line.strip_prefix(r#"mainstem_log_reads_total{from="disk"} "#));
         Ok(reads.context("no reads")?.parse()?)
@@ -98,7 +98,10 @@ async fn nats_clients_read_a_topic_one_record_at_a_time() -> Result<()> {
     api.consumer("a=b", "c", json!({"ack_policy": "explicit"}))
         .await?;
     let (got, _) = api.fetch("a=b", "c", json!({"batch": 6})).await?;
-    assert_eq!(texts(&got), ["one", "two", "three", "one", "two", "three"]);
+    assert_eq!(
+        payload_texts(&got),
+        ["one", "two", "three", "one", "two", "three"]
+    );
     assert_eq!(got[4].subject, "a.b");
     assert_eq!(
         (got[4].header("Kafka-Key"), got[4].header("kind")),
@@ -122,7 +125,7 @@ async fn a_jetstream_stream_is_accessible_as_a_topic() -> Result<()> {
     let mut api = Api::open(&server).await?;
     api.stream("ORDERS", json!({"subjects": ["orders.>"]})).await?;
     for (subject, text) in [("orders.new", "a book"), ("orders.old", "a pen")] {
-        api.stored(subject, text).await?;
+        api.publish_stored(subject, text).await?;
     }
     let read = |extra_args: &[&str]| {
         let arguments = [
@@ -139,11 +142,11 @@ async fn a_jetstream_stream_is_accessible_as_a_topic() -> Result<()> {
     assert!(format!("{refused:#}").contains("topic"), "{refused:#}");
     api.stream("ONE", json!({"subjects": ["one.only"]})).await?;
     kcat(&server, &["-t", "ONE", "-P"], "x\ny\n")?;
-    api.stored("one.only", "z").await?;
+    api.publish_stored("one.only", "z").await?;
     api.consumer("ONE", "c", json!({"ack_policy": "explicit"}))
         .await?;
     let (got, _) = api.fetch("ONE", "c", json!({"batch": 3})).await?;
-    assert_eq!(texts(&got), ["x", "y", "z"]);
+    assert_eq!(payload_texts(&got), ["x", "y", "z"]);
     assert!(got.iter().all(|message| message.subject == "one.only"));
     assert_eq!(kcat(&server, &["-t", "ONE", "-C", "-e", "-q"], "")?, "x\ny\nz\n");
     Ok(())

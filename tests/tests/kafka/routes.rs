@@ -3,7 +3,7 @@
 use anyhow::Result;
 use mainstem_tests::clients::Client::Python;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::{kcat, on_one_and_three, start, start_cluster};
+use mainstem_tests::kafka::{kcat, on_standalone_and_cluster, start, start_cluster};
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Property, Protocol, retry};
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
@@ -12,8 +12,8 @@ use tokio::runtime::Runtime;
 use crate::common::{await_metric, endpoint, reload};
 
 /// Runs checks of `clients/python/kafka_routes.py`, with the protocols spread over the nodes.
-fn check(checks: &[&str]) -> Result<()> {
-    on_one_and_three(|nodes| {
+fn run_python_checks(checks: &[&str]) -> Result<()> {
+    on_standalone_and_cluster(|nodes| {
         let mut arguments = Vec::new();
         for (protocol, node) in ["kafka", "mqtt", "amqp", "stomp"]
             .into_iter()
@@ -22,18 +22,18 @@ fn check(checks: &[&str]) -> Result<()> {
             arguments.push(node.address(protocol)?.port().to_string());
         }
         arguments.extend(checks.iter().map(ToString::to_string));
-        Python.passes("kafka_routes", &arguments, checks)
+        Python.run_checks("kafka_routes", &arguments, checks)
     })
 }
 
 #[test]
 fn stock_clients_cross_protocols_with_one_setting() -> Result<()> {
-    check(&["sensors", "orders", "commands", "browser"])
+    run_python_checks(&["sensors", "orders", "commands", "browser"])
 }
 
 #[test]
 fn routes_handle_aborted_records_positions_and_chains() -> Result<()> {
-    check(&["aborted", "position", "chains"])
+    run_python_checks(&["aborted", "position", "chains"])
 }
 
 #[test]

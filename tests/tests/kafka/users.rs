@@ -6,7 +6,7 @@ use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
-use crate::common::{fetch_request, ints, list, reload, string};
+use crate::common::{encode_array, encode_i32s, encode_string, fetch_request, reload};
 
 const USERS: &str = "
 auth:
@@ -38,7 +38,7 @@ fn sasl_args<'a>(
     arguments
 }
 
-fn run(server: &Server, arguments: &[String], input: &str) -> Result<String> {
+fn run_kcat(server: &Server, arguments: &[String], input: &str) -> Result<String> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     kcat(server, &arguments, input)
 }
@@ -48,11 +48,11 @@ fn users_log_in_by_each_mechanism() -> Result<()> {
     let server = start(USERS)?;
     for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
         let send = sasl_args("root", "secret", mechanism, &["-t", mechanism, "-P"]);
-        run(&server, &send, "x\n")?;
+        run_kcat(&server, &send, "x\n")?;
         let read = sasl_args("root", "secret", mechanism, &["-t", mechanism, "-C", "-e", "-q"]);
-        assert_eq!(run(&server, &read, "")?, "x\n");
+        assert_eq!(run_kcat(&server, &read, "")?, "x\n");
         let list = sasl_args("root", "wrong", mechanism, &["-L", "-m", "3"]);
-        assert!(run(&server, &list, "").is_err());
+        assert!(run_kcat(&server, &list, "").is_err());
     }
     // Unauthenticated clients get no metadata.
     assert!(kcat(&server, &["-L", "-m", "3"], "").is_err());
@@ -63,14 +63,14 @@ fn users_log_in_by_each_mechanism() -> Result<()> {
 fn topic_permissions_follow_subject_permissions() -> Result<()> {
     let server = start(USERS)?;
     let alice = |extra_args: &[&str], input: &str| {
-        run(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input)
+        run_kcat(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input)
     };
     alice(&["-t", "orders.new", "-P"], "x\n")?;
     assert_eq!(alice(&["-t", "orders.new", "-C", "-e", "-q"], "")?, "x\n");
     alice(&["-t", "orders.old", "-P"], "x\n")?;
     assert!(alice(&["-t", "orders.old", "-C", "-e"], "").is_err());
     assert!(alice(&["-t", "payments", "-P"], "x\n").is_err());
-    run(
+    run_kcat(
         &server,
         &sasl_args("root", "secret", "PLAIN", &["-t", "payments", "-P"]),
         "y\n",
@@ -125,7 +125,7 @@ fn a_user_sees_its_permissions_as_acls() -> Result<()> {
     let server = start(USERS)?;
     let topics = ["orders.new", "orders.old", "payments"];
     for topic in topics {
-        run(
+        run_kcat(
             &server,
             &sasl_args("root", "secret", "PLAIN", &["-t", topic, "-P"]),
             "x\n",
@@ -171,7 +171,7 @@ fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
 fn a_waiting_fetch_follows_each_reload() -> Result<()> {
     let server = start(USERS)?;
     let produce = |text| {
-        run(
+        run_kcat(
             &server,
             &sasl_args("root", "secret", "PLAIN", &["-t", "orders.new", "-P"]),
             text,
@@ -193,7 +193,15 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
     reload(&server, USERS)?;
     let mut root = login(&server, "PLAIN", "\0root\0secret")?.unwrap();
     root.send(1, 4, &fetch_request("orders.new", 2, 1))?;
-    root.send(20, 1, &[list(1, &string("orders.new")), ints(&[30_000])].concat())?;
+    root.send(
+        20,
+        1,
+        &[
+            encode_array(1, &encode_string("orders.new")),
+            encode_i32s(&[30_000]),
+        ]
+        .concat(),
+    )?;
     reload(&server, &USERS.replace("root", "carol"))?;
     root.expect_close()?;
     alice.send(1, 4, &fetch_request("orders.new", 1, 1))?;
@@ -204,12 +212,13 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
 #[tokio::test]
 async fn a_stream_read_as_a_topic_hides_denied_subjects() -> Result<()> {
     let server = start(&USERS.replace("allow: [orders.new]", "deny: [s.secret]"))?;
-    let alice =
-        |extra_args: &[&str], input| run(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input);
+    let alice = |extra_args: &[&str], input| {
+        run_kcat(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input)
+    };
     let mut api = Api::login(&server, r#""user":"root","pass":"secret""#).await?;
     api.stream("S", json!({"subjects": ["s.*"]})).await?;
     for subject in ["s.secret", "s.open", "s.secret"] {
-        api.stored(subject, subject).await?;
+        api.publish_stored(subject, subject).await?;
     }
     assert!(alice(&["-t", "S", "-C", "-e"], "").is_err());
     api.call_ok("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.open"]}))

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::{Launch, Server, Signal};
-use mainstem_tests::watch::{serve, start};
+use mainstem_tests::watch::{start_monitored_broker, start_with_yaml};
 use mainstem_tests::wire::{Frame, Wire};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -23,13 +23,13 @@ async fn await_info(wire: &mut Wire<TcpStream>, predicate: impl Fn(&Value) -> bo
 }
 
 /// Waits for the server to exit, and checks its status. This blocks the runtime, which has no other work by then.
-fn exits_with_success(mut server: Server) -> Result<()> {
+fn expect_clean_exit(mut server: Server) -> Result<()> {
     let status = server.await_exit().with_context(|| server.log())?;
     ensure!(status.success(), "{status}:\n{}", server.log());
     Ok(())
 }
 
-async fn two_clients(server: &Server) -> Result<(Wire<TcpStream>, Wire<TcpStream>)> {
+async fn connect_two_clients(server: &Server) -> Result<(Wire<TcpStream>, Wire<TcpStream>)> {
     let address = server.nats_address()?;
     let (mut one, mut other) = (Wire::login(address, "").await?, Wire::login(address, "").await?);
     one.send("SUB a 1\r\n").await?;
@@ -39,7 +39,7 @@ async fn two_clients(server: &Server) -> Result<(Wire<TcpStream>, Wire<TcpStream
 }
 
 async fn check_lame_duck(server: Server) -> Result<()> {
-    let (mut one, mut other) = two_clients(&server).await?;
+    let (mut one, mut other) = connect_two_clients(&server).await?;
     let address = server.nats_address()?;
     server.signal(Signal::USR2)?;
     for wire in [&mut one, &mut other] {
@@ -54,13 +54,13 @@ async fn check_lame_duck(server: Server) -> Result<()> {
     assert_eq!(one.message().await?.payload, b"still here");
     assert_eq!(one.await_close().await?, [""; 0]);
     assert_eq!(other.await_close().await?, [""; 0]);
-    exits_with_success(server)
+    expect_clean_exit(server)
 }
 
 #[tokio::test]
 async fn lame_duck_mode_notifies_clients_closes_them_and_exits() -> Result<()> {
     // 30 s is the minimum duration in a nats-server configuration. Closing the two clients takes one second each.
-    check_lame_duck(start(
+    check_lame_duck(start_monitored_broker(
         "lame_duck_duration: \"30s\"\nlame_duck_grace_period: \"3s\"",
     )?)
     .await
@@ -68,7 +68,7 @@ async fn lame_duck_mode_notifies_clients_closes_them_and_exits() -> Result<()> {
 
 #[tokio::test]
 async fn serve_supports_lame_duck_mode() -> Result<()> {
-    check_lame_duck(serve(
+    check_lame_duck(start_with_yaml(
         "nats:\n  lame_duck_duration: 3100ms\n  lame_duck_grace: 3s\n",
     )?)
     .await
@@ -78,10 +78,10 @@ async fn serve_supports_lame_duck_mode() -> Result<()> {
 #[tokio::test]
 async fn sigterm_does_not_end_a_lame_duck_and_sigint_does() -> Result<()> {
     for server in [
-        start("lame_duck_duration: \"1h\"\nlame_duck_grace_period: \"59m\"")?,
-        serve(LONG_LAME_DUCK_CONFIG)?,
+        start_monitored_broker("lame_duck_duration: \"1h\"\nlame_duck_grace_period: \"59m\"")?,
+        start_with_yaml(LONG_LAME_DUCK_CONFIG)?,
     ] {
-        let (mut one, mut other) = two_clients(&server).await?;
+        let (mut one, mut other) = connect_two_clients(&server).await?;
         server.signal(Signal::USR2)?;
         await_info(&mut one, |info| info["ldm"] == true).await?;
         await_info(&mut other, |info| info["ldm"] == true).await?;
@@ -91,7 +91,7 @@ async fn sigterm_does_not_end_a_lame_duck_and_sigint_does() -> Result<()> {
         assert_eq!(one.message().await?.payload, b"still here");
         server.signal(Signal::INT)?;
         assert_eq!(one.await_close().await?, [""; 0]);
-        exits_with_success(server)?;
+        expect_clean_exit(server)?;
     }
     Ok(())
 }
@@ -100,17 +100,17 @@ const LONG_LAME_DUCK_CONFIG: &str = "nats:\n  lame_duck_duration: 1h\n  lame_duc
 
 #[tokio::test]
 async fn sigterm_stops_nats_server_at_once() -> Result<()> {
-    let server = start("")?;
-    let (mut one, _other) = two_clients(&server).await?;
+    let server = start_monitored_broker("")?;
+    let (mut one, _other) = connect_two_clients(&server).await?;
     server.signal(Signal::TERM)?;
     assert_eq!(one.await_close().await?, [""; 0]);
-    exits_with_success(server)
+    expect_clean_exit(server)
 }
 
 #[tokio::test]
 async fn sigterm_drains_serve_until_the_last_client_has_gone() -> Result<()> {
-    let server = serve("drain_timeout: 1h\n")?;
-    let (mut one, mut other) = two_clients(&server).await?;
+    let server = start_with_yaml("drain_timeout: 1h\n")?;
+    let (mut one, mut other) = connect_two_clients(&server).await?;
     let address = server.nats_address()?;
     server.signal(Signal::TERM)?;
     for wire in [&mut one, &mut other] {
@@ -123,28 +123,28 @@ async fn sigterm_drains_serve_until_the_last_client_has_gone() -> Result<()> {
     other.publish("a", "still here").await?;
     assert_eq!(one.message().await?.payload, b"still here");
     drop((one, other));
-    exits_with_success(server)
+    expect_clean_exit(server)
 }
 
 #[tokio::test]
 async fn a_second_sigterm_stops_serve_at_once() -> Result<()> {
-    let server = serve("drain_timeout: 1h\n")?;
-    let (mut one, mut other) = two_clients(&server).await?;
+    let server = start_with_yaml("drain_timeout: 1h\n")?;
+    let (mut one, mut other) = connect_two_clients(&server).await?;
     server.signal(Signal::TERM)?;
     await_info(&mut one, |info| info["ldm"] == true).await?;
     server.signal(Signal::TERM)?;
     assert_eq!(one.await_close().await?, [""; 0]);
     assert_eq!(other.await_close().await?, [""; 0]);
-    exits_with_success(server)
+    expect_clean_exit(server)
 }
 
 #[tokio::test]
 async fn the_drain_timeout_closes_remaining_clients() -> Result<()> {
-    let server = serve("drain_timeout: 100ms\n")?;
-    let (mut one, _other) = two_clients(&server).await?;
+    let server = start_with_yaml("drain_timeout: 100ms\n")?;
+    let (mut one, _other) = connect_two_clients(&server).await?;
     server.signal(Signal::TERM)?;
     assert_eq!(one.await_close().await?, [""; 0]);
-    exits_with_success(server)
+    expect_clean_exit(server)
 }
 
 /// Without `store_dir`, both servers default to the same directory, so the second must pick another.
@@ -173,7 +173,7 @@ async fn start_with_messages() -> Result<Server> {
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for n in 0..MESSAGES {
-        api.stored("s.a", &n.to_string()).await?;
+        api.publish_stored("s.a", &n.to_string()).await?;
     }
     Ok(server)
 }

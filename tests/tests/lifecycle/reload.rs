@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
-use mainstem_tests::watch::{serve, start};
+use mainstem_tests::watch::{start_monitored_broker, start_with_yaml};
 use mainstem_tests::wire::{Frame, Wire};
 use tokio::time::timeout;
 
@@ -18,7 +18,9 @@ fn reload(server: &Server, config: &str) -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_disconnects_only_removed_users() -> Result<()> {
-    let server = start("authorization { users [ {user: stays, password: p}, {user: goes, password: p} ] }")?;
+    let server = start_monitored_broker(
+        "authorization { users [ {user: stays, password: p}, {user: goes, password: p} ] }",
+    )?;
     let address = server.nats_address()?;
     let mut kept = Wire::login(address, KEPT_USER).await?;
     let mut removed = Wire::login(address, REMOVED_USER).await?;
@@ -43,7 +45,7 @@ async fn a_reload_disconnects_only_removed_users() -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_ends_subscriptions_that_it_forbids() -> Result<()> {
-    let server = start("authorization { users [ {user: stays, password: p} ] }")?;
+    let server = start_monitored_broker("authorization { users [ {user: stays, password: p} ] }")?;
     let mut kept = Wire::login(server.nats_address()?, KEPT_USER).await?;
     kept.send("SUB a 1\r\nSUB b 2\r\n").await?;
     kept.round_trip().await?;
@@ -71,7 +73,7 @@ async fn a_reload_ends_subscriptions_that_it_forbids() -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_announces_a_new_max_payload() -> Result<()> {
-    let server = start("max_payload: 1000")?;
+    let server = start_monitored_broker("max_payload: 1000")?;
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     reload(&server, "http: \"127.0.0.1:-1\"\nmax_payload: 2000")?;
     await_info(&mut wire, |info| info["max_payload"] == 2000).await?;
@@ -85,7 +87,7 @@ async fn a_reload_announces_a_new_max_payload() -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_closes_connections_beyond_a_lower_limit() -> Result<()> {
-    let server = start("max_connections: 10")?;
+    let server = start_monitored_broker("max_connections: 10")?;
     let mut wires = Vec::new();
     for _ in 0..5 {
         wires.push(Wire::login(server.nats_address()?, "").await?);
@@ -107,7 +109,7 @@ async fn a_reload_closes_connections_beyond_a_lower_limit() -> Result<()> {
 #[tokio::test]
 async fn max_connections_zero_refuses_all_clients() -> Result<()> {
     const EXCEEDED: &str = "maximum connections exceeded";
-    let server = start("")?;
+    let server = start_monitored_broker("")?;
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     reload(&server, "http: \"127.0.0.1:-1\"\nmax_connections: 0")?;
     assert_eq!(wire.await_close().await?, [EXCEEDED]);
@@ -137,7 +139,7 @@ async fn a_reload_enforces_account_connection_limits_and_types() -> Result<()> {
             0,
         ),
     ] {
-        let server = start(&config("", ""))?;
+        let server = start_monitored_broker(&config("", ""))?;
         let mut wires = Vec::new();
         for _ in 0..CLIENTS {
             wires.push(Wire::login(server.nats_address()?, login).await?);
@@ -166,7 +168,7 @@ async fn account_max_subs_applies_per_connection_and_after_a_reload() -> Result<
     let config = |max_subs: u32| {
         format!("accounts {{ A {{ users: [{{user: a, password: a}}], limits {{ max_subs: {max_subs} }} }} }}")
     };
-    let server = start(&config(2))?;
+    let server = start_monitored_broker(&config(2))?;
     let login = async || Wire::login(server.nats_address()?, r#""user":"a","pass":"a""#).await;
     let (mut within_limit, mut over_limit) = (login().await?, login().await?);
     within_limit.send("SUB a 1\r\n").await?;
@@ -191,7 +193,7 @@ async fn a_reload_keeps_the_account_max_payload() -> Result<()> {
              users:\n    - {{ name: a, password: p, account: A }}\n"
         )
     };
-    let server = serve(&config(1000))?;
+    let server = start_with_yaml(&config(1000))?;
     let mut wire = Wire::login(server.nats_address()?, r#""user":"a","pass":"p""#).await?;
     std::fs::write(server.dir().join("mainstem.yaml"), config(2000))?;
     server.signal(Signal::HUP)?;
@@ -203,7 +205,7 @@ async fn a_reload_keeps_the_account_max_payload() -> Result<()> {
 
 #[tokio::test]
 async fn a_reload_logs_settings_that_need_a_restart_and_applies_the_rest() -> Result<()> {
-    let server = start("max_payload: 1000")?;
+    let server = start_monitored_broker("max_payload: 1000")?;
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     let directory = server.dir();
     reload(
@@ -224,7 +226,7 @@ async fn a_reload_logs_settings_that_need_a_restart_and_applies_the_rest() -> Re
 #[tokio::test]
 async fn a_reload_toggles_protocol_tracing() -> Result<()> {
     let config = |more: &str| format!("http: \"127.0.0.1:-1\"\nmax_traced_msg_len: 4\n{more}");
-    let server = start("max_traced_msg_len: 4")?;
+    let server = start_monitored_broker("max_traced_msg_len: 4")?;
     let fields = r#""name":"me","version":"1","lang":"rust","user":"u","pass":"secret""#;
     let mut wire = Wire::login(server.nats_address()?, fields).await?;
     wire.publish("quiet", "quiet").await?;
@@ -265,7 +267,7 @@ async fn a_reload_toggles_protocol_tracing() -> Result<()> {
 
 #[tokio::test]
 async fn a_broken_file_changes_nothing() -> Result<()> {
-    let server = start("max_payload: 1000")?;
+    let server = start_monitored_broker("max_payload: 1000")?;
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     reload(
         &server,
@@ -284,7 +286,7 @@ async fn secrets_that_change_are_read_again_without_a_signal() -> Result<()> {
     let file = directory.path().join("password");
     std::fs::write(&file, "old\n")?;
     let user = format!("{{name: a, password_file: {}}}", file.display());
-    let server = serve(&format!("reload_interval: 100ms\nauth: {{users: [{user}]}}\n"))?;
+    let server = start_with_yaml(&format!("reload_interval: 100ms\nauth: {{users: [{user}]}}\n"))?;
     let address = server.nats_address()?;
     let mut client = Wire::login(address, r#""user":"a","pass":"old""#).await?;
     std::fs::write(&file, "new\n")?;
@@ -299,7 +301,7 @@ async fn secrets_that_change_are_read_again_without_a_signal() -> Result<()> {
 #[test]
 fn listeners_rebind_when_the_first_user_is_added_or_the_last_removed() -> Result<()> {
     const PORTS: &str = "mqtt: {port: 0}\namqp: {port: 0}\nstomp: {port: 0}\nkafka: {port: 0}\n";
-    let server = serve(PORTS)?;
+    let server = start_with_yaml(PORTS)?;
     let users = "auth: {users: [{name: u, password: p}]}";
     for (auth, host, is_reachable) in [(users, "0.0.0.0", true), ("", "127.0.0.1", false)] {
         std::fs::write(server.dir().join("mainstem.yaml"), format!("{PORTS}{auth}"))?;

@@ -20,10 +20,10 @@ auth:
     - {name: tenant, password: tulip, admin_role: administrator, account: B}
     - {name: sys, password: tulip, account: $SYS}
 ";
-const SESSION: &str = "/api/v1/session";
+const SESSION_PATH: &str = "/api/v1/session";
 
-fn browser(server: &Server) -> Result<Client> {
-    Ok(Client::for_api(server, "console")?.with("x-mainstem-console", "1"))
+fn console_client(server: &Server) -> Result<Client> {
+    Ok(Client::for_api(server, "console")?.with_header("x-mainstem-console", "1"))
 }
 
 fn log_in(client: &Client, user: &str) -> Result<Response> {
@@ -34,7 +34,7 @@ fn log_in(client: &Client, user: &str) -> Result<Response> {
     )
 }
 
-fn cookie(client: &Client, user: &str) -> Result<String> {
+fn login_cookie(client: &Client, user: &str) -> Result<String> {
     let response = log_in(client, user)?;
     let pair = response
         .header("set-cookie")
@@ -44,14 +44,14 @@ fn cookie(client: &Client, user: &str) -> Result<String> {
 
 fn await_status(client: &Client, expected: u16) -> Result<()> {
     retry(WAIT_TIMEOUT, || {
-        let status = client.get(SESSION)?.status;
+        let status = client.get(SESSION_PATH)?.status;
         ensure!(status == expected, "HTTP {status} instead of {expected}");
         Ok(())
     })
 }
 
 /// Returns the matching audit entries as "user action outcome", oldest first. Uses small pages to exercise pagination.
-fn audit(client: &Client, search: &str) -> Result<Vec<String>> {
+fn audit_entries(client: &Client, search: &str) -> Result<Vec<String>> {
     let (mut lines, mut before) = (Vec::new(), json!(""));
     while let Some(id) = before.as_str() {
         let page = client
@@ -118,14 +118,17 @@ fn roles_permissions_and_accounts_are_enforced_and_audited() -> Result<()> {
         "admin queue.delete failed",
     ];
     assert_eq!(
-        audit(&console.login("tenant", "tulip"), "")?,
+        audit_entries(&console.login("tenant", "tulip"), "")?,
         ["tenant DELETE refused"]
     );
-    assert_eq!(audit(&console.login("sys", "tulip"), "Refused")?.len(), 4);
+    assert_eq!(audit_entries(&console.login("sys", "tulip"), "Refused")?.len(), 4);
     server.await_log("forged")?;
     assert!(!server.log().contains("\nforged") && !server.log().contains("tulip"));
     server.restart(Signal::KILL)?;
-    assert_eq!(audit(&browser(&server)?.login("admin", "tulip"), "")?, expected);
+    assert_eq!(
+        audit_entries(&console_client(&server)?.login("admin", "tulip"), "")?,
+        expected
+    );
     Ok(())
 }
 
@@ -133,22 +136,22 @@ fn roles_permissions_and_accounts_are_enforced_and_audited() -> Result<()> {
 fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
     let mut nodes = stomp::start_cluster_with(&binaries::broker()?, &format!("{USERS}kafka: {{port: 0}}"))?;
     let (kept, ended) = (
-        cookie(&browser(&nodes[0])?, "admin")?,
-        cookie(&browser(&nodes[1])?, "viewer")?,
+        login_cookie(&console_client(&nodes[0])?, "admin")?,
+        login_cookie(&console_client(&nodes[1])?, "viewer")?,
     );
     for node in &nodes {
-        await_status(&browser(node)?.with("cookie", &kept), 200)?;
-        await_status(&browser(node)?.with("cookie", &ended), 200)?;
+        await_status(&console_client(node)?.with_header("cookie", &kept), 200)?;
+        await_status(&console_client(node)?.with_header("cookie", &ended), 200)?;
     }
-    let last = browser(&nodes[2])?;
-    last.with("cookie", &ended)
+    let last = console_client(&nodes[2])?;
+    last.with_header("cookie", &ended)
         .send("POST", "/api/v1/logout", b"")?
         .ok()?;
     for node in &nodes {
-        await_status(&browser(node)?.with("cookie", &ended), 401)?;
+        await_status(&console_client(node)?.with_header("cookie", &ended), 401)?;
     }
     retry(WAIT_TIMEOUT, || {
-        let lines = audit(&last.with("cookie", &kept), "")?;
+        let lines = audit_entries(&last.with_header("cookie", &kept), "")?;
         ensure!(
             lines == ["admin login ok", "viewer login ok", "viewer logout ok"],
             "{lines:?}"
@@ -156,9 +159,12 @@ fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
         Ok(())
     })?;
     nodes[0].restart(Signal::KILL)?;
-    await_status(&browser(&nodes[0])?.with("cookie", &kept), 200)?;
+    await_status(&console_client(&nodes[0])?.with_header("cookie", &kept), 200)?;
     assert_eq!(
-        browser(&nodes[0])?.with("cookie", &ended).get(SESSION)?.status,
+        console_client(&nodes[0])?
+            .with_header("cookie", &ended)
+            .get(SESSION_PATH)?
+            .status,
         401
     );
 
@@ -167,7 +173,7 @@ fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
         node.await_exit()?;
     }
     let page = last
-        .with("cookie", &cookie(&last, "sys")?)
+        .with_header("cookie", &login_cookie(&last, "sys")?)
         .get("/api/v1/audit")?
         .ok()?;
     assert_eq!(page["items"][0]["user"], "sys");
@@ -178,8 +184,8 @@ fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
 #[test]
 fn a_reload_revokes_sessions_and_roles() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let console = browser(&server)?;
-    let session = |user| cookie(&console, user).map(|cookie| console.with("cookie", &cookie));
+    let console = console_client(&server)?;
+    let session = |user| login_cookie(&console, user).map(|cookie| console.with_header("cookie", &cookie));
     let [viewer, operator, admin, tenant] = ["viewer", "operator", "admin", "tenant"].map(session);
     let changed = USERS
         .replace("viewer, password: tulip", "viewer, password: rose")
@@ -190,21 +196,24 @@ fn a_reload_revokes_sessions_and_roles() -> Result<()> {
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded")?;
     for (client, status) in [(viewer?, 401), (operator?, 403), (tenant?, 401)] {
-        assert_eq!(client.get(SESSION)?.status, status);
+        assert_eq!(client.get(SESSION_PATH)?.status, status);
     }
-    assert_eq!(admin?.get(SESSION)?.ok()?["role"], "viewer");
+    assert_eq!(admin?.get(SESSION_PATH)?.ok()?["role"], "viewer");
     Ok(())
 }
 
 #[test]
 fn the_token_and_users_from_a_file_log_in_and_sessions_expire() -> Result<()> {
     let server = kafka::start("auth: {token: tulip}\nconsole: {session_timeout: 100ms}")?;
-    let console = browser(&server)?;
+    let console = console_client(&server)?;
     assert_eq!(
-        console.with("authorization", "Bearer tulip").get(SESSION)?.ok()?["role"],
+        console
+            .with_header("authorization", "Bearer tulip")
+            .get(SESSION_PATH)?
+            .ok()?["role"],
         "administrator"
     );
-    await_status(&console.with("cookie", &cookie(&console, "")?), 401)?;
+    await_status(&console.with_header("cookie", &login_cookie(&console, "")?), 401)?;
 
     let file = server.dir().join("users");
     std::fs::write(&file, "ann tulip role=support")?;
@@ -212,11 +221,11 @@ fn the_token_and_users_from_a_file_log_in_and_sessions_expire() -> Result<()> {
         &json!({"auth": {"users_file": file, "roles": [{"name": "support", "admin_role": "operator"}]}})
             .to_string(),
     )?;
-    let console = browser(&server)?;
+    let console = console_client(&server)?;
     assert_eq!(
         console
-            .with("cookie", &cookie(&console, "ann")?)
-            .get(SESSION)?
+            .with_header("cookie", &login_cookie(&console, "ann")?)
+            .get(SESSION_PATH)?
             .ok()?["role"],
         "operator"
     );
@@ -226,13 +235,16 @@ fn the_token_and_users_from_a_file_log_in_and_sessions_expire() -> Result<()> {
 #[test]
 fn proxied_requests_are_served_and_cross_origin_ones_refused() -> Result<()> {
     let server = kafka::start(&format!("{USERS}console: {{base_path: /mq}}"))?;
-    let plain = Client::for_api(&server, "console")?.with("host", "ops.example.com");
+    let plain = Client::for_api(&server, "console")?.with_header("host", "ops.example.com");
     let page = plain
-        .with("origin", "https://ops.example.com")
-        .with("x-mainstem-console", "1");
+        .with_header("origin", "https://ops.example.com")
+        .with_header("x-mainstem-console", "1");
     assert_eq!(plain.get("/mq")?.header("location"), Some("/mq/"));
     assert_eq!(
-        plain.with("sec-fetch-site", "cross-site").get("/mq/")?.status,
+        plain
+            .with_header("sec-fetch-site", "cross-site")
+            .get("/mq/")?
+            .status,
         200
     );
     assert!(
@@ -249,20 +261,21 @@ fn proxied_requests_are_served_and_cross_origin_ones_refused() -> Result<()> {
         (403, 401, 403)
     );
 
-    let cookie = cookie(&page, "admin")?;
-    let rewritten = page.with("host", "upstream");
+    let cookie = login_cookie(&page, "admin")?;
+    let rewritten = page.with_header("host", "upstream");
     for (client, expected) in [
         (page.clone(), 404),
-        (rewritten.with("x-forwarded-host", "ops.example.com"), 404),
-        (rewritten.with("sec-fetch-site", "same-origin"), 404),
+        (rewritten.with_header("x-forwarded-host", "ops.example.com"), 404),
+        (rewritten.with_header("sec-fetch-site", "same-origin"), 404),
         (plain, 403),
-        (page.with("origin", "https://other.example.com"), 403),
-        (page.with("origin", "null"), 403),
-        (page.with("sec-fetch-site", "same-site"), 403),
+        (page.with_header("origin", "https://other.example.com"), 403),
+        (page.with_header("origin", "null"), 403),
+        (page.with_header("sec-fetch-site", "same-site"), 403),
     ] {
-        let response = client
-            .with("cookie", &cookie)
-            .send("DELETE", "/mq/api/v1/queue?name=missing", b"")?;
+        let response =
+            client
+                .with_header("cookie", &cookie)
+                .send("DELETE", "/mq/api/v1/queue?name=missing", b"")?;
         assert_eq!(response.status, expected, "{client:?}");
         assert_eq!(response.header("access-control-allow-origin"), None);
         assert!(
@@ -272,7 +285,9 @@ fn proxied_requests_are_served_and_cross_origin_ones_refused() -> Result<()> {
         );
     }
     assert_eq!(
-        page.with("cookie", &format!("{cookie}0")).get(SESSION)?.status,
+        page.with_header("cookie", &format!("{cookie}0"))
+            .get(SESSION_PATH)?
+            .status,
         401
     );
     Ok(())
@@ -283,7 +298,7 @@ fn without_users_only_loopback_names_are_served() -> Result<()> {
     let server = kafka::start("")?;
     server.await_log(&format!("Console: http://{}/", server.address("console")?))?;
     for (api, path) in [
-        ("console", SESSION),
+        ("console", SESSION_PATH),
         ("console", "/"),
         ("management", "/api/whoami"),
     ] {
@@ -296,7 +311,7 @@ fn without_users_only_loopback_names_are_served() -> Result<()> {
         ] {
             assert_eq!(
                 Client::for_api(&server, api)?
-                    .with("host", host)
+                    .with_header("host", host)
                     .get(path)?
                     .status
                     == 200,

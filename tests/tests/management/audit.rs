@@ -11,7 +11,7 @@ use crate::support::{Api, cli};
 #[test]
 fn requests_without_a_role_are_only_logged() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let console = Client::for_api(&server, "console")?.with("x-mainstem-console", "1");
+    let console = Client::for_api(&server, "console")?.with_header("x-mainstem-console", "1");
     let login = json!({"user": "app", "password": "tulip"});
     assert_eq!(console.json("POST", "/api/v1/login", &login)?.status, 403);
     for (api, status) in [("console", 403), ("management", 401)] {

@@ -21,16 +21,16 @@ auth:
     - {name: viewer, password: viewer, admin_role: viewer}
     - {name: app, password: app}
 ";
-const PUBLISH: &str = "/api/exchanges/%2F/amq.topic/publish";
+const PUBLISH_PATH: &str = "/api/exchanges/%2F/amq.topic/publish";
 
 #[test]
 fn a_large_body_is_read_only_if_the_role_allows_the_request() -> Result<()> {
     let server = kafka::start(CONFIG)?;
     for (port, user, method, path, status) in [
         ("management", "app", "PUT", "/api/queues/%2F/q", 401),
-        ("management", "viewer", "POST", PUBLISH, 401),
+        ("management", "viewer", "POST", PUBLISH_PATH, 401),
         ("management", "operator", "PUT", "/api/queues/%2F/q", 401),
-        ("management", "operator", "POST", PUBLISH, 100),
+        ("management", "operator", "POST", PUBLISH_PATH, 100),
         ("management", "admin", "POST", "/api/definitions", 100),
         ("console", "app", "POST", "/api/v1/queues", 403),
         ("console", "viewer", "POST", "/api/v1/messages", 403),
@@ -40,10 +40,10 @@ fn a_large_body_is_read_only_if_the_role_allows_the_request() -> Result<()> {
     ] {
         let client = Client::for_api(&server, port)?
             .login(user, user)
-            .with("content-length", "8000000")
-            .with("expect", "100-continue");
+            .with_header("content-length", "8000000")
+            .with_header("expect", "100-continue");
         assert_eq!(
-            client.open(method, path, b"")?.head()?.status,
+            client.open(method, path, b"")?.read_head()?.status,
             status,
             "{user} {method} {path}"
         );
@@ -72,7 +72,7 @@ fn json_that_parses_to_more_than_the_budget_is_refused() -> Result<()> {
         .map(drop)
 }
 
-fn varint(number: usize) -> Vec<u8> {
+fn zigzag_varint(number: usize) -> Vec<u8> {
     let mut rest = 2 * number;
     let mut bytes = Vec::new();
     while rest >= 0x80 {
@@ -86,10 +86,10 @@ fn varint(number: usize) -> Vec<u8> {
 /// Builds a gzip batch with one record whose value is `bytes` long.
 fn compressed_batch(bytes: usize) -> Result<Vec<u8>> {
     const HEADER_BYTES: usize = 61;
-    let record = [&[0, 0, 0, 1][..], &varint(bytes), &vec![0; bytes], &[0]].concat();
+    let record = [&[0, 0, 0, 1][..], &zigzag_varint(bytes), &vec![0; bytes], &[0]].concat();
     let header = kafka::batch((-1, -1), &[""])[..HEADER_BYTES].to_vec();
     let mut encoder = GzEncoder::new(header, flate2::Compression::fast());
-    encoder.write_all(&[varint(record.len()), record].concat())?;
+    encoder.write_all(&[zigzag_varint(record.len()), record].concat())?;
     let mut batch = encoder.finish()?;
     batch[22] = 1;
     let length = batch.len() as u32 - 12;
@@ -140,7 +140,7 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
 
     // These incomplete uploads exceed the share of the budget for large requests (three quarters), even if one of them is
     // allowed to overdraw the budget and is no longer counted.
-    let upload = api.0.with("content-length", "8000000");
+    let upload = api.0.with_header("content-length", "8000000");
     let uploads = (0..5)
         .map(|_| upload.open("POST", "/api/v1/messages", &vec![b' '; 1800 << 10]))
         .collect::<Result<Vec<_>>>()?;

@@ -76,7 +76,7 @@ fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
 
 #[test]
 fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
-    kafka::on_one_and_three(|nodes| {
+    kafka::on_standalone_and_cluster(|nodes| {
         let (api, endpoint) = (Api::new(&nodes[0])?, endpoint(&nodes[0], "app")?);
         retry(WAIT_TIMEOUT, || {
             api.create(
@@ -164,20 +164,24 @@ fn accounts_and_permissions_restrict_an_administrator() -> Result<()> {
         bob.await_names(&format!("{kind}s"), &[])?;
         sys.await_names(&format!("{kind}s?account=A"), &[kind])?;
         assert_eq!(
-            limited.refusal("POST", &format!("{kind}s"), &json!({"name": "new"}))?,
+            limited.refusal_status("POST", &format!("{kind}s"), &json!({"name": "new"}))?,
             403,
             "{kind}"
         );
         assert_eq!(
-            limited.refusal("POST", &format!("{kind}/purge?name={kind}"), &Value::Null)?,
+            limited.refusal_status("POST", &format!("{kind}/purge?name={kind}"), &Value::Null)?,
             403,
             "{kind}"
         );
         paths.push(format!("{kind}?name={kind}"));
     }
     for path in paths {
-        assert_eq!(bob.refusal("DELETE", &path, &Value::Null)?, 404, "{path}");
-        assert_eq!(limited.refusal("DELETE", &path, &Value::Null)?, 403, "{path}");
+        assert_eq!(bob.refusal_status("DELETE", &path, &Value::Null)?, 404, "{path}");
+        assert_eq!(
+            limited.refusal_status("DELETE", &path, &Value::Null)?,
+            403,
+            "{path}"
+        );
         ann.get(&path)?;
     }
     limited.await_names("topics", &[])?;

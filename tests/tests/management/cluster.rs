@@ -6,7 +6,7 @@ use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::{cluster, http, kafka};
 use serde_json::{Value, json};
 
-use crate::support::{Api, contains, endpoint, first_item_field};
+use crate::support::{Api, endpoint, first_item_field, json_contains};
 
 #[test]
 fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<()> {
@@ -32,11 +32,11 @@ fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<(
         );
     }
     let mut events = http::Client::for_api(&nodes[1], "http")?
-        .with("accept", "text/event-stream")
+        .with_header("accept", "text/event-stream")
         .open("GET", "/v1/nats/news", b"")?;
-    assert_eq!(events.head()?.status, 200);
+    assert_eq!(events.read_head()?.status, 200);
     disconnect("http")?;
-    let error = std::iter::repeat_with(|| events.chunk())
+    let error = std::iter::repeat_with(|| events.read_chunk())
         .find_map(Result::err)
         .context("no end")?;
     assert!(!is_timeout(&error));
@@ -67,7 +67,7 @@ fn unreachable_nodes_are_reported_with_partial_results() -> Result<()> {
                     .as_array()
                     .into_iter()
                     .flatten()
-                    .any(|found| contains(found, &alarm)),
+                    .any(|found| json_contains(found, &alarm)),
                 "{overview}"
             );
             Ok(())
@@ -98,7 +98,7 @@ fn unreachable_nodes_are_reported_with_partial_results() -> Result<()> {
     await_alarm(json!({"kind": "no_quorum"}))?;
     api.await_names("streams", &["orders"])?;
     api.await_matching("exchanges", &json!({"total": 5}))?;
-    assert_eq!(api.refusal("GET", "connection?id=1-1", &Value::Null)?, 503);
+    assert_eq!(api.refusal_status("GET", "connection?id=1-1", &Value::Null)?, 503);
     Ok(())
 }
 

@@ -6,17 +6,17 @@ use mainstem_tests::protocols::{Client, Kafka, Message};
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
-use crate::commands::{json, output, run};
+use crate::commands::{run, run_json, run_ok};
 use crate::support::endpoint;
 
 #[test]
 fn json_keeps_the_binary_headers_of_a_record() -> Result<()> {
     let server = kafka::start("")?;
-    output(&server, "topic create events")?;
+    run_ok(&server, "topic create events")?;
     let mut message = Message::new("x");
     message.headers.push(("trace".into(), b"\xff\x01".into()));
     Kafka::connect(&endpoint(&server, "app")?)?.send("events", &message)?;
-    let record = json(&server, "topic consume events --no-follow")?;
+    let record = run_json(&server, "topic consume events --no-follow")?;
     assert_eq!(record["headers"]["trace"], json!(["\u{fffd}\u{1}"]));
     assert_eq!(record["headers_base64"]["trace"], json!(["/wE="]));
     Ok(())
@@ -26,7 +26,7 @@ fn json_keeps_the_binary_headers_of_a_record() -> Result<()> {
 async fn json_keeps_the_binary_data_of_streams_queues_and_buckets() -> Result<()> {
     let server = kafka::start("")?;
     for line in ["stream create S", "queue declare q", "kv create b"] {
-        output(&server, line)?;
+        run_ok(&server, line)?;
     }
     let mut nats = Wire::login(server.nats_address()?, r#""headers":true"#).await?;
     nats.send("SUB reply 1\r\n").await?;
@@ -40,7 +40,7 @@ async fn json_keeps_the_binary_data_of_streams_queues_and_buckets() -> Result<()
         }
     }
     for line in ["stream tail S --no-follow --json", "queue get q -n 9 --json"] {
-        let messages: Vec<Value> = output(&server, line)?
+        let messages: Vec<Value> = run_ok(&server, line)?
             .lines()
             .map(serde_json::from_str)
             .collect::<Result<_, _>>()?;
@@ -53,7 +53,7 @@ async fn json_keeps_the_binary_data_of_streams_queues_and_buckets() -> Result<()
         assert_eq!(messages[0]["payload"], "\u{fffd}", "{line}");
         assert_eq!(messages[0]["payload_base64"], "/g==", "{line}");
     }
-    assert_eq!(json(&server, "kv get b k")?["value_base64"], "/g==");
+    assert_eq!(run_json(&server, "kv get b k")?["value_base64"], "/g==");
     assert_eq!(run(&server, "kv get b k")?.stdout, b"\xfe");
     Ok(())
 }
@@ -63,9 +63,9 @@ fn stream_and_kv_commands_escape_control_characters() -> Result<()> {
     // JSON encoding escapes ESC, but not the C1 control or the bidi override.
     const CONTROLS: &str = "\u{1b}\u{9b}\u{202e}";
     let server = kafka::start("")?;
-    output(&server, "kv create b")?;
-    output(&server, &format!("kv put b k {CONTROLS}"))?;
-    output(&server, &format!("pub $KV.b.{CONTROLS} value --request"))?;
+    run_ok(&server, "kv create b")?;
+    run_ok(&server, &format!("kv put b k {CONTROLS}"))?;
+    run_ok(&server, &format!("pub $KV.b.{CONTROLS} value --request"))?;
     for line in [
         "stream create S@ --subjects s@",
         "pub s@ @ --request",

@@ -17,7 +17,7 @@ pub fn run(server: &Server, line: &str) -> Result<Output> {
 }
 
 /// Runs a command that must succeed, and returns its standard output.
-pub fn output(server: &Server, line: &str) -> Result<String> {
+pub fn run_ok(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line)?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{line}: {errors}");
@@ -25,12 +25,12 @@ pub fn output(server: &Server, line: &str) -> Result<String> {
 }
 
 /// Runs a command that must succeed with `--json`, and parses its output.
-pub fn json(server: &Server, line: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&output(server, &format!("{line} --json"))?)?)
+pub fn run_json(server: &Server, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&run_ok(server, &format!("{line} --json"))?)?)
 }
 
 /// Runs a command that must fail, and returns its standard error.
-pub fn failure(server: &Server, line: &str) -> Result<String> {
+pub fn run_failing(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line)?;
     ensure!(!output.status.success(), "{line} succeeded");
     Ok(String::from_utf8(output.stderr)?)

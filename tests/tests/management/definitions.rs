@@ -6,11 +6,11 @@ use mainstem_tests::kafka;
 use mainstem_tests::server::Server;
 use serde_json::{Value, json};
 
-use crate::support::{cli, contains};
+use crate::support::{cli, json_contains};
 
 /// Creates a queue and an exchange named `old`, and returns definitions that redeclare them with different settings, along with
 /// new entities.
-fn prepare(server: &Server) -> Result<Value> {
+fn prepare_conflicting_definitions(server: &Server) -> Result<Value> {
     let api = Client::for_api(server, "management")?;
     api.json("PUT", "/api/queues/%2F/old", &json!({"durable": true}))?
         .ok()?;
@@ -36,7 +36,7 @@ fn check_imported(server: &Server) -> Result<()> {
         "exchanges": [{"name": "new", "durable": true}, {"name": "old", "type": "fanout"}],
         "bindings": [{"source": "old", "destination": "new"}],
     });
-    assert!(contains(&found, &expected), "{found}");
+    assert!(json_contains(&found, &expected), "{found}");
     assert_eq!(
         found["queues"][1]["arguments"],
         json!({"x-queue-type": "classic"})
@@ -48,7 +48,13 @@ fn check_imported(server: &Server) -> Result<()> {
 fn the_api_defaults_to_durable_and_skips_existing_entities() -> Result<()> {
     let server = kafka::start("")?;
     let api = Client::for_api(&server, "management")?;
-    let response = api.json("POST", "/api/definitions", &prepare(&server)?)?.ok()?;
+    let response = api
+        .json(
+            "POST",
+            "/api/definitions",
+            &prepare_conflicting_definitions(&server)?,
+        )?
+        .ok()?;
     assert_eq!(
         response["warning"],
         "kept with their existing settings: exchanges[0], queues[0]"
@@ -69,7 +75,10 @@ fn the_api_defaults_to_durable_and_skips_existing_entities() -> Result<()> {
 #[test]
 fn the_cli_defaults_to_durable_and_skips_existing_entities() -> Result<()> {
     let server = kafka::start("")?;
-    std::fs::write(server.dir().join("rabbit.json"), prepare(&server)?.to_string())?;
+    std::fs::write(
+        server.dir().join("rabbit.json"),
+        prepare_conflicting_definitions(&server)?.to_string(),
+    )?;
     let output = cli(&server, &["definitions", "import", "rabbit.json"])?;
     let errors = String::from_utf8(output.stderr)?;
     assert!(

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::{http, kafka};
 use serde_json::json;
 
-use crate::commands::{failure, json, output};
+use crate::commands::{run_failing, run_json, run_ok};
 
 #[test]
 fn internal_streams_are_removed_only_with_the_override() -> Result<()> {
@@ -17,9 +17,9 @@ fn internal_streams_are_removed_only_with_the_override() -> Result<()> {
         "exchange declare shop",
         "policy set short ^x max-length=1",
     ] {
-        output(&server, line)?;
+        run_ok(&server, line)?;
     }
-    let streams = output(&server, "stream ls --names")?;
+    let streams = run_ok(&server, "stream ls --names")?;
     for (line, advice) in [
         ("stream rm shop=orders", "mainstem topic rm shop.orders"),
         ("stream rm shop=orders:1", "mainstem topic rm shop.orders"),
@@ -33,19 +33,19 @@ fn internal_streams_are_removed_only_with_the_override() -> Result<()> {
         ("stream purge $MQTT_rmsgs", "mainstem mqtt retained --delete"),
         ("stream purge $MAINSTEM_schemas", "mainstem stream rm"),
     ] {
-        let error = failure(&server, &format!("{line} --force"))?;
+        let error = run_failing(&server, &format!("{line} --force"))?;
         ensure!(
             error.contains(advice) && error.contains("--allow-internal"),
             "{line}: {error}"
         );
     }
-    assert_eq!(output(&server, "stream ls --names")?, streams);
+    assert_eq!(run_ok(&server, "stream ls --names")?, streams);
 
     let purge = "stream purge $QUEUE_new%2Ejobs --allow-internal";
-    ensure!(failure(&server, purge)?.contains("needs --force"));
-    assert_eq!(json(&server, &format!("{purge} --force"))?["purged"], 1);
-    output(&server, "stream rm shop=orders:1 --allow-internal --force")?;
-    ensure!(!output(&server, "stream ls --names")?.contains("shop=orders:1"));
+    ensure!(run_failing(&server, purge)?.contains("needs --force"));
+    assert_eq!(run_json(&server, &format!("{purge} --force"))?["purged"], 1);
+    run_ok(&server, "stream rm shop=orders:1 --allow-internal --force")?;
+    ensure!(!run_ok(&server, "stream ls --names")?.contains("shop=orders:1"));
     Ok(())
 }
 
@@ -69,10 +69,10 @@ fn plain_streams_buckets_and_documented_resets_need_no_override() -> Result<()> 
         "stream create $MAINSTEM_undeliverable --subjects lost",
         "stream purge $MAINSTEM_undeliverable --force",
     ] {
-        output(&server, line)?;
+        run_ok(&server, line)?;
     }
     assert_eq!(
-        failure(&server, "stream rm plain --force")?,
+        run_failing(&server, "stream rm plain --force")?,
         "stream not found (10059)\n"
     );
     Ok(())
@@ -88,9 +88,9 @@ auth:
     - {name: cron, password: p, permissions: {publish: {allow: ["$JS.API.STREAM.PURGE.logs"]}}}
 "#,
     )?;
-    output(&server, "stream create logs --user admin --password p")?;
-    output(&server, "pub logs line --request --user admin --password p")?;
-    let purged = json(&server, "stream purge logs --force --user cron --password p")?;
+    run_ok(&server, "stream create logs --user admin --password p")?;
+    run_ok(&server, "pub logs line --request --user admin --password p")?;
+    let purged = run_json(&server, "stream purge logs --force --user cron --password p")?;
     assert_eq!(purged["purged"], 1);
     Ok(())
 }

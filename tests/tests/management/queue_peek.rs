@@ -5,32 +5,32 @@ use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::operator::until;
 use mainstem_tests::stomp::{start, start_cluster};
 
-use crate::commands::{failure, json, output};
+use crate::commands::{run_failing, run_json, run_ok};
 
 #[test]
 fn a_peek_is_not_a_delivery() -> Result<()> {
     let server = start("")?;
-    output(
+    run_ok(
         &server,
         "queue declare q -a x-queue-type=quorum -a x-delivery-limit=1",
     )?;
-    output(&server, "queue publish q only -H color=red")?;
-    let peeked = json(&server, "queue get q")?;
+    run_ok(&server, "queue publish q only -H color=red")?;
+    let peeked = run_json(&server, "queue get q")?;
     for _ in 0..3 {
-        assert_eq!(output(&server, "queue get q -n 5")?, "only\n");
+        assert_eq!(run_ok(&server, "queue get q -n 5")?, "only\n");
     }
     assert_eq!(peeked["redelivered"], false);
-    assert_eq!(json(&server, "queue get q --ack")?, peeked);
-    assert_eq!(output(&server, "queue get q")?, "");
+    assert_eq!(run_json(&server, "queue get q --ack")?, peeked);
+    assert_eq!(run_ok(&server, "queue get q")?, "");
     Ok(())
 }
 
 #[tokio::test]
 async fn a_peek_follows_priorities_and_skips_expired_messages() -> Result<()> {
     let server = start("")?;
-    output(&server, "queue declare q -a x-max-priority=9")?;
+    run_ok(&server, "queue declare q -a x-max-priority=9")?;
     for message in ["c", "expired -H expiration=1", "d"] {
-        output(&server, &format!("queue publish q {message}"))?;
+        run_ok(&server, &format!("queue publish q {message}"))?;
     }
     let mut client = Client::connect(address(&server)?).await?;
     client.begin().await?;
@@ -38,8 +38,8 @@ async fn a_peek_follows_priorities_and_skips_expired_messages() -> Result<()> {
         client.publish_with("", "q", &[0x08, 0, priority], body).await?;
     }
     client.commit().await?;
-    assert_eq!(output(&server, "queue get q -n 3")?, "a\nb\nc\n");
-    assert_eq!(output(&server, "queue get q -n 9")?, "a\nb\nc\nd\n");
+    assert_eq!(run_ok(&server, "queue get q -n 3")?, "a\nb\nc\n");
+    assert_eq!(run_ok(&server, "queue get q -n 9")?, "a\nb\nc\nd\n");
     Ok(())
 }
 
@@ -63,15 +63,15 @@ async fn every_node_shows_only_ready_messages() -> Result<()> {
     .await?;
     client.consume("q", UNACKED as u16).await?;
     for _ in 0..UNACKED {
-        client.delivery().await?;
+        client.next_delivery().await?;
     }
     let ready: String = (UNACKED..STORED).map(|number| format!("{number}\n")).collect();
     for node in &nodes {
-        assert_eq!(output(node, "queue get q -n 1000")?, ready);
+        assert_eq!(run_ok(node, "queue get q -n 1000")?, ready);
     }
     drop(client);
     until("the held messages are requeued", async || {
-        Ok((output(&nodes[1], "queue get q")? == "0 (redelivered)\n").then_some(()))
+        Ok((run_ok(&nodes[1], "queue get q")? == "0 (redelivered)\n").then_some(()))
     })
     .await
 }
@@ -92,20 +92,20 @@ auth:
 "#,
     )?;
     for queue in ["open", "closed"] {
-        output(
+        run_ok(
             &server,
             &format!("queue declare {queue} --user admin --password p"),
         )?;
-        output(
+        run_ok(
             &server,
             &format!("queue publish {queue} job --user admin --password p"),
         )?;
     }
     assert_eq!(
-        output(&server, "queue get open --user reader --password p")?,
+        run_ok(&server, "queue get open --user reader --password p")?,
         "job\n"
     );
-    let error = failure(&server, "queue get closed --user reader --password p")?;
+    let error = run_failing(&server, "queue get closed --user reader --password p")?;
     ensure!(error.to_lowercase().contains("permissions violation"), "{error}");
     Ok(())
 }

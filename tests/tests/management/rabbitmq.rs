@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 
 use crate::access::USERS;
 
-const PUBLISH: &str = "/api/exchanges/%2F/amq.default/publish";
+const PUBLISH_PATH: &str = "/api/exchanges/%2F/amq.default/publish";
 
-fn message(key: &str) -> Value {
+fn publish_request(key: &str) -> Value {
     let properties =
         json!({"delivery_mode": 2, "timestamp": 1234, "headers": {"n": 9_007_199_254_740_993_u64}});
     json!({"routing_key": key, "payload": "/wA=", "payload_encoding": "base64", "properties": properties})
 }
 
-fn get_request(mode: &str) -> Value {
+fn get_messages_request(mode: &str) -> Value {
     json!({"count": "5", "ackmode": mode, "encoding": "auto"})
 }
 
@@ -37,7 +37,7 @@ fn await_fields(api: &Client, path: &str, fields: &Value) -> Result<Value> {
 
 #[test]
 fn responses_have_the_fields_that_nservicebus_keda_and_flower_need() -> Result<()> {
-    kafka::on_one_and_three(|nodes| {
+    kafka::on_standalone_and_cluster(|nodes| {
         let first = Client::for_api(&nodes[0], "management")?;
         let api = Client::for_api(&nodes[nodes.len() - 1], "management")?.login("guest", "guest");
         let put = |path: &str, body: Value| retry(WAIT_TIMEOUT, || first.json("PUT", path, &body)?.ok());
@@ -80,7 +80,9 @@ fn responses_have_the_fields_that_nservicebus_keda_and_flower_need() -> Result<(
 
         let by_pattern = "queues/%2F?page=1&use_regex=true&pagination=false&name=%5Ecel.%2A&page_size=100";
         retry(WAIT_TIMEOUT, || {
-            first.json("POST", PUBLISH, &message("celery"))?.ok()?;
+            first
+                .json("POST", PUBLISH_PATH, &publish_request("celery"))?
+                .ok()?;
             let page = await_fields(
                 &api,
                 by_pattern,
@@ -155,7 +157,7 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
         &json!({"/items": [{"vhost": "copy"}]}),
     )?;
 
-    let sent = message("k.1");
+    let sent = publish_request("k.1");
     for (is_routed, status) in [(true, 204), (false, 404)] {
         assert_eq!(
             api.json("POST", "/api/exchanges/copy/x/publish", &sent)?.ok()?["routed"],
@@ -168,7 +170,7 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
         assert_eq!(api.send("DELETE", &binding, b"")?.status, status);
     }
     let get = |mode| {
-        api.json("POST", "/api/queues/copy/a%2Fb/get", &get_request(mode))?
+        api.json("POST", "/api/queues/copy/a%2Fb/get", &get_messages_request(mode))?
             .ok()
     };
     for mode in ["ack_requeue_true", "ack_requeue_false"] {
@@ -194,9 +196,9 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         amqp::Client::connect(amqp::address(&server)?).await?,
     );
     client.declare("q").await?;
-    client.confirm().await?;
+    client.enable_confirms().await?;
     client.consume("q", 1).await?;
-    api.json("POST", PUBLISH, &message("q"))?.ok()?;
+    api.json("POST", PUBLISH_PATH, &publish_request("q"))?.ok()?;
     await_fields(
         &api,
         "queues/%2F/q",
@@ -218,7 +220,8 @@ async fn connections_are_listed_and_closed() -> Result<()> {
     });
     await_fields(&api, "channels", &channel)?;
     await_fields(&api, "nodes", &json!({"/0/os_pid": "0"}))?;
-    api.json("POST", PUBLISH, &message("unroutable"))?.ok()?;
+    api.json("POST", PUBLISH_PATH, &publish_request("unroutable"))?
+        .ok()?;
     await_fields(
         &api,
         "exchanges/%2F",
@@ -248,15 +251,15 @@ async fn connections_are_listed_and_closed() -> Result<()> {
 fn roles_permissions_and_accounts_apply() -> Result<()> {
     let server = kafka::start(USERS)?;
     let (api, none) = (Client::for_api(&server, "management")?, json!({}));
-    let (get, peek) = ("/api/queues/%2F/q/get", get_request("ack_requeue_true"));
+    let (get, peek) = ("/api/queues/%2F/q/get", get_messages_request("ack_requeue_true"));
     for (user, method, path, body, status) in [
         ("nobody", "GET", "/api/overview", &none, 401),
         ("app", "GET", "/api/overview", &none, 401),
         ("operator", "PUT", "/api/queues/%2F/q", &none, 401),
         ("operator", "POST", "/api/definitions", &none, 401),
         ("admin", "PUT", "/api/queues/%2F/q", &none, 201),
-        ("viewer", "POST", PUBLISH, &message("q"), 401),
-        ("sys", "POST", PUBLISH, &message("q"), 200),
+        ("viewer", "POST", PUBLISH_PATH, &publish_request("q"), 401),
+        ("sys", "POST", PUBLISH_PATH, &publish_request("q"), 200),
         ("viewer", "POST", get, &peek, 401),
         ("limited", "POST", get, &peek, 401),
         ("operator", "POST", get, &peek, 200),
@@ -264,7 +267,7 @@ fn roles_permissions_and_accounts_apply() -> Result<()> {
             "operator",
             "POST",
             "/api/exchanges/%2F/amq.topic/publish",
-            &message("$JS.API.STREAM.DELETE.s"),
+            &publish_request("$JS.API.STREAM.DELETE.s"),
             401,
         ),
         ("operator", "GET", "/api/users", &none, 401),

@@ -7,7 +7,7 @@ use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Nats};
 use serde_json::{Value, json};
 
-use crate::support::{Api, encode, endpoint, first_item_field};
+use crate::support::{Api, endpoint, first_item_field, percent_encode};
 
 #[test]
 fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
@@ -30,7 +30,7 @@ fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
     api.await_names("queues?sort=-messages&limit=3", &[names[1], names[3], names[0]])?;
     api.await_names(&format!("queues?offset={}", u64::MAX), &[])?;
     assert_eq!(
-        api.await_names(&format!("queues?search={}", encode("GRÜ")), &["grüße"])?["total"],
+        api.await_names(&format!("queues?search={}", percent_encode("GRÜ")), &["grüße"])?["total"],
         1
     );
     api.await_matching(
@@ -43,18 +43,18 @@ fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
     api.await_matching("connections?queue=..", &json!({"total": 1}))?;
     api.await_matching("connections?queue=other", &json!({"total": 0}))?;
     assert_eq!(
-        api.refusal("DELETE", "queue?name=..&if_unused=true", &Value::Null)?,
+        api.refusal_status("DELETE", "queue?name=..&if_unused=true", &Value::Null)?,
         409
     );
     assert_eq!(
-        api.call("POST", &format!("queue/purge?name={}", encode(names[1])))?["messages"],
+        api.call("POST", &format!("queue/purge?name={}", percent_encode(names[1])))?["messages"],
         3
     );
     for name in names {
-        let path = format!("queue?name={}", encode(name));
+        let path = format!("queue?name={}", percent_encode(name));
         assert_eq!(api.get(&path)?["name"], name);
         api.call("DELETE", &path)?;
-        assert_eq!(api.refusal("DELETE", &path, &Value::Null)?, 404);
+        assert_eq!(api.refusal_status("DELETE", &path, &Value::Null)?, 404);
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
         ),
     ];
     assert_eq!(
-        api.refusal("DELETE", "stream?name=web%3Dclicks", &Value::Null)?,
+        api.refusal_status("DELETE", "stream?name=web%3Dclicks", &Value::Null)?,
         409
     );
     for (kind, name, shown) in expected {
@@ -159,7 +159,7 @@ fn bad_requests_get_a_status_and_a_message() -> Result<()> {
         ("mqtt/session?name=no", 404),
         ("group?name=no", 404),
     ] {
-        assert_eq!(api.refusal("GET", path, &Value::Null)?, status, "{path}");
+        assert_eq!(api.refusal_status("GET", path, &Value::Null)?, status, "{path}");
     }
     for (path, body, status) in [
         ("queues", json!({"name": ""}), 400),
@@ -182,7 +182,7 @@ fn bad_requests_get_a_status_and_a_message() -> Result<()> {
             404,
         ),
     ] {
-        assert_eq!(api.refusal("POST", path, &body)?, status, "{path} {body}");
+        assert_eq!(api.refusal_status("POST", path, &body)?, status, "{path} {body}");
     }
     Ok(())
 }

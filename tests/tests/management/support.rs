@@ -41,7 +41,7 @@ impl Api {
     }
 
     /// Sends a request that must fail with an error message, and returns its HTTP status.
-    pub fn refusal(&self, method: &str, path: &str, body: &Value) -> Result<u16> {
+    pub fn refusal_status(&self, method: &str, path: &str, body: &Value) -> Result<u16> {
         let response = self.0.json(method, &format!("/api/v1/{path}"), body)?;
         ensure!(
             response.json()?["error"].is_string(),
@@ -57,7 +57,7 @@ impl Api {
         retry(WAIT_TIMEOUT, || {
             let found = self.get(path)?;
             ensure!(
-                contains(&found, expected),
+                json_contains(&found, expected),
                 "{path}: expected {expected} in {found}"
             );
             Ok(found)
@@ -74,13 +74,17 @@ impl Api {
 }
 
 /// Compares JSON values recursively, allowing objects in `found` to have extra fields.
-pub fn contains(found: &Value, expected: &Value) -> bool {
+pub fn json_contains(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(found), Value::Object(fields)) => fields
             .iter()
-            .all(|(name, value)| found.get(name).is_some_and(|found| contains(found, value))),
+            .all(|(name, value)| found.get(name).is_some_and(|found| json_contains(found, value))),
         (Value::Array(found), Value::Array(items)) => {
-            found.len() == items.len() && found.iter().zip(items).all(|(found, item)| contains(found, item))
+            found.len() == items.len()
+                && found
+                    .iter()
+                    .zip(items)
+                    .all(|(found, item)| json_contains(found, item))
         }
         _ => found == expected,
     }
@@ -110,7 +114,7 @@ pub fn cli(server: &Server, arguments: &[&str]) -> Result<Output> {
         .output()?)
 }
 
-pub fn encode(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
@@ -118,6 +122,6 @@ pub fn encode(text: &str) -> String {
 pub fn first_item_field(page: &Value, field: &str) -> Result<String> {
     page["items"][0][field]
         .as_str()
-        .map(encode)
+        .map(percent_encode)
         .with_context(|| format!("no {field} in {page}"))
 }

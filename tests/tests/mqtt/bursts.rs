@@ -5,7 +5,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, frame, text};
 
 /// Encodes one PUBLISH on `topic` per packet ID, with the ID as its payload.
-pub fn burst(topic: &str, qos: u8, dup: bool, ids: impl Iterator<Item = u16>) -> Vec<u8> {
+pub fn encode_publish_burst(topic: &str, qos: u8, dup: bool, ids: impl Iterator<Item = u16>) -> Vec<u8> {
     ids.flat_map(|packet_id| {
         Publish {
             packet_id,
@@ -26,7 +26,7 @@ async fn a_backlog_may_exceed_receive_maximum() -> Result<()> {
         (Login::v5("c").persistent(), 2, false),
     ] {
         let mut client = login.connect(broker.address()?).await?;
-        client.send(burst("a", qos, dup, 1..=500)).await?;
+        client.send(encode_publish_burst("a", qos, dup, 1..=500)).await?;
         for id in 1..=500 {
             ensure!(client.expect_ack(3 + qos, id).await? < 0x80);
         }
@@ -55,7 +55,9 @@ async fn subscribes_do_not_each_rewrite_the_session() -> Result<()> {
         .send((1..=200).flat_map(subscribe).collect::<Vec<_>>())
         .await?;
     for id in 1..=200 {
-        ensure!(matches!(persistent.packet().await?, Packet::Codes { packet_id, .. } if packet_id == id));
+        ensure!(
+            matches!(persistent.packet().await?, Packet::SubscriptionAck { packet_id, .. } if packet_id == id)
+        );
     }
     for id in 1..=200 {
         temporary.subscribe(&format!("a/{id}"), 1).await?;
@@ -79,7 +81,7 @@ async fn a_1_mib_payload_is_accepted_and_an_oversized_packet_is_logged() -> Resu
     client
         .publish(&Publish::new("a", vec![0; 1 << 20]).qos(1).retained())
         .await?;
-    assert_eq!(client.take().await?.payload.len(), 1 << 20);
+    assert_eq!(client.receive_and_ack().await?.payload.len(), 1 << 20);
     client.send(&frame(0x30, &vec![0; 3 << 20])[..5]).await?;
     broker
         .server

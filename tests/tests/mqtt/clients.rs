@@ -7,7 +7,7 @@ use mainstem_tests::clients::{Client, check_mqtt, mosquitto};
 use mainstem_tests::mqtt::{Broker, Version};
 
 /// Runs the client's checks over TCP and over WebSocket, each against a fresh broker.
-fn check(client: Client, version: Version) -> Result<()> {
+fn run_client_checks(client: Client, version: Version) -> Result<()> {
     for is_websocket in [false, true] {
         let broker = Broker::start()?;
         let url = match is_websocket {
@@ -22,22 +22,22 @@ fn check(client: Client, version: Version) -> Result<()> {
 
 #[test]
 fn paho_speaks_3_1_1() -> Result<()> {
-    check(Client::Python, Version::V3_1_1)
+    run_client_checks(Client::Python, Version::V3_1_1)
 }
 
 #[test]
 fn paho_speaks_5() -> Result<()> {
-    check(Client::Python, Version::V5)
+    run_client_checks(Client::Python, Version::V5)
 }
 
 #[test]
 fn mqtt_js_speaks_3_1_1() -> Result<()> {
-    check(Client::Node, Version::V3_1_1)
+    run_client_checks(Client::Node, Version::V3_1_1)
 }
 
 #[test]
 fn mqtt_js_speaks_5() -> Result<()> {
-    check(Client::Node, Version::V5)
+    run_client_checks(Client::Node, Version::V5)
 }
 
 fn run(command: &mut Command) -> Result<String> {

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::mqtt::{Login, Publish, Version, address};
 
-pub const LISTEN: &str = "mqtt { listen: \"127.0.0.1:-1\" }";
+pub const MQTT_LISTEN_CONFIG: &str = "mqtt { listen: \"127.0.0.1:-1\" }";
 
 pub fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
     (0..cluster.len())
@@ -16,7 +16,7 @@ pub fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_can_be_resumed_on_any_node() -> Result<()> {
-    let cluster = Cluster::start_with(3, LISTEN).await?;
+    let cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let login = Login::v5("s").persistent();
     let mut session = login.connect(nodes[0]).await?;
@@ -30,12 +30,12 @@ async fn a_session_can_be_resumed_on_any_node() -> Result<()> {
     let mut moved = login.connect(nodes[2]).await?;
     assert_eq!(session.await_close().await?, Some(0x8E));
     ensure!(moved.session_present, "no session");
-    let redelivered = moved.take().await?;
+    let redelivered = moved.receive_and_ack().await?;
     assert_eq!(
         (redelivered.payload_text(), redelivered.dup, redelivered.packet_id),
         ("1", true, unacked.packet_id)
     );
-    assert_eq!(moved.take().await?.payload_text(), "2");
+    assert_eq!(moved.receive_and_ack().await?.payload_text(), "2");
     Ok(())
 }
 
@@ -43,7 +43,7 @@ async fn a_session_can_be_resumed_on_any_node() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unacked_messages_are_redelivered_on_a_lagging_node() -> Result<()> {
     const ROUNDS: usize = 100;
-    let cluster = Cluster::start_with(3, LISTEN).await?;
+    let cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let login = Login::v5("s").persistent();
     let mut session = login.connect(nodes[0]).await?;
@@ -68,7 +68,7 @@ async fn unacked_messages_are_redelivered_on_a_lagging_node() -> Result<()> {
             // After the disconnect, the session record lists the message as in flight.
             session.disconnect().await?;
             let mut moved = login.connect(nodes[(round + 1) % 3]).await?;
-            assert_eq!(moved.take().await?.payload_text(), payload);
+            assert_eq!(moved.receive_and_ack().await?.payload_text(), payload);
             moved.disconnect().await?;
         }
         Ok(())
@@ -87,13 +87,13 @@ async fn another_user_does_not_end_a_session_from_another_node() -> Result<()> {
         no_auth_user: a
         authorization { users: [{ user: a, password: a }, { user: b, password: b }] }
     "#;
-    let cluster = Cluster::start_with(3, &format!("{LISTEN}\n{users}")).await?;
+    let cluster = Cluster::start_with(3, &format!("{MQTT_LISTEN_CONFIG}\n{users}")).await?;
     let nodes = addresses(&cluster)?;
     let login = Login::v5("s").persistent();
     let mut session = login.clone().user("a", "a").connect(nodes[0]).await?;
     session.subscribe("a", 1).await?;
     for node in &nodes {
-        let code = login.clone().user("b", "b").refused(*node).await?;
+        let code = login.clone().user("b", "b").expect_refusal(*node).await?;
         assert_eq!(code, 0x87);
     }
     session.round_trip().await?;
@@ -102,7 +102,7 @@ async fn another_user_does_not_end_a_session_from_another_node() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_messages_are_visible_on_every_node() -> Result<()> {
-    let cluster = Cluster::start_with(3, LISTEN).await?;
+    let cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let mut publisher = Login::v5("p").connect(nodes[0]).await?;
     for number in 0..10 {
@@ -113,7 +113,7 @@ async fn retained_messages_are_visible_on_every_node() -> Result<()> {
         for node in &nodes {
             let mut late = Login::v5("late").connect(*node).await?;
             late.subscribe("a", 1).await?;
-            assert_eq!(late.take().await?.payload_text(), payload);
+            assert_eq!(late.receive_and_ack().await?.payload_text(), payload);
         }
     }
     Ok(())
@@ -121,7 +121,7 @@ async fn retained_messages_are_visible_on_every_node() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_resume_on_another_node_after_a_crash() -> Result<()> {
-    let mut cluster = Cluster::start_with(3, LISTEN).await?;
+    let mut cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let (from, to) = (Login::v5("p").persistent(), Login::v5("s").persistent());
     let mut subscriber = to.connect(nodes[0]).await?;
@@ -144,7 +144,7 @@ async fn clients_resume_on_another_node_after_a_crash() -> Result<()> {
     publisher.publish(&Publish::new("a", "end").qos(2)).await?;
     let mut subscriber = to.connect(nodes[2]).await?;
     ensure!(subscriber.session_present, "no session");
-    assert_eq!(subscriber.take_until("end").await?, ["first", "second"]);
+    assert_eq!(subscriber.receive_until("end").await?, ["first", "second"]);
     Ok(())
 }
 
@@ -152,7 +152,7 @@ async fn clients_resume_on_another_node_after_a_crash() -> Result<()> {
 /// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_replica_serves_its_clients() -> Result<()> {
-    let cluster = Cluster::start_with(4, LISTEN).await?;
+    let cluster = Cluster::start_with(4, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let mut publisher = Login::v5("p").connect(nodes[0]).await?;
     for (number, node) in nodes.iter().enumerate() {
@@ -162,7 +162,7 @@ async fn a_node_without_a_replica_serves_its_clients() -> Result<()> {
         session.subscribe(&topic, 2).await?;
         session.subscribe(&group, 1).await?;
         publisher.publish(&Publish::new(&topic, "live").qos(2)).await?;
-        assert_eq!(session.take().await?.payload_text(), "live");
+        assert_eq!(session.receive_and_ack().await?.payload_text(), "live");
         session.disconnect().await?;
         for payload in ["1", "2"] {
             publisher
@@ -173,19 +173,19 @@ async fn a_node_without_a_replica_serves_its_clients() -> Result<()> {
         ensure!(session.session_present, "no session at node {number}");
         assert_eq!(
             [
-                session.take().await?.payload_text(),
-                session.take().await?.payload_text()
+                session.receive_and_ack().await?.payload_text(),
+                session.receive_and_ack().await?.payload_text()
             ],
             ["1", "2"]
         );
         let job = format!("b/{number}");
         publisher.publish(&Publish::new(&job, "job").qos(1)).await?;
-        assert_eq!(session.take().await?.payload_text(), "job");
+        assert_eq!(session.receive_and_ack().await?.payload_text(), "job");
         let mut late = Login::v5("late").connect(*node).await?;
         late.subscribe(&topic, 1).await?;
-        assert_eq!(late.take().await?.payload_text(), "2");
+        assert_eq!(late.receive_and_ack().await?.payload_text(), "2");
         late.publish(&Publish::new(&topic, "end").qos(1)).await?;
-        assert_eq!(session.take().await?.payload_text(), "end");
+        assert_eq!(session.receive_and_ack().await?.payload_text(), "end");
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ async fn a_client_without_an_id_gets_one() -> Result<()> {
     );
     let nameless = Login::new(Version::V3_1_1, "");
     nameless.connect(address).await?;
-    assert_eq!(nameless.persistent().refused(address).await?, 2);
+    assert_eq!(nameless.persistent().expect_refusal(address).await?, 2);
     Ok(())
 }
 

@@ -15,7 +15,7 @@ async fn sessions_keep_their_unacked_and_queued_messages() -> Result<()> {
             .publish(&Publish::new("a", number.to_string()).qos(1))
             .await?;
     }
-    let acked = session.take().await?;
+    let acked = session.receive_and_ack().await?;
     let unacked = session.message().await?;
     ensure!(
         (acked.payload_text(), unacked.payload_text()) == ("0", "1"),
@@ -25,19 +25,19 @@ async fn sessions_keep_their_unacked_and_queued_messages() -> Result<()> {
     session.disconnect().await?;
     broker.until_away("s").await?;
     publisher.publish(&Publish::new("a", "3").qos(2)).await?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut session = login.connect(broker.address()?).await?;
     ensure!(session.session_present, "no session");
-    let redelivered = session.take().await?;
+    let redelivered = session.receive_and_ack().await?;
     ensure!(
         (redelivered.payload_text(), redelivered.dup, redelivered.packet_id)
             == ("1", true, unacked.packet_id),
         "{redelivered:?}"
     );
-    assert_eq!(session.take_until("3").await?, ["2"]);
+    assert_eq!(session.receive_until("3").await?, ["2"]);
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publisher.publish(&Publish::new("a", "live").qos(1)).await?;
-    assert_eq!(session.take().await?.payload_text(), "live");
+    assert_eq!(session.receive_and_ack().await?.payload_text(), "live");
     Ok(())
 }
 
@@ -50,11 +50,11 @@ async fn retained_messages_and_their_deletions_survive() -> Result<()> {
             .publish(&Publish::new(topic, payload).qos(1).retained())
             .await?;
     }
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     client.subscribe("a/+", 1).await?;
     client.publish(&Publish::new("a/3", "end").qos(1)).await?;
-    assert_eq!(client.take_until("end").await?, ["new"]);
+    assert_eq!(client.receive_until("end").await?, ["new"]);
     Ok(())
 }
 
@@ -76,7 +76,7 @@ async fn qos_2_stays_exactly_once() -> Result<()> {
     publisher.send(second.encode(Version::V5)).await?;
     publisher.expect_ack(5, 77).await?;
 
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut publisher = from.connect(broker.address()?).await?;
     second.dup = true;
     publisher.send(second.encode(Version::V5)).await?;
@@ -87,7 +87,7 @@ async fn qos_2_stays_exactly_once() -> Result<()> {
     let mut subscriber = to.connect(broker.address()?).await?;
     subscriber.expect_ack(6, first.packet_id).await?;
     subscriber.ack(7, first.packet_id).await?;
-    assert_eq!(subscriber.take_until("end").await?, ["second"]);
+    assert_eq!(subscriber.receive_until("end").await?, ["second"]);
     Ok(())
 }
 
@@ -105,17 +105,17 @@ async fn a_will_is_published_if_its_client_does_not_reconnect() -> Result<()> {
     observer.subscribe("will", 1).await?;
     let reconnecting = with_will("returns").connect(broker.address()?).await?;
     let absent = with_will("stays away").connect(broker.address()?).await?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut observer = watcher.connect(broker.address()?).await?;
     let reconnected = with_will("returns").connect(broker.address()?).await?;
     // Clients have 30 s to reconnect, which equals the timeout of `take`, so allow a second attempt.
-    let will = match observer.take().await {
+    let will = match observer.receive_and_ack().await {
         Ok(will) => will,
-        Err(_) => observer.take().await?,
+        Err(_) => observer.receive_and_ack().await?,
     };
     assert_eq!(will.payload_text(), "stays away");
     ensure!(observer.round_trip().await?.is_empty(), "another will");
     drop((reconnecting, absent, reconnected));
-    assert_eq!(observer.take().await?.payload_text(), "returns");
+    assert_eq!(observer.receive_and_ack().await?.payload_text(), "returns");
     Ok(())
 }

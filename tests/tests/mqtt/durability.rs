@@ -16,7 +16,7 @@ async fn a_stored_nats_publish_reaches_offline_sessions() -> Result<()> {
     device.subscribe("cmd/device/#", 1).await?;
     let stored = nats.put("cmd.device.led", &[("Trace", "t1")], "on").await?;
     ensure!(stored["seq"] == 1, "{stored}");
-    let got = device.take().await?;
+    let got = device.receive_and_ack().await?;
     assert_eq!(
         (got.topic.as_str(), got.payload_text(), got.qos),
         ("cmd/device/led", "on", 1)
@@ -30,14 +30,14 @@ async fn a_stored_nats_publish_reaches_offline_sessions() -> Result<()> {
     // A publish without a reply subject is QoS 0, and reaches only connected clients.
     nats.send("cmd.device.led", "lost").await?;
     nats.round_trip().await?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     let mut device = login.connect(broker.address()?).await?;
     for state in ["off", "on"] {
-        assert_eq!(device.take().await?.payload_text(), state);
+        assert_eq!(device.receive_and_ack().await?.payload_text(), state);
     }
     let mut nats = Api::open(&broker.server).await?;
     nats.send("cmd.device.led", "live").await?;
-    let got = device.take().await?;
+    let got = device.receive_and_ack().await?;
     assert_eq!((got.payload_text(), got.qos), ("live", 0));
     Ok(())
 }
@@ -98,13 +98,13 @@ async fn a_refused_packet_id_is_free_after_a_crash() -> Result<()> {
         };
         wire.send(message.encode(Version::V5)).await?;
         assert_eq!(wire.expect_ack(PUBREC, 1).await?, code);
-        broker.crash()?;
+        broker.kill_and_restart()?;
     }
     assert_eq!(
         reader
             .connect(broker.address()?)
             .await?
-            .take()
+            .receive_and_ack()
             .await?
             .payload_text(),
         "free"

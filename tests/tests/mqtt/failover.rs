@@ -8,12 +8,12 @@ use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::bursts::burst;
-use crate::cluster::{LISTEN, addresses};
+use crate::bursts::encode_publish_burst;
+use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
 /// Starts three nodes. Returns the cluster and its node indexes, with the leader of `$MQTT_msgs` first.
 async fn start() -> Result<(Cluster, [usize; 3])> {
-    start_with(LISTEN).await
+    start_with(MQTT_LISTEN_CONFIG).await
 }
 
 async fn start_with(config: &str) -> Result<(Cluster, [usize; 3])> {
@@ -26,7 +26,7 @@ async fn start_with(config: &str) -> Result<(Cluster, [usize; 3])> {
         .call_ok("STREAM.INFO.$MQTT_msgs", &json!({}))
         .await?;
     let is_leader = |number: &usize| {
-        watch::json(cluster.node(*number), "/varz")
+        watch::get_json(cluster.node(*number), "/varz")
             .is_ok_and(|varz| varz["server_name"] == info["cluster"]["leader"])
     };
     let leader = (0..3).find(is_leader).context("no leader")?;
@@ -47,7 +47,7 @@ async fn a_retained_value_is_readable_before_the_next_message_arrives() -> Resul
         let topic = format!("state/{number}");
         device.publish(&Publish::new(&topic, "on").retained()).await?;
         device.publish(&Publish::new("found", &topic)).await?;
-        controller.take_until(&topic).await?;
+        controller.receive_until(&topic).await?;
         controller.subscribe(&topic, 0).await?;
         assert_eq!(controller.round_trip().await?.len(), 1, "{topic}");
     }
@@ -87,7 +87,7 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
     cluster.await_node(paused).await?;
 
     panel.publish(&Publish::new("jobs", "after").qos(1)).await?;
-    member.take_until("after").await?;
+    member.receive_until("after").await?;
     // Barrier: this publish is ordered after anything that the resumed node wrote for the old connections.
     member
         .publish(&Publish::new("barrier", "x").qos(1).retained())
@@ -136,7 +136,7 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
         .publish(&Publish::new("barrier", "x").qos(1).retained())
         .await?;
     reader.subscribe("state", 1).await?;
-    assert_eq!(reader.take().await?.payload_text(), "online");
+    assert_eq!(reader.receive_and_ack().await?.payload_text(), "online");
     Ok(())
 }
 
@@ -152,7 +152,9 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     // The first message is forwarded to the paused leader and is lost, while the later ones wait for the new leader.
     cluster.pause(leader)?;
     for id in 1..=COUNT {
-        publisher.send(burst("a", 1, false, id..=id)).await?;
+        publisher
+            .send(encode_publish_burst("a", 1, false, id..=id))
+            .await?;
         // An election may end the connection first.
         if publisher.round_trip().await.is_err() {
             break;
@@ -166,11 +168,13 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
             continue;
         }
         publisher = Login::v5("p").connect(node).await?;
-        publisher.send(burst("a", 1, true, next..=COUNT)).await?;
+        publisher
+            .send(encode_publish_burst("a", 1, true, next..=COUNT))
+            .await?;
     }
     let mut highest = 0;
     while highest < COUNT {
-        let number: u16 = reader.take().await?.payload_text().parse()?;
+        let number: u16 = reader.receive_and_ack().await?.payload_text().parse()?;
         ensure!(number <= highest + 1, "{number} follows {highest}");
         highest = highest.max(number);
     }
@@ -182,9 +186,15 @@ async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> R
     // The broker's own heartbeat records already exceed this storage limit.
     let account =
         "accounts { A { jetstream { max_file: 1 }, users: [{user: u, password: p}] } }\nno_auth_user: u";
-    let (cluster, [leader, paused, _]) = start_with(&format!("{LISTEN}\n{account}")).await?;
+    let (cluster, [leader, paused, _]) = start_with(&format!("{MQTT_LISTEN_CONFIG}\n{account}")).await?;
     let nodes = addresses(&cluster)?;
-    assert_eq!(Login::v5("kept").persistent().refused(nodes[leader]).await?, 0x97);
+    assert_eq!(
+        Login::v5("kept")
+            .persistent()
+            .expect_refusal(nodes[leader])
+            .await?,
+        0x97
+    );
     let login = Login::v5("d").keep_alive(0);
     let mut first = login.connect(nodes[leader]).await?;
     first.subscribe("probe", 0).await?;

@@ -68,7 +68,7 @@ async fn the_broker_honors_the_clients_maximum_packet_size() -> Result<()> {
             let message = Publish::new("a", vec![b'x'; size]).qos(qos);
             publisher.publish(&message).await?;
         }
-        let got = session.take().await?;
+        let got = session.receive_and_ack().await?;
         assert_eq!(got.encode(Version::V5).len(), 100);
     }
     session.disconnect().await?;
@@ -77,7 +77,10 @@ async fn the_broker_honors_the_clients_maximum_packet_size() -> Result<()> {
         publisher.publish(&message).await?;
     }
     let mut session = login.connect(broker.address()?).await?;
-    assert_eq!(session.take().await?.payload.len(), max_payload_size(1));
+    assert_eq!(
+        session.receive_and_ack().await?.payload.len(),
+        max_payload_size(1)
+    );
     Ok(())
 }
 
@@ -118,7 +121,7 @@ async fn client_topic_aliases_are_resolved_and_validated() -> Result<()> {
     ] {
         let message = Publish::new(topic, "x").qos(1);
         client.publish(&message.with(id::TOPIC_ALIAS, alias)).await?;
-        let got = client.take().await?;
+        let got = client.receive_and_ack().await?;
         assert_eq!(got.topic, expected);
         ensure!(got.properties.number(id::TOPIC_ALIAS).is_none(), "nobody asked");
     }
@@ -151,7 +154,7 @@ async fn broker_topic_aliases_resolve_to_the_right_topic() -> Result<()> {
     for number in 0..60 {
         let topic = format!("topic/{}", number * number % 11);
         client.publish(&Publish::new(&topic, &topic).qos(1)).await?;
-        let got = client.take().await?;
+        let got = client.receive_and_ack().await?;
         ensure!(got.topic == got.payload_text(), "{got:?}");
         let alias = got.properties.number(id::TOPIC_ALIAS);
         ensure!(alias.is_none_or(|alias| (1..=3).contains(&alias)), "{got:?}");

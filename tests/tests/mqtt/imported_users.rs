@@ -10,11 +10,11 @@ use mainstem_tests::mqtt::{Login, Publish, address};
 use mainstem_tests::server::{Launch, Signal};
 
 /// Written by mosquitto_passwd for the password `tulip`.
-const HASH: &str = "$7$101$kBS4g031meKYpScD$zI4Omx2C88Y8lJmwgSwXx6+N5tEHVWxLUBoWKf6fmTjkSZ8GNWgsGp1aLTd31Vb+WfZqtbViAKd4ybbQWTkGvg==";
+const PASSWORD_HASH: &str = "$7$101$kBS4g031meKYpScD$zI4Omx2C88Y8lJmwgSwXx6+N5tEHVWxLUBoWKf6fmTjkSZ8GNWgsGp1aLTd31Vb+WfZqtbViAKd4ybbQWTkGvg==";
 const ACL: &str = "topic open\npattern devices/%u/#\n\nuser admin\ntopic #\ntopic deny secret/#\n";
 const NOT_AUTHORIZED: u8 = 0x87;
 
-fn mainstem(directory: &Path, arguments: &str) -> Result<Output> {
+fn run_mainstem(directory: &Path, arguments: &str) -> Result<Output> {
     let mut command = Command::new(fs::canonicalize(binaries::broker()?)?);
     Ok(command
         .args(arguments.split(' '))
@@ -22,13 +22,13 @@ fn mainstem(directory: &Path, arguments: &str) -> Result<Output> {
         .output()?)
 }
 
-fn import(directory: &Path) -> Result<Output> {
+fn import_mosquitto_users(directory: &Path) -> Result<Output> {
     fs::write(
         directory.join("passwd"),
-        format!("admin:{HASH}\r\nmeter:{HASH}\r\n"),
+        format!("admin:{PASSWORD_HASH}\r\nmeter:{PASSWORD_HASH}\r\n"),
     )?;
     fs::write(directory.join("acl"), ACL)?;
-    mainstem(
+    run_mainstem(
         directory,
         "user import passwd --acl acl --allow-anonymous --file users.txt",
     )
@@ -37,13 +37,23 @@ fn import(directory: &Path) -> Result<Output> {
 #[tokio::test]
 async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let output = import(directory.path())?;
+    let output = import_mosquitto_users(directory.path())?;
     ensure!(output.status.success(), "{output:?}");
-    assert_eq!(import(directory.path())?, output, "an import can be repeated");
+    assert_eq!(
+        import_mosquitto_users(directory.path())?,
+        output,
+        "an import can be repeated"
+    );
     let launch = Launch::serve(&binaries::broker()?, &String::from_utf8(output.stdout)?)?;
     let server = launch.args(["--mqtt-port", "0"]).start()?;
     let mqtt = address(&server)?;
-    assert_eq!(Login::v5("c").user("meter", HASH).refused(mqtt).await?, 0x86);
+    assert_eq!(
+        Login::v5("c")
+            .user("meter", PASSWORD_HASH)
+            .expect_refusal(mqtt)
+            .await?,
+        0x86
+    );
     for (login, allowed, denied) in [
         (
             Login::v5("a").user("admin", "tulip"),
@@ -82,7 +92,7 @@ fn an_import_does_not_replace_other_users() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("users.txt");
     fs::write(&file, "admin secret\n")?;
-    let output = import(directory.path())?;
+    let output = import_mosquitto_users(directory.path())?;
     ensure!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     assert_eq!(fs::read_to_string(file)?, "admin secret\n");
     Ok(())
@@ -96,7 +106,7 @@ async fn a_filter_in_a_deny_list_is_enforced_and_reported() -> Result<()> {
     let role = "{name: r, permissions: {publish: {deny: ['secret/#']}}}";
     let yaml = format!("auth:\n  users_file: {}\n  roles: [{role}]\n", users.display());
     fs::write(directory.path().join("m.yaml"), &yaml)?;
-    let checked = mainstem(directory.path(), "serve --config m.yaml --check-config")?;
+    let checked = run_mainstem(directory.path(), "serve --config m.yaml --check-config")?;
     ensure!(checked.status.success() && String::from_utf8(checked.stderr)?.contains("warning: m.yaml:3:"));
 
     let server = Launch::serve(&binaries::broker()?, &yaml)?

@@ -8,9 +8,9 @@ use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::cluster::{LISTEN, addresses};
+use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
-const COUNT: usize = 100;
+const SUBSCRIPTION_COUNT: usize = 100;
 
 fn topic(number: usize) -> String {
     format!("{}/{number:0>200}", number / 20)
@@ -18,11 +18,11 @@ fn topic(number: usize) -> String {
 
 /// Subscribes to all topics and unsubscribes from the even ones, leaving the odd ones.
 async fn subscribe_to_odd(client: &mut Wire) -> Result<()> {
-    for number in 0..COUNT {
+    for number in 0..SUBSCRIPTION_COUNT {
         assert_eq!(client.subscribe(&topic(number), 1).await?, 1);
     }
     // These changes are enough to make the broker start a new subscription journal.
-    for number in (0..COUNT).step_by(2) {
+    for number in (0..SUBSCRIPTION_COUNT).step_by(2) {
         client.unsubscribe(&topic(number)).await?;
     }
     client.unsubscribe(&topic(1)).await?;
@@ -30,15 +30,15 @@ async fn subscribe_to_odd(client: &mut Wire) -> Result<()> {
     Ok(())
 }
 
-async fn expect_odd(client: &mut Wire) -> Result<()> {
-    for number in (1..COUNT).step_by(2) {
-        assert_eq!(client.take().await?.payload_text(), number.to_string());
+async fn expect_odd_numbered_messages(client: &mut Wire) -> Result<()> {
+    for number in (1..SUBSCRIPTION_COUNT).step_by(2) {
+        assert_eq!(client.receive_and_ack().await?.payload_text(), number.to_string());
     }
     Ok(())
 }
 
 async fn publish_all(client: &mut Wire) -> Result<()> {
-    for number in 0..COUNT {
+    for number in 0..SUBSCRIPTION_COUNT {
         client
             .publish(&Publish::new(&topic(number), number.to_string()).qos(1))
             .await?;
@@ -51,7 +51,7 @@ async fn a_subscription_writes_a_bounded_amount() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("p").persistent().connect(broker.address()?).await?;
     let mut api = Api::open(&broker.server).await?;
-    for number in 0..COUNT {
+    for number in 0..SUBSCRIPTION_COUNT {
         client.subscribe(&topic(number), 1).await?;
         let row = api
             .call_ok(
@@ -63,7 +63,10 @@ async fn a_subscription_writes_a_bounded_amount() -> Result<()> {
         ensure!(bytes < 8_000, "subscription {number} wrote {bytes} bytes");
     }
     let state = api.state("$MQTT_sess").await?;
-    ensure!(state["bytes"].as_u64() < Some(400 * COUNT as u64), "{state}");
+    ensure!(
+        state["bytes"].as_u64() < Some(400 * SUBSCRIPTION_COUNT as u64),
+        "{state}"
+    );
     Ok(())
 }
 
@@ -73,14 +76,14 @@ async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Res
     let login = Login::v5("p.1").persistent();
     let mut client = login.connect(broker.address()?).await?;
     subscribe_to_odd(&mut client).await?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     publish_all(&mut Login::v5("").connect(broker.address()?).await?).await?;
     watch::until(&broker.server, "/mqttz?client_id=p.1", |mqttz| {
-        mqttz["clients"][0]["subscriptions"] == COUNT / 2
+        mqttz["clients"][0]["subscriptions"] == SUBSCRIPTION_COUNT / 2
     })
     .await?;
     let mut client = login.connect(broker.address()?).await?;
-    expect_odd(&mut client).await?;
+    expect_odd_numbered_messages(&mut client).await?;
     client.disconnect().await?;
     until("the journals are removed", async || {
         let mut api = Api::open(&broker.server).await?;
@@ -97,12 +100,12 @@ async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Res
     })
     .await?;
     publish_all(&mut Login::v5("").connect(broker.address()?).await?).await?;
-    expect_odd(&mut login.connect(broker.address()?).await?).await
+    expect_odd_numbered_messages(&mut login.connect(broker.address()?).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_resumes_from_the_journal() -> Result<()> {
-    let mut cluster = Cluster::start_with(3, LISTEN).await?;
+    let mut cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let login = Login::v5("p").persistent();
     let mut client = login.connect(nodes[0]).await?;
@@ -112,7 +115,7 @@ async fn another_node_resumes_from_the_journal() -> Result<()> {
         login.connect(nodes[1]).await.map(Some)
     })
     .await?;
-    for number in 0..COUNT {
+    for number in 0..SUBSCRIPTION_COUNT {
         assert_eq!(
             client.unsubscribe(&topic(number)).await?,
             [0x11, 0][number % 2],

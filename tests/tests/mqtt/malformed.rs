@@ -15,12 +15,12 @@ fn subscription_packet(kind: u8, rest: &[u8]) -> Vec<u8> {
     frame(kind << 4 | 2, &[&[0, 1, 0], rest].concat())
 }
 
-fn subscribe(filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
+fn encode_subscribe(filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
     subscription_packet(8, &[text(filter), vec![options]].concat())
 }
 
 /// Encodes an MQTT 5 PUBLISH with `flags`, and the raw bytes `rest` after the topic.
-fn publish(flags: u8, topic: impl AsRef<[u8]>, rest: &[u8]) -> Vec<u8> {
+fn encode_publish(flags: u8, topic: impl AsRef<[u8]>, rest: &[u8]) -> Vec<u8> {
     frame(0x30 | flags, &[&text(topic), rest].concat())
 }
 
@@ -65,23 +65,31 @@ fn invalid_packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
             subscription_packet(8, &[0, 9, b'a', 0]),
             &[MALFORMED],
         ),
-        ("a filter of no UTF-8", subscribe([0xC3, 0x28], 0), &[MALFORMED]),
-        ("a filter with U+0000", subscribe("a\0b", 0), &[MALFORMED]),
         (
-            "a filter with a surrogate",
-            subscribe([0xED, 0xA0, 0x80], 0),
+            "a filter of no UTF-8",
+            encode_subscribe([0xC3, 0x28], 0),
             &[MALFORMED],
         ),
-        ("QoS 3 in options", subscribe("a", 3), MALFORMED_OR_PROTOCOL_ERROR),
+        ("a filter with U+0000", encode_subscribe("a\0b", 0), &[MALFORMED]),
         (
-            "retain handling 3",
-            subscribe("a", 3 << 4),
+            "a filter with a surrogate",
+            encode_subscribe([0xED, 0xA0, 0x80], 0),
+            &[MALFORMED],
+        ),
+        (
+            "QoS 3 in options",
+            encode_subscribe("a", 3),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
-        ("reserved options", subscribe("a", 0x40), &[MALFORMED]),
+        (
+            "retain handling 3",
+            encode_subscribe("a", 3 << 4),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
+        ("reserved options", encode_subscribe("a", 0x40), &[MALFORMED]),
         (
             "no local on a shared subscription",
-            subscribe("$share/g/a", 4),
+            encode_subscribe("$share/g/a", 4),
             &[PROTOCOL_ERROR],
         ),
         (
@@ -89,62 +97,66 @@ fn invalid_packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
             subscription_packet(10, &[]),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
-        ("QoS 3", publish(6, "a", &[0, 1, 0]), &[MALFORMED]),
-        ("DUP at QoS 0", publish(8, "a", &[0]), MALFORMED_OR_PROTOCOL_ERROR),
+        ("QoS 3", encode_publish(6, "a", &[0, 1, 0]), &[MALFORMED]),
+        (
+            "DUP at QoS 0",
+            encode_publish(8, "a", &[0]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         (
             "PUBLISH with packet id 0",
-            publish(2, "a", &[0, 0, 0]),
+            encode_publish(2, "a", &[0, 0, 0]),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "a topic of no UTF-8",
-            publish(0, [b'a', 0xFF], &[0]),
+            encode_publish(0, [b'a', 0xFF], &[0]),
             &[MALFORMED],
         ),
-        ("a topic with U+0000", publish(0, "\0", &[0]), &[MALFORMED]),
+        ("a topic with U+0000", encode_publish(0, "\0", &[0]), &[MALFORMED]),
         (
             "no topic and no alias",
-            publish(0, "", &[0]),
+            encode_publish(0, "", &[0]),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "properties that end too early",
-            publish(0, "a", &[9, 1]),
+            encode_publish(0, "a", &[9, 1]),
             &[MALFORMED],
         ),
         (
             "a property that does not exist",
-            publish(0, "a", &[2, 0x7F, 0]),
+            encode_publish(0, "a", &[2, 0x7F, 0]),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "a property of another packet",
-            publish(0, "a", &[3, 0x21, 0, 1]),
+            encode_publish(0, "a", &[3, 0x21, 0, 1]),
             MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "a property twice",
-            publish(0, "a", &[4, 1, 0, 1, 0]),
+            encode_publish(0, "a", &[4, 1, 0, 1, 0]),
             &[PROTOCOL_ERROR],
         ),
         (
             "a payload format of 2",
-            publish(0, "a", &[2, 1, 2]),
+            encode_publish(0, "a", &[2, 1, 2]),
             &[PROTOCOL_ERROR],
         ),
         (
             "a subscription id in PUBLISH",
-            publish(0, "a", &[2, 0x0B, 1]),
+            encode_publish(0, "a", &[2, 0x0B, 1]),
             &[PROTOCOL_ERROR],
         ),
         (
             "a wildcard in a topic",
-            publish(0, "a/#", &[0]),
+            encode_publish(0, "a/#", &[0]),
             &[MALFORMED, PROTOCOL_ERROR, INVALID_TOPIC],
         ),
         (
             "a wildcard in a response topic",
-            publish(0, "a", &[4, 8, 0, 1, b'+']),
+            encode_publish(0, "a", &[4, 8, 0, 1, b'+']),
             &[MALFORMED, PROTOCOL_ERROR, INVALID_TOPIC],
         ),
         // DISCONNECT must not set a session expiry if CONNECT had none.
@@ -190,9 +202,9 @@ async fn invalid_topic_filters_are_refused() -> Result<()> {
         "$share/g/",
     ] {
         let mut client = Login::v5("c").connect(broker.address()?).await?;
-        client.send(subscribe(filter, 0)).await?;
+        client.send(encode_subscribe(filter, 0)).await?;
         let reason = match client.packet().await? {
-            Packet::Codes { codes, .. } => codes[0],
+            Packet::SubscriptionAck { codes, .. } => codes[0],
             Packet::Disconnect { code, .. } => code,
             other => anyhow::bail!("{filter:?}: {other:?}"),
         };
@@ -253,7 +265,13 @@ async fn a_connection_without_a_valid_connect_is_closed() -> Result<()> {
 async fn packets_may_come_in_pieces_or_many_at_once() -> Result<()> {
     let broker = Broker::start()?;
     let message = Publish::new("a", "x".repeat(200)).encode(Version::V5);
-    let all = [Login::v5("c").encode(), subscribe("a", 0), message, vec![0xC0, 0]].concat();
+    let all = [
+        Login::v5("c").encode(),
+        encode_subscribe("a", 0),
+        message,
+        vec![0xC0, 0],
+    ]
+    .concat();
     for size in [1, 7, all.len()] {
         let mut wire = Wire::open(broker.address()?, Version::V5).await?;
         for piece in all.chunks(size) {
@@ -263,7 +281,7 @@ async fn packets_may_come_in_pieces_or_many_at_once() -> Result<()> {
         for _ in 0..4 {
             kinds.push(match wire.packet().await? {
                 Packet::Connack { code: 0, .. } => "CONNACK",
-                Packet::Codes { .. } => "SUBACK",
+                Packet::SubscriptionAck { .. } => "SUBACK",
                 Packet::Publish(_) => "PUBLISH",
                 Packet::Pong => "PINGRESP",
                 other => anyhow::bail!("{other:?}"),
@@ -284,6 +302,6 @@ async fn an_incomplete_publish_is_not_delivered() -> Result<()> {
     let message = Publish::new("a", "never whole").encode(Version::V5);
     client.send(&message[..message.len() - 1]).await?;
     drop(client);
-    assert_eq!(watcher.take().await?.payload_text(), "gone");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "gone");
     Ok(())
 }

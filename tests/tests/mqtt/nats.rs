@@ -30,11 +30,11 @@ async fn topic_slashes_map_to_subject_dots() -> Result<()> {
         let headers = String::from_utf8(got.headers)?;
         ensure!(headers.contains("Trace-Id: t1\r\n"), "{headers:?}");
         ensure!(got.reply.is_empty(), "{:?}", got.reply);
-        assert_eq!(mqtt.take().await?.topic, "home/kitchen/heat");
+        assert_eq!(mqtt.receive_and_ack().await?.topic, "home/kitchen/heat");
     }
     nats.send("HPUB home.door.heat 26 29\r\nNATS/1.0\r\nTrace-Id: t2\r\n\r\nold\r\n")
         .await?;
-    let got = mqtt.take().await?;
+    let got = mqtt.receive_and_ack().await?;
     assert_eq!(
         (got.topic.as_str(), got.payload_text(), got.qos),
         ("home/door/heat", "old", 0)
@@ -62,7 +62,7 @@ async fn crlf_in_a_user_property_cannot_inject_a_header() -> Result<()> {
         mqtt.publish(&message.with(id::USER_PROPERTY, (name, value)))
             .await?;
         assert_eq!(
-            mqtt.take().await?.properties.all(id::USER_PROPERTY),
+            mqtt.receive_and_ack().await?.properties.all(id::USER_PROPERTY),
             [&(name, value).into()]
         );
         let got = nats.message().await?;
@@ -97,7 +97,7 @@ async fn unusual_topics_round_trip_through_nats() -> Result<()> {
         assert_eq!(got.payload, topic.as_bytes());
         mqtt.subscribe(topic, 0).await?;
         nats.publish(&got.subject, "back").await?;
-        let back = mqtt.take().await?;
+        let back = mqtt.receive_and_ack().await?;
         assert_eq!(
             (back.topic.as_str(), back.payload_text()),
             (topic, "back"),
@@ -123,7 +123,7 @@ async fn a_nats_service_answers_an_mqtt_client() -> Result<()> {
     let received = service.message().await?;
     assert_eq!(received.reply, "answers.c");
     service.publish(&received.reply, "noon").await?;
-    assert_eq!(client.take().await?.payload_text(), "noon");
+    assert_eq!(client.receive_and_ack().await?.payload_text(), "noon");
     Ok(())
 }
 
@@ -134,7 +134,7 @@ async fn an_mqtt_service_answers_a_nats_client() -> Result<()> {
     service.subscribe("ask/time", 1).await?;
     let mut client = nats_subscriber(&broker, "_INBOX.x.*").await?;
     client.send("PUB ask.time _INBOX.x.1 1\r\n?\r\n").await?;
-    let received = service.take().await?;
+    let received = service.receive_and_ack().await?;
     let to = received
         .properties
         .bytes(id::RESPONSE_TOPIC)
@@ -160,7 +160,7 @@ async fn a_nats_client_gets_no_subject_that_is_too_long_for_it() -> Result<()> {
         let topic = format!("long/{}", "x".repeat(length));
         mqtt.publish(&Publish::new(&topic, length.to_string()).qos(1))
             .await?;
-        assert_eq!(mqtt.take().await?.topic, topic);
+        assert_eq!(mqtt.receive_and_ack().await?.topic, topic);
     }
     assert_eq!(nats.message().await?.payload, b"500");
     Ok(())

@@ -5,7 +5,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, Wire, id};
 use mainstem_tests::server::Signal;
 use mainstem_tests::wire;
 
-const DENY_SECRET: &str = "subscribe: {deny: [a.secret]}";
+const DENY_SECRET_PERMISSIONS: &str = "subscribe: {deny: [a.secret]}";
 
 /// Returns a configuration with an unrestricted user `admin` and a user `guest` with `permissions`.
 fn config(permissions: &str) -> String {
@@ -25,11 +25,11 @@ pub(crate) fn reload(broker: &Broker, yaml: &str) -> Result<()> {
     broker.server.await_log("Reloaded server configuration").map(drop)
 }
 
-fn guest(client_id: &str) -> Login {
+fn guest_login(client_id: &str) -> Login {
     Login::v5(client_id).user("guest", "p")
 }
 
-async fn admin(broker: &Broker) -> Result<Wire> {
+async fn connect_admin(broker: &Broker) -> Result<Wire> {
     Login::v5("").user("admin", "p").connect(broker.address()?).await
 }
 
@@ -46,11 +46,11 @@ async fn publish(client: &mut Wire, qos: u8, topics: &[&str]) -> Result<()> {
 async fn a_resumed_session_skips_denied_messages_permanently() -> Result<()> {
     for qos in [1, 2] {
         let mut broker = Broker::start_with(&config(""))?;
-        let login = guest("c").persistent().with(id::RECEIVE_MAXIMUM, 1);
+        let login = guest_login("c").persistent().with(id::RECEIVE_MAXIMUM, 1);
         let mut client = login.connect(broker.address()?).await?;
         client.subscribe("a/#", qos).await?;
         publish(
-            &mut admin(&broker).await?,
+            &mut connect_admin(&broker).await?,
             qos,
             &["a/secret", "a/secret", "a/open"],
         )
@@ -58,23 +58,23 @@ async fn a_resumed_session_skips_denied_messages_permanently() -> Result<()> {
         let in_flight = client.message().await?;
         drop(client);
         broker.until_away("c").await?;
-        reload(&broker, &config(DENY_SECRET))?;
+        reload(&broker, &config(DENY_SECRET_PERMISSIONS))?;
         let mut client = login.connect(broker.address()?).await?;
         if qos == 2 {
             client.expect_ack(6, in_flight.packet_id).await?;
             client.ack(7, in_flight.packet_id).await?;
         }
-        assert_eq!(client.take().await?.payload_text(), "a/open");
+        assert_eq!(client.receive_and_ack().await?.payload_text(), "a/open");
         client.disconnect().await?;
         broker.until_away("c").await?;
         write_config(&broker, &config(""))?;
-        broker.crash()?;
-        publish(&mut admin(&broker).await?, qos, &["a/end"]).await?;
+        broker.kill_and_restart()?;
+        publish(&mut connect_admin(&broker).await?, qos, &["a/end"]).await?;
         assert_eq!(
             login
                 .connect(broker.address()?)
                 .await?
-                .take()
+                .receive_and_ack()
                 .await?
                 .payload_text(),
             "a/end"
@@ -86,13 +86,13 @@ async fn a_resumed_session_skips_denied_messages_permanently() -> Result<()> {
 #[tokio::test]
 async fn a_reload_applies_to_queued_and_retained_messages() -> Result<()> {
     let broker = Broker::start_with(&config(""))?;
-    let mut admin = admin(&broker).await?;
+    let mut admin = connect_admin(&broker).await?;
     for topic in ["a/first", "a/secret"] {
         admin
             .publish(&Publish::new(topic, topic).qos(1).retained())
             .await?;
     }
-    let mut client = guest("c")
+    let mut client = guest_login("c")
         .with(id::RECEIVE_MAXIMUM, 1)
         .connect(broker.address()?)
         .await?;
@@ -104,7 +104,7 @@ async fn a_reload_applies_to_queued_and_retained_messages() -> Result<()> {
     publish(&mut admin, 0, &["b", "a", "a/secret"]).await?;
     publish(&mut admin, 1, &["a/end"]).await?;
     client.acknowledge(&first).await?;
-    assert_eq!(client.take_until("a/end").await?, ["a/open"]);
+    assert_eq!(client.receive_until("a/end").await?, ["a/open"]);
     Ok(())
 }
 
@@ -112,23 +112,29 @@ async fn a_reload_applies_to_queued_and_retained_messages() -> Result<()> {
 async fn revoked_members_leave_all_messages_to_the_others() -> Result<()> {
     const SHARE: &str = "$share/g/a/+";
     let broker = Broker::start_with(&config(""))?;
-    let mut member = admin(&broker).await?;
-    let mut online = guest("online").connect(broker.address()?).await?;
-    let mut offline = guest("offline").persistent().connect(broker.address()?).await?;
+    let mut member = connect_admin(&broker).await?;
+    let mut online = guest_login("online").connect(broker.address()?).await?;
+    let mut offline = guest_login("offline")
+        .persistent()
+        .connect(broker.address()?)
+        .await?;
     for client in [&mut online, &mut offline, &mut member] {
         assert_eq!(client.subscribe(SHARE, 1).await?, 1);
     }
     online.subscribe("a/+", 1).await?;
     offline.disconnect().await?;
-    reload(&broker, &config(DENY_SECRET))?;
-    let mut resumed = guest("offline").persistent().connect(broker.address()?).await?;
+    reload(&broker, &config(DENY_SECRET_PERMISSIONS))?;
+    let mut resumed = guest_login("offline")
+        .persistent()
+        .connect(broker.address()?)
+        .await?;
     assert_eq!(resumed.subscribe(SHARE, 1).await?, 0x80);
     for topic in ["a/secret", "a/secret", "a/secret", "a/open"] {
         publish(&mut member, 1, &[topic]).await?;
-        assert_eq!(member.take().await?.payload_text(), topic);
+        assert_eq!(member.receive_and_ack().await?.payload_text(), topic);
     }
     // The client's non-shared subscription to the same filter keeps delivering permitted topics.
-    assert_eq!(online.take().await?.payload_text(), "a/open");
+    assert_eq!(online.receive_and_ack().await?.payload_text(), "a/open");
     assert_eq!(resumed.round_trip().await?, []);
     Ok(())
 }
@@ -136,29 +142,34 @@ async fn revoked_members_leave_all_messages_to_the_others() -> Result<()> {
 #[tokio::test]
 async fn shares_follow_queue_group_rules() -> Result<()> {
     let broker = Broker::start_with(&config("subscribe: {allow: [a.> g, a.> h], deny: [a.secret h]}"))?;
-    let mut client = guest("c").connect(broker.address()?).await?;
+    let mut client = guest_login("c").connect(broker.address()?).await?;
     for (filter, code) in [("$share/g/a/#", 1), ("$share/h/a/#", 0x80), ("a/#", 0x80)] {
         assert_eq!(client.subscribe(filter, 1).await?, code, "{filter}");
     }
-    let mut admin = admin(&broker).await?;
+    let mut admin = connect_admin(&broker).await?;
     publish(&mut admin, 1, &["a", "a/open"]).await?;
-    assert_eq!(client.take().await?.payload_text(), "a/open");
+    assert_eq!(client.receive_and_ack().await?.payload_text(), "a/open");
     // The rule `a.>` does not cover the topic `a`, so that message waits for a group member that may receive it.
     admin.subscribe("$share/g/a/#", 1).await?;
-    assert_eq!(admin.take().await?.payload_text(), "a");
+    assert_eq!(admin.receive_and_ack().await?.payload_text(), "a");
     Ok(())
 }
 
 #[tokio::test]
 async fn a_shared_wildcard_skips_dollar_topics() -> Result<()> {
     let broker = Broker::start_with(&config("subscribe: {deny: [$secret.>]}"))?;
-    let mut client = guest("c")
+    let mut client = guest_login("c")
         .with(id::RECEIVE_MAXIMUM, 1)
         .connect(broker.address()?)
         .await?;
     assert_eq!(client.subscribe("$share/g/#", 1).await?, 1);
-    publish(&mut admin(&broker).await?, 1, &["$secret/a", "$other/a", "open"]).await?;
-    assert_eq!(client.take().await?.payload_text(), "open");
+    publish(
+        &mut connect_admin(&broker).await?,
+        1,
+        &["$secret/a", "$other/a", "open"],
+    )
+    .await?;
+    assert_eq!(client.receive_and_ack().await?.payload_text(), "open");
     Ok(())
 }
 
@@ -191,12 +202,12 @@ async fn stored_wills_need_their_owners_current_rights() -> Result<()> {
     }
     let users = config("publish: {allow: [will.%c], deny: [will.denied]}");
     write_config(&broker, &(users + "mqtt: {return_grace: 3s}"))?;
-    broker.crash()?;
+    broker.kill_and_restart()?;
     assert_eq!(
         watcher
             .connect(broker.address()?)
             .await?
-            .take()
+            .receive_and_ack()
             .await?
             .payload_text(),
         "last.one"
@@ -227,7 +238,13 @@ async fn internal_topics_are_refused_without_permissions_too() -> Result<()> {
         }
     }
     for will in wills {
-        assert_eq!(Login::v5("w").will(will).refused(broker.address()?).await?, 0x87);
+        assert_eq!(
+            Login::v5("w")
+                .will(will)
+                .expect_refusal(broker.address()?)
+                .await?,
+            0x87
+        );
     }
     client.subscribe("a", 1).await?;
     assert_eq!(client.round_trip().await?, []);
@@ -243,7 +260,7 @@ async fn a_subject_without_a_topic_is_not_delivered() -> Result<()> {
     nats.send(b"PUB a\xff 0\r\n\r\nPUB %00 0\r\n\r\n").await?;
     nats.publish("a\0", vec![b'x'; 200_000]).await?;
     nats.publish("end", "").await?;
-    assert_eq!(client.take().await?.topic, "end");
+    assert_eq!(client.receive_and_ack().await?.topic, "end");
     Ok(())
 }
 
@@ -252,8 +269,8 @@ async fn operator_requests_respect_deny_rules() -> Result<()> {
     let broker = Broker::start_with(&config(
         "subscribe: {deny: [a.secret]}, publish: {deny: [b.fixed]}",
     ))?;
-    let mut client = guest("c").connect(broker.address()?).await?;
-    let mut admin = admin(&broker).await?;
+    let mut client = guest_login("c").connect(broker.address()?).await?;
+    let mut admin = connect_admin(&broker).await?;
     admin.subscribe("$JS/API/MQTT/#", 1).await?;
     for (verb, body, is_permitted) in [
         ("CLIENT/TRACE", r#"{"client_id":"x"}"#, false),
@@ -271,7 +288,7 @@ async fn operator_requests_respect_deny_rules() -> Result<()> {
         );
         if is_permitted {
             // The administrator receives this request next, which shows that the refused ones before it were not stored.
-            assert_eq!(admin.take().await?.payload_text(), body);
+            assert_eq!(admin.receive_and_ack().await?.payload_text(), body);
         }
     }
     Ok(())

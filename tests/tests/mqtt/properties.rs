@@ -33,7 +33,7 @@ async fn all_publish_properties_are_delivered() -> Result<()> {
         ("stored", &mut session),
         ("retained", &mut late),
     ] {
-        let mut got = client.take().await?;
+        let mut got = client.receive_and_ack().await?;
         // Order matters only among properties with the same ID.
         let mut wanted = message.properties.0.clone();
         for properties in [&mut got.properties.0, &mut wanted] {
@@ -62,12 +62,12 @@ async fn an_expired_message_is_not_delivered_on_reconnect() -> Result<()> {
     loop {
         publisher.subscribe("clock", 0).await?;
         publisher.publish(&Publish::new("clock", "end")).await?;
-        if publisher.take_until("end").await?.is_empty() {
+        if publisher.receive_until("end").await?.is_empty() {
             break;
         }
     }
     let mut session = login.connect(broker.address()?).await?;
-    let got = session.take().await?;
+    let got = session.receive_and_ack().await?;
     let left = got.properties.number(id::MESSAGE_EXPIRY);
     ensure!(
         got.payload_text() == "long" && left.is_some_and(|left| (1..100).contains(&left)),
@@ -88,13 +88,13 @@ async fn request_response_uses_response_topic_and_correlation_data() -> Result<(
         .with(id::RESPONSE_TOPIC, "answers/client")
         .with(id::CORRELATION_DATA, "17");
     client.publish(&request).await?;
-    let received = service.take().await?;
+    let received = service.receive_and_ack().await?;
     let property = |id| received.properties.bytes(id).unwrap_or_default();
     let response_topic = std::str::from_utf8(property(id::RESPONSE_TOPIC))?;
     let response =
         Publish::new(response_topic, "!").with(id::CORRELATION_DATA, property(id::CORRELATION_DATA));
     service.publish(&response).await?;
-    let got = client.take().await?;
+    let got = client.receive_and_ack().await?;
     assert_eq!(got.payload_text(), "!");
     assert_eq!(got.properties.bytes(id::CORRELATION_DATA), Some(&b"17"[..]));
     Ok(())

@@ -14,7 +14,7 @@ async fn a_message_is_delivered_unchanged_at_the_lower_qos() -> Result<()> {
             assert_eq!(subscriber.subscribe("a", subscribed).await?, subscribed);
             let message = Publish::new("a", &payload).qos(published);
             publisher.publish(&message).await?;
-            let got = subscriber.take().await?;
+            let got = subscriber.receive_and_ack().await?;
             let wanted = Publish {
                 qos: subscribed.min(published),
                 packet_id: got.packet_id,
@@ -54,7 +54,7 @@ async fn pipelined_publishes_are_acknowledged_and_delivered_in_order() -> Result
         };
         let read = async {
             for number in 1..=COUNT {
-                let got = subscriber.take().await?;
+                let got = subscriber.receive_and_ack().await?;
                 ensure!(
                     got.payload_text() == number.to_string(),
                     "{} for {number}",
@@ -91,7 +91,7 @@ async fn a_resent_qos_2_publish_is_delivered_once() -> Result<()> {
         assert_eq!(publisher.expect_ack(7, 7).await?, 0);
     }
     publisher.publish(&Publish::new("a", "end").qos(2)).await?;
-    assert_eq!(subscriber.take_until("end").await?, ["first", "second"]);
+    assert_eq!(subscriber.receive_until("end").await?, ["first", "second"]);
     Ok(())
 }
 
@@ -102,6 +102,9 @@ async fn a_large_message_is_delivered_intact() -> Result<()> {
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     client.subscribe("a", 1).await?;
     client.publish(&Publish::new("a", &payload).qos(1)).await?;
-    ensure!(client.take().await?.payload == payload, "it changed on its way");
+    ensure!(
+        client.receive_and_ack().await?.payload == payload,
+        "it changed on its way"
+    );
     Ok(())
 }

@@ -22,15 +22,15 @@ async fn retained_messages_continue_after_a_reconnect_or_crash() -> Result<()> {
         session.subscribe("+", qos).await?;
         session.message().await?;
         if crashes {
-            broker.crash()?;
+            broker.kill_and_restart()?;
         }
         session = login.connect(broker.address()?).await?;
         for name in ["d", "c", "b", "a"] {
-            let message = session.take().await?;
+            let message = session.receive_and_ack().await?;
             assert_eq!((message.payload_text(), message.retain), (name, true));
         }
         session.publish(&Publish::new("end", "end").qos(1)).await?;
-        assert_eq!(session.take().await?.payload_text(), "end");
+        assert_eq!(session.receive_and_ack().await?.payload_text(), "end");
     }
     Ok(())
 }
@@ -58,7 +58,7 @@ async fn resent_messages_keep_their_retain_flag_and_identifier() -> Result<()> {
     session = login.connect(broker.address()?).await?;
     for message in first {
         ensure!(message.retain);
-        assert_eq!(session.take().await?, Publish { dup: true, ..message });
+        assert_eq!(session.receive_and_ack().await?, Publish { dup: true, ..message });
     }
     Ok(())
 }
@@ -91,12 +91,12 @@ async fn an_expired_message_is_not_resent_but_released() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_share_delivers_qos_2_once_when_its_consumer_repeats_it() -> Result<()> {
+async fn shared_subscription_delivers_qos_2_once_despite_consumer_redelivery() -> Result<()> {
     let broker = Broker::start()?;
     let mut member = Login::v5("m").persistent().connect(broker.address()?).await?;
     member.subscribe("$share/g/a", 2).await?;
     member.publish(&Publish::new("a", "once").qos(2)).await?;
-    assert_eq!(member.take().await?.payload_text(), "once");
+    assert_eq!(member.receive_and_ack().await?.payload_text(), "once");
     member.disconnect().await?;
     // Rewinding the consumer simulates a lost acknowledgement.
     let mut api = Api::open(&broker.server).await?;
@@ -112,7 +112,7 @@ async fn a_share_delivers_qos_2_once_when_its_consumer_repeats_it() -> Result<()
     api.consumer("$MQTT_msgs", &name, config).await?;
     member = Login::v5("m").persistent().connect(broker.address()?).await?;
     member.publish(&Publish::new("a", "next").qos(2)).await?;
-    assert_eq!(member.take().await?.payload_text(), "next");
+    assert_eq!(member.receive_and_ack().await?.payload_text(), "next");
     Ok(())
 }
 
@@ -129,7 +129,7 @@ async fn overlapping_mqtt_3_subscriptions_share_one_copy() -> Result<()> {
     for (filter, granted) in filters {
         for qos in [0, 1] {
             client.publish(&Publish::new("a/b", "").qos(qos)).await?;
-            assert_eq!(client.take().await?.qos, qos.min(granted));
+            assert_eq!(client.receive_and_ack().await?.qos, qos.min(granted));
             assert_eq!(client.round_trip().await?, []);
         }
         client.unsubscribe(filter).await?;

@@ -5,7 +5,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire};
 use serde_json::{Value, json};
 
-const UNDELIVERABLE: &str = "$MAINSTEM_undeliverable";
+const UNDELIVERABLE_STREAM: &str = "$MAINSTEM_undeliverable";
 
 /// Starts a broker with the stream `S` on the topic `S/a`, and a persistent subscriber.
 async fn start(mut config: Value) -> Result<(Broker, Api, Wire)> {
@@ -37,9 +37,9 @@ async fn an_oversized_mqtt_3_message_is_quarantined() -> Result<()> {
                 .publish(&Publish::new("S/a", "x".repeat(1_000)).qos(qos))
                 .await?;
         }
-        assert_eq!(api.state(UNDELIVERABLE).await?["messages"], 2);
+        assert_eq!(api.state(UNDELIVERABLE_STREAM).await?["messages"], 2);
         device.publish(&Publish::new("S/a", "end").qos(1)).await?;
-        assert_eq!(watcher.take_until("end").await?.len(), 2);
+        assert_eq!(watcher.receive_until("end").await?.len(), 2);
         assert_eq!(api.state("S").await?["messages"], 1);
     }
     Ok(())
@@ -49,15 +49,15 @@ async fn an_oversized_mqtt_3_message_is_quarantined() -> Result<()> {
 async fn a_will_waits_for_stream_capacity_across_a_crash() -> Result<()> {
     for crashes in [false, true] {
         let (mut broker, mut api, mut watcher) = start(json!({"max_msgs": 1, "discard": "new"})).await?;
-        api.stored("S.a", "filler").await?;
+        api.publish_stored("S.a", "filler").await?;
         Login::v5("d")
             .will(Publish::new("S/a", "will").qos(1))
             .connect(broker.address()?)
             .await?;
-        watcher.take_until("will").await?;
+        watcher.receive_until("will").await?;
         broker.server.await_log("failed to store a routed message")?;
         if crashes {
-            broker.crash()?;
+            broker.kill_and_restart()?;
             api = Api::open(&broker.server).await?;
         }
         api.call_ok("STREAM.PURGE.S", &json!({})).await?;
@@ -74,12 +74,12 @@ async fn an_oversized_or_superseded_will_is_quarantined() -> Result<()> {
         json!({"max_msgs": 1, "discard": "new"}),
     ] {
         let (broker, mut api, _watcher) = start(config).await?;
-        api.stored("S.a", "filler").await?;
+        api.publish_stored("S.a", "filler").await?;
         let login = Login::v5("d").will(Publish::new("S/a", "x".repeat(1_000)).qos(1));
         login.connect(broker.address()?).await?;
         let _returned = login.connect(broker.address()?).await?;
         broker.server.await_log("undeliverable message set aside")?;
-        assert_eq!(api.state(UNDELIVERABLE).await?["messages"], 1);
+        assert_eq!(api.state(UNDELIVERABLE_STREAM).await?["messages"], 1);
     }
     Ok(())
 }

@@ -8,20 +8,20 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire};
 use serde_json::json;
 
-use crate::cluster::{LISTEN, addresses};
+use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
 const PUBACK: u8 = 4;
 
 /// Fills the stream `S`, which captures the topic `S/full`. Returns a subscriber whose persistent session also stores messages
 /// on that topic.
-async fn prepare(api: &mut Api, address: SocketAddr) -> Result<Wire> {
+async fn fill_stream_and_subscribe(api: &mut Api, address: SocketAddr) -> Result<Wire> {
     let mut watcher = Login::v5("watcher").persistent().connect(address).await?;
     api.stream(
         "S",
         json!({"subjects": ["S.full"], "max_msgs": 1, "discard": "new"}),
     )
     .await?;
-    api.stored("S.full", "filler").await?;
+    api.publish_stored("S.full", "filler").await?;
     watcher.subscribe("S/#", 1).await?;
     Ok(watcher)
 }
@@ -31,7 +31,7 @@ async fn purge_stream(api: &mut Api) -> Result<()> {
 }
 
 /// Publishes to the full stream with packet ID 1, followed by a message that no destination refuses.
-async fn send(login: &Login, address: SocketAddr, payload: &str, dup: bool) -> Result<Wire> {
+async fn publish_pair(login: &Login, address: SocketAddr, payload: &str, dup: bool) -> Result<Wire> {
     let mut wire = login.connect(address).await?;
     let packets = [(1, "S/full", payload), (2, "S/other", "behind")].map(|(packet_id, topic, payload)| {
         Publish {
@@ -45,42 +45,48 @@ async fn send(login: &Login, address: SocketAddr, payload: &str, dup: bool) -> R
     Ok(wire)
 }
 
-async fn acknowledged(mut wire: Wire) -> Result<Wire> {
+async fn expect_both_pubacks(mut wire: Wire) -> Result<Wire> {
     wire.expect_ack(PUBACK, 1).await?;
     wire.expect_ack(PUBACK, 2).await?;
     Ok(wire)
 }
 
-async fn received(watcher: &mut Wire, mut device: Wire) -> Result<Vec<String>> {
+async fn received_payloads(watcher: &mut Wire, mut device: Wire) -> Result<Vec<String>> {
     device.publish(&Publish::new("S/other", "end").qos(1)).await?;
-    watcher.take_until("end").await
+    watcher.receive_until("end").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resends_on_any_node_are_stored_once() -> Result<()> {
-    let cluster = Cluster::start_with(3, LISTEN).await?;
+    let cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
     let mut api = Api::open(cluster.node(0)).await?;
-    let mut watcher = prepare(&mut api, nodes[0]).await?;
+    let mut watcher = fill_stream_and_subscribe(&mut api, nodes[0]).await?;
     let clean = Login::new(Version::V3_1_1, "clean");
     for login in [Login::new(Version::V3_1_1, "persistent").persistent(), clean] {
-        send(&login, nodes[0], "reading", false)
+        publish_pair(&login, nodes[0], "reading", false)
             .await?
             .await_close()
             .await?;
-        send(&login, nodes[1], "reading", true)
+        publish_pair(&login, nodes[1], "reading", true)
             .await?
             .await_close()
             .await?;
         purge_stream(&mut api).await?;
-        let device = acknowledged(send(&login, nodes[2], "reading", true).await?).await?;
-        assert_eq!(received(&mut watcher, device).await?, ["reading", "behind"]);
+        let device = expect_both_pubacks(publish_pair(&login, nodes[2], "reading", true).await?).await?;
+        assert_eq!(
+            received_payloads(&mut watcher, device).await?,
+            ["reading", "behind"]
+        );
         assert_eq!(api.state("S").await?["messages"], 1);
 
         // The packet IDs are free again, so these are new messages whose first transmission was lost.
         purge_stream(&mut api).await?;
-        let device = acknowledged(send(&login, nodes[0], "reading", true).await?).await?;
-        assert_eq!(received(&mut watcher, device).await?, ["reading", "behind"]);
+        let device = expect_both_pubacks(publish_pair(&login, nodes[0], "reading", true).await?).await?;
+        assert_eq!(
+            received_payloads(&mut watcher, device).await?,
+            ["reading", "behind"]
+        );
     }
     Ok(())
 }
@@ -90,22 +96,22 @@ async fn anything_but_the_same_resend_is_stored_again() -> Result<()> {
     let broker = Broker::start()?;
     let address = broker.address()?;
     let mut api = Api::open(&broker.server).await?;
-    let mut watcher = prepare(&mut api, address).await?;
+    let mut watcher = fill_stream_and_subscribe(&mut api, address).await?;
     for (client_id, payload, dup, expected) in [
         ("d", "reading", true, &[][..]),
         ("d", "changed", true, &["changed"]),
         ("d", "reading", false, &["reading", "behind"]),
         ("other", "reading", true, &["reading", "behind"]),
     ] {
-        send(&Login::new(Version::V3_1_1, "d"), address, "reading", false)
+        publish_pair(&Login::new(Version::V3_1_1, "d"), address, "reading", false)
             .await?
             .await_close()
             .await?;
         purge_stream(&mut api).await?;
         let login = Login::new(Version::V3_1_1, client_id).persistent();
-        let device = acknowledged(send(&login, address, payload, dup).await?).await?;
+        let device = expect_both_pubacks(publish_pair(&login, address, payload, dup).await?).await?;
         assert!(!device.session_present);
-        let got = received(&mut watcher, device).await?;
+        let got = received_payloads(&mut watcher, device).await?;
         assert_eq!(
             got,
             [&["reading", "behind"], expected].concat(),

@@ -10,10 +10,10 @@ const RETAINED_IF_NEW: u8 = 1 << 4;
 const NO_RETAINED: u8 = 2 << 4;
 
 /// Subscribes to `topic`, publishes a live marker to it, and returns the payloads received before the marker.
-async fn retained(client: &mut Wire, topic: &str, options: u8) -> Result<Vec<String>> {
+async fn retained_on_subscribe(client: &mut Wire, topic: &str, options: u8) -> Result<Vec<String>> {
     client.subscribe(topic, options).await?;
     client.publish(&Publish::new(topic, "live").qos(1)).await?;
-    client.take_until("live").await
+    client.receive_until("live").await
 }
 
 #[tokio::test]
@@ -28,19 +28,22 @@ async fn the_last_message_is_retained_until_an_empty_payload_deletes_it() -> Res
             publisher
                 .publish(&Publish::new("a", payload).qos(1).retained())
                 .await?;
-            let got = live.take().await?;
+            let got = live.receive_and_ack().await?;
             ensure!(got.payload_text() == payload && !got.retain, "{got:?}");
         }
         let mut late = connect("late").await?;
         late.subscribe("a", 0).await?;
-        let got = late.take().await?;
+        let got = late.receive_and_ack().await?;
         ensure!(got.payload_text() == "2" && got.retain && got.qos == 0, "{got:?}");
         publisher
             .publish(&Publish::new("a", "").qos(1).retained())
             .await?;
-        let got = live.take().await?;
+        let got = live.receive_and_ack().await?;
         ensure!(got.payload.is_empty() && !got.retain, "{got:?}");
-        assert_eq!(retained(&mut connect("later").await?, "a", 1).await?, [""; 0]);
+        assert_eq!(
+            retained_on_subscribe(&mut connect("later").await?, "a", 1).await?,
+            [""; 0]
+        );
     }
     Ok(())
 }
@@ -80,7 +83,7 @@ async fn a_wildcard_receives_each_retained_topic_once() -> Result<()> {
     late.subscribe("room/+/heat", 1).await?;
     let mut got = Vec::new();
     for _ in 0..150 {
-        let message = late.take().await?;
+        let message = late.receive_and_ack().await?;
         ensure!(
             message.payload_text() == message.topic && message.retain,
             "{message:?}"
@@ -93,7 +96,7 @@ async fn a_wildcard_receives_each_retained_topic_once() -> Result<()> {
     publisher
         .publish(&Publish::new("room/x/heat", "end").qos(1))
         .await?;
-    assert_eq!(late.take_until("end").await?, [""; 0]);
+    assert_eq!(late.receive_until("end").await?, [""; 0]);
     Ok(())
 }
 
@@ -112,7 +115,7 @@ async fn retain_handling_controls_delivery_on_subscribe() -> Result<()> {
         ("never", 1 | NO_RETAINED, 0, 0),
     ] {
         for wanted in [first, again] {
-            let got = retained(&mut client, topic, options).await?;
+            let got = retained_on_subscribe(&mut client, topic, options).await?;
             assert_eq!(got, vec!["kept"; wanted], "{topic}");
         }
     }
@@ -130,7 +133,7 @@ async fn retain_as_published_preserves_the_flag() -> Result<()> {
             ..Publish::new("a", "x").qos(1)
         };
         client.publish(&message).await?;
-        assert_eq!(client.take().await?.retain, retain);
+        assert_eq!(client.receive_and_ack().await?.retain, retain);
     }
     Ok(())
 }
@@ -144,9 +147,13 @@ async fn an_expired_retained_message_is_not_delivered() -> Result<()> {
         client.publish(&message.with(id::MESSAGE_EXPIRY, seconds)).await?;
     }
     // Expiry produces no event, so poll for it.
-    while !retained(&mut client, "short", 1).await?.is_empty() {}
+    while !retained_on_subscribe(&mut client, "short", 1).await?.is_empty() {}
     client.subscribe("long", 1).await?;
-    let left = client.take().await?.properties.number(id::MESSAGE_EXPIRY);
+    let left = client
+        .receive_and_ack()
+        .await?
+        .properties
+        .number(id::MESSAGE_EXPIRY);
     ensure!(left.is_some_and(|left| (1..100).contains(&left)), "{left:?}");
     Ok(())
 }
@@ -167,7 +174,7 @@ async fn retained_messages_exceeding_one_read_are_all_delivered() -> Result<()> 
         client.subscribe("large/#", qos).await?;
         let mut numbers = Vec::new();
         for _ in 0..COUNT {
-            numbers.push(client.take().await?.payload_text()[..2].parse::<usize>()?);
+            numbers.push(client.receive_and_ack().await?.payload_text()[..2].parse::<usize>()?);
         }
         numbers.sort_unstable();
         assert_eq!(numbers, (0..COUNT).collect::<Vec<_>>(), "QoS {qos}");

@@ -24,7 +24,7 @@ async fn publish(server: &Server, topics: &[&str]) -> Result<()> {
     client.disconnect().await
 }
 
-async fn until_stored(server: &Server, count: u64) -> Result<()> {
+async fn await_stored_count(server: &Server, count: u64) -> Result<()> {
     until("unneeded messages are removed", async || {
         let state = Api::open(server).await?.state("$MQTT_msgs").await?;
         ensure!(state["messages"] == count, "{state}");
@@ -33,13 +33,13 @@ async fn until_stored(server: &Server, count: u64) -> Result<()> {
     .await
 }
 
-async fn expect(server: &Server, login: &Login, topics: &[&str]) -> Result<()> {
+async fn resume_and_expect(server: &Server, login: &Login, topics: &[&str]) -> Result<()> {
     let mut client = until("the session resumes", async || {
         login.connect(address(server)?).await.map(Some)
     })
     .await?;
     for topic in topics {
-        assert_eq!(client.take().await?.payload_text(), *topic);
+        assert_eq!(client.receive_and_ack().await?.payload_text(), *topic);
     }
     Ok(())
 }
@@ -57,7 +57,7 @@ async fn only_subscribed_and_unacknowledged_messages_stay() -> Result<()> {
     client.disconnect().await?;
     let mut publisher = Login::v5("").connect(broker.address()?).await?;
     for _ in 0..100 {
-        let ids = [(); 50].map(|()| publisher.packet_id());
+        let ids = [(); 50].map(|()| publisher.next_packet_id());
         for id in ids {
             let message = Publish {
                 packet_id: id,
@@ -69,10 +69,10 @@ async fn only_subscribed_and_unacknowledged_messages_stay() -> Result<()> {
             publisher.packet().await?;
         }
     }
-    broker.crash()?;
-    until_stored(&broker.server, 3).await?;
-    expect(&broker.server, &absent, &["to/mine", "to/mine/a"]).await?;
-    expect(&broker.server, &unsubscribed, &["open"]).await
+    broker.kill_and_restart()?;
+    await_stored_count(&broker.server, 3).await?;
+    resume_and_expect(&broker.server, &absent, &["to/mine", "to/mine/a"]).await?;
+    resume_and_expect(&broker.server, &unsubscribed, &["open"]).await
 }
 
 #[tokio::test]
@@ -91,13 +91,13 @@ async fn limits_and_removed_sessions_release_messages() -> Result<()> {
         .await?
         .disconnect()
         .await?;
-    until_stored(server, 2).await?;
-    expect(server, &full, &["a/2", "a/3"]).await
+    await_stored_count(server, 2).await?;
+    resume_and_expect(server, &full, &["a/2", "a/3"]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_cluster_expires_only_the_sessions_that_are_due() -> Result<()> {
-    let mut cluster = Cluster::start_with(3, crate::cluster::LISTEN).await?;
+    let mut cluster = Cluster::start_with(3, crate::cluster::MQTT_LISTEN_CONFIG).await?;
     let absent = Login::v5("absent").persistent();
     subscribe_and_leave(cluster.node(0), &absent, "a/#").await?;
     subscribe_and_leave(cluster.node(1), &Login::v5("expiring").persistent_for(5), "#").await?;
@@ -119,5 +119,5 @@ async fn a_restarted_cluster_expires_only_the_sessions_that_are_due() -> Result<
         Ok(Some(()))
     })
     .await?;
-    expect(cluster.node(1), &absent, &["a", "a/1"]).await
+    resume_and_expect(cluster.node(1), &absent, &["a", "a/1"]).await
 }

@@ -21,7 +21,7 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
 }
 
 /// Polls the event loop until `pick` returns `Some` for an incoming packet.
-async fn until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
+async fn poll_until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
     loop {
         if let Event::Incoming(packet) = timeout(TIMEOUT, connection.poll()).await??
             && let Some(found) = pick(packet)
@@ -31,7 +31,7 @@ async fn until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>
     }
 }
 
-fn message(packet: Packet) -> Option<Publish> {
+fn as_publish(packet: Packet) -> Option<Publish> {
     match packet {
         Packet::Publish(publish) => Some(publish),
         _ => None,
@@ -43,7 +43,7 @@ async fn messages_are_delivered_at_each_qos() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
-    until(&mut connection, |packet| {
+    poll_until(&mut connection, |packet| {
         matches!(packet, Packet::SubAck(_)).then_some(())
     })
     .await?;
@@ -52,7 +52,7 @@ async fn messages_are_delivered_at_each_qos() -> Result<()> {
             sender.publish("a/b", qos, false, vec![number]).await?;
         }
         for number in 0..50_u8 {
-            let got = until(&mut connection, message).await?;
+            let got = poll_until(&mut connection, as_publish).await?;
             ensure!((got.qos, &got.payload[..]) == (qos, &[number][..]), "{got:?}");
         }
     }
@@ -64,7 +64,7 @@ async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
-    until(&mut connection, |packet| {
+    poll_until(&mut connection, |packet| {
         matches!(packet, Packet::SubAck(_)).then_some(())
     })
     .await?;
@@ -79,17 +79,17 @@ async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     };
     let sent = other.publish_with_properties("a/c", QoS::AtLeastOnce, true, "waits", properties.clone());
     sent.await?;
-    until(&mut other_connection, |packet| {
+    poll_until(&mut other_connection, |packet| {
         matches!(packet, Packet::PubAck(_)).then_some(())
     })
     .await?;
     let (_sender, mut connection) = client(&broker, "c")?;
-    let session_present = until(&mut connection, |packet| match packet {
+    let session_present = poll_until(&mut connection, |packet| match packet {
         Packet::ConnAck(connack) => Some(connack.session_present),
         _ => None,
     });
     ensure!(session_present.await?, "no session");
-    let got = until(&mut connection, message).await?;
+    let got = poll_until(&mut connection, as_publish).await?;
     assert_eq!(got.payload, "waits");
     let got = got.properties.context("properties")?;
     assert_eq!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::clients::scram_js;
-use mainstem_tests::mqtt::scram::{CONTINUE, METHOD, REAUTHENTICATE, Scram, auth, challenge};
+use mainstem_tests::mqtt::scram::{CONTINUE, METHOD, REAUTHENTICATE, Scram, encode_auth, read_challenge};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, frame, id};
 
 /// Both users have the password `secret`; `stored` has it as a SCRAM hash.
@@ -16,9 +16,9 @@ auth:
       password: SCRAM-SHA-256$5000:MDEyMzQ1Njc4OWFiY2RlZg==$QyGWlo0c520mnnWTLyWVhipR6pHPi8KYFuOB0Uc8C10=:sf7LyamnZ+Ti3lxv4pgMpHvoDyHuGpdhjIx6lorKLCc=
 ";
 const PROTOCOL_ERROR: u8 = 0x82;
-const BAD_USER: u8 = 0x86;
+const BAD_USER_NAME_OR_PASSWORD: u8 = 0x86;
 const NOT_AUTHORIZED: u8 = 0x87;
-const BAD_METHOD: u8 = 0x8C;
+const BAD_AUTHENTICATION_METHOD: u8 = 0x8C;
 
 async fn open(address: SocketAddr, login: &Login) -> Result<Wire> {
     let mut wire = Wire::open(address, Version::V5).await?;
@@ -27,7 +27,7 @@ async fn open(address: SocketAddr, login: &Login) -> Result<Wire> {
 }
 
 /// Logs in and verifies the server's signature.
-async fn connected(address: SocketAddr, user: &Scram) -> Result<Wire> {
+async fn log_in_with_scram(address: SocketAddr, user: &Scram) -> Result<Wire> {
     let mut wire = open(address, &user.login("c")).await?;
     let signature = user.respond(&mut wire).await?;
     expect_server_signature(&mut wire, &signature).await?;
@@ -54,7 +54,7 @@ async fn expect_server_signature(wire: &mut Wire, signature: &str) -> Result<()>
     }
 }
 
-async fn refused(mut wire: Wire) -> Result<u8> {
+async fn expect_refusal(mut wire: Wire) -> Result<u8> {
     let packet = wire.packet().await?;
     let (Packet::Connack { code, .. } | Packet::Disconnect { code, .. }) = packet else {
         bail!("not refused, but {packet:?}");
@@ -69,14 +69,17 @@ async fn both_sides_prove_that_they_know_the_password() -> Result<()> {
         // One broker per user: a client ID belongs to its user until the broker has seen the disconnect.
         let broker = Broker::start_with(USERS)?;
         let address = broker.address()?;
-        let mut wire = connected(address, &Scram::new(name, "secret")).await?;
+        let mut wire = log_in_with_scram(address, &Scram::new(name, "secret")).await?;
         wire.subscribe("a", 1).await?;
         wire.publish(&Publish::new("a", name).qos(1)).await?;
-        assert_eq!(wire.take().await?.payload_text(), name);
+        assert_eq!(wire.receive_and_ack().await?.payload_text(), name);
         // Plain password authentication works too.
         let login = Login::v5("d");
         login.clone().user(name, "secret").connect(address).await?;
-        assert_eq!(login.user(name, "wrong").refused(address).await?, BAD_USER);
+        assert_eq!(
+            login.user(name, "wrong").expect_refusal(address).await?,
+            BAD_USER_NAME_OR_PASSWORD
+        );
     }
     Ok(())
 }
@@ -85,9 +88,10 @@ async fn both_sides_prove_that_they_know_the_password() -> Result<()> {
 async fn the_first_message_may_come_after_connect() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let mut wire = open(broker.address()?, &Login::v5("c").with(id::AUTH_METHOD, METHOD)).await?;
-    assert_eq!(challenge(&mut wire).await?, "");
+    assert_eq!(read_challenge(&mut wire).await?, "");
     let user = Scram::new("stored", "secret");
-    wire.send(auth(CONTINUE, METHOD, &user.client_first())).await?;
+    wire.send(encode_auth(CONTINUE, METHOD, &user.client_first()))
+        .await?;
     let signature = user.respond(&mut wire).await?;
     expect_server_signature(&mut wire, &signature).await
 }
@@ -102,12 +106,12 @@ async fn unknown_users_are_indistinguishable_from_known_users() -> Result<()> {
         let mut challenges = Vec::new();
         for _ in 0..2 {
             let mut wire = open(address, &user.login("c")).await?;
-            let challenge = challenge(&mut wire).await?;
+            let challenge = read_challenge(&mut wire).await?;
             let (nonce, cost) = challenge.split_once(',').unwrap_or_default();
             challenges.push((nonce.to_owned(), cost.to_owned()));
-            wire.send(auth(CONTINUE, METHOD, &user.prove(&challenge)?.0))
+            wire.send(encode_auth(CONTINUE, METHOD, &user.prove(&challenge)?.0))
                 .await?;
-            assert_eq!(refused(wire).await?, BAD_USER, "{name}");
+            assert_eq!(expect_refusal(wire).await?, BAD_USER_NAME_OR_PASSWORD, "{name}");
         }
         let [(nonce, salt), (other_nonce, same_salt)] = &challenges[..] else {
             bail!("{challenges:?}")
@@ -129,29 +133,36 @@ async fn invalid_authentication_exchanges_are_refused() -> Result<()> {
     let user = Scram::new("stored", "secret");
     for method in ["SCRAM-SHA-1", "", "PLAIN"] {
         let login = Login::v5("c").with(id::AUTH_METHOD, method);
-        assert_eq!(login.refused(address).await?, BAD_METHOD, "{method:?}");
+        assert_eq!(
+            login.expect_refusal(address).await?,
+            BAD_AUTHENTICATION_METHOD,
+            "{method:?}"
+        );
     }
     let garbage = Login::v5("c")
         .with(id::AUTH_METHOD, METHOD)
         .with(id::AUTH_DATA, "stored");
-    assert_eq!(garbage.refused(address).await?, NOT_AUTHORIZED);
+    assert_eq!(garbage.expect_refusal(address).await?, NOT_AUTHORIZED);
     let proof = |challenge: &str| user.prove(challenge).map(|(proof, _)| proof);
     let packets: [fn(&str) -> Vec<u8>; 5] = [
         |_| Publish::new("a", "b").encode(Version::V5),
         |_| frame(0xC0, &[]),
         |_| Login::v5("c").encode(),
-        |proof| auth(CONTINUE, "SCRAM-SHA-512", proof),
-        |proof| auth(REAUTHENTICATE, METHOD, proof),
+        |proof| encode_auth(CONTINUE, "SCRAM-SHA-512", proof),
+        |proof| encode_auth(REAUTHENTICATE, METHOD, proof),
     ];
     for wrong in packets {
         let mut wire = open(address, &user.login("c")).await?;
-        let proof = proof(&challenge(&mut wire).await?)?;
+        let proof = proof(&read_challenge(&mut wire).await?)?;
         wire.send(wrong(&proof)).await?;
-        assert_eq!(refused(wire).await?, PROTOCOL_ERROR, "{:?}", wrong(&proof));
+        assert_eq!(expect_refusal(wire).await?, PROTOCOL_ERROR, "{:?}", wrong(&proof));
     }
     // A broker without password users does not support SCRAM.
     let open_broker = Broker::start()?;
-    assert_eq!(user.login("c").refused(open_broker.address()?).await?, BAD_METHOD);
+    assert_eq!(
+        user.login("c").expect_refusal(open_broker.address()?).await?,
+        BAD_AUTHENTICATION_METHOD
+    );
     Ok(())
 }
 
@@ -160,26 +171,26 @@ async fn a_client_can_reauthenticate() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
     let user = Scram::new("plain", "secret");
-    let mut wire = connected(address, &user).await?;
+    let mut wire = log_in_with_scram(address, &user).await?;
     for _ in 0..2 {
-        wire.send(auth(REAUTHENTICATE, METHOD, &user.client_first()))
+        wire.send(encode_auth(REAUTHENTICATE, METHOD, &user.client_first()))
             .await?;
         let signature = user.respond(&mut wire).await?;
         expect_server_signature(&mut wire, &signature).await?;
         wire.round_trip().await?;
     }
     for other in [Scram::new("plain", "wrong"), Scram::new("stored", "secret")] {
-        let mut wire = connected(address, &user).await?;
-        wire.send(auth(REAUTHENTICATE, METHOD, &other.client_first()))
+        let mut wire = log_in_with_scram(address, &user).await?;
+        wire.send(encode_auth(REAUTHENTICATE, METHOD, &other.client_first()))
             .await?;
         other.respond(&mut wire).await?;
-        assert_eq!(refused(wire).await?, NOT_AUTHORIZED, "{other:?}");
+        assert_eq!(expect_refusal(wire).await?, NOT_AUTHORIZED, "{other:?}");
     }
     // A client that logged in with a plain password cannot re-authenticate with SCRAM.
     let mut wire = Login::v5("d").user("plain", "secret").connect(address).await?;
-    wire.send(auth(REAUTHENTICATE, METHOD, &user.client_first()))
+    wire.send(encode_auth(REAUTHENTICATE, METHOD, &user.client_first()))
         .await?;
-    assert_eq!(refused(wire).await?, PROTOCOL_ERROR);
+    assert_eq!(expect_refusal(wire).await?, PROTOCOL_ERROR);
     Ok(())
 }
 

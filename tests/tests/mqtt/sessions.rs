@@ -36,7 +36,7 @@ async fn offline_messages_are_delivered_in_order_on_reconnect() -> Result<()> {
         // MQTT 3.1 has no Session Present flag.
         ensure!(session.session_present || version == Version::V3_1, "{version:?}");
         for number in 0..100_u8 {
-            let got = session.take().await?;
+            let got = session.receive_and_ack().await?;
             ensure!(
                 (got.payload_text(), got.qos) == (&number.to_string(), 1 + number % 2),
                 "{got:?}"
@@ -44,7 +44,7 @@ async fn offline_messages_are_delivered_in_order_on_reconnect() -> Result<()> {
             ensure!(!got.dup, "it was never sent before: {got:?}");
         }
         publish(&mut publisher, "a/live", &["live"], 1).await?;
-        assert_eq!(session.take().await?.payload_text(), "live");
+        assert_eq!(session.receive_and_ack().await?.payload_text(), "live");
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ async fn a_large_offline_backlog_is_delivered_completely() -> Result<()> {
         Login::v5("two").connect(broker.address()?).await?,
     );
     let mut wire = device.connect(broker.address()?).await?;
-    let mut got = wire.take_until("599").await?;
+    let mut got = wire.receive_until("599").await?;
     got.push("599".to_owned());
     ensure!(got == expected, "{} came", got.len());
     Ok(())
@@ -100,9 +100,9 @@ async fn unacknowledged_messages_are_redelivered_first() -> Result<()> {
                 dup: true,
                 ..before.clone()
             };
-            assert_eq!(session.take().await?, wanted, "{version:?}");
+            assert_eq!(session.receive_and_ack().await?, wanted, "{version:?}");
         }
-        let new = session.take().await?;
+        let new = session.receive_and_ack().await?;
         ensure!(new.payload_text() == "5" && !new.dup, "{new:?}");
     }
     Ok(())
@@ -125,7 +125,7 @@ async fn pubrel_is_resent_on_reconnect() -> Result<()> {
     session.expect_ack(6, got.packet_id).await?;
     session.ack(7, got.packet_id).await?;
     publish(&mut publisher, "a", &["end"], 2).await?;
-    assert_eq!(session.take_until("end").await?, [""; 0]);
+    assert_eq!(session.receive_until("end").await?, [""; 0]);
     Ok(())
 }
 
@@ -150,7 +150,7 @@ async fn a_qos_2_publish_resent_on_reconnect_is_delivered_once() -> Result<()> {
     publisher.ack(6, 9).await?;
     publisher.expect_ack(7, 9).await?;
     publish(&mut publisher, "a", &["end"], 2).await?;
-    assert_eq!(subscriber.take_until("end").await?, ["once"]);
+    assert_eq!(subscriber.receive_until("end").await?, ["once"]);
     Ok(())
 }
 
@@ -186,7 +186,7 @@ async fn a_refused_qos_2_publish_is_stored_when_resent() -> Result<()> {
     publisher.ack(6, 9).await?;
     publisher.expect_ack(7, 9).await?;
     publish(&mut publisher, "a", &["end"], 2).await?;
-    assert_eq!(subscriber.take_until("end").await?, ["once"]);
+    assert_eq!(subscriber.receive_until("end").await?, ["once"]);
     Ok(())
 }
 
@@ -209,7 +209,7 @@ async fn clean_start_discards_the_session() -> Result<()> {
         session.subscribe("b", 1).await?;
         publish(&mut publisher, "a", &["not subscribed"], 1).await?;
         publish(&mut publisher, "b", &["end"], 1).await?;
-        assert_eq!(session.take_until("end").await?, [""; 0]);
+        assert_eq!(session.receive_until("end").await?, [""; 0]);
         session.disconnect().await?;
         Login::new(version, "s").connect(broker.address()?).await?;
     }
@@ -257,7 +257,7 @@ async fn an_immediate_reconnect_is_accepted() -> Result<()> {
             old = new;
         }
         old.publish(&Publish::new("a", "still there").qos(1)).await?;
-        assert_eq!(old.take().await?.payload_text(), "still there");
+        assert_eq!(old.receive_and_ack().await?.payload_text(), "still there");
     }
     Ok(())
 }
@@ -296,7 +296,7 @@ async fn a_session_expires_after_its_interval() -> Result<()> {
         .await?;
     session.subscribe("a", 1).await?;
     drop(session);
-    assert_eq!(watcher.take().await?.payload_text(), "over");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "over");
     let session = Login::v5("s").persistent().connect(broker.address()?).await?;
     ensure!(!session.session_present, "it is still there");
     Ok(())
@@ -330,7 +330,7 @@ async fn expect_last_three_kept(config: &str) -> Result<()> {
     for (login, wanted) in [(full, vec!["17", "18", "19"]), (other, vec!["0"])] {
         let mut session = login.connect(broker.address()?).await?;
         for payload in wanted {
-            assert_eq!(session.take().await?.payload_text(), payload);
+            assert_eq!(session.receive_and_ack().await?.payload_text(), payload);
         }
         assert_eq!(session.round_trip().await?.len(), 0);
     }
@@ -351,7 +351,7 @@ async fn cleanup_keeps_the_messages_of_a_frequently_updated_session() -> Result<
     publish(&mut other, "a", &["needed"], 1).await?;
     publish(&mut other, "b", &["not needed"], 1).await?;
     busy.message().await?;
-    other.take().await?;
+    other.receive_and_ack().await?;
     // Create enough sessions that scanning them takes longer than an fsync.
     let (address, mut others) = (broker.address()?, JoinSet::new());
     for first in 0..100 {
@@ -377,6 +377,6 @@ async fn cleanup_keeps_the_messages_of_a_frequently_updated_session() -> Result<
     assert_eq!(api.state("$MQTT_msgs").await?["messages"], 1);
     drop(busy);
     let mut busy = login.connect(broker.address()?).await?;
-    assert_eq!(busy.take().await?.payload_text(), "needed");
+    assert_eq!(busy.receive_and_ack().await?.payload_text(), "needed");
     Ok(())
 }

@@ -19,7 +19,7 @@ async fn deliveries_carry_the_matching_subscription_identifiers() -> Result<()> 
         client.publish(&Publish::new(topic, "x").qos(1)).await?;
         let mut numbers = Vec::new();
         while numbers.len() < copies {
-            let got = client.take().await?;
+            let got = client.receive_and_ack().await?;
             for value in got.properties.all(id::SUBSCRIPTION_ID) {
                 let Value::Number(number) = value else { continue };
                 numbers.push(*number);
@@ -47,7 +47,7 @@ async fn no_local_excludes_the_clients_own_messages() -> Result<()> {
         client.subscribe("a", qos | NO_LOCAL).await?;
         client.publish(&Publish::new("a", "own").qos(qos)).await?;
         other.publish(&Publish::new("a", "end").qos(qos)).await?;
-        assert_eq!(client.take_until("end").await?, [""; 0], "QoS {qos}");
+        assert_eq!(client.receive_until("end").await?, [""; 0], "QoS {qos}");
     }
     Ok(())
 }
@@ -62,9 +62,9 @@ async fn resubscribing_replaces_the_subscription() -> Result<()> {
         for payload in ["once", "end"] {
             client.publish(&Publish::new("a", payload).qos(1)).await?;
         }
-        let got = client.take().await?;
+        let got = client.receive_and_ack().await?;
         ensure!((got.payload_text(), got.qos) == ("once", 1), "{got:?}");
-        assert_eq!(client.take().await?.payload_text(), "end");
+        assert_eq!(client.receive_and_ack().await?.payload_text(), "end");
         assert_eq!(client.unsubscribe("a").await?, 0);
         let wanted = if version == Version::V5 { 0x11 } else { 0 };
         assert_eq!(client.unsubscribe("a").await?, wanted);
@@ -86,7 +86,7 @@ async fn a_shared_subscription_gives_each_message_to_one_member() -> Result<()> 
             member.subscribe(&filter, qos).await?;
             let sender = sender.clone();
             tokio::spawn(async move {
-                while let Ok(got) = member.take().await {
+                while let Ok(got) = member.receive_and_ack().await {
                     drop(sender.send((number, got.payload_text().to_owned())).await);
                 }
             });
@@ -121,7 +121,7 @@ async fn a_shared_subscription_gets_no_retained_messages() -> Result<()> {
         .await?;
     client.subscribe("$share/workers/jobs", 1).await?;
     client.publish(&Publish::new("jobs", "end").qos(1)).await?;
-    assert_eq!(client.take_until("end").await?, [""; 0]);
+    assert_eq!(client.receive_until("end").await?, [""; 0]);
     Ok(())
 }
 
@@ -143,7 +143,7 @@ async fn resubscribing_loses_no_messages() -> Result<()> {
     let mut numbers = Vec::new();
     while numbers.last() != Some(&(COUNT - 1)) {
         client.subscribe("a", 1).await?;
-        numbers.push(client.take().await?.payload_text().parse()?);
+        numbers.push(client.receive_and_ack().await?.payload_text().parse()?);
     }
     publishing.await??;
     numbers.sort_unstable();

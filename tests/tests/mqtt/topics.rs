@@ -35,7 +35,7 @@ async fn publish_all(publisher: &mut Wire, topics: &[&str]) -> Result<()> {
 }
 
 /// Publishes to `topics`, and checks that each filter receives exactly the topics listed with it.
-async fn matches(topics: &[&str], filters: &[(&str, &[&str])]) -> Result<()> {
+async fn check_filter_matches(topics: &[&str], filters: &[(&str, &[&str])]) -> Result<()> {
     let broker = Broker::start()?;
     let mut subscribers = Vec::new();
     for (number, (filter, _)) in filters.iter().enumerate() {
@@ -80,7 +80,7 @@ async fn wildcards_match_levels() -> Result<()> {
         ("$a/+", &["$a/b"]),
         ("a/b", &["a/b"]),
     ];
-    matches(&topics, &filters).await
+    check_filter_matches(&topics, &filters).await
 }
 
 #[tokio::test]
@@ -88,26 +88,26 @@ async fn unusual_topic_names_are_preserved() -> Result<()> {
     let own: Vec<[&str; 1]> = UNUSUAL_TOPICS.iter().map(|topic| [*topic]).collect();
     let mut filters: Vec<(&str, &[&str])> = own.iter().map(|own| (own[0], &own[..])).collect();
     filters.push(("#", &UNUSUAL_TOPICS));
-    matches(&UNUSUAL_TOPICS, &filters).await
+    check_filter_matches(&UNUSUAL_TOPICS, &filters).await
 }
 
 #[tokio::test]
 async fn control_characters_are_legal() -> Result<()> {
     let topics = ["a\tb", "a\r\nb", "\u{1}/\u{7F}"];
-    matches(&topics, &[("#", &topics), ("a\tb", &["a\tb"])]).await
+    check_filter_matches(&topics, &[("#", &topics), ("a\tb", &["a\tb"])]).await
 }
 
 #[tokio::test]
 async fn a_name_may_have_65535_bytes() -> Result<()> {
     let longest = "x".repeat(65_535);
-    matches(&[&longest], &[("+", &[&longest]), (&longest, &[&longest])]).await
+    check_filter_matches(&[&longest], &[("+", &[&longest]), (&longest, &[&longest])]).await
 }
 
 #[tokio::test]
 async fn a_name_may_have_2048_levels() -> Result<()> {
     let (deepest, filter) = (["x"; 2048].join("/"), ["+"; 2048].join("/"));
     let wanted: &[&str] = &[&deepest];
-    matches(wanted, &[("#", wanted), (&filter, wanted), (&deepest, wanted)]).await
+    check_filter_matches(wanted, &[("#", wanted), (&filter, wanted), (&deepest, wanted)]).await
 }
 
 #[tokio::test]
@@ -128,8 +128,8 @@ async fn unusual_topic_names_are_preserved_in_sessions_and_retained_messages() -
     late.subscribe("#", 1).await?;
     let mut retained = Vec::new();
     for topic in UNUSUAL_TOPICS {
-        assert_eq!(session.take().await?.topic, topic);
-        retained.push(late.take().await?.topic);
+        assert_eq!(session.receive_and_ack().await?.topic, topic);
+        retained.push(late.receive_and_ack().await?.topic);
     }
     retained.sort();
     let mut wanted = UNUSUAL_TOPICS;

@@ -24,13 +24,13 @@ async fn a_password_is_needed() -> Result<()> {
         let login = Login::new(version, "c");
         login.clone().user("boss", "secret").connect(address).await?;
         for (name, password) in [("boss", "wrong"), ("nobody", "secret"), ("", "")] {
-            let code = login.clone().user(name, password).refused(address).await?;
+            let code = login.clone().user(name, password).expect_refusal(address).await?;
             // Expect "bad user name or password": 0x86 in MQTT 5, and 4 in earlier versions.
             let wanted = if version == Version::V5 { 0x86 } else { 4 };
             assert_eq!(code, wanted, "{version:?} {name} {password}");
         }
         // Without credentials, the code is either "bad user name or password" or "not authorized".
-        let code = login.refused(address).await?;
+        let code = login.expect_refusal(address).await?;
         let wanted = if version == Version::V5 {
             [0x86, 0x87]
         } else {
@@ -62,7 +62,7 @@ async fn publish_and_subscribe_permissions_are_enforced() -> Result<()> {
     }
     sensor.publish(&Publish::new("cold", "not this")).await?;
     sensor.publish(&Publish::new("heat/1", "end").qos(1)).await?;
-    assert_eq!(admin.take_until("end").await?, ["heat/1", "heat/1"]);
+    assert_eq!(admin.receive_until("end").await?, ["heat/1", "heat/1"]);
     assert_eq!(sensor.subscribe("orders/s1/#", 1).await?, 1);
     for filter in ["orders/s2/x", "orders/#", "#", "heat/1"] {
         let code = sensor.subscribe(filter, 1).await?;
@@ -88,7 +88,7 @@ async fn a_will_needs_permission() -> Result<()> {
         let connected = login.connect(address).await;
         ensure!(connected.is_ok() || !is_allowed, "{topic}: {connected:?}");
     }
-    assert_eq!(admin.take().await?.payload_text(), "heat/1");
+    assert_eq!(admin.receive_and_ack().await?.payload_text(), "heat/1");
     Ok(())
 }
 
@@ -99,15 +99,15 @@ async fn a_session_belongs_to_its_user() -> Result<()> {
     let admin = Login::v5("mine").persistent().user("boss", "secret");
     admin.connect(address).await?.disconnect().await?;
     let thief = Login::v5("mine").persistent().user("sensor", "secret");
-    assert_eq!(thief.refused(address).await?, 0x87);
+    assert_eq!(thief.expect_refusal(address).await?, 0x87);
     let mut connected = admin.connect(address).await?;
     ensure!(connected.session_present, "it is gone");
-    assert_eq!(thief.refused(address).await?, 0x87);
+    assert_eq!(thief.expect_refusal(address).await?, 0x87);
     connected.round_trip().await?;
     // The client ID of a connected clean session is protected too.
     let mut live = Login::v5("live").user("boss", "secret").connect(address).await?;
     let thief = Login::v5("live").user("sensor", "secret");
-    assert_eq!(thief.refused(address).await?, 0x87);
+    assert_eq!(thief.expect_refusal(address).await?, 0x87);
     live.round_trip().await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use mainstem_tests::mqtt::{Login, Publish, Version, Wire, address};
 use mainstem_tests::server::{Launch, Signal};
 use mainstem_tests::wire;
 
-const YAML: &str = r#"
+const CONFIG_YAML: &str = r#"
 auth:
   users_file: users.txt
   roles:
@@ -22,7 +22,7 @@ auth:
 "#;
 
 /// Runs `mainstem user` in `dir`, with `password` on standard input.
-fn user(dir: &Path, arguments: &[&str], password: &str) -> Result<()> {
+fn run_user_command(dir: &Path, arguments: &[&str], password: &str) -> Result<()> {
     let mut child = Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(["user", "--file", "users.txt"])
         .args(arguments)
@@ -38,10 +38,10 @@ fn user(dir: &Path, arguments: &[&str], password: &str) -> Result<()> {
 
 #[tokio::test]
 async fn reload_applies_added_changed_and_removed_users() -> Result<()> {
-    let launch = Launch::serve(&binaries::broker()?, YAML)?.args(["--mqtt-port", "0"]);
+    let launch = Launch::serve(&binaries::broker()?, CONFIG_YAML)?.args(["--mqtt-port", "0"]);
     let dir = launch.dir().to_owned();
-    user(&dir, &["set", "d1", "--role", "device"], "secret")?;
-    user(&dir, &["set", "gone"], "secret")?;
+    run_user_command(&dir, &["set", "d1", "--role", "device"], "secret")?;
+    run_user_command(&dir, &["set", "gone"], "secret")?;
     let server = launch.start()?;
     let mqtt = address(&server)?;
     let device = Login::v5("c1").user("d1", "secret");
@@ -63,13 +63,13 @@ async fn reload_applies_added_changed_and_removed_users() -> Result<()> {
     server.await_log("users.txt:3:1: user \"d2\" has no password")?;
     device.clone().connect(mqtt).await?;
 
-    user(&dir, &["rm", "gone"], "")?;
-    user(&dir, &["set", "d2"], "other")?;
-    user(&dir, &["set", "d1"], "newer")?;
+    run_user_command(&dir, &["rm", "gone"], "")?;
+    run_user_command(&dir, &["set", "d2"], "other")?;
+    run_user_command(&dir, &["set", "d1"], "newer")?;
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded server configuration")?;
     assert_eq!(leaving.await_close().await?, Some(0x87));
-    assert_eq!(device.refused(mqtt).await?, 0x86);
+    assert_eq!(device.expect_refusal(mqtt).await?, 0x86);
     let d2 = Scram::new("d2", "other");
     let mut wire = Wire::open(mqtt, Version::V5).await?;
     wire.send(d2.login("c2").encode()).await?;
@@ -85,9 +85,9 @@ async fn reload_applies_added_changed_and_removed_users() -> Result<()> {
 
 #[tokio::test]
 async fn an_empty_users_file_rejects_anonymous_clients() -> Result<()> {
-    let launch = Launch::serve(&binaries::broker()?, YAML)?.args(["--mqtt-port", "0"]);
+    let launch = Launch::serve(&binaries::broker()?, CONFIG_YAML)?.args(["--mqtt-port", "0"]);
     std::fs::write(launch.dir().join("users.txt"), "# nobody yet\n")?;
     let server = launch.start()?;
-    assert_eq!(Login::v5("c").refused(address(&server)?).await?, 0x86);
+    assert_eq!(Login::v5("c").expect_refusal(address(&server)?).await?, 0x86);
     Ok(())
 }

@@ -18,7 +18,7 @@ fn with_will(version: Version, name: &str) -> Login {
     Login::new(version, name).will(will)
 }
 
-fn delayed(name: &str, seconds: u32) -> Login {
+fn with_delayed_will(name: &str, seconds: u32) -> Login {
     let will = Publish::new(&format!("will/{name}"), name).qos(1);
     Login::v5(name)
         .persistent()
@@ -32,7 +32,11 @@ async fn connection_loss_publishes_the_will_but_disconnect_does_not() -> Result<
         let leaves = with_will(version, "leaves").connect(broker.address()?).await?;
         leaves.disconnect().await?;
         drop(with_will(version, "is lost").connect(broker.address()?).await?);
-        assert_eq!(watcher.take().await?.payload_text(), "is lost", "{version:?}");
+        assert_eq!(
+            watcher.receive_and_ack().await?.payload_text(),
+            "is lost",
+            "{version:?}"
+        );
     }
     Ok(())
 }
@@ -60,7 +64,7 @@ async fn an_unread_disconnect_cancels_the_will() -> Result<()> {
             .connect(broker.address()?)
             .await?,
     );
-    assert_eq!(watcher.take().await?.payload_text(), "is lost");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "is lost");
     Ok(())
 }
 
@@ -69,7 +73,7 @@ async fn disconnect_can_request_the_will() -> Result<()> {
     let (broker, mut watcher) = start_with_watcher().await?;
     let client = with_will(Version::V5, "asks").connect(broker.address()?).await?;
     client.disconnect_with(&[4]).await?;
-    assert_eq!(watcher.take().await?.payload_text(), "asks");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "asks");
     Ok(())
 }
 
@@ -80,7 +84,7 @@ async fn a_protocol_error_publishes_the_will() -> Result<()> {
     // A malformed SUBSCRIBE: the reserved flag is unset and the body is empty.
     client.send([0x80, 0]).await?;
     client.await_close().await?;
-    assert_eq!(watcher.take().await?.payload_text(), "rude");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "rude");
     Ok(())
 }
 
@@ -89,7 +93,7 @@ async fn a_takeover_sends_the_will() -> Result<()> {
     let (broker, mut watcher) = start_with_watcher().await?;
     let first = with_will(Version::V5, "twice").connect(broker.address()?).await?;
     Login::v5("twice").connect(broker.address()?).await?;
-    assert_eq!(watcher.take().await?.payload_text(), "twice");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "twice");
     drop(first);
     Ok(())
 }
@@ -105,9 +109,9 @@ async fn a_will_keeps_its_properties_and_can_be_retained() -> Result<()> {
     let login = Login::v5("x").will(will.clone());
     drop(login.connect(broker.address()?).await?);
     let mut late = Login::v5("late").connect(broker.address()?).await?;
-    let live = watcher.take().await?;
+    let live = watcher.receive_and_ack().await?;
     late.subscribe("will/x", 1).await?;
-    for (got, retain) in [(live, false), (late.take().await?, true)] {
+    for (got, retain) in [(live, false), (late.receive_and_ack().await?, true)] {
         let wanted = Publish {
             retain,
             packet_id: got.packet_id,
@@ -122,12 +126,16 @@ async fn a_will_keeps_its_properties_and_can_be_retained() -> Result<()> {
 #[tokio::test]
 async fn reconnecting_within_the_delay_cancels_the_will() -> Result<()> {
     let (broker, mut watcher) = start_with_watcher().await?;
-    let returns = delayed("returns", 1);
+    let returns = with_delayed_will("returns", 1);
     drop(returns.connect(broker.address()?).await?);
     let returned = returns.connect(broker.address()?).await?;
     ensure!(returned.session_present, "no session");
-    drop(delayed("stays away", 3).connect(broker.address()?).await?);
-    assert_eq!(watcher.take().await?.payload_text(), "stays away");
+    drop(
+        with_delayed_will("stays away", 3)
+            .connect(broker.address()?)
+            .await?,
+    );
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "stays away");
     Ok(())
 }
 
@@ -144,6 +152,6 @@ async fn no_local_applies_to_the_will() -> Result<()> {
     let mut returned = login.connect(broker.address()?).await?;
     let mut other = Login::v5("o").connect(broker.address()?).await?;
     other.publish(&Publish::new("a", "other").qos(1)).await?;
-    assert_eq!(returned.take().await?.payload_text(), "other");
+    assert_eq!(returned.receive_and_ack().await?.payload_text(), "other");
     Ok(())
 }

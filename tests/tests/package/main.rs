@@ -13,15 +13,15 @@ use tempfile::TempDir;
 /// Environment variable with the output directory of `make package`.
 const PACKAGES_DIR_VAR: &str = "MAINSTEM_PACKAGES";
 
-fn packages() -> Result<PathBuf> {
+fn packages_dir() -> Result<PathBuf> {
     let dir = std::env::var_os(PACKAGES_DIR_VAR).with_context(|| format!("{PACKAGES_DIR_VAR} is not set"))?;
     Ok(dir.into())
 }
 
 /// Returns the only package whose file name has this prefix and suffix.
-fn package(prefix: &str, suffix: &str) -> Result<PathBuf> {
+fn find_package(prefix: &str, suffix: &str) -> Result<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(packages()?)? {
+    for entry in std::fs::read_dir(packages_dir()?)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with(prefix) && name.ends_with(suffix) {
@@ -33,7 +33,7 @@ fn package(prefix: &str, suffix: &str) -> Result<PathBuf> {
 }
 
 /// Runs `command` and returns its stdout. Fails if the command fails or writes to stderr.
-fn output(command: &mut Command) -> Result<String> {
+fn run_for_stdout(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(
@@ -45,16 +45,16 @@ fn output(command: &mut Command) -> Result<String> {
 }
 
 /// Temporary directory with the extracted tarball.
-struct Unpacked(TempDir);
+struct UnpackedTarball(TempDir);
 
-impl Unpacked {
+impl UnpackedTarball {
     fn new() -> Result<Self> {
         let dir = TempDir::new()?;
         let tar = ["--extract", "--strip-components=1", "--file"];
-        output(
+        run_for_stdout(
             Command::new("tar")
                 .args(tar)
-                .arg(package("mainstem-", ".tar.gz")?)
+                .arg(find_package("mainstem-", ".tar.gz")?)
                 .arg("-C")
                 .arg(dir.path()),
         )?;
@@ -71,7 +71,7 @@ impl Unpacked {
 fn the_debian_package_runs_under_systemd() -> Result<()> {
     let scripts = package_dir().join("tests/package");
     let shared = TempDir::new()?;
-    let package = package("mainstem_", ".deb")?;
+    let package = find_package("mainstem_", ".deb")?;
     std::fs::copy(
         &package,
         shared.path().join(package.file_name().context("a name")?),
@@ -88,11 +88,11 @@ fn the_debian_package_runs_under_systemd() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs packages: make test-package"]
 async fn the_tarball_binary_persists_a_stream() -> Result<()> {
-    let unpacked = Unpacked::new()?;
+    let unpacked = UnpackedTarball::new()?;
     let mut server = Launch::serve(&unpacked.path("bin/mainstem"), "")?.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("ORDERS", json!({"subjects": ["orders.>"]})).await?;
-    api.stored("orders.new", "a book").await?;
+    api.publish_stored("orders.new", "a book").await?;
     server.restart(Signal::TERM)?;
     let state = Api::open(&server).await?.state("ORDERS").await?;
     assert_eq!(state["messages"], 1);
@@ -102,15 +102,15 @@ async fn the_tarball_binary_persists_a_stream() -> Result<()> {
 #[test]
 #[ignore = "needs packages: make test-package"]
 fn debug_information_is_in_a_separate_file() -> Result<()> {
-    let unpacked = Unpacked::new()?;
+    let unpacked = UnpackedTarball::new()?;
     let program = unpacked.path("bin/mainstem");
-    let debug = package("mainstem-", ".debug")?;
-    let read = |flag: &str, file: &Path| output(Command::new("objdump").arg(flag).arg(file));
+    let debug = find_package("mainstem-", ".debug")?;
+    let read = |flag: &str, file: &Path| run_for_stdout(Command::new("objdump").arg(flag).arg(file));
     let sections = read("--section-headers", &program)?;
     ensure!(!sections.contains(".debug_info"), "{sections}");
     ensure!(read("--section-headers", &debug)?.contains(".debug_info"));
     // Debuggers find the debug file through this link.
-    let link = output(
+    let link = run_for_stdout(
         Command::new("readelf")
             .arg("--string-dump=.gnu_debuglink")
             .arg(program),
@@ -123,10 +123,10 @@ fn debug_information_is_in_a_separate_file() -> Result<()> {
 #[test]
 #[ignore = "needs packages: make test-package"]
 fn rocksdb_uses_hardware_crc32c() -> Result<()> {
-    let symbols = output(
+    let symbols = run_for_stdout(
         Command::new("sh")
             .args(["-c", "nm ./*.debug"])
-            .current_dir(packages()?),
+            .current_dir(packages_dir()?),
     )?;
     // RocksDB's own CRC32C function has no callers, so the linker dropped it.
     ensure!(
@@ -143,7 +143,7 @@ fn rocksdb_uses_hardware_crc32c() -> Result<()> {
 #[test]
 #[ignore = "needs packages: make test-package"]
 fn manual_pages_and_completions_can_be_read() -> Result<()> {
-    let unpacked = Unpacked::new()?;
+    let unpacked = UnpackedTarball::new()?;
     for page in [
         "man1/mainstem.1",
         "man1/mainstem-serve.1",
@@ -152,7 +152,7 @@ fn manual_pages_and_completions_can_be_read() -> Result<()> {
     ] {
         let path = unpacked.path("share/man").join(page);
         // Warnings go to stderr, which fails the test.
-        let text = output(
+        let text = run_for_stdout(
             Command::new("man")
                 .args(["--warnings", "--local-file"])
                 .arg(&path)
@@ -162,7 +162,7 @@ fn manual_pages_and_completions_can_be_read() -> Result<()> {
     }
     let script = unpacked.path("share/bash-completion/completions/mainstem");
     let words = "source \"$1\"; COMP_WORDS=(mainstem str) COMP_CWORD=1; _mainstem mainstem str mainstem; echo \"${COMPREPLY[@]}\"";
-    let completed = output(Command::new("bash").args(["-c", words, "bash"]).arg(&script))?;
+    let completed = run_for_stdout(Command::new("bash").args(["-c", words, "bash"]).arg(&script))?;
     assert_eq!(completed.trim(), "stream");
     Ok(())
 }

@@ -56,7 +56,7 @@ fn queue_arguments_persist_and_mismatches_are_refused() -> Result<()> {
         let mut client = connect(&server)?;
         client.send("SEND", &[("destination", "/queue/q"), arguments], "")?;
         assert_eq!(
-            client.error()?.header("message").replace("\\c", ":"),
+            client.expect_error()?.header("message").replace("\\c", ":"),
             expected_error
         );
     }
@@ -75,7 +75,7 @@ fn higher_priorities_are_delivered_first() -> Result<()> {
         send(&mut client, "/queue/q", &arguments, body)?;
     }
     client.subscribe("0", "/queue/q", "auto", &[])?;
-    assert_eq!(client.bodies(4)?, ["c", "b", "d", "a"]);
+    assert_eq!(client.next_bodies(4)?, ["c", "b", "d", "a"]);
     Ok(())
 }
 
@@ -113,7 +113,12 @@ fn a_stream_queue_is_read_from_the_requested_offset() -> Result<()> {
         ],
         "",
     )?;
-    assert!(client.error()?.header("message").contains("x-stream-offset"));
+    assert!(
+        client
+            .expect_error()?
+            .header("message")
+            .contains("x-stream-offset")
+    );
     Ok(())
 }
 
@@ -123,13 +128,13 @@ fn max_length_drops_the_oldest_messages() -> Result<()> {
     let mut client = connect(&server)?;
     fill(&mut client, "/queue/q", &[("x-max-length", "3")], 10)?;
     client.subscribe("0", "/queue/q", "client", &[("prefetch-count", "3")])?;
-    assert_eq!(client.bodies(2)?, ["8", "9"]);
+    assert_eq!(client.next_bodies(2)?, ["8", "9"]);
     let last = client.message()?;
     // Unacknowledged deliveries do not count toward the length limit.
     fill(&mut client, "/queue/q", &[], 4)?;
     client.send_with_receipt("ACK", &[("id", last.header("ack"))], "")?;
     assert_eq!(
-        (&*last.body, client.bodies(3)?),
+        (&*last.body, client.next_bodies(3)?),
         ("10", vec!["2".into(), "3".into(), "4".into()])
     );
     Ok(())
@@ -149,7 +154,7 @@ fn a_full_queue_refuses_messages() -> Result<()> {
         &[("destination", "/queue/q"), ("receipt", "r")],
         "refused",
     )?;
-    let error = client.error()?;
+    let error = client.expect_error()?;
     assert_eq!(error.header("receipt-id"), "r");
     ensure!(error.header("message").contains("maximum messages"), "{error:?}");
     let mut client = connect(&server)?;
@@ -175,7 +180,7 @@ fn ttl_with_dead_lettering_delays_messages() -> Result<()> {
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/work", "auto", &[])?;
     fill(&mut client, "/queue/wait", &arguments, 3)?;
-    client.stays_silent(Duration::from_millis(100))?;
+    client.expect_silence(Duration::from_millis(100))?;
     let late = client.message()?;
     assert_eq!(late.body, "1");
     let first = [
@@ -184,14 +189,14 @@ fn ttl_with_dead_lettering_delays_messages() -> Result<()> {
         "x-first-death-exchange",
     ];
     assert_eq!(header_values(&late, first), "wait expired ");
-    assert_eq!(client.bodies(2)?, ["2", "3"]);
+    assert_eq!(client.next_bodies(2)?, ["2", "3"]);
     client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     fill(&mut client, "/queue/wait", &[], 300)?;
     server.restart(Signal::KILL)?;
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/work", "auto", &[])?;
     let expected: Vec<String> = (1..=300).map(|number| number.to_string()).collect();
-    assert_eq!(client.bodies(300)?, expected);
+    assert_eq!(client.next_bodies(300)?, expected);
     Ok(())
 }
 
@@ -320,7 +325,7 @@ fn an_unused_queue_expires() -> Result<()> {
     let arguments = [("x-expires", "300")];
     let mut reader = connect(&server)?;
     reader.subscribe("0", "/queue/q", "auto", &arguments)?;
-    reader.stays_silent(Duration::from_millis(1500))?;
+    reader.expect_silence(Duration::from_millis(1500))?;
     reader.put("/amq/queue/q", "still here")?;
     assert_eq!(reader.message()?.body, "still here");
     reader.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
@@ -343,10 +348,10 @@ fn only_the_single_active_consumer_receives_messages() -> Result<()> {
     }
     let [mut first, mut second] = clients;
     fill(&mut connect(&server)?, "/queue/q", &arguments, 4)?;
-    assert_eq!(first.bodies(4)?, ["1", "2", "3", "4"]);
-    second.stays_silent(Duration::from_millis(200))?;
+    assert_eq!(first.next_bodies(4)?, ["1", "2", "3", "4"]);
+    second.expect_silence(Duration::from_millis(200))?;
     drop(first);
-    assert_eq!(second.bodies(4)?, ["1", "2", "3", "4"]);
+    assert_eq!(second.next_bodies(4)?, ["1", "2", "3", "4"]);
     Ok(())
 }
 
@@ -374,7 +379,7 @@ fn delayed_messages_survive_node_crashes() -> Result<()> {
     }
     let mut reader = connect(&nodes[0])?;
     reader.subscribe("0", "/queue/work", "auto", &[])?;
-    let mut bodies = reader.bodies(300)?;
+    let mut bodies = reader.next_bodies(300)?;
     bodies.sort();
     let expected = (0..300).map(|number| format!("{}.{:02}", number / 100, number % 100));
     assert_eq!(bodies, expected.collect::<Vec<_>>());

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use mainstem_tests::clients::{Client, check_stomp};
 use mainstem_tests::stomp::{address, start, start_cluster};
 
-fn check(version: &str) -> Result<()> {
+fn check_stomp_py(version: &str) -> Result<()> {
     let server = start("")?;
     let url = format!("stomp://{}", address(&server)?);
     check_stomp(&url, version).with_context(|| format!("the broker wrote:\n{}", server.log()))
@@ -12,17 +12,17 @@ fn check(version: &str) -> Result<()> {
 
 #[test]
 fn stomp_py_speaks_1_0() -> Result<()> {
-    check("1.0")
+    check_stomp_py("1.0")
 }
 
 #[test]
 fn stomp_py_speaks_1_1() -> Result<()> {
-    check("1.1")
+    check_stomp_py("1.1")
 }
 
 #[test]
 fn stomp_py_speaks_1_2() -> Result<()> {
-    check("1.2")
+    check_stomp_py("1.2")
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn stomp_py_works_on_three_nodes() -> Result<()> {
 #[test]
 fn stompjs_works_on_one_node_and_on_three() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
-        Client::Node.passes(
+        Client::Node.run_checks(
             "stomp",
             &[format!("ws://{}", nodes[0].address("stomp_websocket")?)],
             &["work"],

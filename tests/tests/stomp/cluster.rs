@@ -36,7 +36,7 @@ fn a_queue_is_usable_from_every_node() -> Result<()> {
 const HOLD_TIME: Duration = Duration::from_millis(1500);
 
 /// Subscribes to `>` over NATS, as a user inspecting traffic would.
-fn watch_all(node: &Server) -> Result<TcpStream> {
+fn subscribe_to_everything(node: &Server) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(node.nats_address()?)?;
     stream.write_all(b"CONNECT {\"verbose\":true}\r\nSUB > 1\r\n")?;
     let mut lines = BufReader::new(&stream).lines();
@@ -52,7 +52,10 @@ fn watch_all(node: &Server) -> Result<TcpStream> {
 fn node_loss_keeps_acks_and_redelivers_unacknowledged_messages() -> Result<()> {
     for victim in 0..3 {
         let mut nodes = start_cluster()?;
-        let _watching = nodes.iter().map(watch_all).collect::<Result<Vec<_>>>()?;
+        let _watching = nodes
+            .iter()
+            .map(subscribe_to_everything)
+            .collect::<Result<Vec<_>>>()?;
         let mut on_victim = Client::connect(address(&nodes[victim])?)?;
         on_victim.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "10")])?;
         for number in 0..100 {
@@ -65,8 +68,8 @@ fn node_loss_keeps_acks_and_redelivers_unacknowledged_messages() -> Result<()> {
             acked.insert(message.body);
         }
         // Fill the prefetch window, and wait until the queue has recorded the deliveries.
-        on_victim.bodies(10)?;
-        on_victim.stays_silent(HOLD_TIME)?;
+        on_victim.next_bodies(10)?;
+        on_victim.expect_silence(HOLD_TIME)?;
         drop(nodes.remove(victim));
         let mut other = Client::connect(address(&nodes[0])?)?;
         other.subscribe("0", "/queue/q", "client-individual", &[])?;
@@ -113,7 +116,7 @@ impl Load {
         self.changed.notify_all();
     }
 
-    fn until(&self, description: &str, condition: impl Fn(&History) -> bool) -> Result<()> {
+    fn wait_until(&self, description: &str, condition: impl Fn(&History) -> bool) -> Result<()> {
         let history = self.history.lock().unwrap();
         let waited = self
             .changed
@@ -167,12 +170,12 @@ impl Load {
     }
 
     /// Kills and restarts the nodes in turn, waiting after each until messages flow again.
-    fn kill(&self, nodes: &mut [Server]) -> Result<()> {
+    fn restart_nodes_in_turn(&self, nodes: &mut [Server]) -> Result<()> {
         for victim in [0, 1, 2, 0] {
             let before = self.history.lock().unwrap().acked.len();
             nodes[victim].restart(Signal::KILL)?;
             self.addresses.lock().unwrap()[victim] = address(&nodes[victim])?;
-            self.until("messages go on", |history| history.acked.len() > before + 200)?;
+            self.wait_until("messages go on", |history| history.acked.len() > before + 200)?;
         }
         Ok(())
     }
@@ -196,13 +199,13 @@ fn crashes_under_load_lose_no_messages_or_acks() -> Result<()> {
         for node_index in 0..3 {
             scope.spawn(move || load.consume(node_index));
         }
-        let mut outcome = load.kill(&mut nodes);
+        let mut outcome = load.restart_nodes_in_turn(&mut nodes);
         load.stop_producers.store(true, Ordering::Relaxed);
         for producer in producers {
             producer.join().unwrap();
         }
         if outcome.is_ok() {
-            outcome = load.until("all that was sent has come", |history| {
+            outcome = load.wait_until("all that was sent has come", |history| {
                 history.sent.is_subset(&history.received)
             });
         }
@@ -215,7 +218,7 @@ fn crashes_under_load_lose_no_messages_or_acks() -> Result<()> {
     // Only the unacknowledged end markers remain in the queue.
     let mut reader = load.connect(1)?;
     reader.subscribe("0", "/queue/load", "auto", &[])?;
-    assert_eq!(reader.bodies(3)?, ["end"; 3]);
+    assert_eq!(reader.next_bodies(3)?, ["end"; 3]);
     load.connect(2)?.put("/queue/load", "last")?;
     assert_eq!(reader.message()?.body, "last");
     Ok(())
@@ -253,7 +256,7 @@ async fn leadership_transfer_does_not_mark_new_messages_redelivered() -> Result<
         operator
             .call_ok("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
             .await?;
-        client.stays_silent(LEADER_CHECK_DELAY)?;
+        client.expect_silence(LEADER_CHECK_DELAY)?;
         let bodies = ["a", "b", "c"];
         bodies.iter().try_for_each(|body| client.put("/queue/q", body))?;
         for body in bodies {

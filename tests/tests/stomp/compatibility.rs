@@ -103,7 +103,7 @@ fn a_shared_queue_is_deleted_with_its_last_subscriber() -> Result<()> {
         bodies.sort();
         assert_eq!(bodies, ["1", "2"]);
         other.send("SUBSCRIBE", &[("id", "0"), ("destination", "/amq/queue/q")], "")?;
-        ensure!(other.error()?.header("message").contains("not found"));
+        ensure!(other.expect_error()?.header("message").contains("not found"));
     }
     Ok(())
 }

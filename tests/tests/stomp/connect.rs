@@ -29,7 +29,7 @@ fn the_highest_common_version_is_negotiated() -> Result<()> {
     }
     let mut client = Client::open(address(&server)?)?;
     client.send("CONNECT", &[("accept-version", "2.0")], "")?;
-    assert_eq!(client.error()?.header("version"), "1.0,1.1,1.2");
+    assert_eq!(client.expect_error()?.header("version"), "1.0,1.1,1.2");
     Ok(())
 }
 
@@ -44,7 +44,7 @@ fn heart_beats_are_negotiated_and_enforced() -> Result<()> {
     )?;
     assert_eq!(client.frame()?.header("heart-beat"), "100,200");
     // The client stays silent, so it receives heart-beats and then a timeout error.
-    let frame = client.error()?;
+    let frame = client.expect_error()?;
     assert_eq!(frame.header("message"), "heart-beat timeout");
     Ok(())
 }
@@ -67,7 +67,7 @@ fn accounts_and_permissions_are_enforced() -> Result<()> {
         Ok(client)
     };
     for (user, password, host) in [("a", "pb", "A"), ("", "", "A"), ("a", "pa", "B")] {
-        login(user, password, host)?.error()?;
+        login(user, password, host)?.expect_error()?;
     }
     for (command, destination) in [
         ("SEND", "/topic/other"),
@@ -84,7 +84,7 @@ fn accounts_and_permissions_are_enforced() -> Result<()> {
             &[("destination", destination), ("id", "0"), ("receipt", "no")],
             "",
         )?;
-        let error = client.error()?;
+        let error = client.expect_error()?;
         assert_eq!(
             error.header("message"),
             format!("permission denied for \"{destination}\"")
@@ -102,7 +102,7 @@ fn accounts_and_permissions_are_enforced() -> Result<()> {
         ("x-queue-name", "mine"),
     ];
     client.send("SUBSCRIBE", &durable, "")?;
-    let error = client.error()?;
+    let error = client.expect_error()?;
     assert!(error.header("message").contains("in use"), "{error:?}");
     // Queue names are scoped to the account.
     let mut other = login("b", "pb", "B")?;
@@ -126,7 +126,7 @@ fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
     let (mut alice, mut bob) = (login("alice")?.unwrap(), login("bob")?.unwrap());
     std::fs::write(server.dir().join("mainstem.yaml"), users.replace("bob", "carol"))?;
     server.signal(Signal::HUP)?;
-    bob.error()?;
+    bob.expect_error()?;
     assert!(login("bob")?.is_none());
     assert!(login("carol")?.is_some());
     alice.put("/queue/q", "still here")
@@ -156,20 +156,20 @@ fn error_frames_describe_the_problem_and_quote_the_frame() -> Result<()> {
     ] {
         let mut client = Client::connect(address(&server)?)?;
         client.send_raw(frame.as_bytes())?;
-        let error = client.error()?;
+        let error = client.expect_error()?;
         let actual = error.header("message").replace("\\c", ":");
         assert_eq!(actual, message, "{frame:?}");
     }
     let mut client = Client::connect(address(&server)?)?;
     let destination = [("destination", "nowhere"), ("receipt", "7"), ("kind", "x")];
     client.send("SEND", &destination, "body")?;
-    let error = client.error()?;
+    let error = client.expect_error()?;
     assert_eq!(error.header("receipt-id"), "7");
     assert_eq!(error.body, "SEND\ndestination:nowhere\nreceipt:7\nkind:x\n");
     let mut client = Client::connect(address(&server)?)?;
     client.send("SEND", &[("destination", "/topic/a")], &"x".repeat(5000))?;
     assert_eq!(
-        client.error()?.header("message"),
+        client.expect_error()?.header("message"),
         "the frame is longer than 4096 bytes (see stomp.max_frame)"
     );
     Ok(())
@@ -186,6 +186,6 @@ fn a_disconnect_receipt_confirms_earlier_sends() -> Result<()> {
     client.expect_close()?;
     let mut reader = Client::connect(address(&server)?)?;
     reader.subscribe("0", "/queue/last", "auto", &[])?;
-    assert_eq!(reader.bodies(100)?, vec!["words"; 100]);
+    assert_eq!(reader.next_bodies(100)?, vec!["words"; 100]);
     Ok(())
 }

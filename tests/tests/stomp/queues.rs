@@ -15,7 +15,7 @@ fn fill(server: &Server, queue: &str, count: usize) -> Result<()> {
     (1..=count).try_for_each(|number| sender.put(queue, &number.to_string()))
 }
 
-fn bodies(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
+fn numbered_bodies(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
     numbers.into_iter().map(|number| number.to_string()).collect()
 }
 
@@ -26,7 +26,7 @@ fn a_receipt_means_that_the_message_is_on_disk() -> Result<()> {
     server.restart(Signal::KILL)?;
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/a b%2Fc", "client-individual", &[])?;
-    assert_eq!(client.bodies(19)?, bodies(1..=19));
+    assert_eq!(client.next_bodies(19)?, numbered_bodies(1..=19));
     let last = client.message()?;
     client.send_with_receipt("ACK", &[("id", last.header("ack"))], "")?;
     drop(client);
@@ -36,7 +36,7 @@ fn a_receipt_means_that_the_message_is_on_disk() -> Result<()> {
     let again = client.message()?;
     assert_eq!((&*again.body, again.header("redelivered")), ("1", "true"));
     assert_eq!(again.header("destination"), "/amq/queue/a b/c");
-    assert_eq!(client.bodies(18)?, bodies(2..=19));
+    assert_eq!(client.next_bodies(18)?, numbered_bodies(2..=19));
     client.put("/queue/a b/c", "end")?;
     assert_eq!(client.message()?.body, "end", "the last one was acknowledged");
     Ok(())
@@ -51,16 +51,16 @@ fn unacknowledged_messages_are_requeued_at_the_front_in_order() -> Result<()> {
     let got: Vec<_> = (0..5).map(|_| lost.message()).collect::<Result<_>>()?;
     // In `client` mode, an ACK is cumulative.
     lost.send_with_receipt("ACK", &[("id", got[1].header("ack"))], "")?;
-    assert_eq!(lost.bodies(2)?, bodies(6..=7));
+    assert_eq!(lost.next_bodies(2)?, numbered_bodies(6..=7));
     lost.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     let mut next = connect(&server)?;
     next.subscribe("0", "/queue/q", "client", &[])?;
-    assert_eq!(next.bodies(8)?, bodies(3..=10));
+    assert_eq!(next.next_bodies(8)?, numbered_bodies(3..=10));
     // A dropped connection also requeues its messages, once the broker notices.
     drop(next);
     let mut last = connect(&server)?;
     last.subscribe("0", "/queue/q", "auto", &[])?;
-    assert_eq!(last.bodies(8)?, bodies(3..=10));
+    assert_eq!(last.next_bodies(8)?, numbered_bodies(3..=10));
     Ok(())
 }
 
@@ -103,7 +103,7 @@ fn nack_requeues_or_discards() -> Result<()> {
     assert_eq!((&*again.body, again.header("redelivered")), ("2", "true"));
     client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     client.subscribe("1", "/queue/q", "auto", &[])?;
-    assert_eq!(client.bodies(3)?, bodies(2..=4));
+    assert_eq!(client.next_bodies(3)?, numbered_bodies(2..=4));
     Ok(())
 }
 
@@ -145,7 +145,7 @@ fn an_expiration_is_a_number() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     client.send("SEND", &[("destination", "/queue/q"), ("expiration", "soon")], "")?;
-    assert!(client.error()?.header("message").contains("milliseconds"));
+    assert!(client.expect_error()?.header("message").contains("milliseconds"));
     Ok(())
 }
 
@@ -163,7 +163,7 @@ fn a_stalled_consumer_does_not_block_other_clients() -> Result<()> {
     reader.subscribe("0", "/queue/other", "auto", &[])?;
     reader.put("/queue/other", "still here")?;
     assert_eq!(reader.message()?.body, "still here");
-    assert_eq!(stalled.bodies(200)?.len(), 200);
+    assert_eq!(stalled.next_bodies(200)?.len(), 200);
     Ok(())
 }
 
@@ -174,7 +174,7 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
     for _ in 0..2 {
         let mut client = connect(&server)?;
         client.subscribe("0", "/queue/q", "client", &[])?;
-        assert_eq!(client.bodies(2)?, bodies(1..=2));
+        assert_eq!(client.next_bodies(2)?, numbered_bodies(1..=2));
         // A durable UNSUBSCRIBE deletes only the queue of a topic subscription.
         client.send_with_receipt("UNSUBSCRIBE", &[("id", "0"), ("durable", "true")], "")?;
     }
@@ -182,16 +182,16 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
 }
 
 /// Long enough for the queue reader to renew its pull request, and for the first request to expire.
-const IDLE: Duration = Duration::from_secs(12);
+const IDLE_PERIOD: Duration = Duration::from_secs(12);
 
 #[test]
 fn messages_after_an_idle_period_are_not_marked_redelivered() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "4")])?;
-    client.stays_silent(IDLE)?;
+    client.expect_silence(IDLE_PERIOD)?;
     fill(&server, "/queue/q", 12)?;
-    for body in bodies(1..=12) {
+    for body in numbered_bodies(1..=12) {
         let message = client.message()?;
         assert_eq!((&message.body, message.header("redelivered")), (&body, "false"));
         client.send("ACK", &[("id", message.header("ack"))], "")?;

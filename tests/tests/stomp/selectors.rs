@@ -22,7 +22,7 @@ fn send(
 }
 
 /// Subscribes to the queue with a prefetch count of 1.
-fn reader(server: &Server, extra_headers: &[(&str, &str)]) -> Result<Client> {
+fn connect_subscriber(server: &Server, extra_headers: &[(&str, &str)]) -> Result<Client> {
     let mut client = connect(server)?;
     client.subscribe(
         "0",
@@ -52,8 +52,8 @@ fn unselected_messages_stay_queued_for_other_consumers() -> Result<()> {
         for message in ["a", "b", "c", "b", "a", "c"].into_iter().zip(1..) {
             send(&mut sender, QUEUE, message, &[])?;
         }
-        let mut b_reader = reader(node(1), &[("selector", "kind = 'b'")])?;
-        let mut c_reader = reader(node(2), &[("selector", "kind = 'c'"), ("x-priority", "3")])?;
+        let mut b_reader = connect_subscriber(node(1), &[("selector", "kind = 'b'")])?;
+        let mut c_reader = connect_subscriber(node(2), &[("selector", "kind = 'c'"), ("x-priority", "3")])?;
         assert_eq!(receive_and_ack(&mut c_reader, 2)?, ["c3", "c6"]);
         assert_eq!(receive_and_ack(&mut b_reader, 2)?, ["b2", "b4"]);
         for message in [("a", 7), ("b", 8)] {
@@ -63,7 +63,7 @@ fn unselected_messages_stay_queued_for_other_consumers() -> Result<()> {
         b_reader.send_with_receipt("NACK", &[("id", nacked.header("ack"))], "")?;
         assert_eq!(b_reader.message()?.body, "b8");
         assert_eq!(
-            receive_and_ack(&mut reader(node(0), &[])?, 3)?,
+            receive_and_ack(&mut connect_subscriber(node(0), &[])?, 3)?,
             ["a1", "a5", "a7"]
         );
     }
@@ -85,7 +85,10 @@ fn skipped_messages_survive_a_restart() -> Result<()> {
         }
         send(&mut sender, QUEUE, ("b", 0), &[])?;
         assert_eq!(
-            receive_and_ack(&mut reader(&server, &[("selector", "kind = 'b'")])?, 1)?,
+            receive_and_ack(
+                &mut connect_subscriber(&server, &[("selector", "kind = 'b'")])?,
+                1
+            )?,
             ["b0"]
         );
         server.restart(signal)?;
@@ -93,7 +96,7 @@ fn skipped_messages_survive_a_restart() -> Result<()> {
         send(&mut client, QUEUE, ("a", 3_000), &[])?;
         client.subscribe("0", QUEUE, "auto", &[])?;
         let all: Vec<_> = (0..=3_000).map(|number| format!("a{number}")).collect();
-        assert_eq!(client.bodies(all.len())?, all);
+        assert_eq!(client.next_bodies(all.len())?, all);
     }
     Ok(())
 }
@@ -116,7 +119,7 @@ fn equal_selectors_share_messages_and_respect_priorities() -> Result<()> {
     let selector = [("selector", "kind = 'a'")];
     let mut first = connect(&server)?;
     first.subscribe("0", QUEUE, "auto", &selector)?;
-    assert_eq!(first.bodies(3)?, ["a2", "a0", "a3"]);
+    assert_eq!(first.next_bodies(3)?, ["a2", "a0", "a3"]);
     let mut second = connect(&server)?;
     second.subscribe("0", QUEUE, "auto", &selector)?;
     for number in 4..24 {
@@ -159,7 +162,7 @@ fn queue_selector_length_is_limited() -> Result<()> {
     // redelivered.
     for (node, kind) in nodes.iter().zip(["a", "b", "c"]) {
         let selector = |len: usize| format!("kind IN ('{kind}', '{}')", "x".repeat(len - 17));
-        let mut client = reader(node, &[("selector", &selector(1024))])?;
+        let mut client = connect_subscriber(node, &[("selector", &selector(1024))])?;
         send(&mut client, QUEUE, (kind, 1), &[])?;
         assert_eq!(receive_and_ack(&mut client, 1)?, [format!("{kind}1")]);
         client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
@@ -170,7 +173,7 @@ fn queue_selector_length_is_limited() -> Result<()> {
         )?;
         assert!(
             client
-                .error()?
+                .expect_error()?
                 .header("message")
                 .contains("exceeds the limit of 1024")
         );

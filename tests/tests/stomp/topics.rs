@@ -8,7 +8,7 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::stomp::{Client, address, start};
 use tokio::time::timeout;
 
-async fn next(subscriber: &mut Subscriber) -> Result<async_nats::Message> {
+async fn next_message(subscriber: &mut Subscriber) -> Result<async_nats::Message> {
     let message = timeout(WAIT_TIMEOUT, subscriber.next()).await;
     message?.context("the subscription has ended")
 }
@@ -21,7 +21,7 @@ async fn topics_are_subjects() -> Result<()> {
     let mut subscription = nats.subscribe("a.>").await?;
     // Receiving its own message confirms that the broker has registered the subscription.
     nats.publish("a.ready", "".into()).await?;
-    next(&mut subscription).await?;
+    next_message(&mut subscription).await?;
     stomp.subscribe("s", "/topic/a.*", "auto", &[])?;
     stomp.send_with_receipt(
         "SEND",
@@ -32,7 +32,7 @@ async fn topics_are_subjects() -> Result<()> {
         ],
         "hello",
     )?;
-    let got = next(&mut subscription).await?;
+    let got = next_message(&mut subscription).await?;
     assert_eq!((&*got.subject, &got.payload[..]), ("a.b", &b"hello"[..]));
     let headers = got.headers.unwrap();
     assert_eq!(
@@ -61,7 +61,7 @@ async fn topics_are_subjects() -> Result<()> {
     assert_eq!(stomp.message()?.header("destination"), "/topic/a.d");
     mqtt.subscribe("a/e", 0).await?;
     stomp.put("/topic/a.e", "to mqtt")?;
-    assert_eq!(mqtt.take().await?.payload_text(), "to mqtt");
+    assert_eq!(mqtt.receive_and_ack().await?.payload_text(), "to mqtt");
     Ok(())
 }
 
@@ -81,7 +81,7 @@ async fn request_reply_works_across_protocols() -> Result<()> {
     let mut stomp = responder.join().unwrap()?;
     let mut service = nats.subscribe("ask.nats").await?;
     nats.publish("ask.nats", "".into()).await?;
-    next(&mut service).await?;
+    next_message(&mut service).await?;
     stomp.send_with_receipt(
         "SEND",
         &[
@@ -90,7 +90,7 @@ async fn request_reply_works_across_protocols() -> Result<()> {
         ],
         "?",
     )?;
-    let request = next(&mut service).await?;
+    let request = next_message(&mut service).await?;
     nats.publish(request.reply.unwrap(), "!".into()).await?;
     nats.flush().await?;
     let reply = stomp.message()?;
@@ -206,7 +206,7 @@ async fn a_receipt_waits_for_the_stream_that_captures_the_topic() -> Result<()> 
         assert_eq!(stream.get_info().await?.state.messages, number);
     }
     client.send("SEND", &[("destination", "/topic/s.a"), ("receipt", "full")], "x")?;
-    let error = client.error()?;
+    let error = client.expect_error()?;
     assert_eq!(error.header("receipt-id"), "full");
     assert!(
         error.header("message").contains("maximum messages exceeded"),

@@ -22,7 +22,7 @@ fn messages_and_acknowledgements_wait_for_commit() -> Result<()> {
         assert_eq!(client.message()?.body, "between");
         client.send_with_receipt(end, &[transaction], "")?;
     }
-    let mut got = client.bodies(2)?;
+    let mut got = client.next_bodies(2)?;
     got.sort();
     assert_eq!(got, ["COMMIT", "COMMIT"]);
     // The committed ACK is final: the message is not redelivered after a reconnect.
@@ -44,7 +44,7 @@ fn transaction_size_is_limited() -> Result<()> {
         &[("destination", "/queue/q"), ("transaction", "t")],
         &"x".repeat(2000),
     )?;
-    let error = client.error()?;
+    let error = client.expect_error()?;
     assert_eq!(
         error.header("message"),
         "open transactions exceed the size limit (stomp.max_transaction is 1024 bytes)"

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::world::{Findings, Violation};
+use crate::run_state::{Findings, Violation};
 
 /// Logical timestamp that orders pulls and confirmations.
 pub type LogicalTime = u64;
@@ -20,7 +20,7 @@ pub struct AckHistory {
     /// Sequences for which a client sent an acknowledgement, whether or not it arrived.
     acknowledged: BTreeSet<u64>,
     /// The highest ack floor that any client has observed.
-    floor: u64,
+    ack_floor: u64,
     pub redelivered: u64,
     findings: Findings,
 }
@@ -33,17 +33,17 @@ impl AckHistory {
         }
     }
 
-    pub fn count(&self) -> u64 {
+    pub fn confirmed_count(&self) -> u64 {
         self.confirmed.len() as u64
     }
 
     /// Returns the highest sequence acknowledged to a publisher.
-    pub fn last(&self) -> Option<u64> {
+    pub fn last_stored_sequence(&self) -> Option<u64> {
         self.stored.keys().next_back().copied()
     }
 
     /// Records an acknowledged publish.
-    pub fn store(&mut self, sequence: u64, body: u64) {
+    pub fn record_publish(&mut self, sequence: u64, body: u64) {
         let other = self.stored.insert(sequence, body);
         self.findings.check(other.is_none(), Violation::Twice, || {
             format!("{sequence} is the sequence of {other:?} and of {body}")
@@ -58,7 +58,7 @@ impl AckHistory {
 
     /// Records a delivery for the pull that started at `pull_started`. If the ack was confirmed after that time, the delivery
     /// may already have been in flight, so it is allowed.
-    pub fn deliver(&mut self, pull_started: LogicalTime, sequence: u64, deliveries: u64, body: u64) {
+    pub fn record_delivery(&mut self, pull_started: LogicalTime, sequence: u64, deliveries: u64, body: u64) {
         if let Some(first) = self.delivered.get(&sequence) {
             self.redelivered += 1;
             self.findings.check(*first == body, Violation::Diverged, || {
@@ -77,38 +77,39 @@ impl AckHistory {
     }
 
     /// Records that a client acknowledges `sequence`. Call this before sending the ack.
-    pub fn acknowledge(&mut self, sequence: u64) {
+    pub fn record_ack_sent(&mut self, sequence: u64) {
         self.acknowledged.insert(sequence);
     }
 
-    pub fn confirm(&mut self, sequence: u64) {
+    pub fn record_ack_confirmed(&mut self, sequence: u64) {
         self.now += 1;
         self.confirmed.entry(sequence).or_insert(self.now);
     }
 
     /// Returns the lowest ack floor that a consumer info request starting now may report.
     pub fn begin_info(&self) -> u64 {
-        self.floor
+        self.ack_floor
     }
 
-    pub fn on_info(&mut self, min_floor: u64, floor: u64, last_delivered: u64) {
-        self.findings.check(floor >= min_floor, Violation::Backwards, || {
-            format!("the floor was {min_floor}, and then {floor}")
-        });
+    pub fn on_info(&mut self, min_floor: u64, ack_floor: u64, last_delivered: u64) {
         self.findings
-            .check(last_delivered >= floor, Violation::Backwards, || {
-                format!("the floor {floor} is above {last_delivered}")
+            .check(ack_floor >= min_floor, Violation::Backwards, || {
+                format!("the floor was {min_floor}, and then {ack_floor}")
             });
-        let skipped = (self.floor + 1..=floor).find(|sequence| !self.acknowledged.contains(sequence));
+        self.findings
+            .check(last_delivered >= ack_floor, Violation::Backwards, || {
+                format!("the floor {ack_floor} is above {last_delivered}")
+            });
+        let skipped = (self.ack_floor + 1..=ack_floor).find(|sequence| !self.acknowledged.contains(sequence));
         self.findings.check(skipped.is_none(), Violation::Lost, || {
-            format!("the floor {floor} is above {skipped:?}, which nobody acknowledged")
+            format!("the floor {ack_floor} is above {skipped:?}, which nobody acknowledged")
         });
-        self.floor = self.floor.max(floor);
+        self.ack_floor = self.ack_floor.max(ack_floor);
     }
 
     /// Runs the final checks, after the stream has been drained up to sequence `last`.
-    pub fn check(&self, last: u64) {
-        let missed: Vec<u64> = (1..=last)
+    pub fn check(&self, last_stored_sequence: u64) {
+        let missed: Vec<u64> = (1..=last_stored_sequence)
             .filter(|sequence| !self.delivered.contains_key(sequence))
             .collect();
         self.findings.check(missed.is_empty(), Violation::Lost, || {
@@ -126,12 +127,13 @@ impl AckHistory {
             });
         }
         // The floor may exceed `last`, because unacknowledged publishes may have been stored since.
-        self.findings.check(self.floor >= last, Violation::Lost, || {
-            format!(
-                "all was acknowledged up to {last}, and the floor is {}",
-                self.floor
-            )
-        });
+        self.findings
+            .check(self.ack_floor >= last_stored_sequence, Violation::Lost, || {
+                format!(
+                    "all was acknowledged up to {last_stored_sequence}, and the floor is {}",
+                    self.ack_floor
+                )
+            });
     }
 }
 
@@ -149,11 +151,11 @@ mod tests {
     fn an_in_flight_redelivery_is_allowed() {
         let found = violations(|acks| {
             let begun = acks.begin_pull();
-            acks.store(1, 7);
-            acks.deliver(begun, 1, 1, 7);
-            acks.acknowledge(1);
-            acks.confirm(1);
-            acks.deliver(begun, 1, 2, 7);
+            acks.record_publish(1, 7);
+            acks.record_delivery(begun, 1, 1, 7);
+            acks.record_ack_sent(1);
+            acks.record_ack_confirmed(1);
+            acks.record_delivery(begun, 1, 2, 7);
             acks.on_info(acks.begin_info(), 1, 1);
             acks.check(1);
         });
@@ -163,9 +165,9 @@ mod tests {
     #[test]
     fn a_delivery_after_a_confirmed_acknowledgement_is_found() {
         let found = violations(|acks| {
-            acks.confirm(1);
+            acks.record_ack_confirmed(1);
             let begun = acks.begin_pull();
-            acks.deliver(begun, 1, 2, 7);
+            acks.record_delivery(begun, 1, 2, 7);
         });
         assert_eq!(found, [Violation::Twice]);
     }
@@ -173,8 +175,8 @@ mod tests {
     #[test]
     fn a_decreasing_ack_floor_is_found() {
         let found = violations(|acks| {
-            acks.acknowledge(1);
-            acks.acknowledge(2);
+            acks.record_ack_sent(1);
+            acks.record_ack_sent(2);
             acks.on_info(0, 2, 9);
             let begun = acks.begin_info();
             acks.on_info(begun, 1, 9);
@@ -186,10 +188,10 @@ mod tests {
     fn an_ack_floor_above_an_unacknowledged_message_is_found() {
         let found = violations(|acks| {
             for sequence in 1..=3 {
-                acks.deliver(0, sequence, 1, 7);
+                acks.record_delivery(0, sequence, 1, 7);
             }
-            acks.acknowledge(1);
-            acks.acknowledge(3);
+            acks.record_ack_sent(1);
+            acks.record_ack_sent(3);
             acks.on_info(0, 1, 3);
             acks.on_info(0, 3, 3);
         });
@@ -199,16 +201,16 @@ mod tests {
     #[test]
     fn conflicting_messages_at_one_sequence_are_found() {
         let found = violations(|acks| {
-            acks.store(1, 7);
-            acks.store(1, 8);
-            acks.deliver(0, 1, 1, 9);
-            acks.deliver(0, 1, 2, 8);
+            acks.record_publish(1, 7);
+            acks.record_publish(1, 8);
+            acks.record_delivery(0, 1, 1, 9);
+            acks.record_delivery(0, 1, 2, 8);
         });
         assert_eq!(found, [Violation::Twice, Violation::Diverged]);
         let found = violations(|acks| {
-            acks.store(1, 7);
-            acks.deliver(0, 1, 1, 8);
-            acks.acknowledge(1);
+            acks.record_publish(1, 7);
+            acks.record_delivery(0, 1, 1, 8);
+            acks.record_ack_sent(1);
             acks.on_info(0, 1, 1);
             acks.check(1);
         });
@@ -218,7 +220,7 @@ mod tests {
     #[test]
     fn an_undelivered_message_is_found() {
         let found = violations(|acks| {
-            acks.deliver(0, 1, 1, 7);
+            acks.record_delivery(0, 1, 1, 7);
             acks.check(2);
         });
         assert_eq!(found, [Violation::Lost, Violation::Lost]);

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::append::{self, Outcome, Producer};
-use crate::world::{Findings, Violation};
+use crate::append::{self, Producer, PublishOutcome};
+use crate::run_state::{Findings, Violation};
 
 /// A message read back from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct AppendedMessage {
     pub sequence: u64,
     pub producer: u64,
     pub connection: u64,
@@ -17,13 +17,13 @@ pub struct Row {
     pub filler: usize,
 }
 
-impl Row {
+impl AppendedMessage {
     /// Parses a message. Fails unless it matches the producer's payload byte for byte.
-    pub fn parse(sequence: u64, subject: &str, payload: &[u8]) -> Result<Row> {
+    pub fn parse(sequence: u64, subject: &str, payload: &[u8]) -> Result<AppendedMessage> {
         let text = std::str::from_utf8(payload)?;
         let mut words = text.split(' ');
         let mut word = || -> Result<u64> { Ok(words.next().context("a number")?.parse()?) };
-        let row = Row {
+        let row = AppendedMessage {
             sequence,
             producer: word()?,
             connection: word()?,
@@ -41,7 +41,7 @@ impl Row {
 }
 
 /// Checks that every stored message was sent, and that the stream matches each producer's outcomes.
-pub fn check_producers(producers: &[Producer], rows: &[Row], findings: &Findings) {
+pub fn check_producers(producers: &[Producer], rows: &[AppendedMessage], findings: &Findings) {
     let sent: HashMap<u64, u64> = producers
         .iter()
         .map(|producer| (producer.id, producer.outcomes.len() as u64))
@@ -59,7 +59,7 @@ pub fn check_producers(producers: &[Producer], rows: &[Row], findings: &Findings
 
 /// Checks that acknowledged messages are stored, refused ones are not, none is duplicated, and each connection's messages are in
 /// order.
-fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
+fn check_producer(producer: &Producer, rows: &[AppendedMessage], findings: &Findings) {
     let id = producer.id;
     let mut sequences: HashMap<u64, u64> = HashMap::new();
     let mut last_by_connection: HashMap<u64, u64> = HashMap::new();
@@ -84,15 +84,15 @@ fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
     for (n, outcome) in (1u64..).zip(&producer.outcomes) {
         let stored_at = sequences.get(&n);
         match outcome {
-            Outcome::Acknowledged(sequence) => {
+            PublishOutcome::Acknowledged(sequence) => {
                 findings.check(stored_at == Some(sequence), Violation::Lost, || {
                     format!("{n} of producer {id}, acknowledged at {sequence}, is at {stored_at:?}")
                 })
             }
-            Outcome::Refused => findings.check(stored_at.is_none(), Violation::TookEffect, || {
+            PublishOutcome::Refused => findings.check(stored_at.is_none(), Violation::TookEffect, || {
                 format!("{n} of producer {id} was refused, and is at {stored_at:?}")
             }),
-            Outcome::Unknown => {}
+            PublishOutcome::Unknown => {}
         }
     }
 }
@@ -100,10 +100,10 @@ fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::append::Kind;
+    use crate::append::ProducerKind;
 
-    fn row(sequence: u64, n: u64) -> Row {
-        Row {
+    fn row(sequence: u64, n: u64) -> AppendedMessage {
+        AppendedMessage {
             sequence,
             producer: 7,
             connection: 1,
@@ -112,22 +112,22 @@ mod tests {
         }
     }
 
-    fn violations(outcomes: &[Outcome], rows: &[Row]) -> Vec<Violation> {
+    fn violations(outcomes: &[PublishOutcome], rows: &[AppendedMessage]) -> Vec<Violation> {
         let findings = Findings::default();
-        let mut producer = Producer::new(7, Kind::Retrying);
+        let mut producer = Producer::new(7, ProducerKind::Retrying);
         producer.outcomes = outcomes.to_vec();
         check_producers(&[producer], rows, &findings);
         findings.kinds()
     }
 
-    const ACKED: [Outcome; 2] = [Outcome::Acknowledged(1), Outcome::Acknowledged(2)];
+    const ACKED: [PublishOutcome; 2] = [PublishOutcome::Acknowledged(1), PublishOutcome::Acknowledged(2)];
 
     #[test]
     fn a_valid_history_passes() {
         assert_eq!(violations(&ACKED, &[row(1, 1), row(2, 2)]), []);
-        assert_eq!(violations(&[Outcome::Unknown], &[]), []);
-        assert_eq!(violations(&[Outcome::Unknown], &[row(1, 1)]), []);
-        assert_eq!(violations(&[Outcome::Refused], &[]), []);
+        assert_eq!(violations(&[PublishOutcome::Unknown], &[]), []);
+        assert_eq!(violations(&[PublishOutcome::Unknown], &[row(1, 1)]), []);
+        assert_eq!(violations(&[PublishOutcome::Refused], &[]), []);
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn reordering_is_found() {
-        let outcomes = [Outcome::Acknowledged(2), Outcome::Acknowledged(1)];
+        let outcomes = [PublishOutcome::Acknowledged(2), PublishOutcome::Acknowledged(1)];
         assert_eq!(
             violations(&outcomes, &[row(1, 2), row(2, 1)]),
             [Violation::Disorder]
@@ -154,14 +154,14 @@ mod tests {
     #[test]
     fn a_refusal_that_took_effect_is_found() {
         assert_eq!(
-            violations(&[Outcome::Refused], &[row(1, 1)]),
+            violations(&[PublishOutcome::Refused], &[row(1, 1)]),
             [Violation::TookEffect]
         );
     }
 
     #[test]
     fn a_message_that_was_never_sent_is_found() {
-        let foreign = Row {
+        let foreign = AppendedMessage {
             producer: 8,
             ..row(3, 1)
         };
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_corrupted_message_is_found() {
         let payload = append::payload(7, 1, 3, 9);
-        let parse = |subject, payload: &str| Row::parse(1, subject, payload.as_bytes());
+        let parse = |subject, payload: &str| AppendedMessage::parse(1, subject, payload.as_bytes());
         assert!(parse("log.7", &payload).is_ok());
         assert!(parse("log.8", &payload).is_err());
         assert!(parse("log.7", &payload[..payload.len() - 1]).is_err());

@@ -15,11 +15,11 @@ use tokio::time::sleep;
 
 use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
-use crate::peer::{Mosquitto, assert_forwarded, retained};
+use crate::peer::{Mosquitto, assert_forwarded, retained_messages};
 use crate::proxy::Proxy;
-use crate::run::{Plan, RUN_LOCK, prepare};
+use crate::run::{RUN_LOCK, RunPlan, create_streams};
+use crate::run_state::{RunState, Violation, with_timeout};
 use crate::sessions::{PUBACK, PUBCOMP, PUBREC, PUBREL, Publisher, RESPONSE_TIMEOUT, check};
-use crate::world::{RunState, Violation, within};
 
 /// Each bridge's name, which is also its topic prefix, and its version.
 const BRIDGES: [(&str, &str); 2] = [("v5", "5"), ("v3", "3.1.1")];
@@ -28,11 +28,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(150);
 const INTERVAL: Duration = Duration::from_millis(100);
 const RETAINED_TOPICS: u64 = 16;
 
-type Numbers = BTreeMap<u64, Vec<u64>>;
+type NumbersByPublisher = BTreeMap<u64, Vec<u64>>;
 
 /// One direction of one bridge.
 #[derive(Clone)]
-struct Flow {
+struct BridgeFlow {
     id: u64,
     bridge: &'static str,
     prefix: String,
@@ -41,7 +41,7 @@ struct Flow {
     world: Arc<RunState>,
 }
 
-fn config(peer: SocketAddr) -> String {
+fn bridges_config(peer: SocketAddr) -> String {
     let bridges = BRIDGES.map(|(name, version)| {
         let topics = ["in", "out", "both"]
             .map(|direction| format!("{{filter: \"{name}/{direction}/#\", direction: {direction}, qos: 2}}"));
@@ -53,12 +53,12 @@ fn config(peer: SocketAddr) -> String {
     format!("bridges: [{}]\n", bridges.join(", "))
 }
 
-pub async fn run(plan: &Plan) -> Result<()> {
+pub async fn run(plan: &RunPlan) -> Result<()> {
     let _run_lock = RUN_LOCK.lock().await;
     let (world, mut random, mut proxy) = (RunState::new(), Random::new(plan.seed), None);
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let nodes = Nodes::start_with(plan.options, |host| {
-        Ok(config(
+        Ok(bridges_config(
             proxy
                 .insert(Proxy::listen(host, mosquitto.address(), Arc::new(|_, _| true))?)
                 .address,
@@ -66,7 +66,7 @@ pub async fn run(plan: &Plan) -> Result<()> {
     })?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
     let link = (proxy.context("no proxy")?, mosquitto.address());
-    let mut result = torture(plan, &world, &mut nemesis, link, random).await;
+    let mut result = run_workload_with_faults(plan, &world, &mut nemesis, link, random).await;
     if result.is_err() {
         let directory =
             std::env::temp_dir().join(format!("torture-bridges-{}-{}", plan.seed, std::process::id()));
@@ -77,27 +77,28 @@ pub async fn run(plan: &Plan) -> Result<()> {
     result
 }
 
-async fn torture(
-    plan: &Plan,
+async fn run_workload_with_faults(
+    plan: &RunPlan,
     world: &Arc<RunState>,
     nemesis: &mut Nemesis,
     (proxy, peer): (Proxy, SocketAddr),
     mut random: Random,
 ) -> Result<()> {
-    prepare(&nemesis.nodes).await?;
+    create_streams(&nemesis.nodes).await?;
     let (nodes, mut flows) = (nemesis.nodes.addresses("mqtt"), JoinSet::new());
     for (bridge, _) in BRIDGES {
         let (probe, deadline) = (format!("{bridge}/in/probe"), Instant::now() + DRAIN_TIMEOUT);
-        while let Err(error) = within(Duration::from_secs(2), assert_forwarded(peer, &probe, nodes[0])).await
+        while let Err(error) =
+            with_timeout(Duration::from_secs(2), assert_forwarded(peer, &probe, nodes[0])).await
         {
             ensure!(Instant::now() < deadline, "{bridge} does not connect: {error}");
-            world.pause().await;
+            world.sleep_before_retry().await;
         }
         for (direction, sources, targets) in [
             ("out", nodes.clone(), vec![peer]),
             ("in", vec![peer], nodes.clone()),
         ] {
-            let flow = Flow {
+            let flow = BridgeFlow {
                 id: flows.len() as u64,
                 bridge,
                 prefix: format!("{bridge}/{direction}/"),
@@ -115,7 +116,7 @@ async fn torture(
         }
     }
     let begun = Instant::now();
-    while begun.elapsed() < plan.time && !world.is_stuck() {
+    while begun.elapsed() < plan.duration && !world.is_stuck() {
         nemesis.inject_next().await?;
         if random.chance(30) {
             proxy.take_down().await;
@@ -144,7 +145,10 @@ async fn torture(
 async fn compare_retained(world: &RunState, node: SocketAddr, peer: SocketAddr) -> Result<()> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
-        let (here, there) = (retained(node, "#").await?, retained(peer, "#").await?);
+        let (here, there) = (
+            retained_messages(node, "#").await?,
+            retained_messages(peer, "#").await?,
+        );
         if here == there || Instant::now() > deadline {
             for topic in here.keys().chain(there.keys()).collect::<HashSet<_>>() {
                 let (local, remote) = (here.get(topic), there.get(topic));
@@ -160,17 +164,18 @@ async fn compare_retained(world: &RunState, node: SocketAddr, peer: SocketAddr) 
     }
 }
 
-impl Flow {
+impl BridgeFlow {
     fn login(&self, role: &str) -> Login {
         Login::v5(&format!("{role}-{}", self.id)).persistent()
     }
 
     async fn run(self, random: Random) {
-        let got = watch::Sender::new(Numbers::new());
+        let got = watch::Sender::new(NumbersByPublisher::new());
         let writing = async {
-            let (first, second, ()) = tokio::join!(self.publish(0), self.publish(1), self.retain(random));
+            let (first, second, ()) =
+                tokio::join!(self.publish(0), self.publish(1), self.write_retained(random));
             let sent = BTreeMap::from([(0, first), (1, second)]);
-            let has_all = |got: &Numbers| {
+            let has_all = |got: &NumbersByPublisher| {
                 sent.iter().all(|(id, last)| {
                     got.get(id).is_some_and(|numbers| {
                         (1..=*last)
@@ -214,28 +219,30 @@ impl Flow {
         while !self.world.is_over()
             && let Some(address) = addresses.next()
         {
-            if let Ok(mut wire) = within(RESPONSE_TIMEOUT, login.connect(*address)).await {
+            if let Ok(mut wire) = with_timeout(RESPONSE_TIMEOUT, login.connect(*address)).await {
                 while !self.world.is_over()
-                    && within(RESPONSE_TIMEOUT, publisher.step(&mut wire)).await.is_ok()
+                    && with_timeout(RESPONSE_TIMEOUT, publisher.publish_window(&mut wire))
+                        .await
+                        .is_ok()
                 {
                     sleep(INTERVAL).await;
                 }
             }
-            self.world.pause().await;
+            self.world.sleep_before_retry().await;
         }
-        publisher.number
+        publisher.last_acknowledged
     }
 
     /// Sets and deletes retained values at every QoS until the run ends. Both directions of a bridge write to its bidirectional
     /// (`both`) topics.
-    async fn retain(&self, mut random: Random) {
+    async fn write_retained(&self, mut random: Random) {
         let login = Login::v5(&format!("retainer-{}", self.id));
         let mut wire = None;
         while !self.world.is_over() {
             sleep(INTERVAL).await;
             let Some(open) = &mut wire else {
                 let address = self.sources[random.within(0..self.sources.len() as u64) as usize];
-                wire = within(RESPONSE_TIMEOUT, login.connect(address)).await.ok();
+                wire = with_timeout(RESPONSE_TIMEOUT, login.connect(address)).await.ok();
                 continue;
             };
             let prefix = if random.chance(50) {
@@ -252,7 +259,7 @@ impl Flow {
                 &format!("{prefix}r/{}", random.within(0..RETAINED_TOPICS)),
                 payload,
             );
-            if within(
+            if with_timeout(
                 RESPONSE_TIMEOUT,
                 open.publish(&message.qos(random.within(0..3) as u8).retained()),
             )
@@ -268,11 +275,11 @@ impl Flow {
         &self,
         address: SocketAddr,
         unreleased: &mut HashSet<u16>,
-        got: &watch::Sender<Numbers>,
+        got: &watch::Sender<NumbersByPublisher>,
     ) -> Result<()> {
-        let mut wire = within(RESPONSE_TIMEOUT, self.login("reader").connect(address)).await?;
+        let mut wire = with_timeout(RESPONSE_TIMEOUT, self.login("reader").connect(address)).await?;
         loop {
-            match within(RESPONSE_TIMEOUT, wire.packet()).await? {
+            match with_timeout(RESPONSE_TIMEOUT, wire.packet()).await? {
                 Packet::Publish(message) => {
                     if message.qos < 2 || unreleased.insert(message.packet_id) {
                         let (id, number) = (

@@ -11,13 +11,13 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::cas::History;
-use crate::world::{RunState, login, within};
+use crate::run_state::{RunState, login, with_timeout};
 
 pub const STREAM: &str = "KV_torture";
-const KEYS: u64 = 4;
+const KEY_COUNT: u64 = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// JetStream error code of a failed compare-and-set: another client updated the key first.
-const CONFLICT: u64 = 10071;
+const WRONG_LAST_SEQUENCE: u64 = 10071;
 const MESSAGE_NOT_FOUND: u64 = 10037;
 
 /// The API used to read a key.
@@ -64,62 +64,76 @@ impl Bucket {
             if let Ok(mut api) = login(address).await {
                 // Ignore the error: operations without a response keep an unknown outcome.
                 while !self.world.is_over()
-                    && let Ok(()) = self.step(&client, &mut number, &mut api, &mut random).await
+                    && let Ok(()) = self
+                        .read_and_maybe_update(&client, &mut number, &mut api, &mut random)
+                        .await
                 {
                     responses += 1;
                 }
             }
-            self.world.pause().await;
+            self.world.sleep_before_retry().await;
         }
         responses
     }
 
     /// Reads a random key, then updates it half of the time.
-    async fn step(&self, client: &str, number: &mut u64, api: &mut Api, random: &mut Random) -> Result<()> {
-        let key = format!("$KV.torture.key{}", random.within(0..KEYS));
+    async fn read_and_maybe_update(
+        &self,
+        client: &str,
+        number: &mut u64,
+        api: &mut Api,
+        random: &mut Random,
+    ) -> Result<()> {
+        let key = format!("$KV.torture.key{}", random.within(0..KEY_COUNT));
         let mode = if random.chance(20) {
             ReadMode::Leader
         } else {
             ReadMode::Direct
         };
-        let (min_revision, begun_ms) = (self.history().begin(&key), self.world.now_ms());
-        let (revision, value) = within(RESPONSE_TIMEOUT, read_last(api, &key, mode)).await?;
+        let (min_revision, begun_ms) = (self.history().min_visible_revision(&key), self.world.now_ms());
+        let (revision, value) = with_timeout(RESPONSE_TIMEOUT, read_last(api, &key, mode)).await?;
         let now_ms = self.world.now_ms();
         let description = format!("{client}'s read ({mode:?}, {begun_ms} to {now_ms} ms)");
         self.history()
-            .read(min_revision, &key, revision, &value, &description);
+            .record_read(min_revision, &key, revision, &value, &description);
         if random.chance(50) {
             *number += 1;
             let value = format!("{client}.{number} {revision}");
-            within(RESPONSE_TIMEOUT, self.set(api, &key, revision, &value)).await?;
+            with_timeout(
+                RESPONSE_TIMEOUT,
+                self.compare_and_set(api, &key, revision, &value),
+            )
+            .await?;
         }
         tokio::time::sleep(Duration::from_millis(random.within(0..6))).await;
         Ok(())
     }
 
-    async fn set(&self, api: &mut Api, key: &str, expected: u64, value: &str) -> Result<()> {
-        let min_revision = self.history().send(key, value);
+    async fn compare_and_set(&self, api: &mut Api, key: &str, expected: u64, value: &str) -> Result<()> {
+        let min_revision = self.history().record_write_attempt(key, value);
         let revision = expected.to_string();
         let headers = [("Nats-Expected-Last-Subject-Sequence", revision.as_str())];
         let response = api.request(key, &headers, value.as_bytes()).await?;
         if response.status().is_some() {
-            self.history().refuse(min_revision, key, expected, value, None);
+            self.history()
+                .record_refusal(min_revision, key, expected, value, None);
             bail!("nobody took it");
         }
         let response: Value = serde_json::from_slice(&response.payload)?;
         let error = &response["error"];
         if error.is_null() {
             let revision = response["seq"].as_u64().context("a revision")?;
-            self.history().set(min_revision, key, revision, value);
+            self.history().record_write(min_revision, key, revision, value);
             return Ok(());
         }
-        let actual = match error["err_code"] == CONFLICT {
+        let actual = match error["err_code"] == WRONG_LAST_SEQUENCE {
             true => error["description"]
                 .as_str()
                 .and_then(|text| text.rsplit(' ').next()?.parse().ok()),
             false => None,
         };
-        self.history().refuse(min_revision, key, expected, value, actual);
+        self.history()
+            .record_refusal(min_revision, key, expected, value, actual);
         Ok(())
     }
 }

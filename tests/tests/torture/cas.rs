@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, Result};
 
-use crate::world::{Findings, Violation};
+use crate::run_state::{Findings, Violation};
 
 /// A revision of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct KeyRevision {
     pub revision: u64,
     pub key: String,
     /// The revision that the writer expected to replace.
@@ -18,12 +18,12 @@ pub struct Step {
     pub value: String,
 }
 
-impl Step {
+impl KeyRevision {
     /// Parses a value of the form `<node>.<client>.<number> <expected>`.
-    pub fn parse(revision: u64, subject: &str, payload: &[u8]) -> Result<Step> {
+    pub fn parse(revision: u64, subject: &str, payload: &[u8]) -> Result<KeyRevision> {
         let text = std::str::from_utf8(payload)?;
         let (_, expected) = text.split_once(' ').context("a value")?;
-        Ok(Step {
+        Ok(KeyRevision {
             revision,
             key: subject.to_owned(),
             expected: expected.parse()?,
@@ -55,18 +55,18 @@ impl History {
     }
 
     /// Returns the lowest revision of `key` that an operation starting now may observe.
-    pub fn begin(&self, key: &str) -> u64 {
+    pub fn min_visible_revision(&self, key: &str) -> u64 {
         self.highest.get(key).map_or(0, |(revision, _)| *revision)
     }
 
     /// Records an attempted write. Returns the key's [`History::min_visible_revision`].
-    pub fn send(&mut self, key: &str, value: &str) -> u64 {
+    pub fn record_write_attempt(&mut self, key: &str, value: &str) -> u64 {
         self.sent.insert(value.to_owned(), key.to_owned());
-        self.begin(key)
+        self.min_visible_revision(key)
     }
 
     /// Returns the highest acknowledged or read revision.
-    pub fn last(&self) -> Option<u64> {
+    pub fn last_revision(&self) -> Option<u64> {
         self.seen.keys().next_back().copied()
     }
 
@@ -89,7 +89,14 @@ impl History {
     }
 
     /// Records a read. `min_revision` is the result of [`History::min_visible_revision`] from before the read.
-    pub fn read(&mut self, min_revision: u64, key: &str, revision: u64, value: &str, description: &str) {
+    pub fn record_read(
+        &mut self,
+        min_revision: u64,
+        key: &str,
+        revision: u64,
+        value: &str,
+        description: &str,
+    ) {
         self.findings.check(revision >= min_revision, Violation::Stale, || {
             let highest = self.highest.get(key);
             format!("{description} shows {key} at {revision}: {min_revision} was known before it began, now {highest:?}")
@@ -102,7 +109,7 @@ impl History {
         self.record_value(key, revision, value);
     }
 
-    pub fn set(&mut self, min_revision: u64, key: &str, revision: u64, value: &str) {
+    pub fn record_write(&mut self, min_revision: u64, key: &str, revision: u64, value: &str) {
         self.findings
             .check(revision > min_revision, Violation::Backwards, || {
                 format!("{key} is set at {revision}: {min_revision} was known before it began")
@@ -113,7 +120,14 @@ impl History {
     }
 
     /// Records a refused write. `actual` is the key's current revision, if the broker reported it.
-    pub fn refuse(&mut self, min_revision: u64, key: &str, expected: u64, value: &str, actual: Option<u64>) {
+    pub fn record_refusal(
+        &mut self,
+        min_revision: u64,
+        key: &str,
+        expected: u64,
+        value: &str,
+        actual: Option<u64>,
+    ) {
         self.refused.insert(value.to_owned());
         let Some(actual) = actual else { return };
         self.findings
@@ -126,13 +140,14 @@ impl History {
     }
 
     /// Compares the history with all stored revisions, given in order.
-    pub fn check(&self, steps: &[Step]) {
+    pub fn check(&self, steps: &[KeyRevision]) {
         let findings = &self.findings;
-        let mut last: HashMap<&str, u64> = HashMap::new();
+        let mut last_revision: HashMap<&str, u64> = HashMap::new();
         let mut values = HashSet::new();
-        let by_revision: BTreeMap<u64, &Step> = steps.iter().map(|step| (step.revision, step)).collect();
+        let by_revision: BTreeMap<u64, &KeyRevision> =
+            steps.iter().map(|step| (step.revision, step)).collect();
         for step in steps {
-            let before = last.insert(&step.key, step.revision).unwrap_or(0);
+            let before = last_revision.insert(&step.key, step.revision).unwrap_or(0);
             findings.check(before == step.expected, Violation::Twice, || {
                 format!("{step:?} replaced revision {before}")
             });
@@ -170,8 +185,8 @@ impl History {
 mod tests {
     use super::*;
 
-    fn step(revision: u64, expected: u64, value: &str) -> Step {
-        Step {
+    fn step(revision: u64, expected: u64, value: &str) -> KeyRevision {
+        KeyRevision {
             revision,
             key: "k".to_owned(),
             expected,
@@ -183,7 +198,7 @@ mod tests {
         let findings = Findings::default();
         let mut history = History::new(findings.clone());
         for value in ["a", "b", "c"] {
-            history.send("k", value);
+            history.record_write_attempt("k", value);
         }
         scenario(&mut history);
         findings.kinds()
@@ -192,10 +207,10 @@ mod tests {
     #[test]
     fn a_valid_history_passes() {
         let found = violations(|history| {
-            history.set(0, "k", 1, "a");
-            history.read(1, "k", 1, "a", "");
-            history.refuse(1, "k", 0, "b", Some(1));
-            history.read(1, "k", 2, "c", "");
+            history.record_write(0, "k", 1, "a");
+            history.record_read(1, "k", 1, "a", "");
+            history.record_refusal(1, "k", 0, "b", Some(1));
+            history.record_read(1, "k", 2, "c", "");
             history.check(&[step(1, 0, "a"), step(2, 1, "c")]);
         });
         assert_eq!(found, []);
@@ -204,10 +219,10 @@ mod tests {
     #[test]
     fn a_stale_read_is_found() {
         let found = violations(|history| {
-            history.set(0, "k", 1, "a");
-            history.set(1, "k", 2, "b");
-            let min_revision = history.begin("k");
-            history.read(min_revision, "k", 1, "a", "");
+            history.record_write(0, "k", 1, "a");
+            history.record_write(1, "k", 2, "b");
+            let min_revision = history.min_visible_revision("k");
+            history.record_read(min_revision, "k", 1, "a", "");
         });
         assert_eq!(found, [Violation::Stale]);
     }
@@ -221,7 +236,7 @@ mod tests {
     #[test]
     fn a_lost_update_is_found() {
         let found = violations(|history| {
-            history.set(0, "k", 1, "a");
+            history.record_write(0, "k", 1, "a");
             history.check(&[]);
         });
         assert_eq!(found, [Violation::Lost]);
@@ -230,7 +245,7 @@ mod tests {
     #[test]
     fn a_refusal_that_took_effect_is_found() {
         let found = violations(|history| {
-            history.refuse(0, "k", 0, "a", None);
+            history.record_refusal(0, "k", 0, "a", None);
             history.check(&[step(1, 0, "a")]);
         });
         assert_eq!(found, [Violation::TookEffect]);
@@ -239,9 +254,9 @@ mod tests {
     #[test]
     fn a_wrong_refusal_is_found() {
         let found = violations(|history| {
-            history.set(0, "k", 5, "a");
-            history.refuse(5, "k", 5, "b", Some(5));
-            history.refuse(5, "k", 5, "c", Some(4));
+            history.record_write(0, "k", 5, "a");
+            history.record_refusal(5, "k", 5, "b", Some(5));
+            history.record_refusal(5, "k", 5, "c", Some(4));
         });
         assert_eq!(found, [Violation::Stale, Violation::Stale]);
     }
@@ -249,8 +264,8 @@ mod tests {
     #[test]
     fn conflicting_values_at_one_revision_are_found() {
         let found = violations(|history| {
-            history.set(0, "k", 1, "a");
-            history.read(1, "k", 1, "b", "");
+            history.record_write(0, "k", 1, "a");
+            history.record_read(1, "k", 1, "b", "");
         });
         assert_eq!(found, [Violation::Diverged]);
     }
@@ -258,8 +273,8 @@ mod tests {
     #[test]
     fn a_response_for_another_key_is_found() {
         let found = violations(|history| {
-            history.set(0, "k", 1, "a");
-            history.read(0, "other", 1, "a", "");
+            history.record_write(0, "k", 1, "a");
+            history.record_read(0, "other", 1, "a", "");
         });
         assert_eq!(found, [Violation::Diverged]);
     }
@@ -273,7 +288,7 @@ mod tests {
     #[test]
     fn a_refusal_with_a_nonexistent_revision_is_found() {
         let found = violations(|history| {
-            history.refuse(0, "k", 0, "b", Some(9));
+            history.record_refusal(0, "k", 0, "b", Some(9));
             history.check(&[step(1, 0, "a")]);
         });
         assert_eq!(found, [Violation::Invented]);

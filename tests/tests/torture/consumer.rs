@@ -12,11 +12,11 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::acks::{AckHistory, LogicalTime};
-use crate::world::{RunState, login, within};
+use crate::run_state::{RunState, login, with_timeout};
 
 pub const STREAM: &str = "jobs";
 const SUBJECT: &str = "jobs.a";
-const NAME: &str = "worker";
+const CONSUMER_NAME: &str = "worker";
 const SECOND_NS: u64 = 1_000_000_000;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for draining the consumer.
@@ -56,9 +56,9 @@ impl ConsumerWorkload {
         api.stream(STREAM, json!({"num_replicas": replicas, "allow_direct": true}))
             .await?;
         let config = json!({
-            "durable_name": NAME, "ack_policy": "explicit", "ack_wait": 2 * SECOND_NS, "max_ack_pending": 2000,
+            "durable_name": CONSUMER_NAME, "ack_policy": "explicit", "ack_wait": 2 * SECOND_NS, "max_ack_pending": 2000,
         });
-        api.consumer(STREAM, NAME, config).await?;
+        api.consumer(STREAM, CONSUMER_NAME, config).await?;
         Ok(())
     }
 
@@ -67,14 +67,14 @@ impl ConsumerWorkload {
     }
 
     /// Returns the highest sequence acknowledged to a publisher.
-    pub fn last(&self) -> Option<u64> {
-        self.acks().last()
+    pub fn last_stored_sequence(&self) -> Option<u64> {
+        self.acks().last_stored_sequence()
     }
 
     /// Returns the numbers of confirmed acknowledgements and of redeliveries.
     pub fn counts(&self) -> (u64, u64) {
         let acks = self.acks();
-        (acks.count(), acks.redelivered)
+        (acks.confirmed_count(), acks.redelivered)
     }
 
     /// Publishes jobs until the run ends. Returns the number of acknowledged publishes.
@@ -88,18 +88,18 @@ impl ConsumerWorkload {
                     responses += 1;
                 }
             }
-            self.world.pause().await;
+            self.world.sleep_before_retry().await;
         }
         responses
     }
 
     async fn publish(&self, api: &mut Api, random: &mut Random) -> Result<()> {
         let body = random.number();
-        let response = within(RESPONSE_TIMEOUT, api.put(SUBJECT, &[], body.to_string())).await?;
+        let response = with_timeout(RESPONSE_TIMEOUT, api.put(SUBJECT, &[], body.to_string())).await?;
         // Check for an error first, because a refusal also has a sequence (0).
         ensure!(response["error"].is_null(), "{response}");
         let sequence = response["seq"].as_u64().with_context(|| response.to_string())?;
-        self.acks().store(sequence, body);
+        self.acks().record_publish(sequence, body);
         tokio::time::sleep(Duration::from_millis(random.within(0..10))).await;
         Ok(())
     }
@@ -115,7 +115,7 @@ impl ConsumerWorkload {
                     responses += 1;
                 }
             }
-            self.world.pause().await;
+            self.world.sleep_before_retry().await;
         }
         responses
     }
@@ -128,7 +128,7 @@ impl ConsumerWorkload {
             let sequence = self.record_delivery(pull_started, message)?;
             match random.within(0..10) {
                 0..7 => {
-                    self.acks().acknowledge(sequence);
+                    self.acks().record_ack_sent(sequence);
                     let reply = api.send_request(&message.reply, &[], b"+ACK").await?;
                     waiting.push((sequence, reply));
                 }
@@ -138,37 +138,38 @@ impl ConsumerWorkload {
             }
         }
         for (sequence, reply) in waiting {
-            let response = within(RESPONSE_TIMEOUT, api.await_response(&reply)).await?;
+            let response = with_timeout(RESPONSE_TIMEOUT, api.await_response(&reply)).await?;
             ensure!(response.status().is_none(), "nobody took the acknowledgement");
-            self.acks().confirm(sequence);
+            self.acks().record_ack_confirmed(sequence);
         }
-        within(RESPONSE_TIMEOUT, self.check_info(api)).await?;
+        with_timeout(RESPONSE_TIMEOUT, self.check_info(api)).await?;
         Ok(())
     }
 
     /// Acknowledges a message without waiting for confirmation.
     async fn acknowledge(&self, api: &mut Api, sequence: u64, message: &Message) -> Result<()> {
-        self.acks().acknowledge(sequence);
+        self.acks().record_ack_sent(sequence);
         api.send(&message.reply, b"+ACK").await
     }
 
     async fn fetch(&self, api: &mut Api, request: Value) -> Result<(Vec<Message>, LogicalTime)> {
         let pull_started = self.acks().begin_pull();
-        let (messages, _) = within(RESPONSE_TIMEOUT, api.fetch(STREAM, NAME, request)).await?;
+        let (messages, _) = with_timeout(RESPONSE_TIMEOUT, api.fetch(STREAM, CONSUMER_NAME, request)).await?;
         Ok((messages, pull_started))
     }
 
     fn record_delivery(&self, pull_started: LogicalTime, message: &Message) -> Result<u64> {
-        let (sequence, deliveries) = (message.delivery(3)?, message.deliveries()?);
+        let (sequence, deliveries) = (message.ack_subject_field(3)?, message.delivery_count()?);
         // A non-numeric body becomes 0, which does not match any published body.
         let body = message.text().parse().unwrap_or(0);
-        self.acks().deliver(pull_started, sequence, deliveries, body);
+        self.acks()
+            .record_delivery(pull_started, sequence, deliveries, body);
         Ok(sequence)
     }
 
     async fn check_info(&self, api: &mut Api) -> Result<Value> {
         let min_floor = self.acks().begin_info();
-        let info = api.consumer_info(STREAM, NAME).await?;
+        let info = api.consumer_info(STREAM, CONSUMER_NAME).await?;
         let number = |part: &str| info[part]["stream_seq"].as_u64();
         let floor = number("ack_floor").context("a floor")?;
         let last_delivered = number("delivered").context("a sequence")?;
@@ -177,16 +178,16 @@ impl ConsumerWorkload {
     }
 
     /// Consumes and acknowledges the remaining messages up to sequence `last`, then runs the final checks.
-    pub async fn drain(&self, address: SocketAddr, last: u64) -> Result<()> {
+    pub async fn drain(&self, address: SocketAddr, last_stored_sequence: u64) -> Result<()> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
             match self.drain_once(address).await {
                 Ok(()) => break,
                 Err(error) if Instant::now() > deadline => return Err(error),
-                Err(_) => self.world.pause().await,
+                Err(_) => self.world.sleep_before_retry().await,
             }
         }
-        self.acks().check(last);
+        self.acks().check(last_stored_sequence);
         Ok(())
     }
 
@@ -194,7 +195,7 @@ impl ConsumerWorkload {
         let mut api = login(address).await?;
         let begun = Instant::now();
         while begun.elapsed() < DRAIN_TIMEOUT {
-            let info = within(RESPONSE_TIMEOUT, self.check_info(&mut api)).await?;
+            let info = with_timeout(RESPONSE_TIMEOUT, self.check_info(&mut api)).await?;
             let left = |field: &str| info[field].as_u64().unwrap_or(0);
             if left("num_pending") + left("num_ack_pending") == 0 {
                 return Ok(());

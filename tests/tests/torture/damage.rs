@@ -22,7 +22,7 @@ impl Damage {
     pub fn apply(self, dir: &Path, random: &mut Random) -> Result<String> {
         dir.ancestors().take(2).try_for_each(remove_quarantined)?;
         let mut files = Vec::new();
-        collect(dir, &mut files)?;
+        collect_data_files(dir, &mut files)?;
         files.sort();
         let file = &files[random.within(0..files.len().max(1) as u64) as usize];
         let mut bytes = fs::read(file)?;
@@ -63,14 +63,14 @@ fn remove_quarantined(dir: &Path) -> Result<()> {
 }
 
 /// Collects the non-empty files, except for the ballast, lock files and quarantined directories.
-fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+fn collect_data_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     let entries = fs::read_dir(dir).with_context(|| dir.display().to_string())?;
     for entry in entries {
         let entry = entry?;
         let (meta, name) = (entry.metadata()?, entry.file_name());
         let name = name.to_string_lossy();
         if meta.is_dir() && !name.contains("damaged") {
-            collect(&entry.path(), files)?;
+            collect_data_files(&entry.path(), files)?;
         } else if meta.is_file() && meta.len() > 0 && name != "ballast" && name != "LOCK" && name != "lock" {
             files.push(entry.path());
         }

@@ -7,14 +7,14 @@ use anyhow::{Context, Result};
 use mainstem_tests::replica;
 
 use crate::append::{self, Producer};
-use crate::append_checker::{Row, check_producers};
+use crate::append_checker::{AppendedMessage, check_producers};
 use crate::bucket::{self, Bucket};
-use crate::cas::Step;
+use crate::cas::KeyRevision;
 use crate::consumer::{self, ConsumerWorkload, Job};
 use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
+use crate::run_state::{Findings, RunState, Violation, login, with_timeout};
 use crate::sources;
-use crate::world::{Findings, RunState, Violation, login, within};
 
 /// Timeout for a node to report a stream's last sequence.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,22 +29,33 @@ pub async fn check_streams(
     world: &RunState,
 ) -> Result<()> {
     let findings = &world.findings;
-    let last_acked = producers.iter().flat_map(Producer::acknowledged).max();
-    let (_, rows) = read(nemesis, append::STREAM, last_acked, Row::parse, findings).await?;
+    let last_acked = producers.iter().flat_map(Producer::acknowledged_sequences).max();
+    let (_, rows) = read_all_replicas(
+        nemesis,
+        append::STREAM,
+        last_acked,
+        AppendedMessage::parse,
+        findings,
+    )
+    .await?;
     check_replicas(&rows, |row| row.sequence, findings);
     check_producers(producers, &rows[0], findings);
 
-    let last_acked = bucket.history().last();
-    let (_, steps) = read(nemesis, bucket::STREAM, last_acked, Step::parse, findings).await?;
+    let last_acked = bucket.history().last_revision();
+    let (_, steps) =
+        read_all_replicas(nemesis, bucket::STREAM, last_acked, KeyRevision::parse, findings).await?;
     check_replicas(&steps, |step| step.revision, findings);
     bucket.history().check(&steps[0]);
 
-    let last_acked = work.last();
-    let (last, jobs) = read(nemesis, consumer::STREAM, last_acked, Job::parse, findings).await?;
+    let last_acked = work.last_stored_sequence();
+    let (last, jobs) = read_all_replicas(nemesis, consumer::STREAM, last_acked, Job::parse, findings).await?;
     check_replicas(&jobs, |job| job.sequence, findings);
-    for copy in sources::COPIES.into_iter().filter(|_| findings.count() == 0) {
+    for copy in sources::COPY_STREAMS
+        .into_iter()
+        .filter(|_| findings.count() == 0)
+    {
         sources::await_copy(&nemesis.nodes, copy, last).await;
-        let (_, copies) = read(nemesis, copy, None, Job::parse, findings).await?;
+        let (_, copies) = read_all_replicas(nemesis, copy, None, Job::parse, findings).await?;
         check_replicas(&copies, |job| job.sequence, findings);
         sources::check(copy, &jobs[0], &copies[0], findings);
     }
@@ -55,7 +66,7 @@ pub async fn check_streams(
 }
 
 /// Returns a stream's last sequence and each node's messages. `last_acked` is the highest sequence that clients have observed.
-pub async fn read<T>(
+pub async fn read_all_replicas<T>(
     nemesis: &Nemesis,
     stream: &str,
     last_acked: Option<u64>,
@@ -96,7 +107,7 @@ async fn last_sequence(nodes: &Nodes, stream: &str, last_acked: u64) -> Result<u
             let state = login(nodes.address(0)).await?.state(stream).await?;
             state["last_seq"].as_u64().context("a last sequence")
         };
-        match within(RESPONSE_TIMEOUT, request).await {
+        match with_timeout(RESPONSE_TIMEOUT, request).await {
             Ok(last) if last >= last_acked || begun.elapsed() > STALE_LEADER_TIMEOUT => return Ok(last),
             Err(error) if begun.elapsed() > RESPONSE_TIMEOUT => {
                 return Err(error.context(format!("where {stream} ends")));

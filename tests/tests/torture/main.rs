@@ -29,21 +29,21 @@ mod queues;
 mod receipts;
 mod report;
 mod run;
+mod run_state;
 mod self_test;
 mod sessions;
-mod signs;
 mod sources;
+mod symptoms;
 mod timeline;
 mod transactions;
-mod world;
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nemesis::{FAULTS, Fault};
-use nodes::Options;
-use run::Plan;
+use nodes::ClusterOptions;
+use run::RunPlan;
 
 fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {
     match std::env::var(name) {
@@ -52,7 +52,7 @@ fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str
     }
 }
 
-fn faults() -> Vec<Fault> {
+fn selected_faults() -> Vec<Fault> {
     let picked = std::env::var("TORTURE_FAULTS").unwrap_or_default();
     let is_picked = |name: &str| picked.is_empty() || picked.split(',').any(|part| name.contains(part));
     FAULTS
@@ -64,16 +64,16 @@ fn faults() -> Vec<Fault> {
 
 /// Runs one torture test and fails on any violation. Runs are serialized, and take over four minutes in total.
 async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
-    let mut faults = faults();
+    let mut faults = selected_faults();
     ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
     faults.retain(|fault| (*fault == Fault::SmallDisks) == small_disks);
     if faults.is_empty() {
         return Ok(());
     }
-    let plan = Plan {
+    let plan = RunPlan {
         seed: env_or("TORTURE_SEED", 1)?,
-        time: Duration::from_secs_f64(minutes * 60.0),
-        options: Options {
+        duration: Duration::from_secs_f64(minutes * 60.0),
+        options: ClusterOptions {
             count: nodes,
             with_power: !small_disks,
         },
@@ -117,15 +117,15 @@ async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn bridges_lose_nothing() -> Result<()> {
-    let plan = Plan {
+    let plan = RunPlan {
         seed: env_or("TORTURE_SEED", 1)?,
-        time: Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.25)? * 60.0),
-        options: Options {
+        duration: Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.25)? * 60.0),
+        options: ClusterOptions {
             count: env_or("TORTURE_NODES", 3)?,
             with_power: true,
         },
         fake_fsync: false,
-        faults: faults()
+        faults: selected_faults()
             .into_iter()
             .filter(|fault| *fault != Fault::SmallDisks)
             .collect(),

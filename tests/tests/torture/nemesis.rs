@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use mainstem_tests::bulk::{self, Stored};
+use mainstem_tests::bulk::{self, StoredMessage};
 use mainstem_tests::faultfs::Loss;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::Signal;
@@ -13,17 +13,17 @@ use tokio::time::sleep;
 
 use crate::append;
 use crate::damage::Damage;
-use crate::net::pairs;
+use crate::net::node_pairs;
 use crate::nodes::Nodes;
+use crate::run_state::{RunState, Violation, login, with_timeout};
 use crate::timeline::FaultEvent;
-use crate::world::{RunState, Violation, login, within};
 
 /// Timeout for all nodes to work again. It is long enough that, even on a busy machine, exceeding it means the cluster is stuck.
 /// The report shows the actual times.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Free space per disk during [`Fault::SmallDisks`].
-pub const FREE_BYTES: u64 = 64 << 20;
+pub const SMALL_DISK_FREE_BYTES: u64 = 64 << 20;
 /// Clock skew; less than the duplicate windows and timeouts that the clients rely on.
 const SKEW_SECONDS: i64 = 10;
 
@@ -112,9 +112,9 @@ impl Fault {
 pub struct FaultStats {
     pub times: u64,
     /// The longest time without an acknowledgement, from injection until recovery.
-    pub gap_ms: u64,
+    pub max_ack_gap_ms: u64,
     /// The longest time from healing until all nodes worked again.
-    pub recovery_ms: u64,
+    pub max_recovery_ms: u64,
 }
 
 pub struct Nemesis {
@@ -122,14 +122,14 @@ pub struct Nemesis {
     pub fault_stats: BTreeMap<Fault, FaultStats>,
     pub fault_events: Vec<FaultEvent>,
     pub lost_bytes: u64,
-    pub lost_names: u64,
+    pub lost_dir_entries: u64,
     pub faults: Vec<Fault>,
     /// Faults not yet injected in the current round.
     remaining: Vec<Fault>,
     /// The only node whose files may be corrupted.
     damage_target: usize,
     /// The last of the large messages published during the current fault, which every replica must have after recovery.
-    bulk: Option<Stored>,
+    last_bulk_message: Option<StoredMessage>,
     random: Random,
     world: Arc<RunState>,
 }
@@ -139,19 +139,19 @@ impl Nemesis {
     pub fn new(nodes: Nodes, faults: &[Fault], mut random: Random, world: &Arc<RunState>) -> Nemesis {
         let is_supported = |fault: &Fault| {
             (nodes.network.is_some() || !fault.needs_network())
-                && (nodes.has_power() || !fault.needs_power())
+                && (nodes.simulates_power_failures() || !fault.needs_power())
                 && (!nodes.disks.is_empty() || *fault != Fault::SmallDisks)
         };
         Nemesis {
             faults: faults.iter().copied().filter(is_supported).collect(),
             remaining: Vec::new(),
-            bulk: None,
+            last_bulk_message: None,
             damage_target: random.within(0..nodes.len() as u64) as usize,
             nodes,
             fault_stats: BTreeMap::new(),
             fault_events: Vec::new(),
             lost_bytes: 0,
-            lost_names: 0,
+            lost_dir_entries: 0,
             random,
             world: Arc::clone(world),
         }
@@ -198,8 +198,8 @@ impl Nemesis {
         });
         let stats = self.fault_stats.entry(fault).or_default();
         stats.times += 1;
-        stats.gap_ms = stats.gap_ms.max(self.world.take_gap_ms());
-        stats.recovery_ms = stats.recovery_ms.max(recovered_ms - healed_ms);
+        stats.max_ack_gap_ms = stats.max_ack_gap_ms.max(self.world.take_gap_ms());
+        stats.max_recovery_ms = stats.max_recovery_ms.max(recovered_ms - healed_ms);
         if let Err(error) = recovered {
             let description = format!(
                 "{} ms: {RECOVERY_TIMEOUT:?} after {}: {error:#}",
@@ -213,35 +213,37 @@ impl Nemesis {
 
     pub async fn inject(&mut self, fault: Fault) -> Result<()> {
         let count = self.nodes.len();
-        let victim = self.victim(fault).await;
-        let majority: Vec<usize> = (0..=count / 2).map(|offset| (victim + offset) % count).collect();
+        let pick_victim = self.pick_victim(fault).await;
+        let majority: Vec<usize> = (0..=count / 2)
+            .map(|offset| (pick_victim + offset) % count)
+            .collect();
         let all: Vec<usize> = (0..count).collect();
         match fault {
-            Fault::KillOne | Fault::KillLeader => self.kill(&[victim], None),
+            Fault::KillOne | Fault::KillLeader => self.kill(&[pick_victim], None),
             Fault::KillMajority => self.kill(&majority, None),
             Fault::KillAll => self.kill(&all, None),
             Fault::RollingRestart => {
                 for node in all {
-                    self.nodes.restart((victim + node) % count)?;
+                    self.nodes.restart((pick_victim + node) % count)?;
                     self.await_recovery().await?;
                 }
                 Ok(())
             }
             Fault::ClockSkew => {
-                self.nodes.skew_clock(victim, SKEW_SECONDS)?;
-                self.nodes.skew_clock((victim + 1) % count, -SKEW_SECONDS)?;
+                self.nodes.skew_clock(pick_victim, SKEW_SECONDS)?;
+                self.nodes.skew_clock((pick_victim + 1) % count, -SKEW_SECONDS)?;
                 // The next leader inherits timestamps that are ahead of its clock.
                 self.await_recovery().await?;
-                self.kill(&[victim], None)
+                self.kill(&[pick_victim], None)
             }
-            Fault::PauseOne | Fault::PauseLeader => self.nodes.signal(victim, Signal::STOP),
+            Fault::PauseOne | Fault::PauseLeader => self.nodes.signal(pick_victim, Signal::STOP),
             Fault::PauseMajority => majority
                 .iter()
                 .try_for_each(|node| self.nodes.signal(*node, Signal::STOP)),
-            Fault::FlipBits => self.corrupt(victim, Damage::Flip),
-            Fault::TruncateFile => self.corrupt(victim, Damage::Truncate),
-            Fault::DeleteFile => self.corrupt(victim, Damage::Delete),
-            Fault::PowerOne => self.lose_power(&[victim]),
+            Fault::FlipBits => self.corrupt(pick_victim, Damage::Flip),
+            Fault::TruncateFile => self.corrupt(pick_victim, Damage::Truncate),
+            Fault::DeleteFile => self.corrupt(pick_victim, Damage::Delete),
+            Fault::PowerOne => self.lose_power(&[pick_victim]),
             Fault::PowerAll => self.lose_power(&all),
             Fault::SlowLinks => {
                 // Limit the bandwidth so that the leader needs three seconds to send the 7.5 MB message to all its followers.
@@ -249,32 +251,36 @@ impl Nemesis {
                     .network
                     .as_mut()
                     .context("a network")?
-                    .limit(20 * (count - 1))?;
-                self.publish_bulk(victim, 1, 7_500_000).await
+                    .limit_bandwidth(20 * (count - 1))?;
+                self.publish_bulk(pick_victim, 1, 7_500_000).await
             }
             Fault::SmallDisks => {
-                self.kill(&[victim], None)?;
+                self.kill(&[pick_victim], None)?;
                 self.nodes
                     .disks
                     .iter()
-                    .try_for_each(|disk| disk.shrink(FREE_BYTES))?;
-                self.publish_bulk((victim + 1) % count, 3 * (FREE_BYTES >> 20), 1 << 20)
-                    .await
+                    .try_for_each(|disk| disk.shrink(SMALL_DISK_FREE_BYTES))?;
+                self.publish_bulk(
+                    (pick_victim + 1) % count,
+                    3 * (SMALL_DISK_FREE_BYTES >> 20),
+                    1 << 20,
+                )
+                .await
             }
-            _ => self.partition(fault, victim, &majority),
+            _ => self.partition(fault, pick_victim, &majority),
         }
     }
 
     /// Publishes large messages, which must be acknowledged while the fault lasts.
     async fn publish_bulk(&mut self, node: usize, count: u64, bytes: usize) -> Result<()> {
         let mut api = login(self.nodes.address(node)).await?;
-        self.bulk = Some(bulk::store(&mut api, BULK, count, bytes).await?);
+        self.last_bulk_message = Some(bulk::store(&mut api, BULK_STREAM, count, bytes).await?);
         Ok(())
     }
 
     /// Waits until every replica has the messages that the fault published.
     pub async fn await_bulk(&mut self) -> Result<()> {
-        let Some(last) = self.bulk.take() else {
+        let Some(last) = self.last_bulk_message.take() else {
             return Ok(());
         };
         self.await_full_replication().await?;
@@ -286,10 +292,10 @@ impl Nemesis {
 
     /// Picks the target node: the leader for leader faults (if one is known), a fixed node for file damage, and otherwise a
     /// random node.
-    async fn victim(&mut self, fault: Fault) -> usize {
+    async fn pick_victim(&mut self, fault: Fault) -> usize {
         let any = self.random.within(0..self.nodes.len() as u64) as usize;
         match fault {
-            _ if fault.targets_leader() => self.leader().await.unwrap_or(any),
+            _ if fault.targets_leader() => self.find_leader().await.unwrap_or(any),
             // Always the same node, so that undetected corruption never reaches a majority.
             _ if fault.is_damage() => self.damage_target,
             _ => any,
@@ -297,14 +303,14 @@ impl Nemesis {
     }
 
     /// Returns the leader of the append workload's stream.
-    pub async fn leader(&self) -> Result<usize> {
+    pub async fn find_leader(&self) -> Result<usize> {
         for node in 0..self.nodes.len() {
             let request = async {
                 let mut api = login(self.nodes.address(node)).await?;
                 let subject = format!("STREAM.INFO.{}", append::STREAM);
                 api.call_ok(&subject, &serde_json::Value::Null).await
             };
-            let Ok(info) = within(RESPONSE_TIMEOUT, request).await else {
+            let Ok(info) = with_timeout(RESPONSE_TIMEOUT, request).await else {
                 continue;
             };
             let name = info["cluster"]["leader"].as_str().unwrap_or_default();
@@ -318,16 +324,16 @@ impl Nemesis {
     fn kill(&mut self, numbers: &[usize], loss: Option<Loss>) -> Result<()> {
         let lost = self.nodes.kill(numbers, loss, &mut self.random)?;
         self.lost_bytes += lost.bytes;
-        self.lost_names += lost.names;
+        self.lost_dir_entries += lost.directory_changes;
         Ok(())
     }
 
-    fn corrupt(&mut self, victim: usize, damage: Damage) -> Result<()> {
-        if !self.nodes.down().contains(&victim) {
-            self.kill(&[victim], None)?;
+    fn corrupt(&mut self, pick_victim: usize, damage: Damage) -> Result<()> {
+        if !self.nodes.killed_nodes().contains(&pick_victim) {
+            self.kill(&[pick_victim], None)?;
         }
-        let description = self.nodes.corrupt(victim, damage, &mut self.random)?;
-        println!("            n{victim}: {description}");
+        let description = self.nodes.corrupt(pick_victim, damage, &mut self.random)?;
+        println!("            n{pick_victim}: {description}");
         Ok(())
     }
 
@@ -342,22 +348,22 @@ impl Nemesis {
 
     /// Starts the nodes that are down, and kills them again during or shortly after startup.
     async fn kill_during_startup(&mut self) -> Result<()> {
-        let down = self.nodes.down();
+        let down = self.nodes.killed_nodes();
         self.nodes.start_again(&down)?;
         sleep(Duration::from_millis(self.random.within(0..300))).await;
         self.kill(&down, None)
     }
 
-    fn partition(&mut self, fault: Fault, victim: usize, majority: &[usize]) -> Result<()> {
-        let peer = (victim + 1) % self.nodes.len();
+    fn partition(&mut self, fault: Fault, pick_victim: usize, majority: &[usize]) -> Result<()> {
+        let peer = (pick_victim + 1) % self.nodes.len();
         let is_cut = |from: usize, to: usize| match fault {
-            Fault::IsolateLeader | Fault::IsolateOne => from == victim || to == victim,
+            Fault::IsolateLeader | Fault::IsolateOne => from == pick_victim || to == pick_victim,
             Fault::Halves => majority.contains(&from) != majority.contains(&to),
-            Fault::DropToLeader => to == victim,
-            Fault::DropFromLeader => from == victim,
-            _ => (from, to) == (victim, peer),
+            Fault::DropToLeader => to == pick_victim,
+            Fault::DropFromLeader => from == pick_victim,
+            _ => (from, to) == (pick_victim, peer),
         };
-        let links = pairs(self.nodes.len()).filter(|(from, to)| is_cut(*from, *to));
+        let links = node_pairs(self.nodes.len()).filter(|(from, to)| is_cut(*from, *to));
         let network = self.nodes.network.as_mut().context("a network")?;
         for (from, to) in links {
             network.cut(from, to)?;
@@ -373,7 +379,7 @@ impl Nemesis {
                 if Instant::now() > deadline {
                     return Err(error.context(format!("n{node} does not work")));
                 }
-                self.world.pause().await;
+                self.world.sleep_before_retry().await;
             }
         }
         Ok(())
@@ -403,7 +409,7 @@ impl Nemesis {
     /// Waits until every group has all its replicas, and each replica has everything committed before this call.
     pub async fn await_full_replication(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        let committed = self.retry(deadline, || self.nodes.committed()).await?;
+        let committed = self.retry(deadline, || self.nodes.commit_indexes()).await?;
         self.retry(deadline, || self.nodes.check_full_replication(&committed))
             .await
     }
@@ -412,7 +418,7 @@ impl Nemesis {
     async fn retry<T>(&self, deadline: Instant, work: impl Fn() -> Result<T>) -> Result<T> {
         loop {
             match work() {
-                Err(_) if Instant::now() < deadline => self.world.pause().await,
+                Err(_) if Instant::now() < deadline => self.world.sleep_before_retry().await,
                 outcome => return outcome,
             }
         }
@@ -421,15 +427,15 @@ impl Nemesis {
     pub async fn probe(&self, node: usize) -> Result<()> {
         let stored = async {
             let mut api = login(self.nodes.address(node)).await?;
-            api.put(&format!("{PROBE}.{node}"), &[], "").await
+            api.put(&format!("{PROBE_STREAM}.{node}"), &[], "").await
         };
-        let response = within(RESPONSE_TIMEOUT, stored).await?;
+        let response = with_timeout(RESPONSE_TIMEOUT, stored).await?;
         ensure!(response["error"].is_null(), "{response}");
         Ok(())
     }
 }
 
 /// The stream that receives the publishes that probe a node's health.
-pub const PROBE: &str = "probe";
+pub const PROBE_STREAM: &str = "probe";
 /// The size-limited stream that stores the large messages published during the slow-link and small-disk faults.
-pub const BULK: &str = "bulk";
+pub const BULK_STREAM: &str = "bulk";

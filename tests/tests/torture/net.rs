@@ -19,7 +19,7 @@ const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";
 const NETNS_DIR: &str = "/run/netns";
 
 /// Number of networks that this process has created.
-static NETWORKS: AtomicU8 = AtomicU8::new(0);
+static NETWORKS_CREATED: AtomicU8 = AtomicU8::new(0);
 
 /// One network namespace per node. Dropping this removes them.
 pub struct Network {
@@ -28,7 +28,7 @@ pub struct Network {
     subnet: u8,
     count: usize,
     cut: BTreeSet<(usize, usize)>,
-    limited: Vec<usize>,
+    rate_limited_nodes: Vec<usize>,
 }
 
 impl Network {
@@ -38,14 +38,14 @@ impl Network {
             println!("without root there are no partitions");
             return None;
         }
-        let index = NETWORKS.fetch_add(1, Ordering::Relaxed);
+        let index = NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
         let mut network = Network {
             prefix: format!("ms{pid}{}", char::from(b'a' + index % 26)),
             subnet: (pid as u8).wrapping_mul(7).wrapping_add(index),
             count: 0,
             cut: BTreeSet::new(),
-            limited: Vec::new(),
+            rate_limited_nodes: Vec::new(),
         };
         match network.set_up(count) {
             Ok(()) => Some(network),
@@ -57,7 +57,7 @@ impl Network {
     }
 
     fn set_up(&mut self, count: usize) -> Result<()> {
-        remove_stale();
+        remove_stale_namespaces();
         let bridge = self.prefix.clone();
         ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("addr add {}/24 dev {bridge}", self.host()))?;
@@ -75,7 +75,7 @@ impl Network {
                 mac_address(node)
             ))?;
         }
-        for (from, to) in pairs(count) {
+        for (from, to) in node_pairs(count) {
             self.set_neighbour(from, to, &mac_address(to))?;
         }
         Ok(())
@@ -114,13 +114,13 @@ impl Network {
     }
 
     /// Limits the rate at which each node sends.
-    pub fn limit(&mut self, mbit: usize) -> Result<()> {
+    pub fn limit_bandwidth(&mut self, mbit: usize) -> Result<()> {
         for node in 0..self.count {
             self.tc(
                 node,
                 &format!("add dev eth0 root tbf rate {mbit}mbit burst 128kb latency 50ms"),
             )?;
-            self.limited.push(node);
+            self.rate_limited_nodes.push(node);
         }
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Network {
     /// Returns whether the bandwidth limit has delayed any packet.
     pub fn has_throttled(&self) -> Result<bool> {
         let statistics: Result<Vec<_>> = self
-            .limited
+            .rate_limited_nodes
             .iter()
             .map(|node| self.tc(*node, "show dev eth0"))
             .collect();
@@ -143,7 +143,7 @@ impl Network {
 
     /// Removes all rate limits and restores all links.
     pub fn heal(&mut self) -> Result<()> {
-        for node in std::mem::take(&mut self.limited) {
+        for node in std::mem::take(&mut self.rate_limited_nodes) {
             self.tc(node, "del dev eth0 root")?;
         }
         for (from, to) in std::mem::take(&mut self.cut) {
@@ -173,7 +173,7 @@ impl Drop for Network {
 }
 
 /// All ordered pairs of different nodes.
-pub fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
+pub fn node_pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count)
         .flat_map(move |from| (0..count).map(move |to| (from, to)))
         .filter(|(from, to)| from != to)
@@ -201,13 +201,13 @@ fn iproute(program: &str, arguments: &str) -> Result<String> {
 }
 
 /// Removes the namespaces and bridges left behind by killed test processes.
-fn remove_stale() {
+fn remove_stale_namespaces() {
     let Ok(namespaces) = std::fs::read_dir(NETNS_DIR) else {
         return;
     };
     let names = namespaces.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     for name in names {
-        if let Ok((pid, bridge)) = owner(&name)
+        if let Ok((pid, bridge)) = parse_namespace_name(&name)
             && !Path::new("/proc").join(pid).exists()
         {
             drop(ip(&format!("netns del {name}")));
@@ -217,7 +217,7 @@ fn remove_stale() {
 }
 
 /// Parses a namespace's name into the PID of its creator and the name of its bridge.
-fn owner(name: &str) -> Result<(&str, &str)> {
+fn parse_namespace_name(name: &str) -> Result<(&str, &str)> {
     let (bridge, _) = name.split_once('-').context("none of ours")?;
     let pid = bridge.strip_prefix("ms").context("none of ours")?;
     let pid = pid.trim_end_matches(|c: char| c.is_ascii_lowercase());

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
-use mainstem_tests::faultfs::{self, Loss, LossStats, Power};
+use mainstem_tests::faultfs::{self, Loss, LossStats, PowerFailureSimulator};
 use mainstem_tests::mount::Mount;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
@@ -45,7 +45,7 @@ const SKEW_FILE: &str = "clock-skew";
 
 /// Cluster size and disk setup.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
+pub struct ClusterOptions {
     pub count: usize,
     /// Enables simulated power failures: a preloaded library in each process writes an undo log. Otherwise each node gets a
     /// tmpfs that can shrink. The two exclude each other, because the undo log keeps deleted files.
@@ -63,7 +63,7 @@ pub struct Nodes {
 
 struct Node {
     server: Server,
-    power: Option<Power>,
+    power: Option<PowerFailureSimulator>,
     ports: BTreeMap<&'static str, SocketAddr>,
     is_up: bool,
     /// Log output from before the latest start.
@@ -71,12 +71,15 @@ struct Node {
 }
 
 impl Nodes {
-    pub fn start(options: Options) -> Result<Nodes> {
+    pub fn start(options: ClusterOptions) -> Result<Nodes> {
         Self::start_with(options, |_| Ok(String::new()))
     }
 
     /// Starts the nodes. `settings` returns extra configuration, given the address at which the nodes reach the test process.
-    pub fn start_with(options: Options, settings: impl FnOnce(Ipv4Addr) -> Result<String>) -> Result<Nodes> {
+    pub fn start_with(
+        options: ClusterOptions,
+        settings: impl FnOnce(Ipv4Addr) -> Result<String>,
+    ) -> Result<Nodes> {
         let network = Network::create(options.count);
         let settings = settings(network.as_ref().map_or(Ipv4Addr::LOCALHOST, Network::host))? + USERS;
         let address = |node: usize, (name, port)| match &network {
@@ -142,7 +145,7 @@ impl Nodes {
         self.nodes.iter().map(|node| node.ports[front]).collect()
     }
 
-    pub fn has_power(&self) -> bool {
+    pub fn simulates_power_failures(&self) -> bool {
         self.nodes.iter().all(|node| node.power.is_some())
     }
 
@@ -159,7 +162,7 @@ impl Nodes {
     pub fn enable_fake_fsync(&mut self) -> Result<()> {
         self.fake_fsync = true;
         let mut powers = self.nodes.iter().filter_map(|node| node.power.as_ref());
-        powers.try_for_each(Power::fake_syncs)
+        powers.try_for_each(PowerFailureSimulator::fake_syncs)
     }
 
     pub fn signal(&self, number: usize, signal: Signal) -> Result<()> {
@@ -171,7 +174,9 @@ impl Nodes {
         self.signal(number, Signal::TERM)?;
         let node = &mut self.nodes[number];
         node.server.await_exit()?;
-        node.power.iter().try_for_each(Power::reset_journal)?;
+        node.power
+            .iter()
+            .try_for_each(PowerFailureSimulator::reset_journal)?;
         self.start_again(&[number])?;
         self.await_ready(&[number])
     }
@@ -198,9 +203,11 @@ impl Nodes {
             let Some(power) = &node.power else { continue };
             match loss {
                 Some(loss) => {
-                    let lost = power.fail(loss, random).context("the power failure")?;
+                    let lost = power
+                        .simulate_failure(loss, random)
+                        .context("the power failure")?;
                     all.bytes += lost.bytes;
-                    all.names += lost.names;
+                    all.directory_changes += lost.directory_changes;
                 }
                 None => power.reset_journal()?,
             }
@@ -214,20 +221,20 @@ impl Nodes {
     }
 
     /// Returns each replicated group's commit index, by group number. Fails if a group has no leader.
-    pub fn committed(&self) -> Result<BTreeMap<String, u64>> {
+    pub fn commit_indexes(&self) -> Result<BTreeMap<String, u64>> {
         let groups = self.replicated_groups()?;
-        let committed = groups.iter().map(|group| {
+        let commit_indexes = groups.iter().map(|group| {
             group["leader"]
                 .as_str()
                 .with_context(|| format!("no leader: {group}"))?;
-            let committed = group["committed"].as_u64().context("committed")?;
-            Ok((group_number(group), committed))
+            let commit_indexes = group["committed"].as_u64().context("committed")?;
+            Ok((group_number(group), commit_indexes))
         });
-        committed.collect()
+        commit_indexes.collect()
     }
 
     /// Checks that every group has all its replicas, and that each has reached the group's index in `committed`.
-    pub fn check_full_replication(&self, committed: &BTreeMap<String, u64>) -> Result<()> {
+    pub fn check_full_replication(&self, commit_indexes: &BTreeMap<String, u64>) -> Result<()> {
         for group in &self.replicated_groups()? {
             let name = group["name"].as_str().unwrap_or_default();
             let count = match name.as_bytes() {
@@ -235,7 +242,7 @@ impl Nodes {
                 _ => self.len(),
             };
             // The group may have been created after `committed` was read.
-            let earlier = committed.get(&group_number(group)).copied().unwrap_or(0);
+            let earlier = commit_indexes.get(&group_number(group)).copied().unwrap_or(0);
             let now = group["committed"].as_u64().context("committed")?;
             let has_all = |replica: &Value| {
                 let lag = replica["lag"].as_u64();
@@ -249,7 +256,7 @@ impl Nodes {
     }
 
     /// Returns the IDs of the active nodes, by name.
-    pub fn ids(&self) -> Result<BTreeMap<String, String>> {
+    pub fn active_node_ids(&self) -> Result<BTreeMap<String, String>> {
         let status = self.status()?;
         let nodes = status["nodes"].as_array().context("nodes")?;
         let active = nodes.iter().filter(|node| node["state"] == "active");
@@ -309,7 +316,7 @@ impl Nodes {
     }
 
     /// Returns the nodes that were killed and not yet restarted.
-    pub fn down(&self) -> Vec<usize> {
+    pub fn killed_nodes(&self) -> Vec<usize> {
         (0..self.len())
             .filter(|number| !self.nodes[*number].is_up)
             .collect()
@@ -324,12 +331,12 @@ impl Nodes {
             disk.resize(DISK_MIB << 20)?;
         }
         (0..self.len()).try_for_each(|number| self.skew_clock(number, 0))?;
-        let down = self.down();
-        for number in (0..self.len()).filter(|number| !down.contains(number)) {
+        let killed_nodes = self.killed_nodes();
+        for number in (0..self.len()).filter(|number| !killed_nodes.contains(number)) {
             self.signal(number, Signal::CONT)?;
         }
-        self.start_again(&down)?;
-        self.await_ready(&down)
+        self.start_again(&killed_nodes)?;
+        self.await_ready(&killed_nodes)
     }
 
     /// Returns how often the node's current process has quarantined a damaged data directory.
@@ -350,15 +357,15 @@ impl Nodes {
 }
 
 /// Builds the command that runs a node in its network namespace, with the fault injection libraries preloaded.
-fn launch(netns: Option<&str>, options: Options) -> Result<(Launch, Option<Power>)> {
+fn launch(netns: Option<&str>, options: ClusterOptions) -> Result<(Launch, Option<PowerFailureSimulator>)> {
     let mut launch = Launch::program(Path::new("/usr/bin/env"), "Server is ready")?;
     if let Some(netns) = netns {
         launch = launch.args(["ip", "netns", "exec", netns, "env"]);
     }
     let mut power = None;
-    let mut preload = format!("LD_PRELOAD={}", faultfs::library("clock")?.display());
+    let mut preload = format!("LD_PRELOAD={}", faultfs::preload_library("clock")?.display());
     if options.with_power {
-        let failing = Power::new(&launch.dir().join("store"), launch.dir())?;
+        let failing = PowerFailureSimulator::new(&launch.dir().join("store"), launch.dir())?;
         // Set these variables after `ip`, so that its writes are not tracked.
         for (name, value) in failing.environment()? {
             match name {

@@ -15,14 +15,14 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 
-use crate::world::{Findings, RunState, Violation, within};
+use crate::run_state::{Findings, RunState, Violation, with_timeout};
 
 const EXPIRING_QUEUE: &str = "dying";
 const DEAD_LETTER_QUEUE: &str = "dead";
-const QUEUES: u64 = 3;
+const QUEUE_COUNT: u64 = 3;
 const LONG_LIVED_READER_QUEUE: usize = 2;
 /// Maximum number of unconfirmed messages per publisher.
-const WINDOW: u64 = 20;
+const MAX_UNCONFIRMED: u64 = 20;
 const PREFETCH: u16 = 50;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,7 +34,7 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// History of one queue, as observed by its clients.
 #[derive(Debug, Default)]
 pub struct QueueHistory {
-    pub last: u64,
+    pub last_sent: u64,
     pub confirmed: BTreeSet<u64>,
     pub seen: HashSet<u64>,
     /// Messages acknowledged in a transaction whose commit was confirmed.
@@ -44,7 +44,7 @@ pub struct QueueHistory {
 }
 
 #[derive(Clone)]
-pub struct Queues {
+pub struct AmqpWorkload {
     nodes: Arc<[SocketAddr]>,
     world: Arc<RunState>,
     histories: Arc<Vec<Mutex<QueueHistory>>>,
@@ -54,20 +54,20 @@ async fn connect(address: SocketAddr) -> Result<Client> {
     Client::login(TcpStream::connect(address).await?, Login::Plain("a", "a")).await
 }
 
-fn name(queue: usize) -> String {
+fn queue_name(queue: usize) -> String {
     format!("torture.{queue}")
 }
 
-impl Queues {
-    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<RunState>) -> Result<Queues> {
-        let queues = Queues {
+impl AmqpWorkload {
+    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<RunState>) -> Result<AmqpWorkload> {
+        let queues = AmqpWorkload {
             nodes,
             world: Arc::clone(world),
-            histories: Arc::new((0..QUEUES).map(|_| Mutex::default()).collect()),
+            histories: Arc::new((0..QUEUE_COUNT).map(|_| Mutex::default()).collect()),
         };
         let mut client = connect(queues.nodes[0]).await?;
         for queue in 0..queues.histories.len() {
-            client.declare(&name(queue)).await?;
+            client.declare(&queue_name(queue)).await?;
         }
         client.declare(DEAD_LETTER_QUEUE).await?;
         let arguments = [
@@ -76,8 +76,8 @@ impl Queues {
             ("x-dead-letter-routing-key", DEAD_LETTER_QUEUE),
         ];
         client.declare_with(EXPIRING_QUEUE, &arguments).await?;
-        client.bind(EXPIRING_QUEUE, &name(0)).await?;
-        client.bind(&name(0), &name(0)).await?;
+        client.bind(EXPIRING_QUEUE, &queue_name(0)).await?;
+        client.bind(&queue_name(0), &queue_name(0)).await?;
         Ok(queues)
     }
 
@@ -106,7 +106,7 @@ impl Queues {
                 false => self.read(queue, address, &mut random, &mut responses).await,
             };
             if ended.is_err() {
-                self.world.pause().await;
+                self.world.sleep_before_retry().await;
             }
         }
         responses
@@ -120,24 +120,27 @@ impl Queues {
         random: &mut Random,
         responses: &mut u64,
     ) -> Result<()> {
-        let mut client = within(RESPONSE_TIMEOUT, connect(address)).await?;
-        within(RESPONSE_TIMEOUT, client.confirm()).await?;
-        let (first, count) = (self.history(queue).last + 1, random.within(20..400));
+        let mut client = with_timeout(RESPONSE_TIMEOUT, connect(address)).await?;
+        with_timeout(RESPONSE_TIMEOUT, client.enable_confirms()).await?;
+        let (first, confirmed_count) = (self.history(queue).last_sent + 1, random.within(20..400));
         // Delivery tags that await a confirm.
         let mut unconfirmed: BTreeSet<u64> = BTreeSet::new();
         let mut sent = 0;
-        while sent < count && !self.world.is_over() || !unconfirmed.is_empty() {
-            while sent < count && (unconfirmed.len() as u64) < WINDOW && !self.world.is_over() {
+        while sent < confirmed_count && !self.world.is_over() || !unconfirmed.is_empty() {
+            while sent < confirmed_count
+                && (unconfirmed.len() as u64) < MAX_UNCONFIRMED
+                && !self.world.is_over()
+            {
                 let number = first + sent;
-                self.history(queue).last = number;
+                self.history(queue).last_sent = number;
                 let exchange = if queue == 0 { "amq.direct" } else { "" };
                 client
-                    .publish_to_exchange(exchange, &name(queue), &number.to_string())
+                    .publish_to_exchange(exchange, &queue_name(queue), &number.to_string())
                     .await?;
                 sent += 1;
                 unconfirmed.insert(sent);
             }
-            match within(RESPONSE_TIMEOUT, client.next()).await? {
+            match with_timeout(RESPONSE_TIMEOUT, client.next()).await? {
                 Event::Confirm {
                     tag,
                     multiple,
@@ -149,7 +152,7 @@ impl Queues {
                         unconfirmed.remove(&tag);
                         if is_stored {
                             self.history(queue).confirmed.insert(first + tag - 1);
-                            self.world.acknowledged();
+                            self.world.record_ack();
                             *responses += 1;
                         }
                     }
@@ -168,7 +171,7 @@ impl Queues {
         random: &mut Random,
         responses: &mut u64,
     ) -> Result<()> {
-        let mut reader = within(RESPONSE_TIMEOUT, self.reader(queue, address)).await?;
+        let mut open_reader = with_timeout(RESPONSE_TIMEOUT, self.open_reader(queue, address)).await?;
         // One reader keeps its connection as long as possible, so that it receives any late deliveries from a former leader.
         let rounds = if queue == LONG_LIVED_READER_QUEUE {
             u64::MAX
@@ -180,16 +183,16 @@ impl Queues {
                 break;
             }
             *responses += self
-                .receive_and_commit(&mut reader, random.within(1..PREFETCH.into()))
+                .receive_and_commit(&mut open_reader, random.within(1..PREFETCH.into()))
                 .await?;
         }
         Ok(())
     }
 
-    async fn reader(&self, queue: usize, address: SocketAddr) -> Result<Reader> {
+    async fn open_reader(&self, queue: usize, address: SocketAddr) -> Result<Reader> {
         let mut client = connect(address).await?;
         client.begin().await?;
-        client.consume(&name(queue), PREFETCH).await?;
+        client.consume(&queue_name(queue), PREFETCH).await?;
         self.history(queue).first_deliveries.push(Vec::new());
         Ok(Reader {
             queue,
@@ -200,32 +203,34 @@ impl Queues {
     }
 
     /// Receives up to `max` messages and acknowledges them in one transaction. Returns their count.
-    async fn receive_and_commit(&self, reader: &mut Reader, max: u64) -> Result<u64> {
-        while (reader.unacked.len() as u64) < max && !reader.client.is_silent(IDLE_TIMEOUT).await? {
-            self.record_delivery(reader).await?;
+    async fn receive_and_commit(&self, open_reader: &mut Reader, max: u64) -> Result<u64> {
+        while (open_reader.unacked.len() as u64) < max && !open_reader.client.is_silent(IDLE_TIMEOUT).await? {
+            self.record_delivery(open_reader).await?;
         }
-        if reader.unacked.is_empty() {
+        if open_reader.unacked.is_empty() {
             return Ok(0);
         }
-        reader.client.ack(reader.last_tag, true).await?;
-        within(RESPONSE_TIMEOUT, reader.client.commit()).await?;
-        let acked = std::mem::take(&mut reader.unacked);
+        open_reader.client.ack(open_reader.last_tag, true).await?;
+        with_timeout(RESPONSE_TIMEOUT, open_reader.client.commit()).await?;
+        let acked = std::mem::take(&mut open_reader.unacked);
         // Deliveries that arrived before Commit-Ok may predate the commit, so record them first.
-        for _ in 0..reader.client.buffered_events() {
-            self.record_delivery(reader).await?;
+        for _ in 0..open_reader.client.buffered_events() {
+            self.record_delivery(open_reader).await?;
         }
-        self.history(reader.queue).acked.extend(&acked);
+        self.history(open_reader.queue).acked.extend(&acked);
         Ok(acked.len() as u64)
     }
 
-    async fn record_delivery(&self, reader: &mut Reader) -> Result<()> {
-        let delivery = reader.client.delivery().await?;
+    async fn record_delivery(&self, open_reader: &mut Reader) -> Result<()> {
+        let delivery = open_reader.client.next_delivery().await?;
         let received = (&*delivery.body, delivery.redelivered);
-        let number =
-            self.history(reader.queue)
-                .record_delivery(reader.queue, received, &self.world.findings)?;
-        reader.unacked.push(number);
-        reader.last_tag = delivery.tag;
+        let number = self.history(open_reader.queue).record_delivery(
+            open_reader.queue,
+            received,
+            &self.world.findings,
+        )?;
+        open_reader.unacked.push(number);
+        open_reader.last_tag = delivery.tag;
         Ok(())
     }
 
@@ -233,12 +238,12 @@ impl Queues {
     pub async fn check(&self) {
         for queue in 0..self.histories.len() {
             let deadline = Instant::now() + DRAIN_TIMEOUT;
-            while let Err(error) = within(DRAIN_TIMEOUT, self.drain(queue)).await {
+            while let Err(error) = with_timeout(DRAIN_TIMEOUT, self.drain(queue)).await {
                 if Instant::now() > deadline {
                     let description = format!("queue {queue} does not come to an end: {error:#}");
                     return self.world.findings.add(Violation::Stuck, description);
                 }
-                self.world.pause().await;
+                self.world.sleep_before_retry().await;
             }
             self.history(queue).check(queue, &self.world.findings);
         }
@@ -257,7 +262,7 @@ impl Queues {
         let mut client = connect(self.nodes[0]).await?;
         client.consume(DEAD_LETTER_QUEUE, 1000).await?;
         while !missing.is_empty() {
-            let letter = within(RESPONSE_TIMEOUT, client.delivery()).await?;
+            let letter = with_timeout(RESPONSE_TIMEOUT, client.next_delivery()).await?;
             missing.remove(&letter.body.parse()?);
             client.ack(letter.tag, false).await?;
         }
@@ -265,12 +270,12 @@ impl Queues {
     }
 
     async fn drain(&self, queue: usize) -> Result<()> {
-        let mut reader = self.reader(queue, self.nodes[0]).await?;
+        let mut open_reader = self.open_reader(queue, self.nodes[0]).await?;
         loop {
-            let taken = self.receive_and_commit(&mut reader, PREFETCH.into()).await?;
+            let taken = self.receive_and_commit(&mut open_reader, PREFETCH.into()).await?;
             if taken == 0
-                && reader.client.declare(&name(queue)).await? == 0
-                && reader.client.buffered_events() == 0
+                && open_reader.client.declare(&queue_name(queue)).await? == 0
+                && open_reader.client.buffered_events() == 0
             {
                 return Ok(());
             }
@@ -278,7 +283,7 @@ impl Queues {
     }
 
     /// Returns the number of confirmed messages.
-    pub fn count(&self) -> u64 {
+    pub fn confirmed_count(&self) -> u64 {
         let all = 0..self.histories.len();
         all.map(|queue| self.history(queue).confirmed.len() as u64).sum()
     }
@@ -302,9 +307,11 @@ impl QueueHistory {
     ) -> Result<u64> {
         // A non-numeric body becomes 0, which is reported as never sent.
         let number = body.parse().unwrap_or(0);
-        findings.check((1..=self.last).contains(&number), Violation::Invented, || {
-            format!("queue {queue}: {body:?}")
-        });
+        findings.check(
+            (1..=self.last_sent).contains(&number),
+            Violation::Invented,
+            || format!("queue {queue}: {body:?}"),
+        );
         findings.check(!self.acked.contains(&number), Violation::Twice, || {
             format!("queue {queue}: {number} came again after its commit was answered")
         });
@@ -345,7 +352,7 @@ mod tests {
     #[test]
     fn loss_and_reordering_are_found() {
         let history = |seen: &[u64], first: &[u64]| QueueHistory {
-            last: 4,
+            last_sent: 4,
             confirmed: [1, 2, 4].into(),
             seen: seen.iter().copied().collect(),
             first_deliveries: vec![first.to_vec()],

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::queues::{DRAIN_TIMEOUT, QueueHistory, RESPONSE_TIMEOUT};
-use crate::world::{RunState, Violation};
+use crate::run_state::{RunState, Violation};
 
 const QUEUE: &str = "/queue/receipts";
 /// Number that identifies this queue in violation reports, which it shares with the AMQP workload's numbered queues. It is
@@ -25,7 +25,7 @@ const MESSAGES_PER_TRANSACTION: u64 = 3;
 const TRANSACTIONS_PER_CONNECTION: u64 = 30;
 const INTERVAL: Duration = Duration::from_millis(30);
 
-pub struct Receipts {
+pub struct StompWorkload {
     shared: Arc<Shared>,
     clients: [JoinHandle<()>; 2],
 }
@@ -37,7 +37,7 @@ struct Shared {
     runtime: Handle,
 }
 
-impl Receipts {
+impl StompWorkload {
     pub fn begin(nodes: Vec<SocketAddr>, world: &Arc<RunState>) -> Result<Self> {
         let shared = Arc::new(Shared {
             nodes,
@@ -62,7 +62,10 @@ impl Receipts {
                 .map_err(|_| anyhow!("a client of STOMP has failed"))?;
         }
         let (shared, deadline) = (&self.shared, Instant::now() + DRAIN_TIMEOUT);
-        shared.cycle_nodes(|| shared.has_all() || Instant::now() > deadline, Shared::read);
+        shared.cycle_nodes(
+            || shared.has_received_all() || Instant::now() > deadline,
+            Shared::read,
+        );
         let (receipt_history, findings) = (shared.receipt_history(), &shared.world.findings);
         receipt_history.check(QUEUE_NUMBER, findings);
         findings.check(!receipt_history.acked.is_empty(), Violation::Stuck, || {
@@ -77,7 +80,7 @@ impl Shared {
         self.receipt_history.lock()
     }
 
-    fn has_all(&self) -> bool {
+    fn has_received_all(&self) -> bool {
         let receipt_history = self.receipt_history();
         self.world.is_over()
             && receipt_history
@@ -109,8 +112,8 @@ impl Shared {
             client.send("BEGIN", &[TRANSACTION], "")?;
             client.send("SEND", &headers, "aborted")?;
             client.send("ABORT", &[TRANSACTION], "")?;
-            let first = self.receipt_history().last + 1;
-            self.receipt_history().last += MESSAGES_PER_TRANSACTION;
+            let first = self.receipt_history().last_sent + 1;
+            self.receipt_history().last_sent += MESSAGES_PER_TRANSACTION;
             client.send("BEGIN", &[TRANSACTION], "")?;
             (first..first + MESSAGES_PER_TRANSACTION)
                 .try_for_each(|number| client.send("SEND", &headers, &number.to_string()))?;
@@ -127,7 +130,7 @@ impl Shared {
         client.subscribe("q", QUEUE, "client-individual", &[("prefetch-count", "20")])?;
         self.receipt_history().first_deliveries.push(Vec::new());
         let mut unacked = Vec::new();
-        for _ in (0..TRANSACTIONS_PER_CONNECTION).take_while(|_| !self.has_all()) {
+        for _ in (0..TRANSACTIONS_PER_CONNECTION).take_while(|_| !self.has_received_all()) {
             if unacked.is_empty() {
                 unacked.push(self.receive(client)?);
             }

@@ -8,25 +8,25 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::nemesis::{FAULTS, Fault, FaultStats};
+use crate::run_state::{ALL_VIOLATIONS, Findings};
 use crate::timeline::Timeline;
-use crate::world::{ALL_VIOLATIONS, Findings};
 
 /// A run's injected faults, acknowledged operations and findings.
 pub struct Report {
     pub seed: u64,
     pub nodes: usize,
-    pub time: Duration,
+    pub duration: Duration,
     pub fault_stats: BTreeMap<Fault, FaultStats>,
     pub lost_bytes: u64,
-    pub lost_names: u64,
+    pub lost_dir_entries: u64,
     pub published: u64,
     pub refused: u64,
-    pub updates: u64,
+    pub key_updates: u64,
     pub mqtt_messages: u64,
     pub amqp_messages: u64,
-    pub receipts: u64,
+    pub stomp_messages: u64,
     pub transactions: u64,
-    pub crossings: u64,
+    pub cross_protocol_messages: u64,
     pub acks: u64,
     pub redelivered: u64,
     pub findings: Findings,
@@ -70,7 +70,7 @@ impl fmt::Display for Report {
             "{} nodes, seed {}, {} s",
             self.nodes,
             self.seed,
-            self.time.as_secs()
+            self.duration.as_secs()
         )?;
         writeln!(
             f,
@@ -82,21 +82,21 @@ impl fmt::Display for Report {
                 writeln!(
                     f,
                     "{name:<34}{:>8}{:>18}{:>14}",
-                    stats.times, stats.gap_ms, stats.recovery_ms
+                    stats.times, stats.max_ack_gap_ms, stats.max_recovery_ms
                 )?;
             }
         }
         let rows = [
             ("unsynced bytes taken away", self.lost_bytes),
-            ("unsynced names taken away", self.lost_names),
+            ("unsynced names taken away", self.lost_dir_entries),
             ("publishes acknowledged", self.published),
             ("publishes refused", self.refused),
-            ("key updates acknowledged", self.updates),
+            ("key updates acknowledged", self.key_updates),
             ("MQTT messages acknowledged", self.mqtt_messages),
             ("AMQP messages confirmed", self.amqp_messages),
-            ("STOMP messages with a receipt", self.receipts),
+            ("STOMP messages with a receipt", self.stomp_messages),
             ("Kafka transactions committed", self.transactions),
-            ("crossing messages acknowledged", self.crossings),
+            ("crossing messages acknowledged", self.cross_protocol_messages),
             ("deliveries' acks confirmed", self.acks),
             ("messages delivered again", self.redelivered),
         ];

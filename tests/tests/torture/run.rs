@@ -10,21 +10,21 @@ use serde_json::json;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
-use crate::append::{Kind, Producer};
-use crate::batches::Batches;
+use crate::append::{Producer, ProducerKind};
+use crate::batches::BatchWorkload;
 use crate::bucket::Bucket;
 use crate::consumer::ConsumerWorkload;
-use crate::crossings::Crossings;
+use crate::crossings::CrossProtocolWorkload;
 use crate::final_check::check_streams;
-use crate::nemesis::{BULK, Fault, Nemesis, PROBE};
-use crate::nodes::{Nodes, Options};
-use crate::queues::Queues;
-use crate::receipts::Receipts;
+use crate::nemesis::{BULK_STREAM, Fault, Nemesis, PROBE_STREAM};
+use crate::nodes::{ClusterOptions, Nodes};
+use crate::queues::AmqpWorkload;
+use crate::receipts::StompWorkload;
 use crate::report::Report;
-use crate::sessions::Sessions;
+use crate::run_state::{RunState, Violation, login, with_timeout};
+use crate::sessions::MqttWorkload;
 use crate::timeline::Timeline;
-use crate::transactions::Transactions;
-use crate::world::{RunState, Violation, login, within};
+use crate::transactions::KafkaWorkload;
 
 /// Timeout for the clients to finish. Each response has its own timeout, but a client may wait for many.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,23 +34,23 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub static RUN_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunPlan {
     pub seed: u64,
-    pub time: Duration,
-    pub options: Options,
+    pub duration: Duration,
+    pub options: ClusterOptions,
     /// Once the streams exist, disks report fsyncs as successful without syncing.
     pub fake_fsync: bool,
     pub faults: Vec<Fault>,
 }
 
 /// Executes `plan` and returns the report. Saves the nodes' logs on failure.
-pub async fn run(plan: &Plan) -> Result<Report> {
+pub async fn run(plan: &RunPlan) -> Result<Report> {
     let run_lock = RUN_LOCK.lock().await;
     let world = RunState::new();
     let mut random = Random::new(plan.seed);
     let nodes = Nodes::start(plan.options)?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
-    let result = torture(plan, &world, &mut nemesis, &mut random, run_lock).await;
+    let result = run_workloads_with_faults(plan, &world, &mut nemesis, &mut random, run_lock).await;
     let mut logs = None;
     let has_findings = world.findings.count() > 0 && !plan.fake_fsync;
     if result.is_err() || has_findings {
@@ -63,45 +63,45 @@ pub async fn run(plan: &Plan) -> Result<Report> {
     result.with_context(|| format!("seed {}, logs in {logs:?}", plan.seed))
 }
 
-async fn torture(
-    plan: &Plan,
+async fn run_workloads_with_faults(
+    plan: &RunPlan,
     world: &Arc<RunState>,
     nemesis: &mut Nemesis,
     random: &mut Random,
     run_lock: MutexGuard<'_, ()>,
 ) -> Result<Report> {
-    prepare(&nemesis.nodes).await.context("no cluster")?;
+    create_streams(&nemesis.nodes).await.context("no cluster")?;
     if plan.fake_fsync {
         nemesis.nodes.enable_fake_fsync()?;
     }
     let addresses = |front| nemesis.nodes.addresses(front);
-    let sessions = Sessions::begin(
+    let sessions = MqttWorkload::begin(
         addresses("mqtt").into(),
         world,
         plan.faults.contains(&Fault::SmallDisks),
     )
     .await
     .context("no sessions of MQTT")?;
-    let queues = Queues::begin(addresses("amqp").into(), world)
+    let queues = AmqpWorkload::begin(addresses("amqp").into(), world)
         .await
         .context("no queues of AMQP")?;
     // With fake fsyncs, these workloads would wait minutes for lost data.
     let real_fsync = !plan.fake_fsync;
     let transactions = real_fsync
-        .then(|| Transactions::begin(&addresses("kafka")))
+        .then(|| KafkaWorkload::begin(&addresses("kafka")))
         .transpose()?;
     let receipts = real_fsync
-        .then(|| Receipts::begin(addresses("stomp"), world))
+        .then(|| StompWorkload::begin(addresses("stomp"), world))
         .transpose()?;
     let crossings = real_fsync
-        .then(|| Crossings::begin(&nemesis.nodes, world))
+        .then(|| CrossProtocolWorkload::begin(&nemesis.nodes, world))
         .transpose()?;
-    let batches = real_fsync.then(|| Batches::begin(&nemesis.nodes, world));
+    let batches = real_fsync.then(|| BatchWorkload::begin(&nemesis.nodes, world));
     let mut clients = Clients::start(nemesis, world, random);
-    clients.join(sessions.clients(random));
-    clients.join(queues.clients(random));
+    clients.spawn_all(sessions.clients(random));
+    clients.spawn_all(queues.clients(random));
     let begun = Instant::now();
-    while begun.elapsed() < plan.time && !world.findings.at_limit() && !world.is_stuck() {
+    while begun.elapsed() < plan.duration && !world.findings.at_limit() && !world.is_stuck() {
         nemesis.inject_next().await?;
         if let Some(crossings) = &crossings {
             crossings.check_progress().await;
@@ -111,34 +111,47 @@ async fn torture(
     let end_ms = world.now_ms();
     // With fake fsyncs, release the lock early, so that waiting for lost data does not block other runs.
     let _run_lock = real_fsync.then_some(run_lock);
-    let producers = clients.end(world).await?;
+    let producers = clients.await_finish(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
-    let checked = check_streams(nemesis, &producers, &clients.bucket, &clients.work, world).await;
+    let checked = check_streams(
+        nemesis,
+        &producers,
+        &clients.bucket,
+        &clients.consumer_workload,
+        world,
+    )
+    .await;
     checked.context("what is left can not be read")?;
     if let Some(batches) = batches {
         batches.check(nemesis, &world.findings).await?;
     }
     sessions.check().await;
     queues.check().await;
-    let (crossings, timeline_rows) = crossings.map(Crossings::finish).transpose()?.unwrap_or_default();
+    let (crossings, timeline_rows) = crossings
+        .map(CrossProtocolWorkload::finish)
+        .transpose()?
+        .unwrap_or_default();
     let updates = clients.bucket.history().acknowledged;
-    let (acks, redelivered) = clients.work.counts();
+    let (acks, redelivered) = clients.consumer_workload.counts();
     Ok(Report {
         seed: plan.seed,
         nodes: nemesis.nodes.len(),
-        time: begun.elapsed(),
+        duration: begun.elapsed(),
         fault_stats: nemesis.fault_stats.clone(),
         lost_bytes: nemesis.lost_bytes,
-        lost_names: nemesis.lost_names,
-        published: producers.iter().flat_map(Producer::acknowledged).count() as u64,
+        lost_dir_entries: nemesis.lost_dir_entries,
+        published: producers
+            .iter()
+            .flat_map(Producer::acknowledged_sequences)
+            .count() as u64,
         refused: producers.iter().map(|producer| producer.refused).sum(),
-        updates,
-        mqtt_messages: sessions.count(),
-        amqp_messages: queues.count(),
-        receipts: receipts.map_or(Ok(0), Receipts::check)?,
+        key_updates: updates,
+        mqtt_messages: sessions.acknowledged_count(),
+        amqp_messages: queues.confirmed_count(),
+        stomp_messages: receipts.map_or(Ok(0), StompWorkload::check)?,
         transactions,
-        crossings,
+        cross_protocol_messages: crossings,
         acks,
         redelivered,
         findings: world.findings.clone(),
@@ -151,21 +164,22 @@ async fn torture(
 }
 
 /// Creates the run's streams, retrying until the cluster is ready.
-pub async fn prepare(nodes: &Nodes) -> Result<()> {
+pub async fn create_streams(nodes: &Nodes) -> Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     let replicas = nodes.len().min(5);
     loop {
         let created = async {
             let mut api = login(nodes.address(0)).await?;
-            api.stream(PROBE, json!({"num_replicas": replicas})).await?;
-            api.stream(BULK, bulk::config(replicas, 4)).await?;
-            Producer::create(&mut api, replicas).await?;
+            api.stream(PROBE_STREAM, json!({"num_replicas": replicas}))
+                .await?;
+            api.stream(BULK_STREAM, bulk::config(replicas, 4)).await?;
+            Producer::create_stream(&mut api, replicas).await?;
             Bucket::create(&mut api, replicas).await?;
-            Batches::create(&mut api, replicas).await?;
+            BatchWorkload::create(&mut api, replicas).await?;
             crate::sources::create(&mut api, replicas).await?;
             ConsumerWorkload::create(&mut api, replicas).await
         };
-        match within(START_TIMEOUT, created).await {
+        match with_timeout(START_TIMEOUT, created).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -178,7 +192,7 @@ struct Clients {
     /// Tasks of all clients except the producers. Each yields its client's name and number of responses.
     others: JoinSet<(String, u64)>,
     bucket: Bucket,
-    work: ConsumerWorkload,
+    consumer_workload: ConsumerWorkload,
 }
 
 impl Clients {
@@ -187,12 +201,16 @@ impl Clients {
             producers: JoinSet::new(),
             others: JoinSet::new(),
             bucket: Bucket::new(world),
-            work: ConsumerWorkload::new(world),
+            consumer_workload: ConsumerWorkload::new(world),
         };
         let nodes = 0..nemesis.nodes.len();
         let addresses: Arc<[_]> = nodes.map(|node| nemesis.nodes.address(node)).collect();
         for (node, address) in addresses.iter().copied().enumerate() {
-            for (id, kind) in (0..).zip([Kind::Windowed, Kind::Retrying, Kind::Pulse]) {
+            for (id, kind) in (0..).zip([
+                ProducerKind::Windowed,
+                ProducerKind::Retrying,
+                ProducerKind::Pulse,
+            ]) {
                 let producer = Producer::new(3 * node as u64 + id, kind);
                 let (nodes, world) = (Arc::clone(&addresses), Arc::clone(world));
                 clients
@@ -206,22 +224,25 @@ impl Clients {
                 let kv_client = kv_client.run(name.clone(), address, random.split());
                 others.spawn(async move { (format!("the bucket's {name}"), kv_client.await) });
             }
-            let consumer = clients.work.clone().run(address, random.split());
+            let consumer = clients.consumer_workload.clone().run(address, random.split());
             others.spawn(async move { (format!("the consumer at n{node}"), consumer.await) });
-            let publisher = clients.work.clone().run_publisher(address, random.split());
+            let publisher = clients
+                .consumer_workload
+                .clone()
+                .run_publisher(address, random.split());
             others.spawn(async move { (format!("the publisher at n{node}"), publisher.await) });
         }
         clients
     }
 
-    fn join(&mut self, clients: Vec<(String, impl Future<Output = u64> + Send + 'static)>) {
+    fn spawn_all(&mut self, clients: Vec<(String, impl Future<Output = u64> + Send + 'static)>) {
         for (name, client) in clients {
             self.others.spawn(async move { (name, client.await) });
         }
     }
 
     /// Waits for all clients to finish, and returns the producers.
-    async fn end(&mut self, world: &RunState) -> Result<Vec<Producer>> {
+    async fn await_finish(&mut self, world: &RunState) -> Result<Vec<Producer>> {
         let all = async {
             let (mut producers, mut others) = (Vec::new(), Vec::new());
             while let Some(producer) = self.producers.join_next().await {
@@ -232,13 +253,15 @@ impl Clients {
             }
             Ok((producers, others))
         };
-        let (producers, mut response_counts) = within(FINISH_TIMEOUT, all)
+        let (producers, mut response_counts) = with_timeout(FINISH_TIMEOUT, all)
             .await
             .context("a client does not end")?;
         // Skip the `Pulse` producers: with their short response timeout, they may get no response at all on a slow machine.
-        let waiting = producers.iter().filter(|producer| producer.kind != Kind::Pulse);
+        let waiting = producers
+            .iter()
+            .filter(|producer| producer.kind != ProducerKind::Pulse);
         response_counts.extend(waiting.map(|producer| {
-            let count = producer.acknowledged().count() as u64;
+            let count = producer.acknowledged_sequences().count() as u64;
             (format!("producer {}", producer.id), count)
         }));
         // A client that never got a response has checked nothing.

@@ -12,35 +12,35 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Wire;
 use tokio::time::timeout;
 
-use crate::append::{Kind, Producer};
-use crate::nemesis::{FREE_BYTES, Fault, Nemesis};
-use crate::nodes::{Nodes, Options};
-use crate::run::{Plan, prepare, run};
-use crate::signs::{Observer, Signs};
-use crate::world::{RunState, Violation, within};
+use crate::append::{Producer, ProducerKind};
+use crate::nemesis::{Fault, Nemesis, SMALL_DISK_FREE_BYTES};
+use crate::nodes::{ClusterOptions, Nodes};
+use crate::run::{RunPlan, create_streams, run};
+use crate::run_state::{RunState, Violation, with_timeout};
+use crate::symptoms::{Observer, Symptoms};
 
 /// Timeout for a probe publish.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a paused node is checked for silence.
-const SILENCE: Duration = Duration::from_millis(50);
+const SILENCE_CHECK_DURATION: Duration = Duration::from_millis(50);
 /// Timeout for a fault's symptoms to appear, and for the remaining nodes to recover.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts per fault. Some depend on timing: leadership must not change meanwhile, or some data must still be unsynced.
 const MAX_ATTEMPTS: usize = 10;
 /// Number of file corruptions per attempt. One is not enough, because the node does not need every file.
-const CORRUPTIONS: usize = 8;
+const CORRUPTIONS_PER_ATTEMPT: usize = 8;
 
 /// Returns the number of nodes through which a publish is acknowledged.
-async fn count_working(nemesis: &Nemesis) -> usize {
-    let probe = async |node| within(PROBE_TIMEOUT, nemesis.probe(node)).await.is_ok();
+async fn count_working_nodes(nemesis: &Nemesis) -> usize {
+    let probe = async |node| with_timeout(PROBE_TIMEOUT, nemesis.probe(node)).await.is_ok();
     let works = future::join_all((0..nemesis.nodes.len()).map(probe)).await;
     works.into_iter().filter(|works| *works).count()
 }
 
-async fn await_working(nemesis: &Nemesis, count: usize) -> Result<()> {
+async fn await_working_nodes(nemesis: &Nemesis, count: usize) -> Result<()> {
     let deadline = Instant::now() + EFFECT_TIMEOUT;
     loop {
-        let working = count_working(nemesis).await;
+        let working = count_working_nodes(nemesis).await;
         if working == count {
             return Ok(());
         }
@@ -52,11 +52,11 @@ async fn await_working(nemesis: &Nemesis, count: usize) -> Result<()> {
 }
 
 /// Waits until the symptoms of `fault` appear, and returns the affected node.
-async fn await_signs(nemesis: &Nemesis, observer: &Observer, fault: Fault) -> Result<usize> {
+async fn await_symptoms(nemesis: &Nemesis, observer: &Observer, fault: Fault) -> Result<usize> {
     let deadline = Instant::now() + EFFECT_TIMEOUT;
     loop {
         let signs = observer.observe(&nemesis.nodes)?;
-        let affected = (0..nemesis.nodes.len()).find(|node| Signs::expected(fault, *node) == signs);
+        let affected = (0..nemesis.nodes.len()).find(|node| Symptoms::expected(fault, *node) == signs);
         if let Some(victim) = affected {
             return Ok(victim);
         }
@@ -68,9 +68,12 @@ async fn await_signs(nemesis: &Nemesis, observer: &Observer, fault: Fault) -> Re
 /// Injects `fault`, verifies its effect, and heals the cluster.
 async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) -> Result<()> {
     nemesis.await_recovery().await?;
-    let (leader, lost_before) = (nemesis.leader().await?, nemesis.lost_bytes + nemesis.lost_names);
+    let (leader, lost_before) = (
+        nemesis.find_leader().await?,
+        nemesis.lost_bytes + nemesis.lost_dir_entries,
+    );
     let pids = [0, 1, 2].map(|node| nemesis.nodes.pid(node));
-    let ids = nemesis.nodes.ids()?;
+    let ids = nemesis.nodes.active_node_ids()?;
     nemesis.inject(fault).await?;
     if fault == Fault::RollingRestart {
         ensure!(
@@ -85,25 +88,25 @@ async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) 
         nemesis.nodes.heal()?;
         return nemesis.await_bulk().await;
     }
-    let victim = await_signs(nemesis, observer, fault).await?;
+    let victim = await_symptoms(nemesis, observer, fault).await?;
     ensure!(
         !fault.targets_leader() || victim == leader,
         "n{leader} led, and n{victim} is struck"
     );
     ensure!(
-        !fault.needs_power() || nemesis.lost_bytes + nemesis.lost_names > lost_before,
+        !fault.needs_power() || nemesis.lost_bytes + nemesis.lost_dir_entries > lost_before,
         "all was synced"
     );
-    let signs = Signs::expected(fault, victim);
-    match signs.gone.len() + signs.still.len() {
+    let signs = Symptoms::expected(fault, victim);
+    match signs.dead.len() + signs.paused.len() {
         // A node that cannot reach one of its peers may or may not keep working.
         _ if fault == Fault::OneWay => {}
-        0 | 1 => await_working(nemesis, 2).await?,
-        _ => await_working(nemesis, 0).await?,
+        0 | 1 => await_working_nodes(nemesis, 2).await?,
+        _ => await_working_nodes(nemesis, 0).await?,
     }
     if fault == Fault::ClockSkew {
-        let earlier = clock(&nemesis.nodes, (victim + 2) % 3).await?;
-        let later = clock(&nemesis.nodes, (victim + 1) % 3).await?;
+        let earlier = read_node_clock(&nemesis.nodes, (victim + 2) % 3).await?;
+        let later = read_node_clock(&nemesis.nodes, (victim + 1) % 3).await?;
         ensure!(later < earlier, "{later} is not behind {earlier}");
     }
     if fault.is_damage() {
@@ -111,7 +114,10 @@ async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) 
     }
     if fault == Fault::SmallDisks {
         for disk in &nemesis.nodes.disks {
-            ensure!(disk.free()? < 2 * FREE_BYTES, "the disk is not small");
+            ensure!(
+                disk.free_bytes()? < 2 * SMALL_DISK_FREE_BYTES,
+                "the disk is not small"
+            );
         }
     }
     verify_pause_and_resume(nemesis, &signs).await?;
@@ -119,7 +125,7 @@ async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) 
 }
 
 /// Returns a node's wall clock in RFC 3339 format, which sorts by time.
-async fn clock(nodes: &Nodes, node: usize) -> Result<String> {
+async fn read_node_clock(nodes: &Nodes, node: usize) -> Result<String> {
     let mut api = Api::login_at(nodes.address(node), r#""user":"sys","pass":"secret""#).await?;
     let filter = format!(r#"{{"server_name":"n{node}"}}"#);
     let varz = api.put("$SYS.REQ.SERVER.PING.VARZ", &[], filter).await?;
@@ -127,11 +133,11 @@ async fn clock(nodes: &Nodes, node: usize) -> Result<String> {
 }
 
 /// Checks that paused nodes do not respond, then heals the cluster and checks that they resume.
-async fn verify_pause_and_resume(nemesis: &mut Nemesis, signs: &Signs) -> Result<()> {
+async fn verify_pause_and_resume(nemesis: &mut Nemesis, signs: &Symptoms) -> Result<()> {
     let mut silent = Vec::new();
-    for node in &signs.still {
+    for node in &signs.paused {
         let mut wire = Wire::open(nemesis.nodes.address(*node)).await?;
-        let response = timeout(SILENCE, wire.info()).await;
+        let response = timeout(SILENCE_CHECK_DURATION, wire.info()).await;
         ensure!(response.is_err(), "n{node} stands still, and says {response:?}");
         silent.push(wire);
     }
@@ -149,14 +155,14 @@ async fn verify_damage_detected(
     victim: usize,
     ids: &BTreeMap<String, String>,
 ) -> Result<()> {
-    for _ in 1..CORRUPTIONS {
+    for _ in 1..CORRUPTIONS_PER_ATTEMPT {
         nemesis.inject(fault).await?;
     }
     nemesis.nodes.heal()?;
     nemesis.nodes.await_log(victim, "quarantined as")?;
     let name = format!("n{victim}");
     until("the node is part of the cluster as another one", async || {
-        let now = nemesis.nodes.ids()?;
+        let now = nemesis.nodes.active_node_ids()?;
         Ok((now.contains_key(&name) && now.get(&name) != ids.get(&name)).then_some(()))
     })
     .await?;
@@ -166,7 +172,7 @@ async fn verify_damage_detected(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_fault_has_its_intended_effect() -> Result<()> {
-    verify_faults(&crate::faults(), true).await
+    verify_faults(&crate::selected_faults(), true).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,12 +182,12 @@ async fn the_small_disks_fault_limits_free_space() -> Result<()> {
 }
 
 async fn verify_faults(faults: &[Fault], with_power: bool) -> Result<()> {
-    let nodes = Nodes::start(Options { count: 3, with_power })?;
-    prepare(&nodes).await?;
+    let nodes = Nodes::start(ClusterOptions { count: 3, with_power })?;
+    create_streams(&nodes).await?;
     let (world, observer) = (RunState::new(), Observer::open(&nodes)?);
     // Keep a producer running, so that there is unsynced data to lose.
     let (addresses, mut random) = ((0..3).map(|node| nodes.address(node)).collect(), Random::new(1));
-    let producer = Producer::new(0, Kind::Retrying).run(0, addresses, world.clone(), random.split());
+    let producer = Producer::new(0, ProducerKind::Retrying).run(0, addresses, world.clone(), random.split());
     let producer = tokio::spawn(producer);
     let mut nemesis = Nemesis::new(nodes, faults, random, &world);
     for fault in nemesis.faults.clone() {
@@ -204,10 +210,10 @@ async fn verify_faults(faults: &[Fault], with_power: bool) -> Result<()> {
 /// With disks that ignore fsync, a cluster-wide power loss drops acknowledged data, and the checkers must report it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_loss_from_ignored_fsyncs_is_detected() -> Result<()> {
-    let plan = Plan {
+    let plan = RunPlan {
         seed: 1,
-        time: Duration::from_secs(8),
-        options: Options {
+        duration: Duration::from_secs(8),
+        options: ClusterOptions {
             count: 3,
             with_power: true,
         },

@@ -13,20 +13,20 @@ use mainstem_tests::mqtt::{Login, Packet, Publish, Version, Wire};
 use mainstem_tests::random::Random;
 use parking_lot::Mutex;
 
-use crate::world::{Findings, RunState, Violation, within};
+use crate::run_state::{Findings, RunState, Violation, with_timeout};
 
 /// Number of publishers for each of QoS 1 and QoS 2.
-const PUBLISHERS: u64 = 2;
+const PUBLISHERS_PER_QOS: u64 = 2;
 const SUBSCRIBERS: u64 = 2;
 /// IDs of the sessions that are members of the shared subscription.
-const MEMBERS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
+const SHARED_MEMBER_IDS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
 /// Number of messages that a publisher sends before it waits for their acknowledgements.
-const WINDOW: u64 = 4;
+const PIPELINE_DEPTH: u64 = 4;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for draining the sessions.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-const END: &str = "end";
+const END_MARKER: &str = "end";
 /// After this many messages, a publisher sets a retained value and reads it back through a random node.
 const RETAIN_EVERY: u64 = 20;
 
@@ -46,7 +46,7 @@ struct SessionHistory {
 }
 
 #[derive(Clone)]
-pub struct Sessions {
+pub struct MqttWorkload {
     nodes: Arc<[SocketAddr]>,
     world: Arc<RunState>,
     /// Whether the broker may refuse messages. This disables pipelining, because a resent message would follow the ones
@@ -57,23 +57,23 @@ pub struct Sessions {
     histories: Arc<Mutex<BTreeMap<u64, SessionHistory>>>,
 }
 
-impl Sessions {
+impl MqttWorkload {
     /// Creates the sessions and their subscriptions, so that they receive everything published afterwards.
     pub async fn begin(
         nodes: Arc<[SocketAddr]>,
         world: &Arc<RunState>,
         may_refuse: bool,
-    ) -> Result<Sessions> {
-        let sessions = Sessions {
+    ) -> Result<MqttWorkload> {
+        let sessions = MqttWorkload {
             nodes,
             world: Arc::clone(world),
             may_refuse,
             sent: Arc::default(),
             histories: Arc::default(),
         };
-        for id in 0..MEMBERS.end {
+        for id in 0..SHARED_MEMBER_IDS.end {
             let mut wire = login("s", id).connect(sessions.nodes[0]).await?;
-            let filter = if MEMBERS.contains(&id) {
+            let filter = if SHARED_MEMBER_IDS.contains(&id) {
                 "$share/g/t/#"
             } else {
                 "t/#"
@@ -87,11 +87,11 @@ impl Sessions {
     /// Returns each client's name and future. A future runs until the run ends, and yields the client's number of responses.
     pub fn clients(&self, random: &mut Random) -> Vec<(String, impl Future<Output = u64> + Send + use<>)> {
         let mut clients = Vec::new();
-        for id in 0..2 * PUBLISHERS {
+        for id in 0..2 * PUBLISHERS_PER_QOS {
             let name = format!("the MQTT publisher {id}");
             clients.push((name, self.clone().run(true, id, random.split())));
         }
-        for id in 0..MEMBERS.end {
+        for id in 0..SHARED_MEMBER_IDS.end {
             let name = format!("the MQTT session {id}");
             clients.push((name, self.clone().run(false, id, random.split())));
         }
@@ -115,7 +115,7 @@ impl Sessions {
                 false => self.receive(id, address, &mut random, &mut responses).await,
             };
             if ended.is_err() {
-                self.world.pause().await;
+                self.world.sleep_before_retry().await;
             }
         }
         responses
@@ -128,8 +128,8 @@ impl Sessions {
         random: &mut Random,
         responses: &mut u64,
     ) -> Result<()> {
-        let mut wire = within(RESPONSE_TIMEOUT, login("p", publisher.id).connect(address)).await?;
-        let is_known = wire.session_present || publisher.number == 0;
+        let mut wire = with_timeout(RESPONSE_TIMEOUT, login("p", publisher.id).connect(address)).await?;
+        let is_known = wire.session_present || publisher.last_acknowledged == 0;
         self.world.findings.check(is_known, Violation::Lost, || {
             format!("the session of publisher {}", publisher.id)
         });
@@ -137,22 +137,27 @@ impl Sessions {
             if self.world.is_over() {
                 return Ok(());
             }
-            within(RESPONSE_TIMEOUT, publisher.step(&mut wire)).await?;
-            self.sent.lock().insert(publisher.id, publisher.number);
-            self.world.acknowledged();
+            with_timeout(RESPONSE_TIMEOUT, publisher.publish_window(&mut wire)).await?;
+            self.sent.lock().insert(publisher.id, publisher.last_acknowledged);
+            self.world.record_ack();
             *responses += 1;
-            if publisher.number.is_multiple_of(RETAIN_EVERY) {
-                self.retain(publisher, &mut wire, random).await?;
+            if publisher.last_acknowledged.is_multiple_of(RETAIN_EVERY) {
+                self.check_retained_value(publisher, &mut wire, random).await?;
             }
         }
         Ok(())
     }
 
     /// Publishes a retained value, and checks that after the PUBACK a new subscriber on any node sees it or a newer one.
-    async fn retain(&self, publisher: &Publisher, wire: &mut Wire, random: &mut Random) -> Result<()> {
-        let (topic, number) = (format!("r/{}", publisher.id), publisher.number);
+    async fn check_retained_value(
+        &self,
+        publisher: &Publisher,
+        wire: &mut Wire,
+        random: &mut Random,
+    ) -> Result<()> {
+        let (topic, number) = (format!("r/{}", publisher.id), publisher.last_acknowledged);
         let message = Publish::new(&topic, number.to_string()).qos(1).retained();
-        let code = within(RESPONSE_TIMEOUT, wire.publish(&message)).await?;
+        let code = with_timeout(RESPONSE_TIMEOUT, wire.publish(&message)).await?;
         ensure!(code < 0x80, "refused with {code:#x}");
         let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
         let seen = async {
@@ -161,7 +166,7 @@ impl Sessions {
             // The retained message arrives before PINGRESP or not at all.
             reader.round_trip().await
         };
-        let Ok(seen) = within(RESPONSE_TIMEOUT, seen).await else {
+        let Ok(seen) = with_timeout(RESPONSE_TIMEOUT, seen).await else {
             return Ok(());
         };
         let value = seen
@@ -182,7 +187,7 @@ impl Sessions {
         random: &mut Random,
         responses: &mut u64,
     ) -> Result<()> {
-        let mut wire = within(RESPONSE_TIMEOUT, login("s", id).connect(address)).await?;
+        let mut wire = with_timeout(RESPONSE_TIMEOUT, login("s", id).connect(address)).await?;
         self.world
             .findings
             .check(wire.session_present, Violation::Lost, || {
@@ -193,7 +198,7 @@ impl Sessions {
             if self.world.is_over() {
                 break;
             }
-            let packet = within(RESPONSE_TIMEOUT, wire.packet()).await?;
+            let packet = with_timeout(RESPONSE_TIMEOUT, wire.packet()).await?;
             *responses += 1;
             // Occasionally disconnect without sending the acknowledgement.
             let skip_ack = random.within(0..50) == 0;
@@ -236,7 +241,7 @@ impl Sessions {
     }
 
     fn record_delivery(&self, id: u64, message: &Publish) {
-        if message.payload_text() == END {
+        if message.payload_text() == END_MARKER {
             return self.with_history(id, |got| got.has_ended = true);
         }
         let publisher_id = message
@@ -259,37 +264,52 @@ impl Sessions {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         for id in 0..SUBSCRIBERS {
             while !self.with_history(id, |got| got.has_ended) {
-                let drained = within(DRAIN_TIMEOUT, self.drain(id)).await;
+                let drained = with_timeout(DRAIN_TIMEOUT, self.drain(id)).await;
                 if Instant::now() > deadline {
                     let description = format!("the session {id} does not come to an end: {drained:?}");
                     return self.world.findings.add(Violation::Stuck, description);
                 }
             }
         }
-        let _ = within(DRAIN_TIMEOUT, async {
+        let _ = with_timeout(DRAIN_TIMEOUT, async {
             tokio::select! {
-                () = self.drain_member(MEMBERS.start) => Ok(()),
-                () = self.drain_member(MEMBERS.start + 1) => Ok(()),
+                () = self.drain_member(SHARED_MEMBER_IDS.start) => Ok(()),
+                () = self.drain_member(SHARED_MEMBER_IDS.start + 1) => Ok(()),
             }
         })
         .await;
-        let shared = self.shared();
+        let shared_deliveries = self.shared_deliveries();
         let (sent, got) = (self.sent.lock(), self.histories.lock());
         for (id, got) in got.range(..SUBSCRIBERS) {
             check(&sent, &got.numbers, *id, &self.world.findings);
         }
-        check(&sent, &shared, MEMBERS.start, &self.world.findings);
+        check(
+            &sent,
+            &shared_deliveries,
+            SHARED_MEMBER_IDS.start,
+            &self.world.findings,
+        );
     }
 
     /// Returns the message numbers that all members of the shared subscription received, by publisher. They are sorted, because
     /// a shared subscription has no order.
-    fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
-        let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for (publisher_id, numbers) in self.histories.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
-            shared.entry(*publisher_id).or_default().extend(numbers);
+    fn shared_deliveries(&self) -> BTreeMap<u64, Vec<u64>> {
+        let mut shared_deliveries: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        for (publisher_id, numbers) in self
+            .histories
+            .lock()
+            .range(SHARED_MEMBER_IDS)
+            .flat_map(|(_, got)| &got.numbers)
+        {
+            shared_deliveries
+                .entry(*publisher_id)
+                .or_default()
+                .extend(numbers);
         }
-        shared.values_mut().for_each(|numbers| numbers.sort_unstable());
-        shared
+        shared_deliveries
+            .values_mut()
+            .for_each(|numbers| numbers.sort_unstable());
+        shared_deliveries
     }
 
     /// Receives as member `id` of the shared subscription, until all members together have every acknowledged message.
@@ -303,13 +323,13 @@ impl Sessions {
         };
         let mut receiving = std::pin::pin!(async {
             while receive().await.is_err() {
-                self.world.pause().await;
+                self.world.sleep_before_retry().await;
             }
         });
         loop {
-            let shared = self.shared();
+            let shared_deliveries = self.shared_deliveries();
             let has = |publisher_id: &u64, number: u64| {
-                shared
+                shared_deliveries
                     .get(publisher_id)
                     .is_some_and(|numbers| numbers.binary_search(&number).is_ok())
             };
@@ -328,7 +348,9 @@ impl Sessions {
     async fn drain(&self, id: u64) -> Result<()> {
         let mut wire = login("s", id).connect(self.nodes[0]).await?;
         let mut publisher = Login::v5("end").connect(self.nodes[0]).await?;
-        publisher.publish(&Publish::new("t/end", END).qos(1)).await?;
+        publisher
+            .publish(&Publish::new("t/end", END_MARKER).qos(1))
+            .await?;
         while !self.with_history(id, |got| got.has_ended) {
             let packet = wire.packet().await?;
             self.handle(id, &mut wire, packet, false).await?;
@@ -337,7 +359,7 @@ impl Sessions {
     }
 
     /// Returns the number of acknowledged messages.
-    pub fn count(&self) -> u64 {
+    pub fn acknowledged_count(&self) -> u64 {
         self.sent.lock().values().sum()
     }
 }
@@ -354,11 +376,11 @@ pub struct Publisher {
     qos: u8,
     window: u64,
     /// The last acknowledged number.
-    pub number: u64,
+    pub last_acknowledged: u64,
     /// Whether an earlier connection already sent the current window.
     is_sent: bool,
     /// Number of messages in the window that got their PUBACK or PUBREC.
-    received: u64,
+    acked_in_window: u64,
 }
 
 impl Publisher {
@@ -368,44 +390,47 @@ impl Publisher {
             topic: format!("{prefix}t/{id}"),
             id,
             qos: 1 + (id % 2) as u8,
-            window: WINDOW,
+            window: PIPELINE_DEPTH,
             ..Self::default()
         }
     }
 
-    pub async fn step(&mut self, wire: &mut Wire) -> Result<()> {
-        let packet_id = |number: u64| (number % 60_000) as u16 + 1;
-        let (first, last) = (self.number + 1, self.number + self.window);
+    pub async fn publish_window(&mut self, wire: &mut Wire) -> Result<()> {
+        let packet_id = |last_acknowledged: u64| (last_acknowledged % 60_000) as u16 + 1;
+        let (first, last) = (self.last_acknowledged + 1, self.last_acknowledged + self.window);
         let (unacked, dup) = (
-            first + self.received..=last,
+            first + self.acked_in_window..=last,
             std::mem::replace(&mut self.is_sent, true),
         );
-        for number in unacked.clone() {
+        for last_acknowledged in unacked.clone() {
             let message = Publish {
-                packet_id: packet_id(number),
+                packet_id: packet_id(last_acknowledged),
                 dup,
-                ..Publish::new(&self.topic, number.to_string()).qos(self.qos)
+                ..Publish::new(&self.topic, last_acknowledged.to_string()).qos(self.qos)
             };
             wire.send(message.encode(Version::V5)).await?;
             // Sleep briefly, so that the pipelined messages end up in several Raft log entries.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        for number in unacked {
+        for last_acknowledged in unacked {
             let code = wire
-                .expect_ack(if self.qos == 2 { PUBREC } else { PUBACK }, packet_id(number))
+                .expect_ack(
+                    if self.qos == 2 { PUBREC } else { PUBACK },
+                    packet_id(last_acknowledged),
+                )
                 .await?;
             ensure!(code < 0x80, "refused with {code:#x}");
-            self.received += 1;
+            self.acked_in_window += 1;
         }
         if self.qos == 2 {
-            for number in first..=last {
-                wire.ack(PUBREL, packet_id(number)).await?;
-                wire.expect_ack(PUBCOMP, packet_id(number))
+            for last_acknowledged in first..=last {
+                wire.ack(PUBREL, packet_id(last_acknowledged)).await?;
+                wire.expect_ack(PUBCOMP, packet_id(last_acknowledged))
                     .await
                     .context("PUBCOMP")?;
             }
         }
-        (self.number, self.is_sent, self.received) = (last, false, 0);
+        (self.last_acknowledged, self.is_sent, self.acked_in_window) = (last, false, 0);
         Ok(())
     }
 }

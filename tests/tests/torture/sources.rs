@@ -9,22 +9,22 @@ use serde_json::json;
 
 use crate::consumer::{self, Job};
 use crate::nodes::Nodes;
-use crate::world::{Findings, Violation, login, within};
+use crate::run_state::{Findings, Violation, login, with_timeout};
 
-const MIRROR: &str = "jobs-mirror";
-const QUEUE: &str = "jobs-queue";
-const SOURCED: &str = "jobs-sourced";
-pub const COPIES: [&str; 2] = [MIRROR, SOURCED];
+const MIRROR_STREAM: &str = "jobs-mirror";
+const WORK_QUEUE_STREAM: &str = "jobs-queue";
+const SOURCED_STREAM: &str = "jobs-sourced";
+pub const COPY_STREAMS: [&str; 2] = [MIRROR_STREAM, SOURCED_STREAM];
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
     for (name, mut config) in [
-        (MIRROR, json!({"mirror": {"name": consumer::STREAM}})),
+        (MIRROR_STREAM, json!({"mirror": {"name": consumer::STREAM}})),
         (
-            QUEUE,
+            WORK_QUEUE_STREAM,
             json!({"sources": [{"name": consumer::STREAM}], "retention": "workqueue"}),
         ),
-        (SOURCED, json!({"sources": [{"name": QUEUE}]})),
+        (SOURCED_STREAM, json!({"sources": [{"name": WORK_QUEUE_STREAM}]})),
     ] {
         // Skip streams that an earlier attempt created. Creating the mirror again would conflict in `mirror_direct`, which it
         // inherits once the origin exists.
@@ -42,7 +42,7 @@ pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
 pub async fn await_copy(nodes: &Nodes, copy: &str, last: u64) {
     let begun = Instant::now();
     while begun.elapsed() < CATCH_UP_TIMEOUT {
-        let state = within(CATCH_UP_TIMEOUT, async {
+        let state = with_timeout(CATCH_UP_TIMEOUT, async {
             login(nodes.address(0)).await?.state(copy).await
         })
         .await;

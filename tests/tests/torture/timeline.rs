@@ -9,12 +9,12 @@ const LABEL_WIDTH: u64 = 230;
 const PLOT_WIDTH: u64 = 1200;
 const ROW_HEIGHT: usize = 18;
 /// Intervals without events that are longer than this are drawn as gaps in a client's row.
-const GAP_MS: u64 = 500;
+const MIN_GAP_MS: u64 = 500;
 
-const FAULT: &str = "#444";
-const RECOVERY: &str = "#e69f00";
-const ACTIVE: &str = "#56b4e9";
-const LOST: &str = "#d00";
+const FAULT_COLOR: &str = "#444";
+const RECOVERY_COLOR: &str = "#e69f00";
+const ACTIVE_COLOR: &str = "#56b4e9";
+const LOST_COLOR: &str = "#d00";
 
 #[derive(Clone, Copy)]
 pub struct FaultEvent {
@@ -42,7 +42,7 @@ impl Timeline {
         LABEL_WIDTH + ms.min(self.end_ms) * PLOT_WIDTH / self.end_ms.max(1)
     }
 
-    fn bar(
+    fn write_bar(
         &self,
         f: &mut Formatter<'_>,
         row: usize,
@@ -59,7 +59,7 @@ impl Timeline {
     }
 }
 
-fn label(f: &mut Formatter<'_>, x: u64, row: usize, color: &str, text: &str) -> fmt::Result {
+fn write_label(f: &mut Formatter<'_>, x: u64, row: usize, color: &str, text: &str) -> fmt::Result {
     writeln!(
         f,
         r#"<text x="{x}" y="{}" fill="{color}">{text}</text>"#,
@@ -68,10 +68,10 @@ fn label(f: &mut Formatter<'_>, x: u64, row: usize, color: &str, text: &str) -> 
 }
 
 /// Merges events into periods of activity.
-fn periods(events_ms: &[u64]) -> Vec<(u64, u64)> {
+fn activity_periods(events_ms: &[u64]) -> Vec<(u64, u64)> {
     let mut sorted = events_ms.to_vec();
     sorted.sort_unstable();
-    let runs = sorted.chunk_by(|earlier, later| later - earlier <= GAP_MS);
+    let runs = sorted.chunk_by(|earlier, later| later - earlier <= MIN_GAP_MS);
     runs.map(|run| (run[0], run[run.len() - 1])).collect()
 }
 
@@ -90,13 +90,13 @@ impl fmt::Display for Timeline {
         )?;
         writeln!(f, r#"<rect width="100%" height="100%" fill="white"/>"#)?;
         let legend = [
-            (FAULT, "fault"),
-            (RECOVERY, "recovery"),
-            (ACTIVE, "messages"),
-            (LOST, "acknowledged and lost"),
+            (FAULT_COLOR, "fault"),
+            (RECOVERY_COLOR, "recovery"),
+            (ACTIVE_COLOR, "messages"),
+            (LOST_COLOR, "acknowledged and lost"),
         ];
         for (column, (color, name)) in (0..).zip(legend) {
-            label(f, LABEL_WIDTH + 100 * column, 0, color, &format!("■ {name}"))?;
+            write_label(f, LABEL_WIDTH + 100 * column, 0, color, &format!("■ {name}"))?;
         }
         let tick_ms = (self.end_ms / 15).max(1).next_multiple_of(10_000);
         for ms in (0..=self.end_ms).step_by(tick_ms as usize) {
@@ -105,21 +105,21 @@ impl fmt::Display for Timeline {
                 r#"<path d="M{} {ROW_HEIGHT}V{height}" stroke="lightgray"/>"#,
                 self.x(ms)
             )?;
-            label(f, self.x(ms) + 3, 1, "black", &format!("{} s", ms / 1000))?;
+            write_label(f, self.x(ms) + 3, 1, "black", &format!("{} s", ms / 1000))?;
         }
         for (row, fault) in (2..).zip(faults) {
-            label(f, 5, row, "black", fault.name())?;
+            write_label(f, 5, row, "black", fault.name())?;
             for event in self.fault_events.iter().filter(|event| event.fault == fault) {
-                self.bar(f, row, (event.healed_ms, event.recovered_ms), RECOVERY)?;
-                self.bar(f, row, (event.begun_ms, event.healed_ms), FAULT)?;
+                self.write_bar(f, row, (event.healed_ms, event.recovered_ms), RECOVERY_COLOR)?;
+                self.write_bar(f, row, (event.begun_ms, event.healed_ms), FAULT_COLOR)?;
             }
         }
         for (row, client) in (first_client_row..).zip(&self.client_rows) {
-            label(f, 5, row, "black", &client.name)?;
-            for (events_ms, color) in [(&client.events_ms, ACTIVE), (&client.lost_ms, LOST)] {
-                periods(events_ms)
+            write_label(f, 5, row, "black", &client.name)?;
+            for (events_ms, color) in [(&client.events_ms, ACTIVE_COLOR), (&client.lost_ms, LOST_COLOR)] {
+                activity_periods(events_ms)
                     .into_iter()
-                    .try_for_each(|period| self.bar(f, row, period, color))?;
+                    .try_for_each(|period| self.write_bar(f, row, period, color))?;
             }
         }
         writeln!(f, "</svg>")
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn gaps_split_periods() {
-        assert_eq!(periods(&[2000, 100, 0, 600]), [(0, 600), (2000, 2000)]);
-        assert_eq!(periods(&[]), []);
+        assert_eq!(activity_periods(&[2000, 100, 0, 600]), [(0, 600), (2000, 2000)]);
+        assert_eq!(activity_periods(&[]), []);
     }
 }

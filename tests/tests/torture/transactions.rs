@@ -9,23 +9,23 @@ use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mainstem_tests::clients::Client;
-use mainstem_tests::kafka::bootstrap;
+use mainstem_tests::kafka::bootstrap_servers;
 
-use crate::world::{Findings, Violation};
+use crate::run_state::{Findings, Violation};
 
 /// The partition of the idempotent producer. Transactions write to the lower partitions.
 const IDEMPOTENT_PARTITION: u64 = 3;
 
-pub struct Transactions {
+pub struct KafkaWorkload {
     client: Child,
     client_output: JoinHandle<std::io::Result<String>>,
 }
 
-impl Transactions {
+impl KafkaWorkload {
     pub fn begin(nodes: &[SocketAddr]) -> Result<Self> {
         let mut command = Client::Python.program("kafka_load")?;
         let mut client = command
-            .arg(bootstrap(nodes))
+            .arg(bootstrap_servers(nodes))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -60,20 +60,20 @@ impl Transactions {
 }
 
 /// Record numbers by partition and offset.
-type Log = BTreeMap<(u64, u64), u64>;
+type RecordsByPosition = BTreeMap<(u64, u64), u64>;
 
 #[derive(Default)]
 struct History {
-    stored: Log,
+    stored: RecordsByPosition,
     /// Partition and number of each record that was stored at an offset unknown to the client.
     stored_without_offset: BTreeSet<(u64, u64)>,
-    read: Log,
-    final_log: Log,
+    read: RecordsByPosition,
+    final_log: RecordsByPosition,
     /// The writer of each transaction whose commit was attempted. `committed` has those whose commit was confirmed.
     commits: BTreeMap<u64, u64>,
     committed: BTreeSet<u64>,
     /// The lower bound on each writer's group offset. `offsets` has all offsets that the broker reported.
-    floors: BTreeMap<u64, u64>,
+    min_offsets: BTreeMap<u64, u64>,
     offsets: BTreeSet<u64>,
 }
 
@@ -110,7 +110,7 @@ impl History {
             ("placed", &[partition, number]) => _ = self.stored_without_offset.insert((partition, number)),
             ("commits", &[writer, number]) => drop(self.commits.insert(number, writer)),
             ("committed" | "offset", &[writer, number]) => {
-                let before = self.floors.insert(writer, number).unwrap_or(0);
+                let before = self.min_offsets.insert(writer, number).unwrap_or(0);
                 findings.check(number >= before, Violation::Backwards, || {
                     format!("Kafka: {line} after {before}")
                 });

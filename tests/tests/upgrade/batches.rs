@@ -26,7 +26,7 @@ fn varint(value: usize) -> Vec<u8> {
 }
 
 /// Encodes `count` Kafka records, each with a value of 1 MiB.
-fn records(count: usize) -> Vec<u8> {
+fn encode_records(count: usize) -> Vec<u8> {
     let record = |number| {
         let body = [vec![0, 0], varint(number), vec![1], varint(MIB), vec![0; MIB + 1]].concat();
         [varint(body.len()), body].concat()
@@ -34,7 +34,7 @@ fn records(count: usize) -> Vec<u8> {
     (0..count).map(record).collect::<Vec<_>>().concat()
 }
 
-fn gzipped(count: usize, records: &[u8]) -> Result<Vec<u8>> {
+fn gzip_batch(count: usize, records: &[u8]) -> Result<Vec<u8>> {
     let mut header = batch((-1, 0), &[]);
     header[22] = 1;
     header[23..27].copy_from_slice(&(count as u32 - 1).to_be_bytes());
@@ -67,10 +67,10 @@ async fn readers_skip_malformed_batches() -> Result<()> {
     let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
     let batches = [
         batch((-1, 0), &["first"]),
-        gzipped(1, b"??")?,
-        gzipped(1, &varint(100 * MIB))?,
-        gzipped(1, &varint(1_000 * MIB))?,
-        gzipped(66, &[records(65), b"??".to_vec()].concat())?,
+        gzip_batch(1, b"??")?,
+        gzip_batch(1, &varint(100 * MIB))?,
+        gzip_batch(1, &varint(1_000 * MIB))?,
+        gzip_batch(66, &[encode_records(65), b"??".to_vec()].concat())?,
         batch((-1, 0), &["last"]),
     ];
     for topic in TOPICS {

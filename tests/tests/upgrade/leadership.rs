@@ -34,7 +34,7 @@ pub async fn transfer_metadata(cluster: &Cluster, node: usize) -> Result<()> {
     let client = options.connect(url).await?;
     let placement = json!({"placement": {"preferred": name}}).to_string();
     until(&format!("{name} leads the names"), async || {
-        let jsz = mainstem_tests::watch::json(cluster.node(node), "/jsz")?;
+        let jsz = mainstem_tests::watch::get_json(cluster.node(node), "/jsz")?;
         if jsz["meta_cluster"]["leader"] == name {
             return Ok(Some(()));
         }
@@ -47,7 +47,7 @@ pub async fn transfer_metadata(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 /// Waits until all replicas of a stream have caught up.
-pub async fn until_current(cluster: &Cluster, stream: &str) -> Result<()> {
+pub async fn await_replicas_current(cluster: &Cluster, stream: &str) -> Result<()> {
     until(&format!("all replicas of {stream} are current"), async || {
         let mut api = Api::open(cluster.node(0)).await?;
         let info = api

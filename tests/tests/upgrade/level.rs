@@ -6,7 +6,7 @@ use mainstem_tests::kafka::{kcat, start_cluster_binary};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 
-use crate::STEPS;
+use crate::UPGRADE_STEPS;
 
 #[tokio::test]
 #[ignore = "needs the last binary of level 1: make upgrade FROM=ba538af"]
@@ -24,7 +24,7 @@ async fn topics_survive_a_rolling_upgrade_to_format_2() -> Result<()> {
         anyhow::Ok(())
     };
     let is_logged = |nodes: &[Server], needle| nodes.iter().any(|node| node.log().contains(needle));
-    for (node, is_upgrade) in STEPS {
+    for (node, is_upgrade) in UPGRADE_STEPS {
         produce_and_verify(&nodes[node], "enable.idempotence=true")?;
         assert!(!is_logged(&nodes, "format version 2 is now in use"));
         nodes[node].set_program(if is_upgrade { &new } else { &previous });

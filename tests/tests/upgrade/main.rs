@@ -3,6 +3,7 @@
 //! upgrade`.
 
 mod batches;
+mod durable_consumer;
 mod format_6;
 mod leadership;
 mod level;
@@ -10,7 +11,6 @@ mod persistent;
 mod queues;
 mod routing;
 mod transient;
-mod worker;
 
 use anyhow::Result;
 use mainstem_tests::cluster::Cluster;
@@ -18,9 +18,9 @@ use mainstem_tests::load::{Load, until_healthy};
 use mainstem_tests::{binaries, operator, watch};
 use serde_json::{Value, json};
 
+use durable_consumer::ConsumerClient;
 use persistent::PersistentStreams;
 use transient::TransientStreams;
-use worker::Worker;
 
 /// Name, storage and replica count of the streams that are published to continuously.
 const LOADED_STREAMS: [(&str, &str, u64); 3] =
@@ -28,7 +28,7 @@ const LOADED_STREAMS: [(&str, &str, u64); 3] =
 const PUBLISHERS: usize = 2;
 
 /// The node restarted at each step, and whether it gets the new binary (`true`) or the old one.
-const STEPS: [(usize, bool); 5] = [(0, true), (1, true), (0, false), (0, true), (2, true)];
+const UPGRADE_STEPS: [(usize, bool); 5] = [(0, true), (1, true), (0, false), (0, true), (2, true)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an older binary: make upgrade"]
@@ -42,7 +42,7 @@ async fn a_rolling_upgrade_loses_nothing() -> Result<()> {
         }
         let mut workloads = Workloads::begin(&cluster).await?;
         workloads.exercise(&cluster).await?;
-        for (node, is_upgrade) in STEPS {
+        for (node, is_upgrade) in UPGRADE_STEPS {
             let program = if is_upgrade { &new } else { &previous };
             println!("n{node} becomes a node of {}", program.display());
             cluster.replace_binary(node, program)?;
@@ -58,7 +58,7 @@ async fn a_rolling_upgrade_loses_nothing() -> Result<()> {
 /// All client workloads of the test.
 struct Workloads {
     loads: Vec<Load>,
-    worker: Worker,
+    consumer_client: ConsumerClient,
     persistent: PersistentStreams,
     transient: TransientStreams,
 }
@@ -73,7 +73,7 @@ impl Workloads {
         }
         Ok(Self {
             loads,
-            worker: Worker::start(cluster, LOADED_STREAMS[0].0).await?,
+            consumer_client: ConsumerClient::start(cluster, LOADED_STREAMS[0].0).await?,
             persistent: PersistentStreams::create(cluster).await?,
             transient: TransientStreams::default(),
         })
@@ -96,7 +96,7 @@ impl Workloads {
             persistent::STREAM,
             persistent::BUCKET_STREAM,
         ] {
-            leadership::until_current(cluster, stream).await?;
+            leadership::await_replicas_current(cluster, stream).await?;
         }
         Ok(())
     }
@@ -109,8 +109,8 @@ impl Workloads {
         for acknowledged in &published {
             acknowledged.check(cluster).await?;
         }
-        self.worker.finish(published[0].count()).await?;
+        self.consumer_client.finish(published[0].count()).await?;
         self.persistent.finish(cluster).await?;
-        operator::until_spread(cluster, 0, &["n0", "n1", "n2"]).await
+        operator::until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await
     }
 }

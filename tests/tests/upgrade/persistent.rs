@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream::kv;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::operator::{context, until};
+use mainstem_tests::operator::{connect_jetstream, until};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ const ACKING_CONSUMER: &str = "done";
 const HOLDING_CONSUMER: &str = "held";
 const HELD_COUNT: u64 = 3;
 /// Messages published per round. Half are consumed through the same node, and half through the next.
-const BATCH: u64 = 4;
+const MESSAGES_PER_ROUND: u64 = 4;
 /// Maximum number of one-second pulls to consume a batch.
 const MAX_PULLS: usize = 60;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -29,9 +29,9 @@ pub struct PersistentStreams {
     published: u64,
     /// Sequences whose acknowledgement on [`ACKING_CONSUMER`] was confirmed.
     confirmed: BTreeSet<u64>,
-    floor: u64,
+    ack_floor: u64,
     /// Ack subjects of the messages that [`HOLDING_CONSUMER`] fetched.
-    held: Vec<String>,
+    held_ack_subjects: Vec<String>,
     values: BTreeMap<String, String>,
 }
 
@@ -47,14 +47,19 @@ impl PersistentStreams {
                 history: 5,
                 ..kv::Config::default()
             };
-            Ok(Some(context(cluster, 0).await?.create_key_value(config).await?))
+            Ok(Some(
+                connect_jetstream(cluster, 0)
+                    .await?
+                    .create_key_value(config)
+                    .await?,
+            ))
         })
         .await?;
         let mut state = Self {
             published: 0,
             confirmed: BTreeSet::new(),
-            floor: 0,
-            held: Vec::new(),
+            ack_floor: 0,
+            held_ack_subjects: Vec::new(),
             values: BTreeMap::new(),
         };
         let mut api = Api::open(cluster.node(0)).await?;
@@ -70,9 +75,9 @@ impl PersistentStreams {
         let (messages, _) = api.fetch(STREAM, HOLDING_CONSUMER, request).await?;
         ensure!(messages.len() as u64 == HELD_COUNT, "{messages:?}");
         state
-            .held
+            .held_ack_subjects
             .extend(messages.into_iter().map(|message| message.reply));
-        state.consume(cluster, 1, BATCH).await?;
+        state.consume(cluster, 1, MESSAGES_PER_ROUND).await?;
         Ok(state)
     }
 
@@ -80,14 +85,15 @@ impl PersistentStreams {
     pub async fn exercise(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
         self.publish(cluster, node).await?;
         let next = (node + 1) % cluster.len();
-        self.consume(cluster, node, self.published - BATCH / 2).await?;
+        self.consume(cluster, node, self.published - MESSAGES_PER_ROUND / 2)
+            .await?;
         self.consume(cluster, next, self.published).await?;
         self.put(cluster, node).await?;
         self.verify(cluster).await
     }
 
     async fn publish(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
-        for _ in 0..BATCH {
+        for _ in 0..MESSAGES_PER_ROUND {
             let next = (self.published + 1).to_string();
             let sequence = until("a publish is acknowledged", async || {
                 let mut api = Api::open(cluster.node(node)).await?;
@@ -105,30 +111,30 @@ impl PersistentStreams {
     /// Consumes and acknowledges messages until the ack floor reaches `up_to`.
     async fn consume(&mut self, cluster: &Cluster, node: usize, up_to: u64) -> Result<()> {
         for _ in 0..MAX_PULLS {
-            let info = consumer(cluster, node, ACKING_CONSUMER).await?;
-            self.floor = floor(&info)?;
-            ensure!(self.floor <= up_to, "nobody acknowledged so many: {info}");
-            if self.floor == up_to {
+            let info = consumer_info(cluster, node, ACKING_CONSUMER).await?;
+            self.ack_floor = ack_floor(&info)?;
+            ensure!(self.ack_floor <= up_to, "nobody acknowledged so many: {info}");
+            if self.ack_floor == up_to {
                 return Ok(());
             }
             let messages = until("a pull is answered", async || {
                 let mut api = Api::open(cluster.node(node)).await?;
-                let request = json!({"batch": up_to - self.floor, "expires": SECOND_NS});
+                let request = json!({"batch": up_to - self.ack_floor, "expires": SECOND_NS});
                 Ok(Some(api.fetch(STREAM, ACKING_CONSUMER, request).await?.0))
             })
             .await?;
             self.acknowledge(cluster, node, messages).await?;
         }
-        bail!("{up_to} messages are not acknowledged, but {}", self.floor)
+        bail!("{up_to} messages are not acknowledged, but {}", self.ack_floor)
     }
 
     async fn acknowledge(&mut self, cluster: &Cluster, node: usize, messages: Vec<Message>) -> Result<()> {
         let mut api = Api::open(cluster.node(node)).await?;
         for message in messages {
-            let sequence = message.delivery(3)?;
+            let sequence = message.ack_subject_field(3)?;
             let is_new = !self.confirmed.contains(&sequence);
             ensure!(is_new, "{sequence} came again after it was confirmed");
-            let in_order = message.deliveries()? > 1 || self.confirmed.range(sequence..).next().is_none();
+            let in_order = message.delivery_count()? > 1 || self.confirmed.range(sequence..).next().is_none();
             ensure!(in_order, "{sequence} came late");
             ensure!(message.text() == sequence.to_string(), "{message:?}");
             // An unconfirmed ack may or may not have taken effect. If it did not, the message is redelivered.
@@ -143,7 +149,10 @@ impl PersistentStreams {
     async fn put(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
         let (key, value) = (format!("k{node}"), self.published.to_string());
         until("a value is put", async || {
-            let bucket = context(cluster, node).await?.get_key_value(BUCKET).await?;
+            let bucket = connect_jetstream(cluster, node)
+                .await?
+                .get_key_value(BUCKET)
+                .await?;
             Ok(Some(bucket.put(&key, value.clone().into()).await?))
         })
         .await?;
@@ -167,16 +176,21 @@ impl PersistentStreams {
         .await?;
         let is_complete = state["messages"] == self.published && state["last_seq"] == self.published;
         ensure!(is_complete, "{} were published: {state}", self.published);
-        let info = consumer(cluster, node, ACKING_CONSUMER).await?;
+        let info = consumer_info(cluster, node, ACKING_CONSUMER).await?;
         ensure!(
-            floor(&info)? == self.floor,
+            ack_floor(&info)? == self.ack_floor,
             "the floor was {}: {info}",
-            self.floor
+            self.ack_floor
         );
-        let held = consumer(cluster, node, HOLDING_CONSUMER).await?;
-        ensure!(held["num_ack_pending"] == self.held.len(), "{held}");
+        let held = consumer_info(cluster, node, HOLDING_CONSUMER).await?;
+        ensure!(held["num_ack_pending"] == self.held_ack_subjects.len(), "{held}");
         let bucket = until("the bucket answers", async || {
-            Ok(Some(context(cluster, node).await?.get_key_value(BUCKET).await?))
+            Ok(Some(
+                connect_jetstream(cluster, node)
+                    .await?
+                    .get_key_value(BUCKET)
+                    .await?,
+            ))
         })
         .await?;
         for (key, value) in &self.values {
@@ -190,22 +204,22 @@ impl PersistentStreams {
     pub async fn finish(self, cluster: &Cluster) -> Result<()> {
         self.verify(cluster).await?;
         let mut api = Api::open(cluster.node(0)).await?;
-        for reply in &self.held {
+        for reply in &self.held_ack_subjects {
             api.request(reply, &[], b"+ACK").await?;
         }
-        let held = consumer(cluster, 0, HOLDING_CONSUMER).await?;
+        let held = consumer_info(cluster, 0, HOLDING_CONSUMER).await?;
         let is_done = held["num_ack_pending"] == 0 && held["ack_floor"]["stream_seq"] == HELD_COUNT;
         ensure!(is_done, "{held}");
         Ok(())
     }
 }
 
-fn floor(consumer: &Value) -> Result<u64> {
+fn ack_floor(consumer: &Value) -> Result<u64> {
     let floor = consumer["ack_floor"]["stream_seq"].as_u64();
     floor.with_context(|| consumer.to_string())
 }
 
-async fn consumer(cluster: &Cluster, node: usize, name: &str) -> Result<Value> {
+async fn consumer_info(cluster: &Cluster, node: usize, name: &str) -> Result<Value> {
     until("the consumer answers", async || {
         let mut api = Api::open(cluster.node(node)).await?;
         Ok(Some(api.consumer_info(STREAM, name).await?))

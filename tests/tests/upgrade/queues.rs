@@ -11,20 +11,20 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::start_cluster_binary;
 use serde_json::Value;
 
-use crate::STEPS;
+use crate::UPGRADE_STEPS;
 
 const QUEUE: &str = "kept";
 /// Messages published through each node per round. Half as many are consumed through the next node.
-const BATCH: u64 = 20;
+const MESSAGES_PER_ROUND: u64 = 20;
 
 #[tokio::test]
 #[ignore = "needs an older binary: make upgrade"]
 async fn queues_survive_a_rolling_upgrade() -> Result<()> {
     let (previous, new) = (binaries::previous()?, binaries::broker()?);
     let mut nodes = start_cluster_binary(&previous)?;
-    let mut queue = Queue::default();
+    let mut queue = QueueWorkload::default();
     queue.exercise(&nodes).await.context("before")?;
-    for (node, is_upgrade) in STEPS {
+    for (node, is_upgrade) in UPGRADE_STEPS {
         let program = if is_upgrade { &new } else { &previous };
         println!("n{node} becomes a node of {}", program.display());
         nodes[node].set_program(&std::fs::canonicalize(program)?);
@@ -35,30 +35,32 @@ async fn queues_survive_a_rolling_upgrade() -> Result<()> {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct QueueWorkload {
     published: u64,
     consumed: u64,
 }
 
-impl Queue {
+impl QueueWorkload {
     async fn exercise(&mut self, nodes: &[Server]) -> Result<()> {
         for (number, node) in nodes.iter().enumerate() {
             self.publish(node).await?;
             let next = &nodes[(number + 1) % nodes.len()];
             self.peek(next).await.context("peeking")?;
-            self.consume(next, BATCH / 2).await.context("taking")?;
+            self.consume(next, MESSAGES_PER_ROUND / 2)
+                .await
+                .context("taking")?;
         }
         Ok(())
     }
 
     async fn publish(&mut self, node: &Server) -> Result<()> {
-        for _ in 0..BATCH {
+        for _ in 0..MESSAGES_PER_ROUND {
             let next = (self.published + 1).to_string();
             until("a publish is confirmed", async || {
                 let mut client = Client::connect(address(node)?).await?;
                 client.declare(QUEUE).await?;
-                client.confirm().await?;
-                Ok(client.put(QUEUE, &next).await?.then_some(()))
+                client.enable_confirms().await?;
+                Ok(client.publish_confirmed(QUEUE, &next).await?.then_some(()))
             })
             .await?;
             self.published += 1;
@@ -92,7 +94,7 @@ impl Queue {
             client.begin().await?;
             client.consume(QUEUE, 1).await?;
             while self.consumed < target {
-                let message = client.delivery().await?;
+                let message = client.next_delivery().await?;
                 let number: u64 = message.body.parse()?;
                 // A message whose confirm was lost may be stored twice.
                 ensure!(

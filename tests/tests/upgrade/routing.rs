@@ -8,11 +8,11 @@ use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::protocols::{Endpoint, Kafka, Message, Protocol, retry};
 use mainstem_tests::server::{Server, Signal};
 
-use crate::STEPS;
+use crate::UPGRADE_STEPS;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Log line that shows format 4 is active: an MQTT connection activates format 5, which includes format 4.
-const ACTIVATED: &str = "format version 5 is now in use";
+const ACTIVATION_LOG_LINE: &str = "format version 5 is now in use";
 
 /// Returns an endpoint whose addresses are valid only for MQTT and Kafka.
 fn endpoint(node: &Server) -> Result<Endpoint> {
@@ -35,11 +35,11 @@ fn publish(node: &Server, subject: &str) -> Result<()> {
     })
 }
 
-fn link(node: &Server) -> Result<()> {
+fn set_topic_source(node: &Server) -> Result<()> {
     Kafka::connect(&endpoint(node)?)?.configure("readings", "mainstem.from", "sensors.{key}")
 }
 
-fn logged(nodes: &[Server], line: &str) -> Result<()> {
+fn ensure_logged(nodes: &[Server], line: &str) -> Result<()> {
     ensure!(
         nodes.iter().any(|node| node.log().contains(line)),
         "not logged: {line}"
@@ -63,18 +63,18 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     })?;
     retry(TIMEOUT, || Kafka::connect(&first)?.create_topic("readings", &[]))?;
     let mut sent = Vec::new();
-    for (upgraded, is_upgrade) in STEPS {
+    for (upgraded, is_upgrade) in UPGRADE_STEPS {
         for node in &nodes {
             let subject = format!("sensors.{}", sent.len());
             publish(node, &subject)?;
             sent.push(subject);
             ensure!(
-                link(node).is_err(),
+                set_topic_source(node).is_err(),
                 "mainstem.from was accepted in a mixed cluster"
             );
         }
-        assert!(logged(&nodes, "format version 4 is now in use").is_err());
-        assert!(logged(&nodes, ACTIVATED).is_err());
+        assert!(ensure_logged(&nodes, "format version 4 is now in use").is_err());
+        assert!(ensure_logged(&nodes, ACTIVATION_LOG_LINE).is_err());
         nodes[upgraded].set_program(if is_upgrade { &new } else { &previous });
         nodes[upgraded].restart(Signal::TERM)?;
     }
@@ -85,8 +85,8 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
         sent.retain(|subject| *subject != received);
     }
 
-    retry(TIMEOUT, || link(&nodes[0]))?;
-    retry(TIMEOUT, || logged(&nodes, ACTIVATED))?;
+    retry(TIMEOUT, || set_topic_source(&nodes[0]))?;
+    retry(TIMEOUT, || ensure_logged(&nodes, ACTIVATION_LOG_LINE))?;
     publish(&nodes[1], "sensors.linked")?;
     let record = last.resume(Protocol::Kafka, "readings", "sensors.>")?.receive()?;
     assert_eq!(record.subject, "sensors.linked");
@@ -96,5 +96,7 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     std::fs::remove_dir_all(nodes[2].dir().join("mainstem-data"))?;
     nodes[2].set_program(&previous);
     nodes[2].start_again()?;
-    retry(TIMEOUT, || logged(&nodes, "uses format version 5: upgrade it"))
+    retry(TIMEOUT, || {
+        ensure_logged(&nodes, "uses format version 5: upgrade it")
+    })
 }

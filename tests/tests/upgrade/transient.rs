@@ -14,7 +14,7 @@ const PUBLISHED: u64 = 6;
 const REMAINING: u64 = 4;
 const CONSUMED_FIRST: u64 = 2;
 /// JetStream error code, named `JSStreamNotFoundErr` in nats-server.
-const NOT_FOUND: u64 = 10059;
+const STREAM_NOT_FOUND: u64 = 10059;
 
 /// The stream most recently created through each node, indexed by node.
 #[derive(Debug, Default)]
@@ -86,12 +86,12 @@ async fn publish(cluster: &Cluster, node: usize, name: &str, number: u64) -> Res
 
 /// Consumes and acknowledges `count` more messages.
 async fn consume(cluster: &Cluster, node: usize, name: &str, count: u64) -> Result<()> {
-    let floor = floor(cluster, node, name).await?;
+    let floor = ack_floor(cluster, node, name).await?;
     let target_floor = floor.max(PUBLISHED - REMAINING) + count;
     until(
         &format!("{name} is acknowledged up to {target_floor}"),
         async || {
-            let now = self::floor(cluster, node, name).await?;
+            let now = self::ack_floor(cluster, node, name).await?;
             let mut api = Api::open(cluster.node(node)).await?;
             if now < target_floor {
                 let missing = target_floor - now.max(PUBLISHED - REMAINING);
@@ -103,7 +103,7 @@ async fn consume(cluster: &Cluster, node: usize, name: &str, count: u64) -> Resu
     .await
 }
 
-async fn floor(cluster: &Cluster, node: usize, name: &str) -> Result<u64> {
+async fn ack_floor(cluster: &Cluster, node: usize, name: &str) -> Result<u64> {
     let info = request_with_retry(
         cluster,
         node,
@@ -120,7 +120,7 @@ async fn delete(cluster: &Cluster, node: usize, name: &str) -> Result<()> {
     until(&format!("{name} is deleted"), async || {
         let mut api = Api::open(cluster.node(node)).await?;
         let response = api.call(&format!("STREAM.DELETE.{name}"), &Value::Null).await?;
-        let is_deleted = response["success"] == true || response["error"]["err_code"] == NOT_FOUND;
+        let is_deleted = response["success"] == true || response["error"]["err_code"] == STREAM_NOT_FOUND;
         ensure!(is_deleted, "{response}");
         Ok(Some(()))
     })

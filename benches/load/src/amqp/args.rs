@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::Target;
 use crate::address::{Address, UrlParser};
-use crate::amqp::{Backlog, ConfirmLatency, Flow, IdleQueues, QueueSpec, WINDOW};
+use crate::amqp::{Backlog, ConfirmLatency, DEFAULT_CONFIRM_WINDOW, Flow, IdleQueues, QueueSpec};
 use crate::args::Volume;
 use crate::idle::Idle;
 use crate::job::Job;
@@ -87,7 +87,7 @@ pub(crate) struct AmqpMessages {
     #[arg(long, value_name = "bytes", default_value = "1KiB", value_parser = parse_bytes)]
     pub(crate) size: usize,
     /// Unconfirmed messages per publisher; 0 disables confirms
-    #[arg(long, value_name = "count", default_value_t = WINDOW)]
+    #[arg(long, value_name = "count", default_value_t = DEFAULT_CONFIRM_WINDOW)]
     pub(crate) window: u32,
     /// Use non-durable queues and transient messages
     #[arg(long)]
@@ -126,7 +126,7 @@ pub(crate) struct AmqpBroker {
 }
 
 impl Amqp {
-    pub(crate) fn split(self) -> (AmqpBroker, Job) {
+    pub(crate) fn into_broker_and_job(self) -> (AmqpBroker, Job) {
         match self {
             Self::Queues {
                 queues,
@@ -150,7 +150,7 @@ impl Amqp {
                 let confirm_latency = ConfirmLatency {
                     spec: broker.queue_spec(false),
                     payload_bytes: size,
-                    stop: volume.stop(),
+                    stop: volume.stop_condition(),
                 };
                 (broker, Job::AmqpConfirmLatency(confirm_latency))
             }
@@ -204,7 +204,7 @@ impl AmqpMessages {
             window: self.window,
             is_auto_ack: self.auto_ack,
             payload_bytes: self.size,
-            stop: volume.stop(),
+            stop: volume.stop_condition(),
         }
     }
 }

@@ -6,16 +6,16 @@ use anyhow::Result;
 
 use crate::amqp::client::Client;
 use crate::amqp::send::Sender;
-use crate::amqp::{Flow, QueueSpec, WINDOW};
+use crate::amqp::{DEFAULT_CONFIRM_WINDOW, Flow, QueueSpec};
 use crate::counters::RunCounters;
-use crate::idle::{growth_per_item, memory};
+use crate::idle::{growth_per_item, total_resident_bytes};
 use crate::meter::Meter;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{self, Report, Unit};
 use crate::target::Target;
-use crate::threads::await_all;
-use crate::units::thousands;
+use crate::threads::join_all;
+use crate::units::format_thousands;
 
 /// Measures the memory used by queued messages, sampled after the last confirm.
 #[derive(Clone, Debug)]
@@ -35,15 +35,15 @@ impl Backlog {
             queues: 1,
             is_fanout: false,
             spec: self.spec.clone(),
-            window: WINDOW,
+            window: DEFAULT_CONFIRM_WINDOW,
             is_auto_ack: false,
             payload_bytes: self.payload_bytes,
             stop: Stop::AfterMessages(self.messages),
         };
         flow.check()?;
-        flow.prepare(&mut Client::open(target.address(0))?)?;
+        flow.declare_topology(&mut Client::open(target.address(0))?)?;
         let done = self.measure(&flow, target, progress);
-        let cleared = flow.clear(&mut Client::open(target.address(0))?);
+        let cleared = flow.delete_topology(&mut Client::open(target.address(0))?);
         done.and_then(|report| cleared.map(|()| report))
     }
 
@@ -57,11 +57,11 @@ impl Backlog {
             ..Report::default()
         };
         progress.begin(&report.work, Some(self.messages));
-        let (before, counters) = (memory(target)?, RunCounters::new(1, u64::MAX));
+        let (before, counters) = (total_resident_bytes(target)?, RunCounters::new(1, u64::MAX));
         let meter = Meter::start(&target.server_pids)?;
         std::thread::scope(|scope| {
             let publisher = scope.spawn(|| sender.run(flow.stop, &counters));
-            await_all(vec![publisher], || progress.set_position(counters.published()))
+            join_all(vec![publisher], || progress.set_position(counters.published()))
         })?;
         meter.stop(Instant::now(), self.messages, &mut report)?;
         report.idle = Some(report::Idle {
@@ -69,7 +69,7 @@ impl Backlog {
             held: self.messages,
             open_seconds: report.seconds,
             resident_bytes_each: before
-                .zip(memory(target)?)
+                .zip(total_resident_bytes(target)?)
                 .map(|(before, after)| growth_per_item(before, after, self.messages)),
         });
         Ok(report)
@@ -78,7 +78,7 @@ impl Backlog {
     /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
-        let messages = thousands(self.messages);
+        let messages = format_thousands(self.messages);
         format!("a backlog of {messages} x {} B", self.payload_bytes)
     }
 }

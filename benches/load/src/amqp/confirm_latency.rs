@@ -38,7 +38,7 @@ impl ConfirmLatency {
     fn measure(&self, target: &Target, progress: &Progress) -> Result<Report> {
         let mut client = Client::open(target.address(0))?;
         send::confirm(&mut client)?;
-        let message = send::message(&self.spec, "", &self.spec.queue(0), self.payload_bytes);
+        let message = send::encode_message(&self.spec, "", &self.spec.queue_name(0), self.payload_bytes);
         let (limit, time) = match self.stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),

@@ -7,7 +7,7 @@ use crate::address::Address;
 use crate::amqp::client::{CHANNEL, Client};
 use crate::counters::RunCounters;
 use crate::flow_runner::receive_all;
-use crate::receive::Received;
+use crate::receive::ReceiverCounts;
 
 /// Maximum unacknowledged deliveries per consumer.
 const PREFETCH: u16 = 2_000;
@@ -76,7 +76,7 @@ impl Consumer {
 ///
 /// # Errors
 /// The broker closed a connection.
-pub fn receive(consumers: &mut [Consumer], counters: &RunCounters) -> Result<Received> {
+pub fn receive(consumers: &mut [Consumer], counters: &RunCounters) -> Result<ReceiverCounts> {
     receive_all(
         consumers,
         ("consumer", PREFETCH.into()),

@@ -25,9 +25,9 @@ use crate::counters::RunCounters;
 use crate::flow_runner::FlowRunner;
 use crate::progress::Progress;
 use crate::publish::Stop;
-use crate::receive::Tally;
+use crate::receive::DeliveryTally;
 use crate::report::{Report, Unit};
-use crate::units::thousands;
+use crate::units::format_thousands;
 
 /// Throughput benchmark through queues.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct Flow {
 }
 
 /// Default number of unconfirmed messages per publisher.
-pub const WINDOW: u32 = 500;
+pub const DEFAULT_CONFIRM_WINDOW: u32 = 500;
 
 /// Maximum number of queues in a run; limited because each publisher has its own thread.
 const MAX_QUEUES: usize = 256;
@@ -64,25 +64,25 @@ impl Flow {
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
         let mut owner = Client::open(target.address(0))?;
-        let done = self.prepare(&mut owner).and_then(|()| {
-            let mut consumers = self.consumers(target)?;
+        let done = self.declare_topology(&mut owner).and_then(|()| {
+            let mut consumers = self.connect_consumers(target)?;
             let mut report = Report {
                 work: self.title(),
                 payload_bytes: self.payload_bytes,
                 unit: Unit::Delivery,
                 ..Report::default()
             };
-            progress.begin(&report.work, self.total());
+            progress.begin(&report.work, self.expected_deliveries());
             self.measure(&mut consumers, target, progress, &mut report)?;
             Ok(report)
         });
         // Clean up in any case; an error of the run takes precedence over a cleanup error.
         let mut owner = Client::open(target.address(0))?;
-        let cleared = self.clear(&mut owner);
+        let cleared = self.delete_topology(&mut owner);
         done.and_then(|report| cleared.map(|()| report))
     }
 
-    fn prepare(&self, owner: &mut Client) -> Result<()> {
+    fn declare_topology(&self, owner: &mut Client) -> Result<()> {
         self.spec.declare(owner, 0..self.queues)?;
         match self.is_fanout {
             true => self.spec.bind_all(owner, self.queues),
@@ -90,24 +90,24 @@ impl Flow {
         }
     }
 
-    fn clear(&self, owner: &mut Client) -> Result<()> {
+    fn delete_topology(&self, owner: &mut Client) -> Result<()> {
         if self.is_fanout {
             self.spec.delete_exchange(owner)?;
         }
         self.spec.delete(owner, 0..self.queues)
     }
 
-    fn consumers(&self, target: &Target) -> Result<Vec<Consumer>> {
+    fn connect_consumers(&self, target: &Target) -> Result<Vec<Consumer>> {
         (0..self.queues)
             .map(|index| {
-                let queue = self.spec.queue(index);
+                let queue = self.spec.queue_name(index);
                 let consumer = Consumer::connect(target.address(index), &queue, self.is_auto_ack);
                 consumer.with_context(|| format!("consumer {} of {}", index + 1, self.queues))
             })
             .collect()
     }
 
-    fn publishers(&self) -> usize {
+    fn publisher_count(&self) -> usize {
         if self.is_fanout { 1 } else { self.queues }
     }
 
@@ -119,7 +119,7 @@ impl Flow {
         progress: &Progress,
         report: &mut Report,
     ) -> Result<()> {
-        let mut senders = (0..self.publishers())
+        let mut senders = (0..self.publisher_count())
             .map(|index| Sender::connect(target.address(index), self, index))
             .collect::<Result<Vec<_>>>()?;
         let counters = &RunCounters::new(self.fanout(), self.max_outstanding());
@@ -135,8 +135,8 @@ impl Flow {
         let counts = received.iter().flat_map(|received| &received.counts);
         let tally = counts
             .enumerate()
-            .map(|(queue, &count)| Tally::from_bytes(count, 1, published[queue % published.len()]))
-            .fold(Tally::default(), Tally::merge);
+            .map(|(queue, &count)| DeliveryTally::from_bytes(count, 1, published[queue % published.len()]))
+            .fold(DeliveryTally::default(), DeliveryTally::merge);
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
@@ -146,7 +146,7 @@ impl Flow {
     /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
-        let queues = thousands(self.queues as u64);
+        let queues = format_thousands(self.queues as u64);
         let (shape, size) = match (self.is_fanout, self.queues) {
             (true, _) => (format!("1 to {queues} queues"), self.payload_bytes),
             (false, 1) => ("1 queue".to_owned(), self.payload_bytes),
@@ -187,9 +187,9 @@ impl Flow {
             .max(self.fanout())
     }
 
-    fn total(&self) -> Option<u64> {
+    fn expected_deliveries(&self) -> Option<u64> {
         match self.stop {
-            Stop::AfterMessages(each) => Some(each * self.publishers() as u64 * self.fanout()),
+            Stop::AfterMessages(each) => Some(each * self.publisher_count() as u64 * self.fanout()),
             Stop::After(_) => None,
         }
     }
@@ -211,7 +211,7 @@ mod tests {
                 queues,
                 is_fanout,
                 spec,
-                window: WINDOW,
+                window: DEFAULT_CONFIRM_WINDOW,
                 is_auto_ack: false,
                 payload_bytes,
                 stop: Stop::AfterMessages(1),

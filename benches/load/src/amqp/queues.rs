@@ -9,14 +9,14 @@ use wire_amqp::{
 };
 
 use crate::amqp::client::{CHANNEL, Client};
-use crate::idle::{growth_per_item, memory};
+use crate::idle::{growth_per_item, total_resident_bytes};
 use crate::meter::Meter;
 use crate::poll::sleep_until;
 use crate::progress::Progress;
 use crate::report::{self, Report, Unit};
 use crate::target::Target;
-use crate::threads::await_all;
-use crate::units::thousands;
+use crate::threads::join_all;
+use crate::units::format_thousands;
 
 /// Settings shared by all queues of a run.
 #[derive(Clone, Debug)]
@@ -32,17 +32,17 @@ pub struct QueueSpec {
 /// Number of requests pipelined on one connection.
 const PIPELINE_DEPTH: usize = 256;
 /// Number of connections that declare queues in parallel.
-const CONNECTIONS: usize = 8;
+const PARALLEL_CONNECTIONS: usize = 8;
 
 impl QueueSpec {
     #[must_use]
-    pub fn queue(&self, index: usize) -> String {
+    pub fn queue_name(&self, index: usize) -> String {
         // Fixed-width names give all messages the same size.
         format!("{}.{}.{index:06}", self.name, std::process::id())
     }
 
     #[must_use]
-    pub fn exchange(&self) -> String {
+    pub fn exchange_name(&self) -> String {
         format!("{}.{}", self.name, std::process::id())
     }
 
@@ -68,7 +68,7 @@ impl QueueSpec {
             };
             encode::method(out, CHANNEL, declare);
         };
-        self.for_each(client, numbers, declare, |method| {
+        self.pipeline_per_queue(client, numbers, declare, |method| {
             matches!(method, Method::QueueDeclareOk(_))
         })
     }
@@ -88,12 +88,12 @@ impl QueueSpec {
             };
             encode::method(out, CHANNEL, delete);
         };
-        self.for_each(client, numbers, delete, |method| {
+        self.pipeline_per_queue(client, numbers, delete, |method| {
             matches!(method, Method::QueueDeleteOk(_))
         })
     }
 
-    fn for_each(
+    fn pipeline_per_queue(
         &self,
         client: &mut Client,
         numbers: Range<usize>,
@@ -104,7 +104,7 @@ impl QueueSpec {
         for first in numbers.step_by(PIPELINE_DEPTH) {
             let last = end.min(first + PIPELINE_DEPTH);
             let mut out = Vec::new();
-            (first..last).for_each(|index| write(&mut out, &self.queue(index)));
+            (first..last).for_each(|index| write(&mut out, &self.queue_name(index)));
             client.write(&out)?;
             client.await_methods("queues", last - first, &is_response)?;
         }
@@ -116,7 +116,7 @@ impl QueueSpec {
     /// # Errors
     /// The broker refuses.
     pub fn bind_all(&self, client: &mut Client, queues: usize) -> Result<()> {
-        let exchange = &self.exchange();
+        let exchange = &self.exchange_name();
         let declare = ExchangeDeclare {
             ticket: 0,
             exchange,
@@ -150,7 +150,7 @@ impl QueueSpec {
             };
             encode::method(out, CHANNEL, bind);
         };
-        self.for_each(client, 0..queues, bind, |method| {
+        self.pipeline_per_queue(client, 0..queues, bind, |method| {
             matches!(method, Method::QueueBindOk(_))
         })
     }
@@ -160,7 +160,7 @@ impl QueueSpec {
     pub fn delete_exchange(&self, client: &mut Client) -> Result<()> {
         let delete = ExchangeDelete {
             ticket: 0,
-            exchange: &self.exchange(),
+            exchange: &self.exchange_name(),
             if_unused: false,
             no_wait: false,
         };
@@ -186,7 +186,7 @@ impl IdleQueues {
         if self.queues == 0 {
             bail!("at least one queue is required");
         }
-        let before = memory(target)?;
+        let before = total_resident_bytes(target)?;
         progress.begin(&self.title(), None);
         let started = Instant::now();
         let declared = self.in_parallel(target, QueueSpec::declare);
@@ -206,7 +206,7 @@ impl IdleQueues {
                 held: queues,
                 open_seconds,
                 resident_bytes_each: before
-                    .zip(memory(target)?)
+                    .zip(total_resident_bytes(target)?)
                     .map(|(before, after)| growth_per_item(before, after, queues)),
             });
             Ok(report)
@@ -222,7 +222,7 @@ impl IdleQueues {
         target: &Target,
         work: fn(&QueueSpec, &mut Client, Range<usize>) -> Result<()>,
     ) -> Result<()> {
-        let per_connection = self.queues.div_ceil(CONNECTIONS);
+        let per_connection = self.queues.div_ceil(PARALLEL_CONNECTIONS);
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..self.queues)
                 .step_by(per_connection)
@@ -234,13 +234,13 @@ impl IdleQueues {
                     })
                 })
                 .collect();
-            await_all(threads, || ()).map(drop)
+            join_all(threads, || ()).map(drop)
         })
     }
 
     /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
-        format!("{} idle queues", thousands(self.queues as u64))
+        format!("{} idle queues", format_thousands(self.queues as u64))
     }
 }

@@ -37,10 +37,10 @@ impl Sender {
             confirm(&mut client)?;
         }
         let (exchange, key) = match flow.is_fanout {
-            true => (flow.spec.exchange(), String::new()),
-            false => (String::new(), flow.spec.queue(index)),
+            true => (flow.spec.exchange_name(), String::new()),
+            false => (String::new(), flow.spec.queue_name(index)),
         };
-        let message = message(&flow.spec, &exchange, &key, flow.payload_bytes);
+        let message = encode_message(&flow.spec, &exchange, &key, flow.payload_bytes);
         let max_in_flight = match flow.window {
             0 => flow.max_outstanding() / flow.fanout(),
             window => window.into(),
@@ -72,7 +72,7 @@ impl Sender {
         let mut delay = AckPollDelay::for_sockets(1);
         while !counters.is_aborted() {
             let is_over = self.sent >= limit || started.elapsed() >= time;
-            let can_publish = !is_over && !counters.is_full() && self.free_window() > 0;
+            let can_publish = !is_over && !counters.is_window_full() && self.free_window() > 0;
             if can_publish {
                 counters.add_published(self.publish(limit).context("publishing")?);
             }
@@ -82,7 +82,7 @@ impl Sender {
                 _ if can_publish && self.free_window() > 0 => {}
                 before => {
                     sleep(delay.time);
-                    self.read().context("publishing")?;
+                    self.read_confirms().context("publishing")?;
                     delay.adapt(before - self.unconfirmed.count, 1, self.window);
                 }
             }
@@ -105,13 +105,13 @@ impl Sender {
             .write(&self.batch[..usize::try_from(count)? * self.message_len])?;
         self.sent += count;
         if self.window > 0 {
-            self.unconfirmed.expect(count);
+            self.unconfirmed.add_sent(count);
         }
         Ok(count)
     }
 
     /// Processes the available confirms, blocking until data arrives.
-    fn read(&mut self) -> Result<()> {
+    fn read_confirms(&mut self) -> Result<()> {
         let unconfirmed = &mut self.unconfirmed;
         self.client.read(|method| match method {
             Method::BasicAck(ack) => unconfirmed.confirm(ack.delivery_tag, ack.multiple),
@@ -132,7 +132,7 @@ pub fn confirm(client: &mut Client) -> Result<()> {
 }
 
 /// Encodes all frames of a message.
-pub fn message(spec: &QueueSpec, exchange: &str, key: &str, payload_bytes: usize) -> Vec<u8> {
+pub fn encode_message(spec: &QueueSpec, exchange: &str, key: &str, payload_bytes: usize) -> Vec<u8> {
     const PERSISTENT: u8 = 2;
     const TRANSIENT: u8 = 1;
     let publish = BasicPublish {
@@ -173,7 +173,7 @@ struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    fn expect(&mut self, count: u64) {
+    fn add_sent(&mut self, count: u64) {
         self.count += count;
         self.confirmed.extend((0..count).map(|_| false));
     }
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn confirms_come_in_any_order() {
         let mut unconfirmed = Unconfirmed::default();
-        unconfirmed.expect(5);
+        unconfirmed.add_sent(5);
         unconfirmed.confirm(3, false).unwrap();
         assert_eq!((unconfirmed.count, unconfirmed.first), (4, 0));
         unconfirmed.confirm(2, true).unwrap();
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn unknown_and_duplicate_confirms_are_errors() {
         let mut unconfirmed = Unconfirmed::default();
-        unconfirmed.expect(2);
+        unconfirmed.add_sent(2);
         assert!(unconfirmed.confirm(0, false).is_err());
         assert!(unconfirmed.confirm(3, true).is_err());
         unconfirmed.confirm(2, false).unwrap();

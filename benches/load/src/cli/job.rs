@@ -5,19 +5,19 @@ use anyhow::{Result, bail};
 use crate::args::{Common, Load, Mqtt, MqttBroker, StorageArgs, Volume, Work};
 use crate::flow::{Flow, Subjects};
 use crate::idle::Idle;
+use crate::jetstream::{self, JetStreamBenchmark, Pacing};
 use crate::job::Job;
 use crate::latency::FixedRateLatency;
 use crate::listen::Listen;
 use crate::protocol::Protocol;
 use crate::publish::Stop;
-use crate::request::Requests;
-use crate::stored::{self, Pacing, Stored};
+use crate::request::RequestReply;
 use crate::units::ClientCounts;
 use crate::{Background, Target, mqtt};
 
 impl Work {
     /// Splits the arguments into connection settings and the job to run.
-    pub(super) fn split(self) -> Result<(Common, Job)> {
+    pub(super) fn into_broker_and_job(self) -> Result<(Common, Job)> {
         Ok(match self {
             Self::Pub {
                 publishers,
@@ -26,15 +26,15 @@ impl Work {
             } => {
                 let flow = Flow {
                     publishers,
-                    ..flow(&common, &load)
+                    ..default_flow(&common, &load)
                 };
                 (common, Job::Flow(flow))
             }
             Self::Pubsub {
                 sides:
                     ClientCounts {
-                        from: publishers,
-                        to: subscribers,
+                        senders: publishers,
+                        receivers: subscribers,
                     },
                 one_subject,
                 common,
@@ -49,7 +49,7 @@ impl Work {
                     publishers,
                     subscribers,
                     subjects,
-                    ..flow(&common, &load)
+                    ..default_flow(&common, &load)
                 };
                 (common, Job::Flow(flow))
             }
@@ -60,15 +60,15 @@ impl Work {
             } => {
                 let flow = Flow {
                     subscribers,
-                    ..flow(&common, &load)
+                    ..default_flow(&common, &load)
                 };
                 (common, Job::Flow(flow))
             }
             Self::Queue {
                 sides:
                     ClientCounts {
-                        from: publishers,
-                        to: subscribers,
+                        senders: publishers,
+                        receivers: subscribers,
                     },
                 groups,
                 common,
@@ -78,7 +78,7 @@ impl Work {
                     publishers,
                     subscribers,
                     queue_groups: groups,
-                    ..flow(&common, &load)
+                    ..default_flow(&common, &load)
                 };
                 (common, Job::Flow(flow))
             }
@@ -90,7 +90,7 @@ impl Work {
             } => {
                 let subject = common.subject.clone();
                 let background = common.background();
-                let stop = volume.stop();
+                let stop = volume.stop_condition();
                 (
                     common,
                     Job::Listen(Listen {
@@ -108,12 +108,12 @@ impl Work {
                 common,
                 volume,
             } => {
-                let requests = Requests {
-                    requesters: sides.from,
-                    responders: sides.to,
+                let requests = RequestReply {
+                    requesters: sides.senders,
+                    responders: sides.receivers,
                     subject: common.subject.clone(),
                     payload_bytes: size,
-                    stop: volume.stop(),
+                    stop: volume.stop_condition(),
                     background: common.background(),
                 };
                 (common, Job::Requests(requests))
@@ -126,12 +126,12 @@ impl Work {
                 volume,
             } => {
                 let latency = FixedRateLatency {
-                    publishers: sides.from,
-                    subscribers: sides.to,
+                    publishers: sides.senders,
+                    subscribers: sides.receivers,
                     subject: common.subject.clone(),
                     payload_bytes: size,
                     rate,
-                    stop: volume.stop(),
+                    stop: volume.stop_condition(),
                     background: common.background(),
                 };
                 (common, Job::Latency(latency))
@@ -162,7 +162,7 @@ impl Work {
                 common,
                 storage,
             } => {
-                let work = stored::Work::Publish {
+                let work = jetstream::Work::Publish {
                     publishers,
                     pacing: rate.map_or(Pacing::Outstanding(outstanding), Pacing::Rate),
                     streams,
@@ -179,7 +179,7 @@ impl Work {
                 common,
                 storage,
             } => {
-                let work = stored::Work::Put {
+                let work = jetstream::Work::Put {
                     clients,
                     outstanding,
                     keys,
@@ -192,19 +192,19 @@ impl Work {
                 keys,
                 common,
                 storage,
-            } => (common, storage.job(stored::Work::Get { clients, keys })),
+            } => (common, storage.job(jetstream::Work::Get { clients, keys })),
             Self::Replay {
                 stored,
                 common,
                 storage,
-            } => (common, storage.job(stored::Work::Replay { messages: stored })),
+            } => (common, storage.job(jetstream::Work::Replay { messages: stored })),
             Self::Pull {
                 clients,
                 stored,
                 common,
                 storage,
             } => {
-                let work = stored::Work::Pull {
+                let work = jetstream::Work::Pull {
                     clients,
                     messages: stored,
                 };
@@ -214,8 +214,8 @@ impl Work {
                 streams,
                 common,
                 storage,
-            } => (common, storage.job(stored::Work::Hold { streams })),
-            Self::KillLeader { common, storage } => (common, storage.job(stored::Work::KillLeader)),
+            } => (common, storage.job(jetstream::Work::IdleStreams { streams })),
+            Self::KillLeader { common, storage } => (common, storage.job(jetstream::Work::KillLeader)),
             Self::Compare(_) | Self::Mqtt { .. } | Self::Amqp { .. } | Self::Kafka { .. } => {
                 bail!("not a single NATS benchmark")
             }
@@ -224,7 +224,7 @@ impl Work {
 }
 
 impl Mqtt {
-    pub(super) fn split(self) -> (MqttBroker, Job) {
+    pub(super) fn into_broker_and_job(self) -> (MqttBroker, Job) {
         match self {
             Self::Pubsub {
                 sides,
@@ -237,17 +237,20 @@ impl Mqtt {
                 volume,
             } => {
                 let flow = mqtt::Flow {
-                    publishers: sides.from,
-                    subscribers: sides.to,
+                    publishers: sides.senders,
+                    subscribers: sides.receivers,
                     qos,
                     window,
                     topic: broker.topic.clone(),
                     payload_bytes: size,
-                    stop: volume.stop(),
+                    stop: volume.stop_condition(),
                 };
                 let queue = into_queue.map(mqtt::Destination::Queue);
                 match queue.or(into_topic.map(mqtt::Destination::Topic)) {
-                    Some(destination) => (broker, Job::MqttCross(mqtt::CrossProtocol { flow, destination })),
+                    Some(destination) => (
+                        broker,
+                        Job::MqttCrossProtocol(mqtt::CrossProtocol { flow, destination }),
+                    ),
                     None => (broker, Job::Mqtt(flow)),
                 }
             }
@@ -281,17 +284,17 @@ impl Mqtt {
 }
 
 /// A flow with one publisher and no subscribers, which each subcommand adjusts.
-fn flow(common: &Common, load: &Load) -> Flow {
+fn default_flow(common: &Common, load: &Load) -> Flow {
     Flow {
         publishers: 1,
         subscribers: 0,
         subjects: Subjects::One,
         queue_groups: 0,
         subject: common.subject.clone(),
-        spread: load.spread,
-        own_ids: load.own_ids,
+        subjects_per_publisher: load.spread,
+        distinct_subscription_ids: load.own_ids,
         payload_bytes: load.size,
-        stop: load.volume.stop(),
+        stop: load.volume.stop_condition(),
         batch_bytes: load.batch,
         window_bytes: load.window as u64,
         background: common.background(),
@@ -299,13 +302,13 @@ fn flow(common: &Common, load: &Load) -> Flow {
 }
 
 impl StorageArgs {
-    fn job(&self, work: stored::Work) -> Job {
-        Job::Stored(Stored {
+    fn job(&self, work: jetstream::Work) -> Job {
+        Job::JetStream(JetStreamBenchmark {
             work,
             payload_bytes: self.size,
             in_memory: self.memory,
             replicas: self.replicas,
-            stop: self.volume.stop(),
+            stop: self.volume.stop_condition(),
         })
     }
 }
@@ -336,7 +339,7 @@ impl MqttBroker {
 }
 
 impl Volume {
-    pub(crate) fn stop(&self) -> Stop {
+    pub(crate) fn stop_condition(&self) -> Stop {
         self.msgs.map_or(Stop::After(self.duration), Stop::AfterMessages)
     }
 }

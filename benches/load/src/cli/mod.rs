@@ -22,19 +22,19 @@ pub fn run(args: Args) -> Result<()> {
     let (target, json, job) = match args.work {
         Work::Compare(args) => return compare::run(&args),
         Work::Mqtt { work } => {
-            let (broker, job) = work.split();
+            let (broker, job) = work.into_broker_and_job();
             (broker.target(), broker.json, job)
         }
         Work::Amqp { work } => {
-            let (broker, job) = work.split();
+            let (broker, job) = work.into_broker_and_job();
             (broker.target(), broker.json, job)
         }
         Work::Kafka { work } => {
-            let (broker, job) = work.split();
+            let (broker, job) = work.into_broker_and_job();
             (broker.target(), broker.json, job)
         }
         work => {
-            let (common, job) = work.split()?;
+            let (common, job) = work.into_broker_and_job()?;
             (common.target(), common.json, job)
         }
     };

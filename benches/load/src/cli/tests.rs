@@ -19,7 +19,7 @@ struct Program {
 
 fn parse(line: &str) -> Result<(Common, Job)> {
     let words = ["bench"].into_iter().chain(line.split(' '));
-    Program::try_parse_from(words)?.args.work.split()
+    Program::try_parse_from(words)?.args.work.into_broker_and_job()
 }
 
 fn check_flow(line: &str, expected: &str) {
@@ -130,7 +130,7 @@ fn mqtt_arguments_and_titles() {
     let split = |line: &str| {
         let words = ["bench", "mqtt"].into_iter().chain(line.split(' '));
         match Program::try_parse_from(words)?.args.work {
-            Work::Mqtt { work } => Ok(work.split()),
+            Work::Mqtt { work } => Ok(work.into_broker_and_job()),
             _ => anyhow::bail!("{line} is other work"),
         }
     };

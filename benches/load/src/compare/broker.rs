@@ -17,7 +17,7 @@ use crate::protocol::Protocol;
 #[derive(Debug)]
 pub struct Broker {
     pub name: String,
-    words: Vec<String>,
+    command_words: Vec<String>,
     shows_output: bool,
     protocol: Protocol,
     /// Number of cluster nodes; `None` for a standalone broker.
@@ -59,7 +59,7 @@ impl Broker {
             .context("the broker name is missing")?;
         Ok(Self {
             name,
-            words,
+            command_words: words,
             shows_output,
             protocol: Protocol::Nats,
             cluster: None,
@@ -74,7 +74,7 @@ impl Broker {
 
     /// Sets the number of cluster nodes; `None` for a standalone broker.
     #[must_use]
-    pub fn clustered(self, cluster: Option<usize>) -> Self {
+    pub fn with_cluster_size(self, cluster: Option<usize>) -> Self {
         Self { cluster, ..self }
     }
 
@@ -98,7 +98,7 @@ impl Broker {
         let mut running = RunningBroker { nodes: nodes? };
         running
             .await_ready(self.protocol)
-            .with_context(|| format!("{:?} failed to start", self.words.join(" ")))?;
+            .with_context(|| format!("{:?} failed to start", self.command_words.join(" ")))?;
         Ok(running)
     }
 
@@ -108,21 +108,27 @@ impl Broker {
         } else {
             Stdio::null()
         };
-        let needs_dir = self.words.iter().any(|word| word.contains(DIR_PLACEHOLDER));
+        let needs_dir = self
+            .command_words
+            .iter()
+            .any(|word| word.contains(DIR_PLACEHOLDER));
         let dir = needs_dir.then(TempDataDir::create).transpose()?;
         let port = number.to_string();
-        let words = self.words.iter().map(|word| match &dir {
+        let words = self.command_words.iter().map(|word| match &dir {
             Some(TempDataDir(path)) => word.replace(DIR_PLACEHOLDER, &path.to_string_lossy()),
             None => word.clone(),
         });
         let words = words.map(|word| word.replace(PORT_PLACEHOLDER, &port));
-        let has_port = self.words.iter().any(|word| word.contains(PORT_PLACEHOLDER));
+        let has_port = self
+            .command_words
+            .iter()
+            .any(|word| word.contains(PORT_PLACEHOLDER));
         let listen_args: &[&str] = if has_port {
             &[]
         } else {
             &["-a", "127.0.0.1", "-p", &port]
         };
-        let child = Command::new(&self.words[0])
+        let child = Command::new(&self.command_words[0])
             .args(words.skip(1))
             .args(listen_args)
             .args(flags)
@@ -131,7 +137,7 @@ impl Broker {
             .stdout(Stdio::null())
             .stderr(output)
             .spawn()
-            .with_context(|| format!("cannot start {:?}", self.words[0]))?;
+            .with_context(|| format!("cannot start {:?}", self.command_words[0]))?;
         let address = Address {
             host: Ipv4Addr::LOCALHOST.to_string(),
             port: number,

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use crate::Target;
 use crate::compare::broker::START_STOP_TIMEOUT;
+use crate::jetstream::api::Api;
 use crate::poll::sleep;
 use crate::routes;
-use crate::stored::api::Api;
 
 /// Maximum number of replicas of a stream.
 const MAX_REPLICAS: usize = 5;
@@ -39,7 +39,7 @@ pub fn flags(index: usize, ports: &[u16]) -> Vec<String> {
 /// # Errors
 /// The cluster is not ready in time.
 pub fn await_ready(target: &Target) -> Result<()> {
-    routes::await_all(target)?;
+    routes::await_propagation(target)?;
     let until = Instant::now() + START_STOP_TIMEOUT;
     while let Err(error) = try_stream(target) {
         if Instant::now() > until {

@@ -3,146 +3,146 @@
 #![allow(clippy::cast_precision_loss, reason = "printed with three digits")]
 
 use crate::report::{Latency, Report, Unit};
-use crate::units::{nanoseconds, rate};
+use crate::units::{format_nanos, format_rate};
 
 /// A metric, shown as each broker's median and optionally as the ratio of the first broker's to each other's.
 pub struct Column {
     pub title: &'static str,
-    pub read: fn(&Report) -> Option<f64>,
-    pub write: fn(f64) -> String,
+    pub extract: fn(&Report) -> Option<f64>,
+    pub format_value: fn(f64) -> String,
     pub has_ratio: bool,
 }
 
 /// Returns all tables. Each shows the rows for which its first column has a value.
 pub fn tables() -> [(&'static str, &'static [Column]); 7] {
     [
-        ("Speed", &SPEED),
-        ("Latency", &LATENCY),
-        ("Fixed rate", &FIXED_RATE),
-        ("Disk", &DISK),
-        ("Memory", &MEMORY),
-        ("Streams", &STREAMS),
-        ("Gap", &GAP),
+        ("Speed", &SPEED_COLUMNS),
+        ("Latency", &LATENCY_COLUMNS),
+        ("Fixed rate", &FIXED_RATE_COLUMNS),
+        ("Disk", &DISK_COLUMNS),
+        ("Memory", &MEMORY_COLUMNS),
+        ("Streams", &STREAM_COLUMNS),
+        ("Gap", &FAILOVER_GAP_COLUMNS),
     ]
 }
 
-const SPEED: [Column; 3] = [
+const SPEED_COLUMNS: [Column; 3] = [
     Column {
         title: "per second",
-        read: |report| report.measures_throughput().then_some(report.per_second),
-        write: rate,
+        extract: |report| report.measures_throughput().then_some(report.per_second),
+        format_value: format_rate,
         has_ratio: true,
     },
     Column {
         title: "broker CPU each",
-        read: |report| report.broker.as_ref().map(|broker| broker.cpu_ns_each),
-        write: |ns| format!("{ns:.0} ns"),
+        extract: |report| report.broker.as_ref().map(|broker| broker.cpu_ns_each),
+        format_value: |ns| format!("{ns:.0} ns"),
         has_ratio: true,
     },
     Column {
         title: "generator CPU each",
-        read: |report| Some(report.generator.cpu_ns_each),
-        write: |ns| format!("{ns:.0} ns"),
+        extract: |report| Some(report.generator.cpu_ns_each),
+        format_value: |ns| format!("{ns:.0} ns"),
         has_ratio: false,
     },
 ];
 
-const LATENCY: [Column; 3] = [
+const LATENCY_COLUMNS: [Column; 3] = [
     Column {
         title: "p50",
-        read: |report| percentile(report, |latency| latency.p50_ns),
-        write: nanoseconds,
+        extract: |report| percentile(report, |latency| latency.p50_ns),
+        format_value: format_nanos,
         has_ratio: true,
     },
     Column {
         title: "p99",
-        read: |report| percentile(report, |latency| latency.p99_ns),
-        write: nanoseconds,
+        extract: |report| percentile(report, |latency| latency.p99_ns),
+        format_value: format_nanos,
         has_ratio: true,
     },
     Column {
         title: "p99.9",
-        read: |report| percentile(report, |latency| latency.p999_ns),
-        write: nanoseconds,
+        extract: |report| percentile(report, |latency| latency.p999_ns),
+        format_value: format_nanos,
         has_ratio: true,
     },
 ];
 
-const DISK: [Column; 1] = [Column {
+const DISK_COLUMNS: [Column; 1] = [Column {
     title: "bytes written per payload byte",
-    read: |report| {
+    extract: |report| {
         let each = report.broker.as_ref()?.written_bytes_each?;
         let is_stored = report.unit == Unit::Message && each > 0.0;
         is_stored.then(|| each / report.payload_bytes.max(1) as f64)
     },
-    write: |ratio| format!("{ratio:.2}"),
+    format_value: |ratio| format!("{ratio:.2}"),
     has_ratio: true,
 }];
 
-const MEMORY: [Column; 1] = [Column {
+const MEMORY_COLUMNS: [Column; 1] = [Column {
     title: "resident each",
-    read: |report| report.idle.as_ref()?.resident_bytes_each,
-    write: |bytes| format!("{:.2} KiB", bytes / 1024.0),
+    extract: |report| report.idle.as_ref()?.resident_bytes_each,
+    format_value: |bytes| format!("{:.2} KiB", bytes / 1024.0),
     has_ratio: true,
 }];
 
 /// Extra columns for fixed-rate runs, whose percentiles are in the latency table.
-const FIXED_RATE: [Column; 4] = [
+const FIXED_RATE_COLUMNS: [Column; 4] = [
     Column {
         title: "lost",
-        read: |report| report.is_paced_publishing().then_some(report.lost as f64),
-        write: |count| format!("{count:.0}"),
+        extract: |report| report.is_paced_publishing().then_some(report.lost as f64),
+        format_value: |count| format!("{count:.0}"),
         has_ratio: false,
     },
     Column {
         title: "broker CPU, cores",
-        read: |report| report.broker.as_ref().map(|broker| broker.cores),
-        write: |cores| format!("{cores:.2}"),
+        extract: |report| report.broker.as_ref().map(|broker| broker.cores),
+        format_value: |cores| format!("{cores:.2}"),
         has_ratio: true,
     },
-    RESIDENT,
+    RESIDENT_MEMORY_COLUMN,
     Column {
         title: "send delay, p99",
-        read: |report| report.send_delay.as_ref().map(|delay| delay.p99_ns as f64),
-        write: nanoseconds,
+        extract: |report| report.send_delay.as_ref().map(|delay| delay.p99_ns as f64),
+        format_value: format_nanos,
         has_ratio: false,
     },
 ];
 
-const STREAMS: [Column; 3] = [
+const STREAM_COLUMNS: [Column; 3] = [
     Column {
         title: "created in",
-        read: |report| report.streams.as_ref().map(|streams| streams.create_seconds),
-        write: |seconds| format!("{seconds:.2} s"),
+        extract: |report| report.streams.as_ref().map(|streams| streams.create_seconds),
+        format_value: |seconds| format!("{seconds:.2} s"),
         has_ratio: true,
     },
     Column {
         title: "CPU per node",
-        read: |report| Some(report.broker.as_ref()?.cpu_percent_per_node()),
-        write: |percent| format!("{percent:.1}%"),
+        extract: |report| Some(report.broker.as_ref()?.cpu_percent_per_node()),
+        format_value: |percent| format!("{percent:.1}%"),
         has_ratio: true,
     },
-    RESIDENT,
+    RESIDENT_MEMORY_COLUMN,
 ];
 
-const RESIDENT: Column = Column {
+const RESIDENT_MEMORY_COLUMN: Column = Column {
     title: "resident per node",
-    read: |report| Some(report.broker.as_ref()?.resident_bytes_per_node()),
-    write: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
+    extract: |report| Some(report.broker.as_ref()?.resident_bytes_per_node()),
+    format_value: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
     has_ratio: true,
 };
 
-const GAP: [Column; 2] = [
+const FAILOVER_GAP_COLUMNS: [Column; 2] = [
     Column {
         title: "longest gap",
-        read: |report| report.gap.as_ref().map(|gap| gap.longest_ns as f64),
-        write: nanoseconds,
+        extract: |report| report.gap.as_ref().map(|gap| gap.longest_ns as f64),
+        format_value: format_nanos,
         has_ratio: true,
     },
     Column {
         title: "resent",
-        read: |report| report.gap.as_ref().map(|gap| gap.sent_again as f64),
-        write: |count| format!("{count:.0}"),
+        extract: |report| report.gap.as_ref().map(|gap| gap.sent_again as f64),
+        format_value: |count| format!("{count:.0}"),
         has_ratio: false,
     },
 ];

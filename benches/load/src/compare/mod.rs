@@ -112,11 +112,11 @@ pub fn run(args: &Args) -> Result<()> {
     raise_file_limit()?;
     let rows = match args.cluster {
         Some(_) => rows::cluster(args.duration),
-        None if args.log => rows::log(args.duration, args.stored),
+        None if args.log => rows::jetstream(args.duration, args.stored),
         None if args.mqtt => rows::mqtt(args.duration),
         None if args.amqp => rows::amqp(args.duration),
         None if args.kafka => rows::kafka(args.duration),
-        None => rows::all(args.duration),
+        None => rows::core_nats(args.duration),
     };
     let mut out = std::io::stdout().lock();
     if args.list {
@@ -124,7 +124,7 @@ pub fn run(args: &Args) -> Result<()> {
             .try_for_each(|row| writeln!(out, "{:12} {}", row.name, row.title()))?;
         return Ok(());
     }
-    let rows = select(rows, &args.rows)?;
+    let rows = select_rows(rows, &args.rows)?;
     let brokers = args.brokers()?;
     let progress = Progress::on_terminal();
     let outcomes: Result<Vec<RowResult>> = rows
@@ -141,7 +141,7 @@ pub fn run(args: &Args) -> Result<()> {
     } else {
         write!(out, "{comparison}")?;
     }
-    check(&comparison)
+    check_all_rows_succeeded(&comparison)
 }
 
 impl Args {
@@ -161,7 +161,7 @@ impl Args {
             .map(|(command, name)| {
                 let (command, name) = (command.map(String::as_str), name.map(String::as_str));
                 let broker = Broker::new(command, name, self.broker_output)?;
-                Ok(broker.with_protocol(protocol).clustered(self.cluster))
+                Ok(broker.with_protocol(protocol).with_cluster_size(self.cluster))
             })
             .collect()
     }
@@ -175,7 +175,7 @@ fn cluster_size(text: &str) -> Result<usize> {
     }
 }
 
-fn select(all: Vec<Row>, wanted: &[String]) -> Result<Vec<Row>> {
+fn select_rows(all: Vec<Row>, wanted: &[String]) -> Result<Vec<Row>> {
     if let Some(unknown) = wanted
         .iter()
         .find(|name| all.iter().all(|row| row.name != **name))
@@ -227,7 +227,7 @@ fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) 
     Ok(outcome)
 }
 
-fn check(comparison: &Comparison) -> Result<()> {
+fn check_all_rows_succeeded(comparison: &Comparison) -> Result<()> {
     for outcome in &comparison.rows {
         for (name, runs) in comparison.names.iter().zip(&outcome.brokers) {
             if runs.reports.is_empty() {
@@ -245,10 +245,10 @@ mod tests {
 
     #[test]
     fn rows_are_selected_by_name() {
-        let all = || rows::all(Duration::from_secs(1));
+        let all = || rows::core_nats(Duration::from_secs(1));
         let names = |wanted: &[&str]| {
             let wanted: Vec<String> = wanted.iter().map(|&name| name.to_owned()).collect();
-            select(all(), &wanted).map(|rows| rows.iter().map(|row| row.name).collect::<Vec<_>>())
+            select_rows(all(), &wanted).map(|rows| rows.iter().map(|row| row.name).collect::<Vec<_>>())
         };
         assert_eq!(names(&[]).unwrap().len(), all().len());
         assert_eq!(names(&["idle", "1:100"]).unwrap(), ["1:100", "idle"]);

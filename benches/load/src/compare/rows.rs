@@ -8,8 +8,9 @@ use crate::Target;
 use crate::amqp;
 use crate::background::Background;
 use crate::batch::MAX_BATCH_BYTES;
-use crate::flow::{Flow, Subjects, WINDOW_BYTES};
+use crate::flow::{DEFAULT_WINDOW_BYTES, Flow, Subjects};
 use crate::idle::Idle;
+use crate::jetstream::{JetStreamBenchmark, Limits, Pacing, Work};
 use crate::job::Job;
 use crate::kafka;
 use crate::latency::FixedRateLatency;
@@ -17,8 +18,7 @@ use crate::mqtt::{self, Qos};
 use crate::progress::Progress;
 use crate::protocol::Protocol;
 use crate::publish::Stop;
-use crate::request::Requests;
-use crate::stored::{Limits, Pacing, Stored, Work};
+use crate::request::RequestReply;
 
 /// One row of the comparison.
 #[derive(Clone, Debug)]
@@ -42,24 +42,24 @@ const BACKGROUND_200K: Background = Background {
 /// Number of connections in the idle benchmarks; safely below a limit of 20,000 open files.
 const IDLE_CONNECTIONS: usize = 15_000;
 /// Number of subjects that a publisher cycles through in the `varied` rows.
-const SPREAD: usize = 64;
+const VARIED_SUBJECT_COUNT: usize = 64;
 const LATENCY_RATE: u64 = 10_000;
 
 /// Returns the core NATS benchmarks, with runs of `duration`.
-pub fn all(duration: Duration) -> Vec<Row> {
+pub fn core_nats(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
     let flow = |publishers, subscribers, payload_bytes| flow(publishers, subscribers, payload_bytes, stop);
     // Vary subjects and subscription IDs, so that a broker cannot batch messages or share their encoding.
     let varied = |flow| Flow {
-        spread: SPREAD,
-        own_ids: true,
+        subjects_per_publisher: VARIED_SUBJECT_COUNT,
+        distinct_subscription_ids: true,
         ..flow
     };
     let one_subject = || Flow {
         subjects: Subjects::One,
         ..flow(8, 8, 128)
     };
-    let requests = Requests {
+    let requests = RequestReply {
         requesters: 1,
         responders: 1,
         subject: SUBJECT.to_owned(),
@@ -121,18 +121,18 @@ fn flow(publishers: usize, subscribers: usize, payload_bytes: usize, stop: Stop)
         subjects: Subjects::Pairs,
         queue_groups: 0,
         subject: SUBJECT.to_owned(),
-        spread: 1,
-        own_ids: false,
+        subjects_per_publisher: 1,
+        distinct_subscription_ids: false,
         payload_bytes,
         stop,
         batch_bytes: MAX_BATCH_BYTES,
-        window_bytes: WINDOW_BYTES,
+        window_bytes: DEFAULT_WINDOW_BYTES,
         background: Background::NONE,
     }
 }
 
 /// Returns the JetStream benchmarks. `messages` is the number preloaded for the read benchmarks.
-pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
+pub fn jetstream(duration: Duration, messages: u64) -> Vec<Row> {
     let publish_to = |publishers, outstanding, (streams, subjects)| Work::Publish {
         publishers,
         pacing: Pacing::Outstanding(outstanding),
@@ -141,7 +141,7 @@ pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
         limits: Limits::default(),
     };
     let publish = |publishers, outstanding| publish_to(publishers, outstanding, (1, 1));
-    let (keys, clients) = (KEYS, 16);
+    let (keys, clients) = (KV_KEY_COUNT, 16);
     let put = |clients| Work::Put {
         clients,
         outstanding: 1,
@@ -171,7 +171,7 @@ pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     .into_iter()
     .map(|(name, work, payload_bytes)| Row {
         name,
-        job: Job::Stored(Stored {
+        job: Job::JetStream(JetStreamBenchmark {
             work,
             payload_bytes,
             in_memory: false,
@@ -189,7 +189,7 @@ pub fn mqtt(duration: Duration) -> Vec<Row> {
             publishers: 1,
             subscribers,
             qos,
-            window: mqtt::WINDOW,
+            window: mqtt::DEFAULT_WINDOW,
             topic: SUBJECT.to_owned(),
             payload_bytes: 64,
             stop: Stop::After(duration),
@@ -226,7 +226,7 @@ pub fn amqp(duration: Duration) -> Vec<Row> {
         queues,
         is_fanout,
         spec: spec(false),
-        window: amqp::WINDOW,
+        window: amqp::DEFAULT_CONFIRM_WINDOW,
         is_auto_ack: false,
         payload_bytes: 1024,
         stop,
@@ -268,20 +268,27 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
             topic: SUBJECT.to_owned(),
             partitions,
             payload_bytes: 1024,
-            batch,
-            window: kafka::WINDOW,
+            batch_records: batch,
+            window: kafka::DEFAULT_BATCHES_IN_FLIGHT,
             work,
         })
     };
     let produce = || kafka::Work::Produce(Stop::After(duration));
     [
-        ("produce-1", flow(1, kafka::BATCH, produce())),
-        ("produce-12", flow(12, kafka::BATCH, produce())),
+        ("produce-1", flow(1, kafka::DEFAULT_BATCH_RECORDS, produce())),
+        ("produce-12", flow(12, kafka::DEFAULT_BATCH_RECORDS, produce())),
         ("large-batches", flow(1, 256, produce())),
-        ("consume", flow(1, 256, kafka::Work::Consume(RECORDS))),
+        (
+            "consume",
+            flow(1, 256, kafka::Work::Consume(KAFKA_CONSUME_RECORDS)),
+        ),
         (
             "latency",
-            flow(1, kafka::BATCH, kafka::Work::Latency(KAFKA_RATE, duration)),
+            flow(
+                1,
+                kafka::DEFAULT_BATCH_RECORDS,
+                kafka::Work::Latency(KAFKA_LATENCY_RATE, duration),
+            ),
         ),
         // Kafka refuses to create 10,000 partitions at once.
         ("idle", flow(SCALE_COUNT - 1, 1, kafka::Work::Idle(duration))),
@@ -298,8 +305,8 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
         topic: SUBJECT.to_owned(),
         partitions: 2,
         payload_bytes: 64,
-        batch: kafka::BATCH,
-        window: kafka::WINDOW,
+        batch_records: kafka::DEFAULT_BATCH_RECORDS,
+        window: kafka::DEFAULT_BATCHES_IN_FLIGHT,
         work: kafka::Work::Consume(100_000),
     };
     while started.elapsed() < time {
@@ -310,15 +317,15 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
 
 /// Returns the benchmarks that run against a cluster.
 pub fn cluster(duration: Duration) -> Vec<Row> {
-    let publish = |publishers, drive, streams| Work::Publish {
+    let publish = |publishers, pacing, streams| Work::Publish {
         publishers,
-        pacing: drive,
+        pacing,
         streams,
         subjects: 1,
         limits: Limits::default(),
     };
     let replicated = |work, payload_bytes, duration| {
-        Job::Stored(Stored {
+        Job::JetStream(JetStreamBenchmark {
             work,
             payload_bytes,
             in_memory: false,
@@ -341,7 +348,10 @@ pub fn cluster(duration: Duration) -> Vec<Row> {
             "fan-300",
             Job::Flow(flow(1, FANOUT_SUBSCRIBERS, 128, Stop::After(duration))),
         ),
-        ("streams-1000", replicated(Work::Hold { streams: 1000 }, 0, long)),
+        (
+            "streams-1000",
+            replicated(Work::IdleStreams { streams: 1000 }, 0, long),
+        ),
         // Each stream gets one message per second.
         ("streams-5000", replicated(at_rate(5000, 5000), 128, long)),
         ("leader-kill", replicated(Work::KillLeader, 128, long)),
@@ -359,12 +369,12 @@ const MIN_LONG_RUN: Duration = Duration::from_secs(10);
 /// Number of streams, subjects, queues or partitions in the scalability rows.
 const SCALE_COUNT: usize = 10_000;
 /// Number of records that the Kafka `consume` row reads.
-const RECORDS: u64 = 500_000;
+const KAFKA_CONSUME_RECORDS: u64 = 500_000;
 /// Produce rate of the Kafka latency benchmark, in records per second: about half of Kafka's throughput with one partition on
 /// two cores.
-const KAFKA_RATE: u32 = 15_000;
+const KAFKA_LATENCY_RATE: u32 = 15_000;
 /// Number of keys in the key-value bucket.
-const KEYS: usize = 1000;
+const KV_KEY_COUNT: usize = 1000;
 /// The pull benchmark reads the preloaded message count divided by this, because acknowledging is slower than reading.
 const PULL_DIVISOR: u64 = 4;
 const SUBJECT: &str = "bench";

@@ -91,14 +91,18 @@ impl Table<'_> {
 
 impl Column {
     fn median(&self, runs: &Runs) -> Option<f64> {
-        median(runs.reports.iter().filter_map(self.read).collect())
+        median(runs.reports.iter().filter_map(self.extract).collect())
     }
 
     fn write_cells(&self, f: &mut Formatter<'_>, outcome: &RowResult) -> fmt::Result {
         let first = outcome.brokers.first().and_then(|runs| self.median(runs));
         for (index, runs) in outcome.brokers.iter().enumerate() {
             let value = self.median(runs);
-            write!(f, " {} |", value.map_or_else(|| "-".to_owned(), self.write))?;
+            write!(
+                f,
+                " {} |",
+                value.map_or_else(|| "-".to_owned(), self.format_value)
+            )?;
             match first.zip(value) {
                 _ if index == 0 || !self.has_ratio => {}
                 Some((first, value)) if value > 0.0 => write!(f, " {:.2} |", first / value)?,
@@ -111,7 +115,7 @@ impl Column {
 
 #[cfg(test)]
 mod tests {
-    use crate::report::{BrokerUse, Gap, Idle, Latency, Report, Streams, Unit};
+    use crate::report::{BrokerUsage, FailoverGap, Idle, Latency, Report, StreamCreationStats, Unit};
 
     use super::*;
 
@@ -227,12 +231,12 @@ mod tests {
     fn idle_streams_show_cost_per_node() {
         let report = |create_seconds| Report {
             unit: Unit::Stream,
-            streams: Some(Streams {
+            streams: Some(StreamCreationStats {
                 created: 1000,
                 create_seconds,
                 put_off: 0,
             }),
-            broker: Some(BrokerUse {
+            broker: Some(BrokerUsage {
                 nodes: 3,
                 cpu_ns_each: 0.0,
                 cores: 0.3,
@@ -254,7 +258,7 @@ mod tests {
     #[test]
     fn failover_gap_has_its_own_table() {
         let report = |longest_ns| Report {
-            gap: Some(Gap {
+            gap: Some(FailoverGap {
                 longest_ns,
                 sent_again: 3,
             }),

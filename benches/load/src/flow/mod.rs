@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::publish::{Publisher, Stop};
 use crate::report::{Report, Unit};
 use crate::routes;
-use crate::units::thousands;
+use crate::units::format_thousands;
 
 /// The topology and settings of a throughput run.
 #[derive(Clone, Debug)]
@@ -32,9 +32,9 @@ pub struct Flow {
     pub subject: String,
     /// Number of subjects that each publisher cycles through; above 1, subscribers use a wildcard. Consecutive messages with the
     /// same subject are cheaper for a broker.
-    pub spread: usize,
+    pub subjects_per_publisher: usize,
     /// Gives each subscriber a distinct subscription ID, so that no two receive identical bytes.
-    pub own_ids: bool,
+    pub distinct_subscription_ids: bool,
     pub payload_bytes: usize,
     pub stop: Stop,
     pub batch_bytes: usize,
@@ -54,7 +54,7 @@ pub enum Subjects {
 }
 
 /// Default limit on outstanding bytes per subscriber.
-pub const WINDOW_BYTES: u64 = 8 << 20;
+pub const DEFAULT_WINDOW_BYTES: u64 = 8 << 20;
 
 /// Limit on outstanding bytes over all subscribers.
 const MAX_OUTSTANDING_BYTES: u64 = 256 << 20;
@@ -65,7 +65,7 @@ const MAX_SUBJECTS: usize = 10_000;
 const MAX_SUBSCRIBERS: usize = 90_000;
 
 /// Subscription IDs have five digits, so that all deliveries have the same size.
-const FIRST_ID: usize = 10_000;
+const FIRST_SUBSCRIPTION_ID: usize = 10_000;
 
 impl Flow {
     /// Runs the benchmark once.
@@ -79,8 +79,8 @@ impl Flow {
         let subscribers = self.subscribe(target, progress)?;
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
         let mut publishers = self.connect_publishers(target)?;
-        routes::await_all(target)?;
-        let counters = RunCounters::new(self.fanout(), self.window());
+        routes::await_propagation(target)?;
+        let counters = RunCounters::new(self.fanout(), self.max_outstanding_deliveries());
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,
@@ -92,7 +92,7 @@ impl Flow {
             },
             ..Report::default()
         };
-        progress.begin(&report.work, self.total());
+        progress.begin(&report.work, self.expected_total());
         let run = Run {
             flow: self,
             counters: &counters,
@@ -118,16 +118,16 @@ impl Flow {
         {
             title += ", one subject";
         }
-        if self.spread > 1 {
-            title += &format!(", {} subjects in turn", self.spread);
+        if self.subjects_per_publisher > 1 {
+            title += &format!(", {} subjects in turn", self.subjects_per_publisher);
         }
-        if self.own_ids {
+        if self.distinct_subscription_ids {
             title += ", own ids";
         }
         if self.background.subscriptions > 0 {
             title += &format!(
                 ", {} other subscriptions",
-                thousands(self.background.subscriptions as u64)
+                format_thousands(self.background.subscriptions as u64)
             );
         }
         title
@@ -149,7 +149,7 @@ impl Flow {
             "more than {MAX_SUBJECTS} pairs"
         );
         ensure!(
-            (1..=MAX_SUBJECTS).contains(&self.spread),
+            (1..=MAX_SUBJECTS).contains(&self.subjects_per_publisher),
             "--spread must be 1 to {MAX_SUBJECTS} subjects"
         );
         ensure!(
@@ -177,28 +177,38 @@ impl Flow {
 
     fn published_subjects(&self, index: usize) -> Vec<String> {
         let subject = self.subject(index);
-        match self.spread {
+        match self.subjects_per_publisher {
             1 => vec![subject],
-            spread => (0..spread).map(|turn| format!("{subject}.{turn:04}")).collect(),
+            subjects_per_publisher => (0..subjects_per_publisher)
+                .map(|turn| format!("{subject}.{turn:04}"))
+                .collect(),
         }
     }
 
     fn subscribed_subject(&self, index: usize) -> String {
         let subject = self.subject(index);
-        if self.spread == 1 {
+        if self.subjects_per_publisher == 1 {
             subject
         } else {
             format!("{subject}.*")
         }
     }
 
-    fn id(&self, index: usize) -> usize {
-        if self.own_ids { FIRST_ID + index } else { 1 }
+    fn subscription_id(&self, index: usize) -> usize {
+        if self.distinct_subscription_ids {
+            FIRST_SUBSCRIPTION_ID + index
+        } else {
+            1
+        }
     }
 
     /// Size of each delivery on the wire.
     fn delivery_len(&self) -> u64 {
-        delivery_len(&self.published_subjects(0)[0], self.id(0), self.payload_bytes)
+        delivery_len(
+            &self.published_subjects(0)[0],
+            self.subscription_id(0),
+            self.payload_bytes,
+        )
     }
 
     /// Average number of deliveries per published message.
@@ -209,7 +219,7 @@ impl Flow {
         }
     }
 
-    fn window(&self) -> u64 {
+    fn max_outstanding_deliveries(&self) -> u64 {
         if self.subscribers == 0 || self.window_bytes == 0 {
             return u64::MAX;
         }
@@ -220,7 +230,7 @@ impl Flow {
         bytes / self.delivery_len()
     }
 
-    fn total(&self) -> Option<u64> {
+    fn expected_total(&self) -> Option<u64> {
         match self.stop {
             Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fanout().max(1)),
             Stop::After(_) => None,
@@ -229,7 +239,7 @@ impl Flow {
 
     fn subscribe(&self, target: &Target, progress: &Progress) -> Result<Vec<Connection>> {
         let commands = |index| {
-            let (subject, id) = (self.subscribed_subject(index), self.id(index));
+            let (subject, id) = (self.subscribed_subject(index), self.subscription_id(index));
             match self.queue_groups {
                 0 => format!("SUB {subject} {id}\r\n"),
                 groups => format!("SUB {subject} group{} {id}\r\n", index % groups),
@@ -278,12 +288,12 @@ mod tests {
             subjects,
             queue_groups: 0,
             subject: "s".to_owned(),
-            spread: 1,
-            own_ids: false,
+            subjects_per_publisher: 1,
+            distinct_subscription_ids: false,
             payload_bytes: 16,
             stop: Stop::After(Duration::from_secs(1)),
             batch_bytes: 1000,
-            window_bytes: WINDOW_BYTES,
+            window_bytes: DEFAULT_WINDOW_BYTES,
             background: Background::NONE,
         }
     }
@@ -314,13 +324,13 @@ mod tests {
             b"MSG s 1 16\r\n0123456789abcdef\r\n".len() as u64
         );
         let varied = Flow {
-            spread: 3,
-            own_ids: true,
+            subjects_per_publisher: 3,
+            distinct_subscription_ids: true,
             ..plain
         };
         assert_eq!(varied.published_subjects(0), ["s.0000", "s.0001", "s.0002"]);
         assert_eq!(varied.subscribed_subject(0), "s.*");
-        assert_eq!(varied.id(1), 10_001);
+        assert_eq!(varied.subscription_id(1), 10_001);
         assert_eq!(
             varied.delivery_len(),
             b"MSG s.0002 10001 16\r\n0123456789abcdef\r\n".len() as u64
@@ -334,7 +344,7 @@ mod tests {
                 window_bytes,
                 ..flow(1, subscribers, Subjects::One)
             }
-            .window()
+            .max_outstanding_deliveries()
         };
         assert_eq!(window(1, 3000), 100);
         assert_eq!(window(10, 3000), 1000);

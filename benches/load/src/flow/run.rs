@@ -12,9 +12,9 @@ use crate::flow::Flow;
 use crate::meter::Meter;
 use crate::progress::Progress;
 use crate::publish::{self, Publisher};
-use crate::receive::{self, Received, Tally};
+use crate::receive::{self, DeliveryTally, ReceiverCounts};
 use crate::report::Report;
-use crate::threads::{await_all, per_thread};
+use crate::threads::{join_all, sockets_per_thread};
 
 /// An unsolicited PONG keeps the server from sending a PING, whose six bytes would distort the subscribers' byte counts.
 const UNSOLICITED_PONG: &[u8] = b"PONG\r\n";
@@ -39,14 +39,14 @@ impl Run<'_> {
         report: &mut Report,
     ) -> Result<()> {
         let message_len = self.flow.delivery_len();
-        let per_receiver = per_thread(subscribers.len());
-        let per_sender = per_thread(publishers.len());
+        let per_receiver = sockets_per_thread(subscribers.len());
+        let per_sender = sockets_per_thread(publishers.len());
         let (meter, accepted_at, received) = thread::scope(|scope| {
             let receivers: Vec<_> = subscribers
                 .chunks(per_receiver)
                 .map(|chunk| {
                     scope.spawn(move || {
-                        let received = receive::count(
+                        let received = receive::count_bytes(
                             chunk,
                             message_len,
                             UNSOLICITED_PONG,
@@ -67,13 +67,13 @@ impl Run<'_> {
                     })
                 })
                 .collect();
-            let sent = await_all(senders, || self.update_progress());
+            let sent = join_all(senders, || self.update_progress());
             let accepted_at = Instant::now();
             self.counters
-                .expect(self.counters.published() * self.flow.fanout());
-            let received = await_all(receivers, || self.update_progress());
+                .set_expected(self.counters.published() * self.flow.fanout());
+            let received = join_all(receivers, || self.update_progress());
             // Report a subscriber's error first: a disconnected subscriber also makes the publishers fail.
-            let received: Vec<Received> = received?;
+            let received: Vec<ReceiverCounts> = received?;
             sent?;
             anyhow::Ok((meter, accepted_at, received))
         })?;
@@ -106,11 +106,11 @@ impl Run<'_> {
 }
 
 impl Flow {
-    fn tally(&self, published: &[u64], bytes: &[u64], message_len: u64) -> Tally {
+    fn tally(&self, published: &[u64], bytes: &[u64], message_len: u64) -> DeliveryTally {
         if self.queue_groups > 0 {
             let delivered: u64 = bytes.iter().map(|bytes| bytes / message_len).sum();
             let expected = published.iter().sum::<u64>() * self.queue_groups as u64;
-            return Tally::from_bytes(delivered, 1, expected);
+            return DeliveryTally::from_bytes(delivered, 1, expected);
         }
         let subjects = self.subject_count();
         let expected = |subscriber: usize| {
@@ -123,7 +123,7 @@ impl Flow {
         bytes
             .iter()
             .enumerate()
-            .map(|(subscriber, &bytes)| Tally::from_bytes(bytes, message_len, expected(subscriber)))
-            .fold(Tally::default(), Tally::merge)
+            .map(|(subscriber, &bytes)| DeliveryTally::from_bytes(bytes, message_len, expected(subscriber)))
+            .fold(DeliveryTally::default(), DeliveryTally::merge)
     }
 }

@@ -6,7 +6,7 @@ use crate::Target;
 use crate::address::{Address, UrlParser};
 use crate::args::Volume;
 use crate::job::Job;
-use crate::kafka::{BATCH, Flow, WINDOW, Work};
+use crate::kafka::{DEFAULT_BATCH_RECORDS, DEFAULT_BATCHES_IN_FLIGHT, Flow, Work};
 use crate::units::parse_bytes;
 
 /// Work over Kafka's protocol.
@@ -44,10 +44,10 @@ pub(crate) struct KafkaRecords {
     #[arg(long, value_name = "bytes", default_value = "1KiB", value_parser = parse_bytes)]
     pub(crate) size: usize,
     /// Records per batch
-    #[arg(long, value_name = "count", default_value_t = BATCH)]
+    #[arg(long, value_name = "count", default_value_t = DEFAULT_BATCH_RECORDS)]
     pub(crate) batch: u32,
     /// In-flight batches per producer
-    #[arg(long, value_name = "count", default_value_t = WINDOW)]
+    #[arg(long, value_name = "count", default_value_t = DEFAULT_BATCHES_IN_FLIGHT)]
     pub(crate) window: u32,
 }
 
@@ -76,14 +76,19 @@ pub(crate) struct KafkaBroker {
 }
 
 impl Kafka {
-    pub(crate) fn split(self) -> (KafkaBroker, Job) {
+    pub(crate) fn into_broker_and_job(self) -> (KafkaBroker, Job) {
         let (partitions, records, broker, work) = match self {
             Self::Produce {
                 partitions,
                 records,
                 broker,
                 volume,
-            } => (partitions, records, broker, Work::Produce(volume.stop())),
+            } => (
+                partitions,
+                records,
+                broker,
+                Work::Produce(volume.stop_condition()),
+            ),
             Self::Consume {
                 partitions,
                 stored,
@@ -95,7 +100,7 @@ impl Kafka {
             topic: broker.topic.clone(),
             partitions,
             payload_bytes: records.size,
-            batch: records.batch,
+            batch_records: records.batch,
             window: records.window,
             work,
         };

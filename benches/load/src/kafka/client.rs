@@ -35,7 +35,7 @@ pub struct Client {
 }
 
 /// Appends a request.
-pub fn request(out: &mut Vec<u8>, (api, version): (&Api, i16), write: impl FnOnce(&mut Writer<'_>)) {
+pub fn encode_request(out: &mut Vec<u8>, (api, version): (&Api, i16), write: impl FnOnce(&mut Writer<'_>)) {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_LENGTH_BYTES]);
     let mut writer = Writer {
@@ -86,7 +86,7 @@ impl Client {
     /// The broker closes the connection or times out.
     pub fn call<T: Value>(&mut self, api: (&Api, i16), body: &impl Value) -> Result<T> {
         let mut out = Vec::new();
-        request(&mut out, api, |writer| body.write(writer));
+        encode_request(&mut out, api, |writer| body.write(writer));
         self.write(&out)?;
         self.read_response(|response| Ok(T::read(&mut Reader::new(response, api.1, false))?))
             .with_context(|| api.0.name.to_owned())
@@ -139,7 +139,7 @@ impl HeldConnection for Client {
 
 /// # Errors
 /// `error` is not `NONE`.
-pub fn check(what: &str, error: wire_kafka::ErrorCode) -> Result<()> {
+pub fn check_error_code(what: &str, error: wire_kafka::ErrorCode) -> Result<()> {
     if !error.is_none() {
         bail!("{what}: the broker answered with error {}", error.0);
     }

@@ -8,11 +8,11 @@ use wire_kafka::{Batch, ErrorCode, Malformed, Reader, Value};
 
 use crate::address::Address;
 use crate::counters::RunCounters;
-use crate::kafka::client::{Client, FETCH, check};
+use crate::kafka::client::{Client, FETCH, check_error_code};
 
 /// The fetch limits are the defaults of Kafka's consumer.
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
-const MAX_BYTES: i32 = 50 << 20;
+const MAX_FETCH_BYTES: i32 = 50 << 20;
 const MAX_WAIT_MS: i32 = 500;
 
 /// Reads `count` records from the start of a partition, passing each fetched offset range to `on_fetched`.
@@ -50,12 +50,15 @@ pub fn fetch(client: &mut Client, (topic, partition): (&str, usize), offset: u64
         replica_id: -1,
         max_wait_ms: MAX_WAIT_MS,
         min_bytes: 1,
-        max_bytes: MAX_BYTES,
+        max_bytes: MAX_FETCH_BYTES,
         topics: vec![topic],
         ..FetchRequest::default()
     };
-    let FetchSummary { error, next } = client.call(FETCH, &request)?;
-    check("fetching", error)?;
+    let FetchSummary {
+        error,
+        next_offset: next,
+    } = client.call(FETCH, &request)?;
+    check_error_code("fetching", error)?;
     Ok(next.map_or(offset, i64::unsigned_abs))
 }
 
@@ -63,14 +66,17 @@ pub fn fetch(client: &mut Client, (topic, partition): (&str, usize), offset: u64
 struct FetchSummary {
     error: ErrorCode,
     /// The offset after the last batch; `None` if there was no batch.
-    next: Option<i64>,
+    next_offset: Option<i64>,
 }
 
 impl Value for FetchSummary {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (_throttled_ms, error, _session) =
             (i32::read(reader)?, ErrorCode::read(reader)?, i32::read(reader)?);
-        let mut summary = Self { error, next: None };
+        let mut summary = Self {
+            error,
+            next_offset: None,
+        };
         reader.list(|reader| {
             reader.string()?;
             reader.list(|reader| {
@@ -87,7 +93,8 @@ impl Value for FetchSummary {
                 let mut records = reader.bytes()?.unwrap_or_default();
                 // The last batch may be truncated.
                 while let Ok((batch, rest)) = Batch::read(records) {
-                    summary.next = Some(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
+                    summary.next_offset =
+                        Some(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
                     records = rest;
                 }
                 Ok(())

@@ -16,7 +16,7 @@ use wire_kafka::messages::ProduceResponse;
 use wire_kafka::{BatchBuilder, Reader, RecordContents, Value};
 
 pub use self::client::Client;
-use self::client::{PRODUCE, check, request};
+use self::client::{PRODUCE, check_error_code, encode_request};
 use self::topic::Topic;
 use crate::Target;
 use crate::address::Address;
@@ -26,8 +26,8 @@ use crate::poll::sleep;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Report, Unit};
-use crate::threads::await_all;
-use crate::units::thousands;
+use crate::threads::join_all;
+use crate::units::format_thousands;
 
 /// A benchmark on one topic.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub struct Flow {
     pub partitions: usize,
     pub payload_bytes: usize,
     /// Records per batch.
-    pub batch: u32,
+    pub batch_records: u32,
     /// Maximum in-flight batches per producer.
     pub window: u32,
     pub work: Work,
@@ -56,8 +56,8 @@ pub enum Work {
 }
 
 /// Default records per batch. With 1 KiB records, this and `DEFAULT_BATCHES_IN_FLIGHT` match the defaults of Kafka's producer.
-pub const BATCH: u32 = 16;
-pub const WINDOW: u32 = 5;
+pub const DEFAULT_BATCH_RECORDS: u32 = 16;
+pub const DEFAULT_BATCHES_IN_FLIGHT: u32 = 5;
 
 /// Maximum number of partitions in a throughput run; limited because each partition has its own thread.
 const MAX_PARTITIONS: usize = 256;
@@ -114,7 +114,7 @@ impl Flow {
             } else {
                 &report.work
             },
-            self.total(stop),
+            self.expected_records(stop),
         );
         let meter = Meter::start(&target.server_pids)?;
         let produced = for_each_partition(&topic.leaders, progress, |index, address, counters| {
@@ -141,12 +141,12 @@ impl Flow {
         counters: &RunCounters,
     ) -> Result<u64> {
         let mut client = Client::open(address)?;
-        let frame = self.frame(topic, partition);
+        let frame = self.encode_produce_request(topic, partition);
         let (limit, time) = match stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
-        let (started, batch_records) = (Instant::now(), u64::from(self.batch));
+        let (started, batch_records) = (Instant::now(), u64::from(self.batch_records));
         let (mut sent, mut in_flight) = (0, 0);
         while !counters.is_aborted() {
             while in_flight < self.window && sent < limit && started.elapsed() < time {
@@ -167,12 +167,12 @@ impl Flow {
     /// Produces a first batch, retrying because a newly elected leader may refuse briefly.
     fn produce_first_batch(&self, address: &Address, (topic, partition): (&str, usize)) -> Result<u64> {
         let mut client = Client::open(address)?;
-        let frame = self.frame(topic, partition);
+        let frame = self.encode_produce_request(topic, partition);
         let started = Instant::now();
         loop {
             client.write(&frame)?;
             match client.read_response(check_produce_response) {
-                Ok(()) => return Ok(self.batch.into()),
+                Ok(()) => return Ok(self.batch_records.into()),
                 Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error),
                 Err(_) => sleep(RETRY_DELAY),
             }
@@ -180,10 +180,10 @@ impl Flow {
     }
 
     /// Encodes a Produce request with one batch.
-    fn frame(&self, topic: &str, partition: usize) -> Vec<u8> {
-        let batch = self.batch();
+    fn encode_produce_request(&self, topic: &str, partition: usize) -> Vec<u8> {
+        let batch = self.build_batch();
         let mut frame = Vec::new();
-        request(&mut frame, PRODUCE, |writer| {
+        encode_request(&mut frame, PRODUCE, |writer| {
             writer.string(None);
             ACKS_ALL.write(writer);
             TIMEOUT_MS.write(writer);
@@ -198,12 +198,12 @@ impl Flow {
         frame
     }
 
-    fn batch(&self) -> Vec<u8> {
+    fn build_batch(&self) -> Vec<u8> {
         let mut batch = BatchBuilder::new(0);
         let payload = vec![b'x'; self.payload_bytes];
         // Use the current time: Kafka's retention check, which first runs 30 s after startup, deletes records by timestamp.
         let timestamp_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
-        for offset in 0..self.batch {
+        for offset in 0..self.batch_records {
             let entry = RecordContents {
                 timestamp_ms,
                 key: None,
@@ -215,7 +215,7 @@ impl Flow {
         batch.finish()
     }
 
-    fn total(&self, stop: Stop) -> Option<u64> {
+    fn expected_records(&self, stop: Stop) -> Option<u64> {
         match stop {
             Stop::AfterMessages(each) => Some(each * self.partitions as u64),
             Stop::After(_) => None,
@@ -229,8 +229,11 @@ impl Flow {
                 || (matches!(self.work, Work::Idle(_)) && self.partitions > 0),
             "the partition count must be 1 to {MAX_PARTITIONS}"
         );
-        ensure!(self.batch > 0 && self.window > 0, "there is nothing to produce");
-        let bytes = self.batch as usize * self.payload_bytes;
+        ensure!(
+            self.batch_records > 0 && self.window > 0,
+            "there is nothing to produce"
+        );
+        let bytes = self.batch_records as usize * self.payload_bytes;
         ensure!(
             bytes <= MAX_BATCH_BYTES,
             "a batch has more than {MAX_BATCH_BYTES} bytes"
@@ -243,20 +246,20 @@ impl Flow {
     pub fn title(&self) -> String {
         let partitions = match self.partitions {
             1 => "1 partition".to_owned(),
-            count => format!("{} partitions", thousands(count as u64)),
+            count => format!("{} partitions", format_thousands(count as u64)),
         };
         let size = self.payload_bytes;
         match self.work {
             Work::Produce(_) => {
-                let (batch, window) = (self.batch, self.window);
+                let (batch, window) = (self.batch_records, self.window);
                 format!("produce to {partitions}, {size} B, {window} batches of {batch} in flight")
             }
             Work::Latency(rate, _) => format!(
                 "producer to consumer, {} per second, {size} B",
-                thousands(rate.into())
+                format_thousands(rate.into())
             ),
             Work::Idle(_) => format!("{partitions}, idle"),
-            Work::Consume(count) => format!("consume {} x {size} B of {partitions}", thousands(count)),
+            Work::Consume(count) => format!("consume {} x {size} B of {partitions}", format_thousands(count)),
         }
     }
 }
@@ -265,7 +268,7 @@ impl Flow {
 fn check_produce_response(response: &[u8]) -> Result<()> {
     let response = ProduceResponse::read(&mut Reader::new(response, PRODUCE.1, false))?;
     let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    partitions.try_for_each(|partition| check("producing", partition.error))
+    partitions.try_for_each(|partition| check_error_code("producing", partition.error))
 }
 
 /// Runs `work` for each partition on its own thread, and returns each thread's count.
@@ -283,6 +286,6 @@ fn for_each_partition(
                 counters.abort_on_error(done)
             })
         });
-        await_all(threads.collect(), || progress.set_position(counters.delivered()))
+        join_all(threads.collect(), || progress.set_position(counters.delivered()))
     })
 }

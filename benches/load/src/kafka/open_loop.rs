@@ -11,7 +11,7 @@ use crate::Target;
 use crate::counters::RunCounters;
 use crate::meter::Meter;
 use crate::poll::sleep_until;
-use crate::report::{Latency, Report, Streams, Unit, histogram};
+use crate::report::{Latency, Report, StreamCreationStats, Unit, histogram};
 
 impl Flow {
     /// Measures the time from a batch's scheduled send to its consumption, in one partition. An equally long unmeasured warm-up
@@ -23,8 +23,11 @@ impl Flow {
         (rate, time): (u32, Duration),
         report: &mut Report,
     ) -> Result<()> {
-        let (address, partition, batch_records) =
-            (&topic.leaders[0], (&*topic.name, 0), u64::from(self.batch));
+        let (address, partition, batch_records) = (
+            &topic.leaders[0],
+            (&*topic.name, 0),
+            u64::from(self.batch_records),
+        );
         self.produce_first_batch(address, partition)?;
         let interval = Duration::from_secs(batch_records) / rate.max(1);
         let batches = (2.0 * time.div_duration_f64(interval)) as u32;
@@ -32,7 +35,10 @@ impl Flow {
         let due = |batch: u32| meter.started + interval * batch;
         let (mut delays, mut samples) = (histogram()?, histogram()?);
         let mut produce = || {
-            let (mut client, frame) = (Client::open(address)?, self.frame(partition.0, 0));
+            let (mut client, frame) = (
+                Client::open(address)?,
+                self.encode_produce_request(partition.0, 0),
+            );
             for batch in (1..=batches).take_while(|_| !counters.is_aborted()) {
                 sleep_until(due(batch));
                 client.write(&frame)?;
@@ -88,7 +94,7 @@ impl Flow {
         let create_seconds = topic.requested_at.elapsed().as_secs_f64();
         (report.unit, report.streams) = (
             Unit::Stream,
-            Some(Streams {
+            Some(StreamCreationStats {
                 created,
                 create_seconds,
                 put_off: 0,

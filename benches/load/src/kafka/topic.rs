@@ -10,7 +10,7 @@ use wire_kafka::messages::{
 
 use crate::Target;
 use crate::address::Address;
-use crate::kafka::client::{CREATE_TOPICS, Client, DELETE_TOPICS, METADATA, check};
+use crate::kafka::client::{CREATE_TOPICS, Client, DELETE_TOPICS, METADATA, check_error_code};
 use crate::poll::sleep;
 
 const TIMEOUT_MS: i32 = 60_000;
@@ -55,10 +55,10 @@ impl Topic {
             .topics
             .first()
             .context("the topic is missing from the broker's response")?;
-        check("creating a topic", created.error)?;
+        check_error_code("creating a topic", created.error)?;
         let started = Instant::now();
         loop {
-            if let Some(leaders) = leaders(&mut client, target.address(0), &name, partitions)? {
+            if let Some(leaders) = fetch_leaders(&mut client, target.address(0), &name, partitions)? {
                 return Ok(Self {
                     name,
                     requested_at,
@@ -84,12 +84,12 @@ impl Topic {
         deleted
             .topics
             .iter()
-            .try_for_each(|topic| check("deleting the topic", topic.error))
+            .try_for_each(|topic| check_error_code("deleting the topic", topic.error))
     }
 }
 
 /// Returns each partition's leader, or `None` while any partition has none.
-fn leaders(
+fn fetch_leaders(
     client: &mut Client,
     address: &Address,
     topic: &str,

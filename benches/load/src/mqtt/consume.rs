@@ -6,14 +6,18 @@ use crate::counters::RunCounters;
 use crate::flow_runner::receive_all;
 use crate::mqtt::Client;
 use crate::mqtt::packets::{self, AckKind, Packet, Qos};
-use crate::receive::Received;
+use crate::receive::ReceiverCounts;
 
 /// Acknowledges and counts deliveries until everything has arrived or deliveries stall. The result counts messages per
 /// subscriber.
 ///
 /// # Errors
 /// The broker closed a connection.
-pub fn acknowledge(subscribers: &mut [Client], window: u16, counters: &RunCounters) -> Result<Received> {
+pub fn acknowledge(
+    subscribers: &mut [Client],
+    window: u16,
+    counters: &RunCounters,
+) -> Result<ReceiverCounts> {
     let mut out = Vec::new();
     receive_all(
         subscribers,

@@ -5,7 +5,7 @@
 
 mod client;
 mod consume;
-mod cross;
+mod cross_protocol;
 mod offline;
 mod packets;
 pub(crate) mod poll_delay;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 pub use self::client::{Client, client_id};
-pub use self::cross::{CrossProtocol, Destination};
+pub use self::cross_protocol::{CrossProtocol, Destination};
 pub use self::offline::Offline;
 pub use self::packets::{Qos, parse_qos};
 use self::send::Sender;
@@ -26,7 +26,7 @@ use crate::counters::RunCounters;
 use crate::flow_runner::FlowRunner;
 use crate::progress::Progress;
 use crate::publish::Stop;
-use crate::receive::{self, Received, Tally};
+use crate::receive::{self, DeliveryTally, ReceiverCounts};
 use crate::report::{Report, Unit};
 
 /// The topology and settings of a throughput run.
@@ -48,7 +48,7 @@ pub struct Flow {
 }
 
 /// Default number of in-flight messages per publisher.
-pub const WINDOW: u16 = 100;
+pub const DEFAULT_WINDOW: u16 = 100;
 
 /// Maximum delay between polls of the subscribers' sockets. MQTT brokers are slower than NATS servers, so more frequent polls
 /// would find at most one message each.
@@ -85,7 +85,7 @@ impl Flow {
             self.title(),
             &mut subscribers,
             receive,
-            self.counted_len(),
+            self.count_per_message(),
             target,
             progress,
         )
@@ -97,7 +97,7 @@ impl Flow {
         &self,
         work: String,
         subscribers: &mut [R],
-        receive: impl Fn(&mut [R], &RunCounters) -> Result<Received> + Sync,
+        receive: impl Fn(&mut [R], &RunCounters) -> Result<ReceiverCounts> + Sync,
         counted_len: u64,
         target: &Target,
         progress: &Progress,
@@ -114,7 +114,7 @@ impl Flow {
             unit: Unit::Delivery,
             ..Report::default()
         };
-        progress.begin(&report.work, self.total());
+        progress.begin(&report.work, self.expected_deliveries());
         let counters = &RunCounters::new(self.fanout(), self.max_outstanding());
         let runner = FlowRunner {
             target,
@@ -130,9 +130,9 @@ impl Flow {
             .map(|(subscriber, &count)| {
                 let publishers = published.iter().skip(subscriber % self.topic_count());
                 let expected = publishers.step_by(self.topic_count()).sum();
-                Tally::from_bytes(count, counted_len, expected)
+                DeliveryTally::from_bytes(count, counted_len, expected)
             })
-            .fold(Tally::default(), Tally::merge);
+            .fold(DeliveryTally::default(), DeliveryTally::merge);
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
@@ -140,7 +140,7 @@ impl Flow {
         Ok(report)
     }
 
-    fn receive(&self, subscribers: &mut [Client], counters: &RunCounters) -> Result<Received> {
+    fn receive(&self, subscribers: &mut [Client], counters: &RunCounters) -> Result<ReceiverCounts> {
         if self.qos != Qos::AtMostOnce {
             // A read must be able to return a full window, or the poll delay never drops to zero.
             let window_bytes = usize::try_from(self.message_len() * u64::from(self.window))?;
@@ -152,7 +152,7 @@ impl Flow {
             return consume::acknowledge(subscribers, self.window, counters);
         }
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
-        receive::count(&streams, self.counted_len(), b"", MAX_POLL_DELAY, counters)
+        receive::count_bytes(&streams, self.count_per_message(), b"", MAX_POLL_DELAY, counters)
     }
 
     /// Human-readable description of the benchmark.
@@ -219,7 +219,7 @@ impl Flow {
 
     /// Returns how much a subscriber's counter grows per message: the message size at QoS 0, where only bytes are counted, and
     /// otherwise 1.
-    fn counted_len(&self) -> u64 {
+    fn count_per_message(&self) -> u64 {
         match self.qos {
             Qos::AtMostOnce => self.message_len(),
             _ => 1,
@@ -235,7 +235,7 @@ impl Flow {
         }
     }
 
-    fn total(&self) -> Option<u64> {
+    fn expected_deliveries(&self) -> Option<u64> {
         match self.stop {
             Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fanout()),
             Stop::After(_) => None,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use crate::Target;
-use crate::idle::{growth_per_item, memory};
+use crate::idle::{growth_per_item, total_resident_bytes};
 use crate::meter::Meter;
 use crate::mqtt::check_topic;
 use crate::mqtt::client::{CONNECT_BATCH, Client, client_id};
@@ -13,7 +13,7 @@ use crate::mqtt::packets::{self, AckKind, DISCONNECT, Packet, Qos, Session};
 use crate::poll::sleep_until;
 use crate::progress::Progress;
 use crate::report::{self, Report, Unit};
-use crate::units::thousands;
+use crate::units::format_thousands;
 
 const QOS: Qos = Qos::AtLeastOnce;
 const PAYLOAD_BYTES: usize = 64;
@@ -42,7 +42,7 @@ impl Offline {
     }
 
     fn measure(&self, target: &Target, progress: &Progress) -> Result<Report> {
-        let (before, sessions) = (memory(target)?, self.sessions as u64);
+        let (before, sessions) = (total_resident_bytes(target)?, self.sessions as u64);
         let mut report = Report {
             work: self.title(),
             payload_bytes: PAYLOAD_BYTES,
@@ -63,7 +63,7 @@ impl Offline {
             held: sessions,
             open_seconds,
             resident_bytes_each: before
-                .zip(memory(target)?)
+                .zip(total_resident_bytes(target)?)
                 .map(|(before, after)| growth_per_item(before, after, sessions)),
         });
         progress.begin("reconnecting", Some(sessions));
@@ -127,7 +127,7 @@ impl Offline {
     /// Human-readable description of the benchmark.
     #[must_use]
     pub fn title(&self) -> String {
-        format!("{} offline sessions", thousands(self.sessions as u64))
+        format!("{} offline sessions", format_thousands(self.sessions as u64))
     }
 }
 

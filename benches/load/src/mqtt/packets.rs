@@ -49,7 +49,7 @@ pub enum AckKind {
 }
 
 /// The largest packet that is accepted, in bytes.
-const MAX_BYTES: usize = 64 << 20;
+const MAX_PACKET_BYTES: usize = 64 << 20;
 
 /// Scans the first packet of `buf` and returns it with its size, or `None` if it is incomplete.
 ///
@@ -93,7 +93,7 @@ fn remaining_length(buf: &[u8]) -> Result<Option<(usize, usize)>> {
     for (index, &byte) in buf.iter().take(4).enumerate() {
         len |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
-            ensure!(len <= MAX_BYTES, "a packet of {len} B is too large");
+            ensure!(len <= MAX_PACKET_BYTES, "a packet of {len} B is too large");
             return Ok(Some((len, index + 1)));
         }
     }

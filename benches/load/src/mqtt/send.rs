@@ -18,10 +18,10 @@ pub struct Sender {
     client: Client,
     message: Vec<u8>,
     /// Offset of the packet ID in `message`; `None` at QoS 0.
-    id_at: Option<usize>,
+    packet_id_offset: Option<usize>,
     window: u64,
     /// Maximum messages per write.
-    batch: u64,
+    batch_messages: u64,
     sent: u64,
     acknowledged: u64,
 }
@@ -34,16 +34,16 @@ impl Sender {
     pub fn new(client: Client, flow: &Flow, topic: &str) -> Self {
         let (message, id_at) = packets::publish(topic, flow.payload_bytes, flow.qos);
         let fitting = MAX_BATCH_BYTES / message.len();
-        let batch = match id_at {
+        let batch_messages = match id_at {
             None => flow.max_outstanding() / flow.fanout() / BATCHES_PER_WINDOW,
             Some(_) => flow.window.into(),
         };
         Self {
             client,
             message,
-            id_at,
+            packet_id_offset: id_at,
             window: flow.window.into(),
-            batch: batch.clamp(1, fitting.max(1) as u64),
+            batch_messages: batch_messages.clamp(1, fitting.max(1) as u64),
             sent: 0,
             acknowledged: 0,
         }
@@ -59,7 +59,7 @@ impl Sender {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
-        match self.id_at {
+        match self.packet_id_offset {
             None => self.publish_qos_0(limit, time, counters),
             Some(id_at) => self.publish_acknowledged(limit, time, counters, id_at),
         }
@@ -71,11 +71,12 @@ impl Sender {
     fn publish_qos_0(&mut self, limit: u64, time: Duration, counters: &RunCounters) -> Result<()> {
         let started = Instant::now();
         let len = self.message.len();
-        let batch = self.message.repeat(usize::try_from(self.batch)?);
+        let batch_messages = self.message.repeat(usize::try_from(self.batch_messages)?);
         while self.sent < limit && started.elapsed() < time && !counters.is_aborted() {
             counters.await_capacity()?;
-            let count = self.batch.min(limit - self.sent);
-            self.client.write(&batch[..usize::try_from(count)? * len])?;
+            let count = self.batch_messages.min(limit - self.sent);
+            self.client
+                .write(&batch_messages[..usize::try_from(count)? * len])?;
             self.sent += count;
             counters.add_published(count);
         }
@@ -97,7 +98,7 @@ impl Sender {
         let mut delay = AckPollDelay::for_sockets(1);
         while !counters.is_aborted() {
             let is_over = self.sent >= limit || started.elapsed() >= time;
-            if !is_over && !counters.is_full() {
+            if !is_over && !counters.is_window_full() {
                 counters.add_published(self.append(limit, id_at, &mut out));
             }
             self.client.write(&out)?;
@@ -105,11 +106,11 @@ impl Sender {
             match self.sent - self.acknowledged {
                 0 if is_over => return Ok(()),
                 0 => counters.await_capacity()?,
-                in_flight if in_flight < self.window && !is_over && !counters.is_full() => {}
+                in_flight if in_flight < self.window && !is_over && !counters.is_window_full() => {}
                 _ => {
                     sleep(delay.time);
                     let before = self.acknowledged;
-                    self.read(&mut out)?;
+                    self.read_acks(&mut out)?;
                     delay.adapt(self.acknowledged - before, 1, self.window);
                 }
             }
@@ -120,7 +121,7 @@ impl Sender {
     /// Appends as many messages as the window and one batch allow, and returns their number.
     fn append(&mut self, limit: u64, id_at: usize, out: &mut Vec<u8>) -> u64 {
         let free_slots = self.window - (self.sent - self.acknowledged);
-        let count = free_slots.min(self.batch).min(limit - self.sent);
+        let count = free_slots.min(self.batch_messages).min(limit - self.sent);
         for number in self.sent..self.sent + count {
             let start = out.len() + id_at;
             out.extend_from_slice(&self.message);
@@ -131,7 +132,7 @@ impl Sender {
     }
 
     /// Processes the available acknowledgements, blocking until data arrives. Appends PUBRELs to `out`.
-    fn read(&mut self, out: &mut Vec<u8>) -> Result<()> {
+    fn read_acks(&mut self, out: &mut Vec<u8>) -> Result<()> {
         let acknowledged = &mut self.acknowledged;
         self.client.read(|packet| {
             match packet {

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use crate::units::thousands;
+use crate::units::format_thousands;
 
 /// The results of one run. Times are in the unit that their name ends with, and sizes are in bytes.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -30,21 +30,21 @@ pub struct Report {
     /// Units received beyond the expected number.
     pub surplus: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub broker: Option<BrokerUse>,
-    pub generator: GeneratorUse,
+    pub broker: Option<BrokerUsage>,
+    pub generator: GeneratorUsage,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Latency>,
     /// Delay between scheduled and actual send times. It is included in `latency`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub send_delay: Option<Latency>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub refused: Option<Refused>,
+    pub refused: Option<RefusedPublishes>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<Idle>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub streams: Option<Streams>,
+    pub streams: Option<StreamCreationStats>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub gap: Option<Gap>,
+    pub gap: Option<FailoverGap>,
 }
 
 /// The unit that a run counts.
@@ -70,7 +70,7 @@ pub enum Unit {
 
 /// The broker's resource use during the run.
 #[derive(Clone, Debug, Serialize)]
-pub struct BrokerUse {
+pub struct BrokerUsage {
     /// Number of broker processes. The other fields are totals over them.
     pub nodes: u64,
     pub cpu_ns_each: f64,
@@ -84,7 +84,7 @@ pub struct BrokerUse {
 
 /// The generator's resource use during the run.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct GeneratorUse {
+pub struct GeneratorUsage {
     pub cpu_ns_each: f64,
     /// CPU seconds per second.
     pub cores: f64,
@@ -115,7 +115,7 @@ pub struct Idle {
 
 /// Publishes that the server refused. They are included in `lost`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Refused {
+pub struct RefusedPublishes {
     pub count: u64,
     /// The first error message.
     pub first: String,
@@ -126,7 +126,7 @@ pub struct Refused {
 
 /// Statistics of stream creation.
 #[derive(Clone, Debug, Serialize)]
-pub struct Streams {
+pub struct StreamCreationStats {
     pub created: u64,
     pub create_seconds: f64,
     /// Number of back-offs after a creation failed temporarily.
@@ -135,7 +135,7 @@ pub struct Streams {
 
 /// The outage during a failover.
 #[derive(Clone, Debug, Serialize)]
-pub struct Gap {
+pub struct FailoverGap {
     /// The longest time between two acknowledgements.
     pub longest_ns: u64,
     /// Number of retransmissions.
@@ -163,17 +163,17 @@ impl Report {
     /// # Errors
     /// Messages were lost or duplicated.
     pub fn check(&self) -> Result<()> {
-        let all = thousands(self.count.saturating_sub(self.surplus) + self.lost);
+        let all = format_thousands(self.count.saturating_sub(self.surplus) + self.lost);
         ensure!(
             self.lost == 0,
             "{} of {all} {} were lost",
-            thousands(self.lost),
+            format_thousands(self.lost),
             self.unit.plural()
         );
         ensure!(
             self.surplus == 0,
             "{} more {} than expected",
-            thousands(self.surplus),
+            format_thousands(self.surplus),
             self.unit.plural()
         );
         Ok(())
@@ -181,7 +181,7 @@ impl Report {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "printed with three digits")]
-impl BrokerUse {
+impl BrokerUsage {
     /// Average CPU use per node, in percent of one core.
     #[must_use]
     pub fn cpu_percent_per_node(&self) -> f64 {

@@ -2,8 +2,11 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::{BrokerUse, Gap, GeneratorUse, Idle, Latency, Refused, Report, Streams, Unit};
-use crate::units::{nanoseconds, rate, thousands};
+use super::{
+    BrokerUsage, FailoverGap, GeneratorUsage, Idle, Latency, RefusedPublishes, Report, StreamCreationStats,
+    Unit,
+};
+use crate::units::{format_nanos, format_rate, format_thousands};
 
 impl Unit {
     fn name(self) -> &'static str {
@@ -38,30 +41,30 @@ impl Display for Report {
         writeln!(
             f,
             "  count      {} {units} in {:.2} s",
-            thousands(self.count),
+            format_thousands(self.count),
             self.seconds
         )?;
         if self.unit == Unit::Delivery && self.published > 0 {
-            writeln!(f, "  published  {} messages", thousands(self.published))?;
+            writeln!(f, "  published  {} messages", format_thousands(self.published))?;
         }
         if self.lost > 0 || self.surplus > 0 {
             writeln!(
                 f,
                 "  LOST       {}, surplus {}",
-                thousands(self.lost),
-                thousands(self.surplus)
+                format_thousands(self.lost),
+                format_thousands(self.surplus)
             )?;
         }
         if let Some(refused) = &self.refused {
             write!(f, "{refused}")?;
         }
-        if let Some(Streams {
+        if let Some(StreamCreationStats {
             created,
             create_seconds,
             put_off,
         }) = &self.streams
         {
-            let created = thousands(*created);
+            let created = format_thousands(*created);
             write!(f, "  created    {created} streams in {create_seconds:.2} s")?;
             match put_off {
                 0 => writeln!(f)?,
@@ -73,7 +76,7 @@ impl Display for Report {
         } else if let Some(gap) = &self.gap {
             write!(f, "{gap}")?;
         } else if self.unit != Unit::Stream {
-            let (each, megabytes) = (rate(self.per_second), self.megabytes_per_second);
+            let (each, megabytes) = (format_rate(self.per_second), self.megabytes_per_second);
             writeln!(f, "  rate       {each} {units}/s, {megabytes:.1} MB/s")?;
         }
         if let Some(latency) = &self.latency {
@@ -89,7 +92,7 @@ impl Display for Report {
                 broker.cpu_ns_each
             )?;
         }
-        let GeneratorUse {
+        let GeneratorUsage {
             cpu_ns_each: ns,
             cores,
         } = self.generator;
@@ -97,7 +100,7 @@ impl Display for Report {
     }
 }
 
-impl Display for BrokerUse {
+impl Display for BrokerUsage {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mib = self.resident_bytes >> 20;
         write!(f, "{:.2} cores, {mib} MiB resident", self.cores)?;
@@ -112,9 +115,9 @@ impl Display for BrokerUse {
     }
 }
 
-impl Display for Refused {
+impl Display for RefusedPublishes {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (count, from, to) = (thousands(self.count), self.from_seconds, self.to_seconds);
+        let (count, from, to) = (format_thousands(self.count), self.from_seconds, self.to_seconds);
         writeln!(
             f,
             "  refused    {count}, due from {from:.3} s to {to:.3} s: {}",
@@ -123,14 +126,14 @@ impl Display for Refused {
     }
 }
 
-impl Display for Gap {
+impl Display for FailoverGap {
     #[allow(clippy::cast_precision_loss, reason = "printed with three digits")]
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let longest = nanoseconds(self.longest_ns as f64);
+        let longest = format_nanos(self.longest_ns as f64);
         writeln!(
             f,
             "  gap        {longest} at most, {} resent",
-            thousands(self.sent_again)
+            format_thousands(self.sent_again)
         )
     }
 }
@@ -145,9 +148,9 @@ impl Display for Latency {
             ("p99", self.p99_ns),
             ("p99.9", self.p999_ns),
         ] {
-            write!(f, "{name} {}, ", nanoseconds(value as f64))?;
+            write!(f, "{name} {}, ", format_nanos(value as f64))?;
         }
-        write!(f, "max {}", nanoseconds(self.max_ns as f64))
+        write!(f, "max {}", format_nanos(self.max_ns as f64))
     }
 }
 
@@ -156,10 +159,10 @@ impl Display for Idle {
         writeln!(
             f,
             "  opened     {} in {:.2} s",
-            thousands(self.opened),
+            format_thousands(self.opened),
             self.open_seconds
         )?;
-        writeln!(f, "  held       {}", thousands(self.held))?;
+        writeln!(f, "  held       {}", format_thousands(self.held))?;
         match self.resident_bytes_each {
             Some(bytes) => {
                 let kib = bytes / 1024.0;

@@ -4,16 +4,16 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use mainstem_load::flow::{Flow, Subjects, WINDOW_BYTES};
+use mainstem_load::flow::{DEFAULT_WINDOW_BYTES, Flow, Subjects};
+use mainstem_load::jetstream::{JetStreamBenchmark, Limits, Pacing, Work};
 use mainstem_load::progress::Progress;
 use mainstem_load::report::Report;
-use mainstem_load::stored::{Limits, Pacing, Stored, Work};
 use mainstem_load::{Background, Stop, Target};
 
 use crate::stub::{self, Fault};
 
 fn run(work: Work, stop: Stop, target: &Target) -> Report {
-    let stored = Stored {
+    let stored = JetStreamBenchmark {
         work,
         payload_bytes: 100,
         in_memory: false,
@@ -57,7 +57,7 @@ fn a_fixed_rate_is_kept() {
 
 #[test]
 fn refused_and_unacknowledged_publishes_count_as_lost() {
-    let target = stub::start(Fault::LoseStored);
+    let target = stub::start(Fault::LoseStreamPublishes);
     let work = publish(Pacing::Rate(10_000), 1);
     let report = run(work, Stop::AfterMessages(25), &target);
     assert_eq!((report.published, report.count, report.lost), (100, 80, 20));
@@ -67,9 +67,9 @@ fn refused_and_unacknowledged_publishes_count_as_lost() {
 }
 
 #[test]
-fn streams_are_held() {
+fn idle_streams_are_created_and_counted() {
     let target = stub::start_nodes(3, Fault::None);
-    let work = Work::Hold { streams: 250 };
+    let work = Work::IdleStreams { streams: 250 };
     let report = run(work, Stop::After(Duration::from_millis(100)), &target);
     let streams = report.streams.unwrap();
     assert_eq!((report.count, streams.created, streams.put_off), (250, 250, 0));
@@ -83,12 +83,12 @@ fn subscribers_on_all_nodes_receive_every_message() {
         subjects: Subjects::One,
         queue_groups: 0,
         subject: "test".to_owned(),
-        spread: 1,
-        own_ids: false,
+        subjects_per_publisher: 1,
+        distinct_subscription_ids: false,
         payload_bytes: 100,
         stop: Stop::AfterMessages(500),
         batch_bytes: 4096,
-        window_bytes: WINDOW_BYTES,
+        window_bytes: DEFAULT_WINDOW_BYTES,
         background: Background::NONE,
     };
     let target = stub::start_nodes(3, Fault::None);
@@ -114,11 +114,11 @@ impl Drop for Victim {
 }
 
 #[test]
-fn the_process_that_leads_is_killed_and_the_gap_measured() {
+fn leader_is_killed_and_failover_gap_is_measured() {
     let mut victims = [0; 3].map(|_| Victim::start());
     let target = Target {
         server_pids: victims.iter().map(|victim| victim.0.id()).collect(),
-        ..stub::start_nodes(3, Fault::LoseStored)
+        ..stub::start_nodes(3, Fault::LoseStreamPublishes)
     };
     let report = run(Work::KillLeader, Stop::After(Duration::from_millis(600)), &target);
     const SIGKILL: i32 = 9;
@@ -135,7 +135,7 @@ fn the_process_that_leads_is_killed_and_the_gap_measured() {
 #[test]
 fn stream_creation_is_retried_after_temporary_errors() {
     let target = stub::start(Fault::TemporaryApiError);
-    let work = Work::Hold { streams: 250 };
+    let work = Work::IdleStreams { streams: 250 };
     let report = run(work, Stop::After(Duration::from_millis(100)), &target);
     let streams = report.streams.unwrap();
     assert_eq!(streams.created, 250);

@@ -19,7 +19,7 @@ pub enum Fault {
     /// Subscribers are disconnected at their first delivery.
     DisconnectSubscriber,
     /// One in ten stream publishes is refused, and another is not acknowledged.
-    LoseStored,
+    LoseStreamPublishes,
     /// One in ten API requests fails with a temporary error.
     TemporaryApiError,
 }
@@ -133,19 +133,19 @@ impl Session {
         if !is_request && !is_stored {
             return Some(());
         }
-        let number = self.count();
+        let number = self.next_request_number();
         let refusal = "{\"error\":{\"code\":503}}".to_owned();
         let response = match (self.fault, number % 10) {
             (Fault::TemporaryApiError, 4) if is_request => refusal,
-            (Fault::LoseStored, 4) if is_stored => refusal,
-            (Fault::LoseStored, 9) if is_stored => return Some(()),
+            (Fault::LoseStreamPublishes, 4) if is_stored => refusal,
+            (Fault::LoseStreamPublishes, 9) if is_stored => return Some(()),
             _ if is_request => format!("{{\"cluster\":{{\"leader\":\"n{}\"}}}}", self.leader),
             _ => format!("{{\"stream\":\"bench\",\"seq\":{number}}}"),
         };
         self.publish(reply, "", format!("{response}\r\n").as_bytes())
     }
 
-    fn count(&self) -> u64 {
+    fn next_request_number(&self) -> u64 {
         let mut shared = self.shared.lock();
         shared.received += 1;
         shared.received

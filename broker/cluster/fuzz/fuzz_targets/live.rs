@@ -2,6 +2,6 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use mainstem_cluster::hear;
+use mainstem_cluster::check_round_trips;
 
-fuzz_target!(|bytes: &[u8]| hear(bytes));
+fuzz_target!(|bytes: &[u8]| check_round_trips(bytes));

@@ -149,7 +149,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.string()?).map_err(|_| Malformed::InvalidUtf8)
     }
 
-    fn optional(&mut self, is_present: bool) -> Result<Option<&'a [u8]>, Malformed> {
+    fn optional_string(&mut self, is_present: bool) -> Result<Option<&'a [u8]>, Malformed> {
         is_present.then(|| self.string()).transpose()
     }
 
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         Ok(PeerInterest {
             account,
             filter: self.string()?,
-            queue: self.optional(flags & flag::QUEUE != 0)?,
+            queue: self.optional_string(flags & flag::QUEUE != 0)?,
             count: self.varint_u32()?,
         })
     }
@@ -187,10 +187,10 @@ impl<'a> Reader<'a> {
         let flags = self.byte()?;
         Ok(PeerRun {
             account,
-            queue: self.optional(flags & flag::QUEUE != 0)?,
+            queue: self.optional_string(flags & flag::QUEUE != 0)?,
             origin: self.origin(flags)?,
-            route: self.optional(flags & flag::ROUTE != 0)?,
-            sole: flags & flag::SOLE != 0,
+            route: self.optional_string(flags & flag::ROUTE != 0)?,
+            sole: flags & flag::SOLE_RECIPIENT != 0,
             tapped: flags & flag::TAPPED != 0,
             run: self.messages(message, entries)?,
         })

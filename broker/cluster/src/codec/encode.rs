@@ -40,8 +40,8 @@ impl Encoder {
                 origin,
                 run,
             } => {
-                self.account(account);
-                self.record(FORWARD);
+                self.switch_account(account);
+                self.begin_record(FORWARD);
                 self.bytes.push(*channel);
                 self.bytes.push(flag_if(flag::ORIGIN, origin.is_some()));
                 self.origin(*origin);
@@ -52,7 +52,7 @@ impl Encoder {
                 subject,
                 reply,
             } => {
-                self.record(NO_RESPONDERS);
+                self.begin_record(NO_RESPONDERS);
                 self.origin(Some(*origin));
                 self.string(subject);
                 self.string(reply);
@@ -61,47 +61,47 @@ impl Encoder {
     }
 
     fn interest(&mut self, interest: &PeerInterest<'_>) {
-        self.account(interest.account);
-        self.record(INTEREST);
+        self.switch_account(interest.account);
+        self.begin_record(INTEREST);
         self.bytes.push(flag_if(flag::QUEUE, interest.queue.is_some()));
         self.string(interest.filter);
-        self.optional(interest.queue);
+        self.optional_string(interest.queue);
         self.varint(u64::from(interest.count));
     }
 
     /// Adds the sender's client URLs.
     pub(crate) fn urls(&mut self, urls: &[String]) {
-        self.list(URLS, urls);
+        self.url_list(URLS, urls);
     }
 
     /// Adds the sender's WebSocket client URLs. Older peers do not support this record.
     pub(crate) fn websocket_urls(&mut self, urls: &[String]) {
-        self.list(WEBSOCKET_URLS, urls);
+        self.url_list(WEBSOCKET_URLS, urls);
     }
 
-    fn list(&mut self, kind: u8, urls: &[String]) {
-        self.record(kind);
+    fn url_list(&mut self, kind: u8, urls: &[String]) {
+        self.begin_record(kind);
         self.varint(urls.len() as u64);
         urls.iter().for_each(|url| self.string(url.as_bytes()));
     }
 
     /// Marks the end of the sender's initial interest.
     pub(crate) fn interest_complete(&mut self) {
-        self.record(INTEREST_COMPLETE);
+        self.begin_record(INTEREST_COMPLETE);
     }
 
     fn run(&mut self, run: &PeerRun<'_>) {
-        self.account(run.account);
-        self.record(RUN);
+        self.switch_account(run.account);
+        self.begin_record(RUN);
         let flags = flag_if(flag::QUEUE, run.queue.is_some())
             | flag_if(flag::ORIGIN, run.origin.is_some())
             | flag_if(flag::ROUTE, run.route.is_some())
-            | flag_if(flag::SOLE, run.sole)
+            | flag_if(flag::SOLE_RECIPIENT, run.sole)
             | flag_if(flag::TAPPED, run.tapped);
         self.bytes.push(flags);
-        self.optional(run.queue);
+        self.optional_string(run.queue);
         self.origin(run.origin);
-        self.optional(run.route);
+        self.optional_string(run.route);
         self.messages(&run.run);
     }
 
@@ -115,15 +115,15 @@ impl Encoder {
         }
     }
 
-    fn account(&mut self, account: &str) {
+    fn switch_account(&mut self, account: &str) {
         if self.account != account {
             account.clone_into(&mut self.account);
-            self.record(ACCOUNT);
+            self.begin_record(ACCOUNT);
             self.string(account.as_bytes());
         }
     }
 
-    fn record(&mut self, kind: u8) {
+    fn begin_record(&mut self, kind: u8) {
         if self.bytes.is_empty() {
             self.bytes.push(VERSION);
         }
@@ -137,7 +137,7 @@ impl Encoder {
         }
     }
 
-    fn optional(&mut self, string: Option<&[u8]>) {
+    fn optional_string(&mut self, string: Option<&[u8]>) {
         if let Some(string) = string {
             self.string(string);
         }

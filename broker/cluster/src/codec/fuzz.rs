@@ -9,26 +9,26 @@ use super::{Record, Request, Status, decode};
 ///
 /// # Panics
 /// A round trip changes the value.
-pub fn hear(bytes: &[u8]) {
+pub fn check_round_trips(bytes: &[u8]) {
     if let Ok(request) = Request::decode(bytes) {
         assert_eq!(Request::decode(&request.encode()), Ok(request));
     }
     if let Ok(status) = Status::decode(bytes) {
         assert_eq!(Status::decode(&status.encode()), Ok(status));
     }
-    if let Some(encoded) = resend(&Bytes::copy_from_slice(bytes)) {
-        assert_eq!(resend(&encoded), Some(encoded));
+    if let Some(encoded) = reencode(&Bytes::copy_from_slice(bytes)) {
+        assert_eq!(reencode(&encoded), Some(encoded));
     }
 }
 
 /// Decodes and re-encodes a message. Returns `None` if it is malformed or has no records.
-fn resend(message: &Bytes) -> Option<Bytes> {
+fn reencode(message: &Bytes) -> Option<Bytes> {
     let mut encoder = Encoder::default();
-    let heard = decode(message, &mut |record| match record {
+    let decoded = decode(message, &mut |record| match record {
         Record::Message(message) => encoder.message(&message),
         Record::Urls(urls) => encoder.urls(&urls),
         Record::WebsocketUrls(urls) => encoder.websocket_urls(&urls),
-        Record::Whole => encoder.whole(),
+        Record::InterestComplete => encoder.interest_complete(),
     });
-    (heard.is_ok() && !encoder.is_empty()).then(|| encoder.take())
+    (decoded.is_ok() && !encoder.is_empty()).then(|| encoder.take())
 }

@@ -13,7 +13,7 @@ mod request;
 mod tests;
 
 #[cfg(fuzzing)]
-pub use fuzz::hear;
+pub use fuzz::check_round_trips;
 
 pub(crate) use decode::{Malformed, Record, decode};
 pub(crate) use packer::Packer;
@@ -36,6 +36,6 @@ mod flag {
     pub(super) const QUEUE: u8 = 1;
     pub(super) const ORIGIN: u8 = 2;
     pub(super) const ROUTE: u8 = 4;
-    pub(super) const SOLE: u8 = 8;
+    pub(super) const SOLE_RECIPIENT: u8 = 8;
     pub(super) const TAPPED: u8 = 16;
 }

@@ -7,7 +7,7 @@ use super::encode::Encoder;
 use crate::urls::ClientUrls;
 
 /// Target size of a message. Larger runs are split, but a single client message never is.
-const MESSAGE_BYTES: usize = 128 << 10;
+const TARGET_MESSAGE_BYTES: usize = 128 << 10;
 
 /// Packs records into messages.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Packer {
 
     fn put(&mut self, message: &PeerMessage<'_>) {
         self.encoder.message(message);
-        if self.encoder.len() >= MESSAGE_BYTES {
+        if self.encoder.len() >= TARGET_MESSAGE_BYTES {
             self.finished.push(self.encoder.take());
         }
     }
@@ -76,7 +76,7 @@ fn split_run(run: Run<'_>) -> impl Iterator<Item = Run<'_>> {
         let mut bytes = 0;
         let last_index = rest.iter().position(|entry| {
             bytes += entry.body.len();
-            bytes >= MESSAGE_BYTES
+            bytes >= TARGET_MESSAGE_BYTES
         });
         let (part, remaining) = rest.split_at(last_index.map_or(rest.len(), |last| last + 1));
         rest = remaining;

@@ -77,7 +77,7 @@ pub struct Client {
 impl Client {
     pub fn subscribe(&self, filter: &str, queue: Option<&str>) {
         let (filter, queue) = (filter.to_owned(), queue.map(str::to_owned));
-        self.with(move |worker, conn| {
+        self.with_conn(move |worker, conn| {
             let queue = queue.as_ref().map(String::as_bytes);
             worker
                 .subscribe(conn, filter.as_bytes(), queue, filter.as_bytes())
@@ -86,14 +86,14 @@ impl Client {
     }
 
     pub fn unsubscribe_all(&self) {
-        self.with(|worker, conn| worker.unsubscribe_all(conn));
+        self.with_conn(|worker, conn| worker.unsubscribe_all(conn));
     }
 
     /// Publishes a message `count` times in one batch, as if from a single socket read.
     pub fn publish(&self, subject: &str, reply: &str, body: &str, count: usize) {
         let buffer = [subject, reply, body].concat();
         let ends = (subject.len(), subject.len() + reply.len());
-        self.with(move |worker, conn| {
+        self.with_conn(move |worker, conn| {
             let buffer = buffer.as_bytes();
             let mut publisher = Publisher::new(worker, conn, buffer, None);
             let (subject, reply, body) = (&buffer[..ends.0], &buffer[ends.0..ends.1], &buffer[ends.1..]);
@@ -105,7 +105,10 @@ impl Client {
         });
     }
 
-    fn with<T: Send + 'static>(&self, work: impl FnOnce(&Rc<Worker>, &Rc<Conn>) -> T + Send + 'static) -> T {
+    fn with_conn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Rc<Worker>, &Rc<Conn>) -> T + Send + 'static,
+    ) -> T {
         let id = self.id;
         on_worker(&self.node, self.worker, move |worker| {
             let conn = worker.conn(id).unwrap();
@@ -114,7 +117,7 @@ impl Client {
     }
 
     /// The number of messages received so far.
-    pub fn lines(&self) -> usize {
+    pub fn received_count(&self) -> usize {
         self.recorded
             .borrow()
             .0
@@ -124,7 +127,7 @@ impl Client {
     }
 
     /// Waits for at least `bytes` bytes, and returns everything received.
-    pub async fn received(&mut self, bytes: usize) -> Vec<u8> {
+    pub async fn wait_for_bytes(&mut self, bytes: usize) -> Vec<u8> {
         let recorded = self.recorded.wait_for(|recorded| recorded.0.len() >= bytes);
         tokio::time::timeout(TEST_TIMEOUT, recorded)
             .await

@@ -15,38 +15,38 @@ pub(super) fn check(options: &Options, report: &mut Report) {
         let is_known = account == GLOBAL_ACCOUNT
             || (account != system && options.auth.accounts.iter().any(|one| one.name == account));
         if !is_known {
-            report.problem_of(
+            report.problem_at_key(
                 &key("account"),
                 format!("unknown account {account:?}; allowed: a name from auth.accounts, or $G"),
             );
         }
-        password(bridge, key, report);
+        check_password(bridge, key, report);
         if let Some(tls) = &bridge.tls {
-            certificates(tls, key, report);
+            check_certificates(tls, key, report);
         }
     }
 }
 
-fn password(bridge: &BridgeConfig, key: impl Fn(&str) -> String, report: &mut Report) {
-    if let Err(error) = bridge.secret() {
+fn check_password(bridge: &BridgeConfig, key: impl Fn(&str) -> String, report: &mut Report) {
+    if let Err(error) = bridge.read_password() {
         let name = match bridge.password_file {
             Some(_) => "password_file",
             None => "password_variable",
         };
-        report.problem_of(&key(name), error.to_string());
+        report.problem_at_key(&key(name), error.to_string());
     }
 }
 
-fn certificates(tls: &TlsConfig, key: impl Fn(&str) -> String, report: &mut Report) {
+fn check_certificates(tls: &TlsConfig, key: impl Fn(&str) -> String, report: &mut Report) {
     let (given, missing) = match (&tls.cert_file, &tls.key_file) {
         (Some(_), None) => ("tls.cert_file", "key_file"),
         (None, Some(_)) => ("tls.key_file", "cert_file"),
         _ => {
             if let Err(error) = client_config(tls) {
-                report.problem_of(&key(&format!("tls.{}", error.setting())), error.to_string());
+                report.problem_at_key(&key(&format!("tls.{}", error.setting())), error.to_string());
             }
             return;
         }
     };
-    report.problem_of(&key(given), format!("also requires {missing}"));
+    report.problem_at_key(&key(given), format!("also requires {missing}"));
 }

@@ -9,23 +9,23 @@ use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 use super::report::Report;
-use super::{is_open, units};
+use super::{is_auth_disabled, units};
 use crate::options::Options;
 use crate::secret;
 
 /// Reports all contradictory settings and missing files.
 pub fn check(options: &Options, report: &mut Report) {
-    ports(options, report);
+    check_port_conflicts(options, report);
     tls::check(options, report);
-    auth(options, report);
+    check_auth(options, report);
     bridges::check(options, report);
-    streams(options, report);
-    nats(options, report);
-    directories(options, report);
-    cluster(options, report);
+    check_stream_accounts(options, report);
+    check_nats_limits(options, report);
+    check_directories(options, report);
+    check_cluster(options, report);
 }
 
-fn cluster(options: &Options, report: &mut Report) {
+fn check_cluster(options: &Options, report: &mut Report) {
     let cluster = &options.cluster;
     if let Some(founder) = cluster
         .founder
@@ -33,7 +33,7 @@ fn cluster(options: &Options, report: &mut Report) {
         .filter(|founder| !cluster.peers.contains(founder))
     {
         let text = format!("{founder:?} is not in cluster.peers; allowed: an address from that list");
-        report.problem_of("cluster.founder", text);
+        report.problem_at_key("cluster.founder", text);
     }
 }
 
@@ -115,7 +115,7 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
 /// Returns the explicitly configured listeners of the non-NATS frontends. Default ports are omitted, because they are bound only
 /// if free.
 fn other_frontend_listeners(options: &Options) -> Vec<Listener<'_>> {
-    let default_host = match is_open(&options.auth) {
+    let default_host = match is_auth_disabled(&options.auth) {
         true => "127.0.0.1",
         false => "0.0.0.0",
     };
@@ -161,7 +161,7 @@ pub fn http_port_key(api: Api) -> &'static str {
 
 /// Disables, with a warning, each HTTP API whose default port is taken by an explicitly configured listener. Those defaults are
 /// common choices for monitoring and WebSocket.
-pub fn yield_default_ports(options: &mut Options) {
+pub fn disable_apis_with_taken_default_ports(options: &mut Options) {
     let taken: Vec<_> = listeners(options)
         .into_iter()
         .map(|listener| (listener.key, listener.port))
@@ -181,7 +181,7 @@ pub fn yield_default_ports(options: &mut Options) {
     }
 }
 
-fn ports(options: &Options, report: &mut Report) {
+fn check_port_conflicts(options: &Options, report: &mut Report) {
     let listeners = listeners(options);
     for (index, one) in listeners.iter().enumerate() {
         let clash = listeners[..index]
@@ -195,7 +195,7 @@ fn ports(options: &Options, report: &mut Report) {
             (other, one)
         };
         let origin = report.exact_origin(&other.key);
-        report.problem_of(
+        report.problem_at_key(
             &blamed.key,
             format!(
                 "{} is already used by {} ({origin}); allowed: a different port, or 0",
@@ -215,11 +215,11 @@ fn hosts_overlap(one: &str, other: &str) -> bool {
         || ((one == "localhost" || other == "localhost") && is_loopback(one) && is_loopback(other))
 }
 
-fn auth(options: &Options, report: &mut Report) {
+fn check_auth(options: &Options, report: &mut Report) {
     let auth = &options.auth;
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     if system != SYSTEM_ACCOUNT && !auth.accounts.iter().any(|account| account.name == system) {
-        report.problem_of(
+        report.problem_at_key(
             "auth.system_account",
             format!("unknown account {system:?}; allowed: a name from auth.accounts"),
         );
@@ -234,43 +234,43 @@ fn auth(options: &Options, report: &mut Report) {
             let is_known =
                 name == GLOBAL_ACCOUNT || name == system || auth.accounts.iter().any(|one| one.name == name);
             if !is_known {
-                report.problem_of(
+                report.problem_at_key(
                     &key,
                     format!("unknown account {name:?}; allowed: a name from auth.accounts"),
                 );
             } else if seen.contains(&name) {
-                report.problem_of(&key, format!("the user already has account {name:?}"));
+                report.problem_at_key(&key, format!("the user already has account {name:?}"));
             }
             seen.push(name);
         }
     }
     if let Some(Err(reason)) = auth.token.as_deref().map(secret::check_hash) {
-        report.problem_of("auth.token", reason);
+        report.problem_at_key("auth.token", reason);
     }
     if auth.token.is_some() && (!auth.users.is_empty() || auth.users_file.is_some()) {
-        report.problem_of(
+        report.problem_at_key(
             "auth.token",
             "cannot be combined with auth.users or auth.users_file",
         );
     }
-    no_auth_user(auth, auth.no_auth_user.as_deref(), "auth.no_auth_user", report);
+    check_no_auth_user(auth, auth.no_auth_user.as_deref(), "auth.no_auth_user", report);
     let websocket = options.nats.websocket.as_ref();
     let websocket_user = websocket.and_then(|websocket| websocket.no_auth_user.as_deref());
-    no_auth_user(auth, websocket_user, "nats.websocket.no_auth_user", report);
+    check_no_auth_user(auth, websocket_user, "nats.websocket.no_auth_user", report);
 }
 
-fn streams(options: &Options, report: &mut Report) {
+fn check_stream_accounts(options: &Options, report: &mut Report) {
     let system = options.auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     for (index, account) in options.streams.accounts.iter().enumerate() {
         let name = account.name.as_str();
         let key = format!("streams.accounts[{index}].name");
         if name == system {
-            report.problem_of(
+            report.problem_at_key(
                 &key,
                 format!("{name:?} is the system account, which cannot have streams"),
             );
         } else if name != GLOBAL_ACCOUNT && !options.auth.accounts.iter().any(|one| one.name == name) {
-            report.problem_of(
+            report.problem_at_key(
                 &key,
                 format!("unknown account {name:?}; allowed: a name from auth.accounts, or $G"),
             );
@@ -278,22 +278,22 @@ fn streams(options: &Options, report: &mut Report) {
     }
 }
 
-fn no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: &mut Report) {
+fn check_no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: &mut Report) {
     let mut names = auth.users.iter().chain(auth.file_users.iter().map(AsRef::as_ref));
     if let Some(name) = name.filter(|name| !names.any(|user| user.name == *name)) {
-        report.problem_of(
+        report.problem_at_key(
             key,
             format!("unknown user {name:?}; allowed: a name or nkey from auth.users"),
         );
     }
 }
 
-fn nats(options: &Options, report: &mut Report) {
+fn check_nats_limits(options: &Options, report: &mut Report) {
     let (payload, pending) = (options.nats.max_payload_bytes, options.limits.max_pending_bytes);
     if payload > pending {
         let [payload, pending] = [payload, pending].map(|bytes| units::print_size(bytes as u64));
         let text = format!("{payload} must not exceed limits.max_pending ({pending})");
-        report.problem_of("nats.max_payload", text);
+        report.problem_at_key("nats.max_payload", text);
     }
     let (grace, duration) = (
         options.nats.lame_duck_grace_ms,
@@ -304,22 +304,22 @@ fn nats(options: &Options, report: &mut Report) {
         // Report the key that the operator set, since the other may be a default.
         if report.is_given("nats.lame_duck_grace") {
             let text = format!("{grace} must not exceed nats.lame_duck_duration ({duration})");
-            report.problem_of("nats.lame_duck_grace", text);
+            report.problem_at_key("nats.lame_duck_grace", text);
         } else {
             let text = format!("{duration} must be at least nats.lame_duck_grace ({grace})");
-            report.problem_of("nats.lame_duck_duration", text);
+            report.problem_at_key("nats.lame_duck_duration", text);
         }
     }
 }
 
-fn directories(options: &Options, report: &mut Report) {
+fn check_directories(options: &Options, report: &mut Report) {
     let directories = [
         ("data_dir", Some(&options.data_dir)),
         ("ports_file_dir", options.ports_file_dir.as_ref()),
     ];
     for (key, dir) in directories {
         if let Some(dir) = dir.filter(|dir| dir.exists() && !dir.is_dir()) {
-            report.problem_of(key, format!("{} is a file; allowed: a directory", dir.display()));
+            report.problem_at_key(key, format!("{} is a file; allowed: a directory", dir.display()));
         }
     }
 }

@@ -7,14 +7,16 @@ use super::draft::Draft;
 use super::jetstream;
 use super::permissions::{display_value, permissions};
 use super::reading::{ReadResult, Report, array_or, error_at, integer, map, map_or, text};
-use super::users::{apply_default_permissions, duplicate, users};
+use super::users::{apply_default_permissions, duplicate_user_error, users};
 use crate::nkey;
 
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     match &node.value {
-        Value::Array(nodes) => names(draft, nodes, report),
+        Value::Array(nodes) => read_account_names(draft, nodes, report),
         Value::Map(map) => {
-            report.each_key(map, |report, _, name, node| account(draft, name, node, report));
+            report.each_key(map, |report, _, name, node| {
+                read_account(draft, name, node, report)
+            });
             Ok(())
         }
         _ => Err(error_at(node, "Expected map entries for accounts")),
@@ -30,7 +32,7 @@ fn check_not_reserved(name: &str, node: &Node) -> ReadResult<()> {
 }
 
 /// Reads the array form, which lists accounts by name, without users.
-fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> ReadResult<()> {
+fn read_account_names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> ReadResult<()> {
     for node in nodes {
         let name = text(node)?;
         if let Err(error) = check_not_reserved(name, node) {
@@ -47,7 +49,7 @@ fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> ReadResult<(
     Ok(())
 }
 
-fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+fn read_account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     if node.is_variable {
         return Ok(());
     }
@@ -64,15 +66,15 @@ fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> R
             "nkey" => check_nkey(node)?,
             "users" => members = users(node, report)?,
             "default_permissions" => default_permissions = Some(permissions(node, report)?),
-            "limits" => limits(&mut account, node, report)?,
+            "limits" => read_limits(&mut account, node, report)?,
             "jetstream" => draft
                 .jetstream
                 .accounts
                 .extend(jetstream::account_limits(name, node, report)?),
             "imports" => reject_sharing(node, "Imports should be an array, got %T", report)?,
             "exports" => reject_sharing(node, "Exports should be an array, got %T", report)?,
-            "mappings" | "maps" => mappings(node, report)?,
-            "msg_trace" | "trace_dest" => message_trace(key, node, report)?,
+            "mappings" | "maps" => reject_mappings(node, report)?,
+            "msg_trace" | "trace_dest" => check_message_trace(key, node, report)?,
             _ => report.unknown_field(written, node),
         }
         Ok(())
@@ -97,7 +99,7 @@ fn add_users(draft: &mut Draft, members: Vec<UserConfig>, node: &Node) -> ReadRe
     if !members.is_empty() && !draft.token.is_empty() {
         return Err(error_at(node, "Can not have a token and accounts"));
     }
-    if let Some(reason) = duplicate(&draft.users, &members) {
+    if let Some(reason) = duplicate_user_error(&draft.users, &members) {
         return Err(error_at(node, reason));
     }
     draft.users.extend(members);
@@ -112,14 +114,14 @@ fn reject_sharing(node: &Node, expected: &str, report: &mut Report) -> ReadResul
 }
 
 /// Rejects subject mappings, whether in an account or at the top level.
-pub(super) fn mappings(node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn reject_mappings(node: &Node, report: &mut Report) -> ReadResult<()> {
     if !map(node)?.is_empty() {
         report.refuse(node, "subject mapping");
     }
     Ok(())
 }
 
-fn message_trace(key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+fn check_message_trace(key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     if !matches!(node.value, Value::String(_)) {
         let expected =
             format!("Expected account message trace {key:?} to be a string or a map/struct, got %T");
@@ -142,16 +144,18 @@ fn check_nkey(node: &Node) -> ReadResult<()> {
     }
 }
 
-fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> ReadResult<()> {
+fn read_limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> ReadResult<()> {
     report.each_key(
         map_or(node, "Expected account limits to be a map/struct, got %T")?,
         |report, key, written, node| {
             match key {
-                "max_connections" | "max_conn" => account.max_connections = limit(node)?,
-                "max_subscriptions" | "max_subs" => account.max_subscriptions_per_connection = limit(node)?,
-                "max_payload" | "max_pay" => account.max_payload_bytes = limit(node)?,
+                "max_connections" | "max_conn" => account.max_connections = read_limit(node)?,
+                "max_subscriptions" | "max_subs" => {
+                    account.max_subscriptions_per_connection = read_limit(node)?
+                }
+                "max_payload" | "max_pay" => account.max_payload_bytes = read_limit(node)?,
                 "max_leafnodes" | "max_leafs" => {
-                    limit(node)?;
+                    read_limit(node)?;
                 }
                 _ if node.is_variable => {}
                 _ => report.error(error_at(
@@ -166,7 +170,7 @@ fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read
 }
 
 /// Reads a limit; a negative value means no limit.
-fn limit(node: &Node) -> ReadResult<Option<u32>> {
+fn read_limit(node: &Node) -> ReadResult<Option<u32>> {
     let limit = integer(node)?;
     if limit < 0 {
         return Ok(None);

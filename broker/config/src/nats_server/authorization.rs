@@ -8,7 +8,7 @@ use super::permissions::permissions;
 use super::reading::{
     ConfigError, ReadResult, Report, boolean, empty_secret, error_at, map, seconds, secret, text,
 };
-use super::users::{apply_default_permissions, duplicate, users};
+use super::users::{apply_default_permissions, duplicate_user_error, users};
 
 /// A longer timeout is probably an unquoted duration, and produces a warning.
 const LONG_TIMEOUT_SECONDS: f64 = 60.0;
@@ -46,14 +46,14 @@ impl Authorization {
     }
 }
 
-pub(super) fn block(node: &Node, report: &mut Report) -> ReadResult<Authorization> {
+pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<Authorization> {
     let mut auth = Authorization::default();
     report.each_key(map(node)?, |report, key, written, node| {
         match key {
             "user" | "username" => auth.user = text(node)?.to_owned(),
             "pass" | "password" => auth.password = auth.secret("password", node)?,
             "token" => auth.token = auth.secret("token", node)?,
-            "timeout" => auth.timeout_seconds = timeout(written, node, report)?,
+            "timeout" => auth.timeout_seconds = read_timeout(written, node, report)?,
             "users" => auth.users = Some(users(node, report)?),
             "default_permission" | "default_permissions" | "permissions" => {
                 auth.default_permissions = Some(permissions(node, report)?);
@@ -71,7 +71,7 @@ pub(super) fn block(node: &Node, report: &mut Report) -> ReadResult<Authorizatio
     Ok(auth)
 }
 
-fn timeout(key: &str, node: &Node, report: &mut Report) -> ReadResult<f64> {
+fn read_timeout(key: &str, node: &Node, report: &mut Report) -> ReadResult<f64> {
     let timeout = seconds("authorization", node)?;
     if timeout > LONG_TIMEOUT_SECONDS {
         let written = super::permissions::display_value(&node.value);
@@ -88,8 +88,8 @@ fn timeout(key: &str, node: &Node, report: &mut Report) -> ReadResult<f64> {
 }
 
 /// Reads the top-level block.
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
-    let auth = block(node, report)?;
+pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
+    let auth = read_block(node, report)?;
     auth.check_secret()?;
     draft.has_authorization = true;
     draft.user.clone_from(&auth.user);
@@ -119,7 +119,7 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
             node.at
         ));
     }
-    match duplicate(&draft.users, &users) {
+    match duplicate_user_error(&draft.users, &users) {
         Some(reason) => Err(error_at(node, reason)),
         None => {
             draft.users.extend(users);

@@ -7,7 +7,7 @@ use nats_conf::Node;
 use percent_encoding::percent_decode_str;
 
 use super::authorization;
-use super::draft::{DEFAULT_HOST, Draft, port};
+use super::draft::{DEFAULT_HOST, Draft, validate_port};
 use super::reading::{
     ReadResult, Report, boolean, error_at, host_port, integer, map_or, split_host_port, text, texts,
 };
@@ -92,7 +92,7 @@ pub(super) struct Cluster {
     pub listen_flag: String,
 }
 
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     let map = map_or(node, "Expected map to define cluster, got %T")?;
     schema::check(CLUSTER, map, report);
     let cluster = &mut draft.cluster;
@@ -113,11 +113,11 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
             }
             "routes" => cluster.routes = texts("routes", node, report).unwrap_or_default(),
             "tls" => {
-                if let Ok(tls) = tls::block(node, &mut Report::default()) {
+                if let Ok(tls) = tls::read_block(node, &mut Report::default()) {
                     cluster.tls = Some(cluster_tls(tls.config, node, report)?);
                 }
             }
-            "authorization" => cluster.login = login(node, report)?,
+            "authorization" => cluster.login = read_login(node, report)?,
             "permissions" => report.refuse(node, "route authorization"),
             "accounts" => report.warn_unsupported(node, "per-account routing"),
             _ => {}
@@ -127,8 +127,8 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
 }
 
 /// Reads the route credentials. As in nats-server, a block without a user name configures none.
-fn login(node: &Node, report: &mut Report) -> ReadResult<Option<Login>> {
-    let auth = authorization::block(node, &mut Report::default())?;
+fn read_login(node: &Node, report: &mut Report) -> ReadResult<Option<Login>> {
+    let auth = authorization::read_block(node, &mut Report::default())?;
     auth.check_secret()?;
     if auth.default_permissions.is_some() {
         report.refuse(node, "route authorization");
@@ -174,7 +174,7 @@ impl Cluster {
     pub(super) fn resolve(mut self) -> Result<ClusterOptions, String> {
         if !self.listen_flag.is_empty() {
             let flag = std::mem::take(&mut self.listen_flag);
-            self.listen_at(&flag)?;
+            self.apply_listen_flag(&flag)?;
         }
         if !self.is_on() {
             return match self.routes.iter().all(String::is_empty) {
@@ -197,9 +197,11 @@ impl Cluster {
             } else {
                 self.name
             },
-            listen: Some(format!("{host}:{}", port(self.port)?)),
+            listen: Some(format!("{host}:{}", validate_port(self.port)?)),
             advertise: (!self.advertise.is_empty()).then_some(self.advertise),
-            peers: peers.map(|route| address(route)).collect::<Result<_, _>>()?,
+            peers: peers
+                .map(|route| route_address(route))
+                .collect::<Result<_, _>>()?,
             tls: self.tls,
             own_login: presented.or_else(|| self.login.clone()),
             login: self.login,
@@ -208,7 +210,7 @@ impl Cluster {
         })
     }
 
-    fn listen_at(&mut self, flag: &str) -> Result<(), String> {
+    fn apply_listen_flag(&mut self, flag: &str) -> Result<(), String> {
         if let Ok(port) = flag.parse() {
             self.port = port;
             return Ok(());
@@ -229,7 +231,7 @@ impl Cluster {
 }
 
 /// Extracts `host:port` from a route URL.
-fn address(route: &str) -> Result<String, String> {
+fn route_address(route: &str) -> Result<String, String> {
     let address = without_scheme(route);
     match split_host_port(address) {
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_owned()),

@@ -16,12 +16,12 @@ const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
 /// Reads all top-level keys into `draft`.
 pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
     report.each_key(file, |report, key, written, node| {
-        let is_read = listeners(draft, key, node, report)?
-            || logging(draft, key, node, report)?
-            || limits(draft, key, node, report)?
-            || identities(draft, key, node, report)?
-            || blocks(draft, key, node, report)?
-            || ignored_keys(key, node)?;
+        let is_read = read_listener_key(draft, key, node, report)?
+            || read_logging_key(draft, key, node, report)?
+            || read_limit_key(draft, key, node, report)?
+            || read_identity_key(draft, key, node, report)?
+            || read_block_key(draft, key, node, report)?
+            || check_ignored_key(key, node)?;
         if !is_read {
             report.unknown_field(written, node);
         }
@@ -30,7 +30,7 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
 }
 
 /// Reads `key` into `draft` if it is a listener setting. Returns whether the key was recognized.
-fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
+fn read_listener_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "listen" => {
             let address = host_port(node)?;
@@ -54,9 +54,9 @@ fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> 
         "http_port" | "monitor_port" => draft.http_port = integer(node)?,
         "https_port" => draft.https_port = integer(node)?,
         "http_base_path" => draft.http_base_path = text(node)?.to_owned(),
-        "tls" => draft.tls = Some(tls::block(node, report)?),
+        "tls" => draft.tls = Some(tls::read_block(node, report)?),
         "allow_non_tls" => draft.allow_non_tls = boolean(node)?,
-        "websocket" | "ws" => websocket::directive(&mut draft.websocket, node, report)?,
+        "websocket" | "ws" => websocket::read_directive(&mut draft.websocket, node, report)?,
         "proxy_protocol" if boolean(node)? => report.refuse(node, "the PROXY protocol"),
         "proxy_protocol" => {}
         _ => return Ok(false),
@@ -64,7 +64,7 @@ fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> 
     Ok(true)
 }
 
-fn logging(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
+fn read_logging_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "debug" => draft.debug = boolean(node)?,
         "trace" => draft.trace = boolean(node)?,
@@ -102,7 +102,7 @@ fn logging(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Re
     Ok(true)
 }
 
-fn limits(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
+fn read_limit_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "max_control_line" => draft.max_control_line = int32(key, node)?,
         "max_payload" => draft.max_payload = int32(key, node)?,
@@ -145,7 +145,7 @@ fn lame_duck_duration(node: &Node) -> ReadResult<i64> {
     let ns = duration::parse(text(node)?)
         .map_err(|error| error_at(node, format_args!("error parsing lame_duck_duration: {error}")))?;
     if ns < MIN_LAME_DUCK_NS {
-        let found = duration::show(ns);
+        let found = duration::format_nanos(ns);
         let reason = format!("invalid lame_duck_duration of {found}, minimum is 30 seconds");
         return Err(error_at(node, reason));
     }
@@ -168,11 +168,11 @@ fn lame_duck_grace(node: &Node) -> ReadResult<i64> {
     Ok(ns)
 }
 
-fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
+fn read_identity_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "server_tags" => draft.cluster.tags = texts("tags", node, report)?,
-        "authorization" => authorization::directive(draft, node, report)?,
-        "accounts" => accounts::directive(draft, node, report)?,
+        "authorization" => authorization::read_directive(draft, node, report)?,
+        "accounts" => accounts::read_directive(draft, node, report)?,
         "no_auth_user" => draft.no_auth_user = text(node)?.to_owned(),
         "system_account" | "system" => match &node.value {
             Value::String(name) => draft.system_account.clone_from(name),
@@ -203,17 +203,17 @@ fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
     Ok(true)
 }
 
-fn blocks(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
+fn read_block_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
-        "jetstream" => jetstream::directive(draft, node, report)?,
+        "jetstream" => jetstream::read_directive(draft, node, report)?,
         "store_dir" | "storedir" => draft.set_store_dir(node, text(node)?)?,
-        "cluster" => cluster::directive(draft, node, report)?,
-        "gateway" => unsupported::gateway(node, report)?,
-        "leaf" | "leafnodes" => unsupported::leafnodes(node, report)?,
-        "mqtt" => mqtt::directive(&mut draft.mqtt, node, report)?,
-        "ocsp" => ocsp(node, report)?,
-        "ocsp_cache" => ocsp_cache(node, report)?,
-        "mappings" | "maps" => accounts::mappings(node, report)?,
+        "cluster" => cluster::read_directive(draft, node, report)?,
+        "gateway" => unsupported::check_gateway(node, report)?,
+        "leaf" | "leafnodes" => unsupported::check_leafnodes(node, report)?,
+        "mqtt" => mqtt::read_directive(&mut draft.mqtt, node, report)?,
+        "ocsp" => check_ocsp(node, report)?,
+        "ocsp_cache" => check_ocsp_cache(node, report)?,
+        "mappings" | "maps" => accounts::reject_mappings(node, report)?,
         "proxies" => {
             map_or(node, "expected proxies to be a map/struct, got %T")?;
             report.warn_unsupported(node, "trusting proxies");
@@ -223,7 +223,7 @@ fn blocks(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Rea
     Ok(true)
 }
 
-fn ocsp(node: &Node, report: &mut Report) -> ReadResult<()> {
+fn check_ocsp(node: &Node, report: &mut Report) -> ReadResult<()> {
     let is_off = match &node.value {
         Value::Bool(on) => !on,
         Value::Map(map) => map.get("mode").is_some_and(
@@ -243,7 +243,7 @@ fn ocsp(node: &Node, report: &mut Report) -> ReadResult<()> {
     Ok(())
 }
 
-fn ocsp_cache(node: &Node, report: &mut Report) -> ReadResult<()> {
+fn check_ocsp_cache(node: &Node, report: &mut Report) -> ReadResult<()> {
     if !matches!(node.value, Value::Bool(_)) {
         map_or(node, "error parsing tags: unsupported type %T")?;
     }
@@ -252,7 +252,7 @@ fn ocsp_cache(node: &Node, report: &mut Report) -> ReadResult<()> {
 }
 
 /// Type-checks and ignores keys that tune nats-server's internals, or only affect unsupported features.
-fn ignored_keys(key: &str, node: &Node) -> ReadResult<bool> {
+fn check_ignored_key(key: &str, node: &Node) -> ReadResult<bool> {
     match key {
         "disable_sublist_cache" | "no_sublist_cache" | "no_fast_producer_stall" => {
             boolean(node)?;

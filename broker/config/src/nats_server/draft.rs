@@ -133,7 +133,7 @@ impl Draft {
 }
 
 /// Validates a port to bind; -1 means any free port.
-pub(super) fn port(port: i64) -> Result<u16, String> {
+pub(super) fn validate_port(port: i64) -> Result<u16, String> {
     match port {
         -1 => Ok(0),
         _ => u16::try_from(port).map_err(|_| format!("listen tcp: address {port}: invalid port")),

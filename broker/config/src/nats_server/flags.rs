@@ -139,7 +139,7 @@ impl Kind {
 }
 
 /// Flags that take a secret, each with the noun used in errors.
-const SECRETS: &[(&str, &str)] = &[("auth", "token"), ("pass", "password")];
+const SECRET_FLAGS: &[(&str, &str)] = &[("auth", "token"), ("pass", "password")];
 
 /// Parses an integer: decimal, or with one of Go's prefixes (0x, 0o, 0b, 0).
 fn parse_integer(text: &str) -> Result<i64, &'static str> {
@@ -194,7 +194,7 @@ impl Flags {
     /// A secret is empty, typically because a template expanded an unset variable. Accepting it would disable authentication.
     pub fn check_secrets(&self) -> Result<(), String> {
         let empty = |name| self.text(name).is_some_and(|text| secret::read(text).is_none());
-        match SECRETS.iter().find(|(name, _)| empty(name)) {
+        match SECRET_FLAGS.iter().find(|(name, _)| empty(name)) {
             Some((name, what)) => Err(format!(
                 "the {what} of --{name} is empty: set a value or omit the flag"
             )),

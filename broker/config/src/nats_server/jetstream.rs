@@ -14,7 +14,7 @@ const CIPHER: Key = Key {
     kind: Kind::Word(&["chacha", "chachapoly", "aes"], "Unknown cipher type"),
 };
 
-const BATCH: &[Key] = &[
+const BATCH_KEYS: &[Key] = &[
     Key {
         names: &["max_inflight_per_stream", "max_inflight_total", "max_msgs"],
         kind: Kind::Integer,
@@ -25,7 +25,7 @@ const BATCH: &[Key] = &[
     },
 ];
 
-const LIMITS: &[Key] = &[
+const LIMITS_KEYS: &[Key] = &[
     Key {
         names: &["max_ack_pending", "max_ha_assets", "max_request_batch"],
         kind: Kind::Integer,
@@ -36,11 +36,11 @@ const LIMITS: &[Key] = &[
     },
     Key {
         names: &["batch"],
-        kind: Kind::Map(BATCH, "Expected a map to define batch limits, got %T"),
+        kind: Kind::Map(BATCH_KEYS, "Expected a map to define batch limits, got %T"),
     },
 ];
 
-const TPM: &[Key] = &[
+const TPM_KEYS: &[Key] = &[
     Key {
         names: &["keys_file", "encryption_password", "srk_password"],
         kind: Kind::Text,
@@ -52,7 +52,7 @@ const TPM: &[Key] = &[
     CIPHER,
 ];
 
-const SERVER: &[Key] = &[
+const SERVER_KEYS: &[Key] = &[
     Key {
         names: &["strict", "enable", "enabled", "meta_compact_sync"],
         kind: Kind::Bool,
@@ -115,15 +115,15 @@ const SERVER: &[Key] = &[
     },
     Key {
         names: &["limits"],
-        kind: Kind::Map(LIMITS, "Expected a map to define JetStreamLimits, got %T"),
+        kind: Kind::Map(LIMITS_KEYS, "Expected a map to define JetStreamLimits, got %T"),
     },
     Key {
         names: &["tpm"],
-        kind: Kind::Map(TPM, "Expected a map to define JetStreamLimits, got %T"),
+        kind: Kind::Map(TPM_KEYS, "Expected a map to define JetStreamLimits, got %T"),
     },
 ];
 
-const ACCOUNT: &[Key] = &[
+const ACCOUNT_KEYS: &[Key] = &[
     Key {
         names: &[
             "max_memory",
@@ -161,22 +161,24 @@ const ACCOUNT: &[Key] = &[
 ];
 
 /// Reads the top-level block.
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     let Value::Map(map) = &node.value else {
         draft.jetstream.enabled = is_enabled(node)?;
         return Ok(());
     };
     let problems = report.errors.len();
-    schema::check(SERVER, map, report);
+    schema::check(SERVER_KEYS, map, report);
     if report.errors.len() > problems {
         return Ok(());
     }
     draft.jetstream.enabled = true;
-    report.each_key(map, |report, key, _, node| server_key(draft, key, node, report));
+    report.each_key(map, |report, key, _, node| {
+        read_server_key(draft, key, node, report)
+    });
     Ok(())
 }
 
-fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+fn read_server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     let jetstream = &mut draft.jetstream;
     match key {
         "enable" | "enabled" => jetstream.enabled = boolean(node)?,
@@ -194,7 +196,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
         "limits" => {
             let limits = map_or(node, "Expected a map to define JetStreamLimits, got %T")?;
             for (key, node) in limits.iter() {
-                limit(&mut jetstream.limits, &key.to_lowercase(), node, report);
+                read_limit(&mut jetstream.limits, &key.to_lowercase(), node, report);
             }
         }
         _ => report.warn_unsupported(node, "this JetStream option"),
@@ -203,7 +205,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
 }
 
 /// Reads one key of `limits`. Type errors were already reported. A value that is not positive means no limit.
-fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report) {
+fn read_limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report) {
     let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
     let count = || {
         let count = integer(node).ok().and_then(positive);
@@ -222,7 +224,7 @@ fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report)
         "batch" => {
             if let Value::Map(batch) = &node.value {
                 for (key, node) in batch.iter() {
-                    limit(limits, &format!("batch.{}", key.to_lowercase()), node, report);
+                    read_limit(limits, &format!("batch.{}", key.to_lowercase()), node, report);
                 }
             }
         }
@@ -247,15 +249,15 @@ pub(super) fn account_limits(
     let Value::Map(map) = &node.value else {
         return Ok(is_enabled(node)?.then_some(account));
     };
-    schema::check(ACCOUNT, map, report);
+    schema::check(ACCOUNT_KEYS, map, report);
     for (key, node) in map.iter() {
-        account_key(&mut account, &key.to_lowercase(), node);
+        read_account_key(&mut account, &key.to_lowercase(), node);
     }
     Ok(Some(account))
 }
 
 /// Reads one of an account's limits. Type errors were already reported.
-fn account_key(account: &mut AccountStreams, key: &str, node: &Node) {
+fn read_account_key(account: &mut AccountStreams, key: &str, node: &Node) {
     let bytes = integer(node).ok().and_then(|bytes| u64::try_from(bytes).ok());
     let count = bytes.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     match key {

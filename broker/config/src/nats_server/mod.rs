@@ -142,7 +142,7 @@ pub fn parse(args: &[OsString]) -> Result<Command, Failure> {
         _ => {}
     }
     if flags.is_on("test") {
-        let line = test(&flags).map_err(|reason| Failure::new(&reason))?;
+        let line = test_config(&flags).map_err(|reason| Failure::new(&reason))?;
         let options = load(&flags, args).map_err(|reason| Failure::new(&reason))?;
         return Ok(Command::TestConfig(line, Box::new(options)));
     }
@@ -187,7 +187,7 @@ fn read_file(flags: &Flags, path: &str) -> Result<File, String> {
 }
 
 /// Formats warnings and then errors, one per line.
-fn lines(report: &Report) -> String {
+fn format_diagnostics(report: &Report) -> String {
     report
         .warnings
         .iter()
@@ -201,13 +201,13 @@ fn config_path(flags: &Flags) -> Option<&str> {
 }
 
 /// Implements `-t`, for which warnings count as errors.
-fn test(flags: &Flags) -> Result<String, String> {
+fn test_config(flags: &Flags) -> Result<String, String> {
     let Some(path) = config_path(flags) else {
         return Err("must specify [-c, --config] option to check configuration file syntax".into());
     };
     let File { digest, report, .. } = read_file(flags, path)?;
     if !report.errors.is_empty() || !report.warnings.is_empty() {
-        return Err(lines(&report));
+        return Err(format_diagnostics(&report));
     }
     Ok(format!(
         "nats-server: configuration file {path} is valid ({digest})"
@@ -223,7 +223,7 @@ fn load(flags: &Flags, args: &[OsString]) -> Result<Options, String> {
     if let Some(path) = path {
         let file = read_file(flags, path)?;
         if !file.report.errors.is_empty() {
-            return Err(lines(&file.report));
+            return Err(format_diagnostics(&file.report));
         }
         draft = file.draft;
         digest = Some(file.digest);
@@ -232,7 +232,7 @@ fn load(flags: &Flags, args: &[OsString]) -> Result<Options, String> {
     }
     flags.apply(&mut draft);
     warnings.extend(flags.unsupported_warnings());
-    let options = resolve::options(draft)?;
+    let options = resolve::resolve_options(draft)?;
     warnings.extend(options.warnings);
     Ok(Options {
         config_file: path.map(Into::into),

@@ -18,12 +18,16 @@ pub(super) fn permissions(node: &Node, report: &mut Report) -> ReadResult<Permis
     let mut permissions = Permissions::default();
     report.each_key(map, |report, key, written, node| {
         match key {
-            "pub" | "publish" | "import" => permissions.publish = subjects(node, false, report)?,
-            "sub" | "subscribe" | "export" => permissions.subscribe = subjects(node, true, report)?,
-            "publish_allow_responses" | "allow_responses" => {
-                permissions.allow_responses = responses(node, report)?
+            "pub" | "publish" | "import" => {
+                permissions.publish = read_subject_permission(node, false, report)?
             }
-            _ => unknown(written, node, "parsing permissions", report),
+            "sub" | "subscribe" | "export" => {
+                permissions.subscribe = read_subject_permission(node, true, report)?
+            }
+            "publish_allow_responses" | "allow_responses" => {
+                permissions.allow_responses = read_response_permission(node, report)?
+            }
+            _ => report_unknown_field(written, node, "parsing permissions", report),
         }
         Ok(())
     });
@@ -34,23 +38,27 @@ pub(super) fn permissions(node: &Node, report: &mut Report) -> ReadResult<Permis
     Ok(permissions)
 }
 
-fn unknown(key: &str, node: &Node, context: &str, report: &mut Report) {
+fn report_unknown_field(key: &str, node: &Node, context: &str, report: &mut Report) {
     if !node.is_variable {
         report.error(error_at(node, format_args!("Unknown field {key:?} {context}")));
     }
 }
 
 /// Reads one subject, an array of subjects, or a map with `allow` and `deny`.
-fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> ReadResult<SubjectPermission> {
+fn read_subject_permission(
+    node: &Node,
+    with_queue: bool,
+    report: &mut Report,
+) -> ReadResult<SubjectPermission> {
     let mut permission = SubjectPermission::default();
     let Value::Map(map) = &node.value else {
-        permission.allow = allowed(list(node, with_queue)?);
+        permission.allow = allow_list(read_subject_list(node, with_queue)?);
         return Ok(permission);
     };
     report.each_key(map, |report, key, written, node| {
         match key {
-            "allow" => permission.allow = allowed(list(node, with_queue)?),
-            "deny" => permission.deny = list(node, with_queue)?,
+            "allow" => permission.allow = allow_list(read_subject_list(node, with_queue)?),
+            "deny" => permission.deny = read_subject_list(node, with_queue)?,
             _ if node.is_variable => {}
             _ => report.error(error_at(
                 node,
@@ -65,11 +73,11 @@ fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> ReadResult<Su
 }
 
 /// nats-server treats an empty allow list as absent, which allows everything.
-fn allowed(subjects: Vec<String>) -> Option<Vec<String>> {
+fn allow_list(subjects: Vec<String>) -> Option<Vec<String>> {
     (!subjects.is_empty()).then_some(subjects)
 }
 
-pub(super) fn list(node: &Node, with_queue: bool) -> ReadResult<Vec<String>> {
+pub(super) fn read_subject_list(node: &Node, with_queue: bool) -> ReadResult<Vec<String>> {
     let subjects = match &node.value {
         Value::String(subject) => vec![subject.clone()],
         Value::Array(nodes) => nodes
@@ -93,7 +101,7 @@ pub(super) fn list(node: &Node, with_queue: bool) -> ReadResult<Vec<String>> {
     Ok(subjects)
 }
 
-fn responses(node: &Node, report: &mut Report) -> ReadResult<Option<ResponsePermission>> {
+fn read_response_permission(node: &Node, report: &mut Report) -> ReadResult<Option<ResponsePermission>> {
     match node.value {
         Value::Bool(false) => return Ok(None),
         Value::Bool(true) => return Ok(Some(ResponsePermission::default())),
@@ -117,7 +125,7 @@ fn responses(node: &Node, report: &mut Report) -> ReadResult<Option<ResponsePerm
                 ns if ns < 0 => permission.expires_ms = -1,
                 ns => permission.expires_ms = i64::try_from(duration::to_ms(ns)).unwrap_or(i64::MAX),
             },
-            _ => unknown(written, node, "parsing permissions", report),
+            _ => report_unknown_field(written, node, "parsing permissions", report),
         }
         Ok(())
     });

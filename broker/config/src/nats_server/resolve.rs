@@ -13,7 +13,7 @@ use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_text::duration;
 
-use super::draft::{DEFAULT_HOST, Draft, port};
+use super::draft::{DEFAULT_HOST, Draft, validate_port};
 use super::reading::split_host_port;
 use super::tls::{self, Tls};
 use crate::options::{LogFormat, LogOptions, Options, Personality, StreamsOptions};
@@ -37,19 +37,19 @@ const ANONYMOUS_USER: &str = "nats-anonymous";
 ///
 /// # Errors
 /// A one-line message in nats-server's wording, without the program name.
-pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
+pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
     let cluster = std::mem::take(&mut draft.cluster).resolve()?;
     let tls = listener_tls(&mut draft)?;
     let mut warnings = Vec::new();
     let limits = core_limits(&draft, &mut warnings)?;
-    let nats = nats(&draft, tls, limits.max_pending_bytes, &mut warnings)?;
-    let admin = admin(&draft, nats.tls.is_some())?;
-    let mut auth = auth(&mut draft, nats.tls.as_ref(), &mut warnings)?;
+    let nats = resolve_nats(&draft, tls, limits.max_pending_bytes, &mut warnings)?;
+    let admin = resolve_admin(&draft, nats.tls.is_some())?;
+    let mut auth = resolve_auth(&mut draft, nats.tls.as_ref(), &mut warnings)?;
     warnings.extend(secret::warnings(&auth));
     let user_exists = |name: &str| check_no_auth_user(name, &auth.users);
     draft.websocket.check(user_exists)?;
     check_store_dir(&draft)?;
-    let streams = streams(&draft, &auth)?;
+    let streams = resolve_streams(&draft, &auth)?;
     let mqtt = draft.mqtt.resolve()?;
     // Translate MQTT-style topic filters in permissions only if MQTT is enabled; otherwise `/` is an ordinary subject character.
     if mqtt.enabled {
@@ -87,16 +87,16 @@ pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
         limits,
         log: LogOptions {
             format: LogFormat::NatsServer,
-            file: path(&draft.log_file),
+            file: non_empty_path(&draft.log_file),
             debug: draft.debug,
             trace: draft.trace,
             time: !draft.no_log_time,
             utc: draft.log_time_utc,
             ..LogOptions::default()
         },
-        data_dir: path(&draft.store_dir).unwrap_or_else(super::default_store_dir),
-        pid_file: path(&draft.pid_file),
-        ports_file_dir: path(&draft.ports_file_dir),
+        data_dir: non_empty_path(&draft.store_dir).unwrap_or_else(super::default_store_dir),
+        pid_file: non_empty_path(&draft.pid_file),
+        ports_file_dir: non_empty_path(&draft.ports_file_dir),
         streams,
         cluster,
         warnings,
@@ -104,7 +104,7 @@ pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
     })
 }
 
-fn path(text: &str) -> Option<PathBuf> {
+fn non_empty_path(text: &str) -> Option<PathBuf> {
     (!text.is_empty()).then(|| PathBuf::from(text))
 }
 
@@ -131,7 +131,7 @@ fn listener_tls(draft: &mut Draft) -> Result<Option<TlsConfig>, String> {
     let mut tls = file.unwrap_or_default();
     tls.config.cert_file = PathBuf::from(&flags.cert_file);
     tls.config.key_file = PathBuf::from(&flags.key_file);
-    tls.config.ca_file = path(&flags.ca_file);
+    tls.config.ca_file = non_empty_path(&flags.ca_file);
     tls.config.verify = flags.verify;
     tls::check_files(&tls.config)?;
     tls.for_listener().map(Some)
@@ -167,7 +167,7 @@ fn core_limits(draft: &Draft, warnings: &mut Vec<String>) -> Result<CoreLimits, 
     })
 }
 
-fn nats(
+fn resolve_nats(
     draft: &Draft,
     tls: Option<TlsConfig>,
     max_pending_bytes: usize,
@@ -178,7 +178,8 @@ fn nats(
     let lame_duck_duration_ms = ms_or_default(draft.lame_duck_duration_ns, default.lame_duck_duration_ms);
     let lame_duck_grace_ms = ms_or_default(draft.lame_duck_grace_ns, default.lame_duck_grace_ms);
     if lame_duck_grace_ms >= lame_duck_duration_ms {
-        let show = |ms: u64| duration::show(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000));
+        let show =
+            |ms: u64| duration::format_nanos(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000));
         return Err(format!(
             "lame duck grace period ({}) should be strictly lower than lame duck duration ({})",
             show(lame_duck_grace_ms),
@@ -213,7 +214,7 @@ fn nats(
             port: if draft.port == 0 {
                 DEFAULT_PORT
             } else {
-                port(draft.port)?
+                validate_port(draft.port)?
             },
         },
         client_advertise: non_empty(&draft.client_advertise),
@@ -266,7 +267,7 @@ fn check_advertise(advertise: &str) -> Result<(), String> {
     ))
 }
 
-fn admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
+fn resolve_admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
     let (http, https) = (draft.http_port, draft.https_port);
     if http != 0 && https != 0 {
         let reason = format!("can't specify both HTTP ({http}) and HTTPs ({https}) ports");
@@ -282,7 +283,7 @@ fn admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
         host: host.map_or_else(|| DEFAULT_HOST.to_owned(), String::clone),
         port: match http + https {
             0 => None,
-            number => Some(port(number)?),
+            number => Some(validate_port(number)?),
         },
         metrics_port: None,
         tls: https != 0,
@@ -305,7 +306,7 @@ fn base_path(written: &str) -> String {
     parts.iter().map(|part| format!("/{part}")).collect()
 }
 
-fn auth(
+fn resolve_auth(
     draft: &mut Draft,
     tls: Option<&TlsConfig>,
     warnings: &mut Vec<String>,
@@ -414,7 +415,7 @@ fn check_no_auth_user(name: &str, users: &[UserConfig]) -> Result<(), String> {
 
 /// Resolves the stream options. The global account has JetStream if no accounts besides the system account are defined;
 /// otherwise accounts must enable it.
-fn streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
+fn resolve_streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     if draft
         .jetstream

@@ -84,7 +84,7 @@ impl Kind {
             Self::Range(_, _, reason) | Self::Word(_, reason) => Err(error_at(node, reason)),
             Self::Size => size(key, node).map(drop),
             Self::Duration => duration_ns(key, node, report).map(drop),
-            Self::GoDuration => go_duration(node),
+            Self::GoDuration => check_go_duration(node),
             Self::SyncInterval if matches!(&node.value, Value::String(text) if text.eq_ignore_ascii_case("always")) => {
                 Ok(())
             }
@@ -92,27 +92,27 @@ impl Kind {
             Self::Timeout(block) => seconds(block, node).map(drop),
             Self::HostPort => host_port(node).map(drop),
             Self::Texts => texts(key, node, report).map(drop),
-            Self::Urls => urls(node),
+            Self::Urls => check_urls(node),
             Self::UrlOrUrls if matches!(node.value, Value::String(_)) => Ok(()),
-            Self::UrlOrUrls => urls(node),
-            Self::Compression => compression(key, node),
+            Self::UrlOrUrls => check_urls(node),
+            Self::Compression => check_compression(key, node),
             Self::WritePolicy => write_policy(node).map(drop),
             Self::BoolOrMap if matches!(node.value, Value::Map(_)) => Ok(()),
             Self::BoolOrMap => boolean(node).map(drop),
-            Self::Tls => tls::block(node, report).map(drop),
-            Self::OneUser(block) => one_user(block, node, report),
+            Self::Tls => tls::read_block(node, report).map(drop),
+            Self::OneUser(block) => check_single_user(block, node, report),
             Self::Permissions => permissions::permissions(node, report).map(drop),
-            Self::Subjects => permissions::list(node, false).map(drop),
+            Self::Subjects => permissions::read_subject_list(node, false).map(drop),
             Self::Map(keys, expected) => {
                 check(keys, map_or(node, expected)?, report);
                 Ok(())
             }
-            Self::Maps(keys, expected) => maps(keys, array_or(node, expected)?, report),
+            Self::Maps(keys, expected) => check_maps(keys, array_or(node, expected)?, report),
         }
     }
 }
 
-fn maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> ReadResult<()> {
+fn check_maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> ReadResult<()> {
     for node in nodes {
         match &node.value {
             Value::Map(map) => check(keys, map, report),
@@ -162,13 +162,13 @@ pub(super) fn size(key: &str, node: &Node) -> ReadResult<i64> {
     Ok(number.saturating_mul(1 << shift))
 }
 
-fn go_duration(node: &Node) -> ReadResult<()> {
+fn check_go_duration(node: &Node) -> ReadResult<()> {
     duration::parse(text(node)?)
         .map(drop)
         .map_err(|error| error_at(node, error))
 }
 
-fn urls(node: &Node) -> ReadResult<()> {
+fn check_urls(node: &Node) -> ReadResult<()> {
     let nodes = array_or(
         node,
         "interface conversion: interface {} is %T, not []interface {}",
@@ -176,7 +176,7 @@ fn urls(node: &Node) -> ReadResult<()> {
     nodes.iter().try_for_each(|node| text(node).map(drop))
 }
 
-fn compression(key: &str, node: &Node) -> ReadResult<()> {
+fn check_compression(key: &str, node: &Node) -> ReadResult<()> {
     match &node.value {
         Value::String(_) | Value::Bool(_) => Ok(()),
         Value::Map(map) => map
@@ -188,7 +188,7 @@ fn compression(key: &str, node: &Node) -> ReadResult<()> {
                         node,
                         "interface conversion: interface {} is %T, not []interface {}",
                     )?;
-                    nodes.iter().try_for_each(go_duration)
+                    nodes.iter().try_for_each(check_go_duration)
                 }
                 _ if node.is_variable => Ok(()),
                 _ => Err(error_at(node, format_args!("unknown field {key:?}"))),
@@ -214,8 +214,8 @@ pub(super) fn write_policy(node: &Node) -> ReadResult<&str> {
     }
 }
 
-fn one_user(block: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
-    let auth = authorization::block(node, report)?;
+fn check_single_user(block: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    let auth = authorization::read_block(node, report)?;
     if auth.users.is_some() {
         return Err(error_at(
             node,

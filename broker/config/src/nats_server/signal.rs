@@ -23,12 +23,18 @@ pub(super) fn send(request: &str) -> Result<(), String> {
         [_, _, ref more @ ..] => return Err(format!("invalid signal parameters: [{}]", more.join(" "))),
         [] => return Ok(()),
     };
-    let pids = resolve(&target, running)?;
-    let signal = signal(command)?;
+    let pids = resolve(&target, running_server_pids)?;
+    let signal = parse_signal(command)?;
     let failures: String = pids
         .into_iter()
         .filter_map(|pid| Some((pid, kill_process(pid, signal).err()?)))
-        .map(|(pid, error)| format!("\nsignal {command:?} {}: {}", pid.as_raw_nonzero(), reason(error)))
+        .map(|(pid, error)| {
+            format!(
+                "\nsignal {command:?} {}: {}",
+                pid.as_raw_nonzero(),
+                describe_errno(error)
+            )
+        })
         .collect();
     if failures.is_empty() {
         Ok(())
@@ -37,7 +43,7 @@ pub(super) fn send(request: &str) -> Result<(), String> {
     }
 }
 
-fn reason(error: Errno) -> String {
+fn describe_errno(error: Errno) -> String {
     files::system_error(&error.into())
 }
 
@@ -46,7 +52,7 @@ fn pid_or_file(target: &str) -> String {
     content.unwrap_or_else(|_| target.to_owned())
 }
 
-fn signal(command: &str) -> Result<Signal, String> {
+fn parse_signal(command: &str) -> Result<Signal, String> {
     match command {
         "stop" => Ok(Signal::KILL),
         "quit" => Ok(Signal::INT),
@@ -95,7 +101,7 @@ fn resolve(target: &str, running: impl Fn() -> Result<Vec<Pid>, String>) -> Resu
 }
 
 /// Returns the PIDs of the other processes named [`PROCESS_NAME`].
-fn running() -> Result<Vec<Pid>, String> {
+fn running_server_pids() -> Result<Vec<Pid>, String> {
     let unresolved = || "unable to resolve pid, try providing one".to_owned();
     let output = Command::new("pgrep")
         .arg(PROCESS_NAME)

@@ -66,14 +66,14 @@ pub(super) struct Tls {
 
 /// Reads a block and checks its files. The certificate may be missing here, since flags can supply it: see
 /// [`Tls::for_listener`].
-pub(super) fn block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
+pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
     let mut tls = Tls {
         location: node.at.to_string(),
         ..Tls::default()
     };
     let keys = map(node)?;
     for (written, node) in keys.iter() {
-        tls.key(&written.to_lowercase(), written, node, report)?;
+        tls.read_key(&written.to_lowercase(), written, node, report)?;
     }
     if !tls.insecure_suites_allowed && !tls.insecure_suites.is_empty() {
         let suites = tls.insecure_suites.join(", ");
@@ -138,22 +138,22 @@ impl Tls {
         Ok(self.config)
     }
 
-    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    fn read_key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match key {
-            "cert_file" => self.config.cert_file = file(key, node)?,
-            "key_file" => self.config.key_file = file(key, node)?,
-            "ca_file" => self.config.ca_file = Some(file(key, node)?),
-            "verify" => self.config.verify = flag(key, node)?,
+            "cert_file" => self.config.cert_file = read_path(key, node)?,
+            "key_file" => self.config.key_file = read_path(key, node)?,
+            "ca_file" => self.config.ca_file = Some(read_path(key, node)?),
+            "verify" => self.config.verify = read_bool(key, node)?,
             "verify_and_map" => {
-                self.config.verify_and_map = flag(key, node)?;
+                self.config.verify_and_map = read_bool(key, node)?;
                 self.config.verify |= self.config.verify_and_map;
             }
             "insecure" | "verify_cert_and_check_known_urls" => {
-                flag(key, node)?;
+                read_bool(key, node)?;
             }
-            "allow_insecure_cipher_suites" => self.insecure_suites_allowed = flag(key, node)?,
-            "cipher_suites" => self.cipher_suites(node, report)?,
-            "curve_preferences" => curve_preferences(node, report)?,
+            "allow_insecure_cipher_suites" => self.insecure_suites_allowed = read_bool(key, node)?,
+            "cipher_suites" => self.read_cipher_suites(node, report)?,
+            "curve_preferences" => check_curve_preferences(node, report)?,
             "timeout" => self.timeout_seconds = seconds("tls", node)?,
             "connection_rate_limit" => match node.value {
                 Value::Integer(_) => report.warn_unsupported(node, "TLS connection rate limiting"),
@@ -170,7 +170,7 @@ impl Tls {
             }
             "ocsp_peer" if node.value == Value::Bool(false) => {}
             "ocsp_peer" => report.refuse(node, "checking client certificates by OCSP"),
-            "certs" | "certificates" => self.certificates(node)?,
+            "certs" | "certificates" => self.read_certificates(node)?,
             "min_version" => self.config.min_version = Some(min_version(node)?),
             "cert_store" => return Err(error_at(node, "cert store type not implemented")),
             "cert_match_by" | "cert_match" | "ca_certs_match" | "cert_match_skip_invalid" => {
@@ -186,8 +186,8 @@ impl Tls {
         Ok(())
     }
 
-    fn cipher_suites(&mut self, node: &Node, report: &mut Report) -> ReadResult<()> {
-        for suite in names(node, "cipher_suites")? {
+    fn read_cipher_suites(&mut self, node: &Node, report: &mut Report) -> ReadResult<()> {
+        for suite in read_string_array(node, "cipher_suites")? {
             let (node, name) = suite?;
             if let Some(insecure) = INSECURE_CIPHER_SUITES.iter().find(|known| **known == name) {
                 self.insecure_suites.push(insecure);
@@ -200,7 +200,7 @@ impl Tls {
     }
 
     /// Reads a list of certificate and key pairs. Only one pair is supported.
-    fn certificates(&mut self, node: &Node) -> ReadResult<()> {
+    fn read_certificates(&mut self, node: &Node) -> ReadResult<()> {
         let pairs = array_or(node, "error parsing certificates config: unsupported type %T")?;
         for (index, node) in pairs.iter().enumerate() {
             if index > 0 {
@@ -213,8 +213,8 @@ impl Tls {
             };
             for (key, node) in pair.iter() {
                 match key {
-                    "cert_file" => self.config.cert_file = file(key, node)?,
-                    "key_file" => self.config.key_file = file(key, node)?,
+                    "cert_file" => self.config.cert_file = read_path(key, node)?,
+                    "key_file" => self.config.key_file = read_path(key, node)?,
                     _ => {
                         let reason = format!("error parsing tls certs config, unknown field {key:?}");
                         return Err(error_at(node, reason));
@@ -226,7 +226,7 @@ impl Tls {
     }
 }
 
-fn file(key: &str, node: &Node) -> ReadResult<PathBuf> {
+fn read_path(key: &str, node: &Node) -> ReadResult<PathBuf> {
     match &node.value {
         Value::String(path) => Ok(path.into()),
         _ => Err(error_at(
@@ -236,7 +236,7 @@ fn file(key: &str, node: &Node) -> ReadResult<PathBuf> {
     }
 }
 
-fn flag(key: &str, node: &Node) -> ReadResult<bool> {
+fn read_bool(key: &str, node: &Node) -> ReadResult<bool> {
     match node.value {
         Value::Bool(on) => Ok(on),
         _ => Err(error_at(
@@ -247,7 +247,10 @@ fn flag(key: &str, node: &Node) -> ReadResult<bool> {
 }
 
 /// Reads a non-empty array of strings.
-fn names<'n>(node: &'n Node, key: &str) -> ReadResult<impl Iterator<Item = ReadResult<(&'n Node, &'n str)>>> {
+fn read_string_array<'n>(
+    node: &'n Node,
+    key: &str,
+) -> ReadResult<impl Iterator<Item = ReadResult<(&'n Node, &'n str)>>> {
     let nodes = array_or(
         node,
         "interface conversion: interface {} is %T, not []interface {}",
@@ -263,8 +266,8 @@ fn names<'n>(node: &'n Node, key: &str) -> ReadResult<impl Iterator<Item = ReadR
         .map(|node| super::reading::text(node).map(|name| (node, name))))
 }
 
-fn curve_preferences(node: &Node, report: &mut Report) -> ReadResult<()> {
-    for curve in names(node, "curve_preferences")? {
+fn check_curve_preferences(node: &Node, report: &mut Report) -> ReadResult<()> {
+    for curve in read_string_array(node, "curve_preferences")? {
         let (node, name) = curve?;
         if !CURVES.contains(&name) {
             return Err(error_at(

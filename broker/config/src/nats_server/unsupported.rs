@@ -275,7 +275,7 @@ const MQTT: &[Key] = &[
     },
 ];
 
-pub(super) fn gateway(node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn check_gateway(node: &Node, report: &mut Report) -> ReadResult<()> {
     schema::check(
         GATEWAY,
         map_or(node, "Expected gateway to be a map, got %T")?,
@@ -285,7 +285,7 @@ pub(super) fn gateway(node: &Node, report: &mut Report) -> ReadResult<()> {
     Ok(())
 }
 
-pub(super) fn leafnodes(node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn check_leafnodes(node: &Node, report: &mut Report) -> ReadResult<()> {
     schema::check(
         LEAFNODES,
         map_or(node, "Expected map to define a leafnode, got %T")?,
@@ -296,7 +296,7 @@ pub(super) fn leafnodes(node: &Node, report: &mut Report) -> ReadResult<()> {
 }
 
 /// Checks an `mqtt` block, and warns about its unsupported keys.
-pub(super) fn mqtt(node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn check_mqtt(node: &Node, report: &mut Report) -> ReadResult<()> {
     const SUPPORTED: [&str; 8] = [
         "listen",
         "port",

@@ -33,7 +33,7 @@ pub(super) fn users(node: &Node, report: &mut Report) -> ReadResult<Vec<UserConf
     let mut users = Vec::with_capacity(nodes.len());
     for node in nodes {
         match &node.value {
-            Value::Map(map) => users.push(user(node, map, report)?),
+            Value::Map(map) => users.push(read_user(node, map, report)?),
             other => {
                 let found = display_value(other);
                 report.error(error_at(
@@ -56,7 +56,7 @@ struct Entry {
     connection_types: Option<Vec<String>>,
 }
 
-fn user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConfig> {
+fn read_user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConfig> {
     let mut entry = Entry::default();
     report.each_key(map, |report, key, written, node| {
         match key {
@@ -151,7 +151,7 @@ pub(super) fn apply_default_permissions(users: &mut [UserConfig], default: Optio
 }
 
 /// Returns the error message for the first duplicate user, if any.
-pub(super) fn duplicate(known: &[UserConfig], new: &[UserConfig]) -> Option<String> {
+pub(super) fn duplicate_user_error(known: &[UserConfig], new: &[UserConfig]) -> Option<String> {
     let mut names: HashSet<&str> = known.iter().map(|user| user.name.as_str()).collect();
     let repeated = new.iter().find(|user| !names.insert(&user.name))?;
     let kind = if repeated.credential == Credential::Nkey {

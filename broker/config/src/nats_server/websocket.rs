@@ -4,7 +4,7 @@ use mainstem_net::config::{ListenAddr, WebsocketConfig};
 use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
 
-use super::draft::{DEFAULT_HOST, port};
+use super::draft::{DEFAULT_HOST, validate_port};
 use super::reading::{
     ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, split_host_port,
     text, texts,
@@ -44,16 +44,16 @@ pub(super) struct Websocket {
     pub headers: Vec<String>,
 }
 
-pub(super) fn directive(websocket: &mut Websocket, node: &Node, report: &mut Report) -> ReadResult<()> {
+pub(super) fn read_directive(websocket: &mut Websocket, node: &Node, report: &mut Report) -> ReadResult<()> {
     let map = map_or(node, "Expected websocket to be a map, got %T")?;
     report.each_key(map, |report, key, written, node| {
-        websocket.key(key, written, node, report)
+        websocket.read_key(key, written, node, report)
     });
     Ok(())
 }
 
 impl Websocket {
-    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    fn read_key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match key {
             "listen" => {
                 let address = host_port(node)?;
@@ -63,7 +63,7 @@ impl Websocket {
             "host" | "net" => self.host = text(node)?.to_owned(),
             "advertise" => self.advertise = text(node)?.to_owned(),
             "no_tls" => self.no_tls = boolean(node)?,
-            "tls" => self.tls = Some(tls::block(node, report)?),
+            "tls" => self.tls = Some(tls::read_block(node, report)?),
             "same_origin" => self.same_origin = boolean(node)?,
             "allowed_origins" | "allowed_origin" | "allow_origins" | "allow_origin" | "origins"
             | "origin" => {
@@ -77,7 +77,7 @@ impl Websocket {
             "pass_cookie" => self.password_cookie = text(node)?.to_owned(),
             "token_cookie" => self.token_cookie = text(node)?.to_owned(),
             "no_auth_user" => self.no_auth_user = text(node)?.to_owned(),
-            "headers" => self.headers = headers(node, report)?,
+            "headers" => self.headers = read_header_names(node, report)?,
             "ping_interval" => {
                 duration_ns("ping_interval", node, report)?;
                 report.warn_unsupported(node, "a WebSocket-specific ping interval");
@@ -117,7 +117,7 @@ impl Websocket {
         Ok(Some(WebsocketConfig {
             listen: ListenAddr {
                 host: non_empty(self.host).unwrap_or_else(|| DEFAULT_HOST.to_owned()),
-                port: port(self.port)?,
+                port: validate_port(self.port)?,
             },
             tls: self.tls.map(Tls::for_listener).transpose()?,
             compression: self.compression,
@@ -151,7 +151,7 @@ fn handshake_timeout(node: &Node) -> ReadResult<i64> {
 }
 
 /// Reads the custom headers' names, for validation. Sending the headers is not supported.
-fn headers(node: &Node, report: &mut Report) -> ReadResult<Vec<String>> {
+fn read_header_names(node: &Node, report: &mut Report) -> ReadResult<Vec<String>> {
     let map: &Map = map_or(node, "error parsing headers: unsupported type %T")?;
     let mut names = Vec::new();
     for (name, node) in map.iter() {

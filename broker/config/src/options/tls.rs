@@ -45,8 +45,8 @@ impl Options {
     }
 
     /// Listeners that require a client certificate, but whose plaintext port would admit clients without any credentials.
-    pub fn bypassed_certificates(&self) -> impl Iterator<Item = &'static str> {
-        let is_open = crate::is_open(&self.auth) || self.auth.no_auth_user.is_some();
+    pub fn listeners_bypassing_client_certs(&self) -> impl Iterator<Item = &'static str> {
+        let is_open = crate::is_auth_disabled(&self.auth) || self.auth.no_auth_user.is_some();
         let is_websocket_open = self
             .nats
             .websocket

@@ -2,7 +2,7 @@
 
 use front_amqp::config::AmqpConfig;
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::nats::TLS;
 use super::rules::HOST;
 use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
@@ -124,5 +124,5 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         },
         "TLS for the AMQP port.",
     ),
-    super::fixtures::dir(at!(AmqpConfig, fixtures_dir)),
+    super::fixtures::dir_key(at!(AmqpConfig, fixtures_dir)),
 ];

@@ -8,7 +8,7 @@ use mainstem_core::config::{
     AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, RoleConfig, UserConfig, VirtualHost,
 };
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::permissions::PERMISSIONS;
 use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
 use super::{MAX_COUNT, MIB};
@@ -52,7 +52,7 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         "users",
         &Records {
             keys: USER,
-            get: |auth: &AuthConfig| auth.users.iter().map(Draft::from).collect(),
+            get: |auth: &AuthConfig| auth.users.iter().map(UserDraft::from).collect(),
             push: |auth: &mut AuthConfig, draft| draft.finish(auth),
             fresh: Default::default,
         },
@@ -156,7 +156,7 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
 
 /// A user's keys as read so far. Required keys and conflicts are checked once all are read.
 #[derive(Clone, Debug, Default)]
-pub struct Draft {
+pub struct UserDraft {
     name: Option<String>,
     password: Option<String>,
     password_file: Option<String>,
@@ -169,18 +169,18 @@ pub struct Draft {
     admin_role: Option<Role>,
 }
 
-static USER: &[Key<Draft>] = &[
+static USER: &[Key<UserDraft>] = &[
     Key::optional(
         "name",
         Kind::Text(WORD),
-        at!(Draft, name),
+        at!(UserDraft, name),
         "the nkey is the name",
         "User name, or the identity in the client certificate.",
     ),
     Key::optional(
         "password",
         Kind::Secret,
-        at!(Draft, password),
+        at!(UserDraft, password),
         "no password",
         "Password: plaintext, a SCRAM credential (SCRAM-SHA-256$...), or a bcrypt ($2a$, $2b$, $2y$), mosquitto ($6$, $7$) or \
          RabbitMQ (RABBITMQ-SHA-256$...) hash.",
@@ -188,41 +188,41 @@ static USER: &[Key<Draft>] = &[
     Key::optional(
         "password_file",
         Kind::Text(FILE),
-        at!(Draft, password_file),
+        at!(UserDraft, password_file),
         "none",
         "File containing the password, such as a mounted secret. Read at startup and on each reload.",
     ),
     Key::optional(
         "nkey",
         Kind::Text(NKEY),
-        at!(Draft, nkey),
+        at!(UserDraft, nkey),
         "no nkey",
         "Public key; the client signs with its seed.",
     ),
     Key::value(
         "certificate",
         Kind::Switch,
-        at!(Draft, certificate),
+        at!(UserDraft, certificate),
         "Authenticate the user by TLS client certificate (verify_and_map).",
     ),
     Key::optional(
         "account",
         Kind::Text(WORD),
-        at!(Draft, account),
+        at!(UserDraft, account),
         "the global account $G",
         "Account that the user belongs to.",
     ),
     Key::optional(
         "admin_role",
         Kind::Choice(&Role::NAMES),
-        at!(Draft, admin_role),
+        at!(UserDraft, admin_role),
         "none; administrator for unrestricted users of the system account",
         "Access to the console and the administration APIs. It adds no subject permission.",
     ),
     Key::optional(
         "allowed_connection_types",
         Kind::Texts(CONNECTION_TYPE),
-        at!(Draft, connection_types),
+        at!(UserDraft, connection_types),
         "all",
         "Connection types that the user may use.",
     )
@@ -231,7 +231,7 @@ static USER: &[Key<Draft>] = &[
         "permissions",
         &Section {
             keys: PERMISSIONS,
-            get: |draft: &Draft| draft.permissions.clone(),
+            get: |draft: &UserDraft| draft.permissions.clone(),
             put: |draft, permissions| draft.permissions = Some(permissions),
             fresh: Default::default,
         },
@@ -241,7 +241,7 @@ static USER: &[Key<Draft>] = &[
         "virtual_hosts",
         &Records {
             keys: VIRTUAL_HOST,
-            get: |draft: &Draft| draft.virtual_hosts.clone(),
+            get: |draft: &UserDraft| draft.virtual_hosts.clone(),
             push: push_virtual_host,
             fresh: Default::default,
         },
@@ -268,7 +268,7 @@ static VIRTUAL_HOST: &[Key<VirtualHost>] = &[
     ),
 ];
 
-impl Slot for Role {
+impl FieldValue for Role {
     fn load(&self) -> Value {
         Value::Text(self.name().to_owned())
     }
@@ -281,7 +281,7 @@ impl Slot for Role {
     }
 }
 
-fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), KeyError> {
+fn push_virtual_host(user: &mut UserDraft, host: VirtualHost) -> Result<(), KeyError> {
     if host.account.is_empty() {
         return Err((
             "account",
@@ -321,7 +321,7 @@ fn push_role(auth: &mut AuthConfig, role: RoleConfig) -> Result<(), KeyError> {
     Ok(())
 }
 
-impl Draft {
+impl UserDraft {
     fn finish(mut self, auth: &mut AuthConfig) -> Result<(), KeyError> {
         if let Some(file) = self.password_file.take() {
             if self.password.is_some() {
@@ -370,7 +370,7 @@ impl Draft {
     }
 }
 
-impl From<&UserConfig> for Draft {
+impl From<&UserConfig> for UserDraft {
     fn from(user: &UserConfig) -> Self {
         let is_nkey = user.credential == Credential::Nkey;
         Self {

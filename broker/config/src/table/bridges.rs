@@ -4,7 +4,7 @@ use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, V
 use mainstem_bridge::is_filter;
 
 use super::HOUR_MS;
-use super::fields::{Slot, at, empty_is_unset};
+use super::fields::{FieldValue, at, empty_is_unset};
 use super::rules::{FILE, HOST, HOST_AND_PORT, WORD};
 use crate::kind::{Kind, Rule, Value};
 use crate::schema::{Field, Key, KeyError, Records, Section};

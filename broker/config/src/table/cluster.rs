@@ -1,6 +1,6 @@
 //! Keys of the `cluster` section.
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::rules::{ADDRESS, FILE, WORD};
 use super::{MAX_BYTES, TIB};
 use crate::kind::{Kind, Rule};

@@ -6,12 +6,12 @@ use crate::kind::Value;
 
 /// A field type that can back a key. Storing a value of another type is a no-op, since the key's
 /// [`Kind`](crate::config::kind::Kind) has already rejected it.
-pub trait Slot {
+pub trait FieldValue {
     fn load(&self) -> Value;
     fn store(&mut self, value: Value);
 }
 
-impl Slot for bool {
+impl FieldValue for bool {
     fn load(&self) -> Value {
         Value::Switch(*self)
     }
@@ -24,7 +24,7 @@ impl Slot for bool {
 
 macro_rules! number_slots {
     ($($number:ty),*) => {$(
-        impl Slot for $number {
+        impl FieldValue for $number {
             fn load(&self) -> Value {
                 Value::Number(u64::try_from(*self).unwrap_or(u64::MAX))
             }
@@ -38,7 +38,7 @@ macro_rules! number_slots {
 }
 number_slots!(u8, u16, u32, u64, usize);
 
-impl Slot for String {
+impl FieldValue for String {
     fn load(&self) -> Value {
         Value::Text(self.clone())
     }
@@ -49,7 +49,7 @@ impl Slot for String {
     }
 }
 
-impl Slot for PathBuf {
+impl FieldValue for PathBuf {
     fn load(&self) -> Value {
         Value::Text(self.to_string_lossy().into_owned())
     }
@@ -60,7 +60,7 @@ impl Slot for PathBuf {
     }
 }
 
-impl Slot for Vec<String> {
+impl FieldValue for Vec<String> {
     fn load(&self) -> Value {
         Value::Texts(self.clone())
     }
@@ -71,9 +71,9 @@ impl Slot for Vec<String> {
     }
 }
 
-impl<S: Slot + Default> Slot for Option<S> {
+impl<S: FieldValue + Default> FieldValue for Option<S> {
     fn load(&self) -> Value {
-        self.as_ref().map_or(Value::Unset, Slot::load)
+        self.as_ref().map_or(Value::Unset, FieldValue::load)
     }
     fn store(&mut self, value: Value) {
         *self = match value {
@@ -101,8 +101,8 @@ impl Value {
 macro_rules! at {
     ($owner:ty, $($field:ident).+) => {
         $crate::schema::Field {
-            get: |owner: &$owner| Slot::load(&owner.$($field).+),
-            set: |owner: &mut $owner, value| Slot::store(&mut owner.$($field).+, value),
+            get: |owner: &$owner| FieldValue::load(&owner.$($field).+),
+            set: |owner: &mut $owner, value| FieldValue::store(&mut owner.$($field).+, value),
         }
     };
 }

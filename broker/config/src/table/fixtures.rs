@@ -1,6 +1,6 @@
 //! Keys of the `fixtures` section.
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::rules::DIRECTORY;
 use crate::kind::{Kind, Rule};
 use crate::options::FixturesOptions;
@@ -28,7 +28,7 @@ pub static FIXTURES: &[Key<FixturesOptions>] = &[
 ];
 
 /// Builds the `fixtures_dir` key of a frontend's section.
-pub const fn dir<T>(field: Field<T>) -> Key<T> {
+pub const fn dir_key<T>(field: Field<T>) -> Key<T> {
     Key::optional(
         "fixtures_dir",
         Kind::Text(DIRECTORY),

@@ -2,7 +2,7 @@
 
 use front_http_common::{Api, HttpConfig};
 
-use super::fields::{Slot, at, empty_is_unset};
+use super::fields::{FieldValue, at, empty_is_unset};
 use super::nats::TLS;
 use super::rules::{HOST, ORIGIN, PATH_PREFIX};
 use super::{HOUR_MS, KIB, MAX_COUNT, MIB};

@@ -2,7 +2,7 @@
 
 use front_kafka::config::{ExternalConfig, KafkaConfig};
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::nats::TLS;
 use super::rules::{HOST, HOST_AND_PORT};
 use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
@@ -192,7 +192,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         },
         "A second listener, for Kafka clients that reach the brokers at other addresses.",
     ),
-    super::fixtures::dir(at!(KafkaConfig, fixtures_dir)),
+    super::fixtures::dir_key(at!(KafkaConfig, fixtures_dir)),
 ];
 
 static EXTERNAL: &[Key<ExternalConfig>] = &[

@@ -22,7 +22,7 @@ use mainstem_core::config::CoreLimits;
 use mainstem_monitoring::config::AdminConfig;
 use tracing_subscriber::EnvFilter;
 
-use self::fields::{Slot, at, empty_is_unset};
+use self::fields::{FieldValue, at, empty_is_unset};
 use self::rules::{DIRECTORY, FILE, HOST, PATH_PREFIX, WORD};
 use super::kind::{Kind, Rule, Value};
 use super::schema::{Field, Key, Records, Section};

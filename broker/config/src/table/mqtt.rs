@@ -3,7 +3,7 @@
 use front_mqtt::config::MqttConfig;
 use mainstem_net::config::WebsocketConfig;
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::nats::TLS;
 use super::rules::{HOST, ORIGIN};
 use super::{HOUR_MS, MIB};
@@ -188,7 +188,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         },
         "Listener for MQTT over WebSocket.",
     ),
-    super::fixtures::dir(at!(MqttConfig, fixtures_dir)),
+    super::fixtures::dir_key(at!(MqttConfig, fixtures_dir)),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[

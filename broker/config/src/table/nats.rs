@@ -3,7 +3,7 @@
 use front_nats::config::NatsConfig;
 use mainstem_net::config::{HandshakeFirst, TlsConfig, WebsocketConfig};
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::rules::{FILE, FINGERPRINT, HOST, HOST_AND_PORT, ORIGIN, WORD};
 use super::{HOUR_MS, MIB};
 use crate::kind::{Kind, Value};
@@ -181,7 +181,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
         },
         "Listener for NATS over WebSocket.",
     ),
-    super::fixtures::dir(at!(NatsConfig, fixtures_dir)),
+    super::fixtures::dir_key(at!(NatsConfig, fixtures_dir)),
 ];
 
 pub static TLS: &[Key<TlsConfig>] = &[

@@ -2,7 +2,7 @@
 
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::rules::{SUBJECT, SUBJECT_AND_QUEUE};
 use super::{HOUR_MS, MAX_COUNT};
 use crate::kind::{Kind, Value};

@@ -3,7 +3,7 @@
 use front_stomp::config::StompConfig;
 use mainstem_net::config::WebsocketConfig;
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::nats::TLS;
 use super::rules::{HOST, ORIGIN};
 use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
@@ -126,7 +126,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
         },
         "Listener for STOMP over WebSocket.",
     ),
-    super::fixtures::dir(at!(StompConfig, fixtures_dir)),
+    super::fixtures::dir_key(at!(StompConfig, fixtures_dir)),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[

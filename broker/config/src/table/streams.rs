@@ -1,6 +1,6 @@
 //! Keys of stream storage, and of per-account storage limits.
 
-use super::fields::{Slot, at};
+use super::fields::{FieldValue, at};
 use super::rules::{DOMAIN, WORD};
 use super::{GIB, HOUR_MS, KIB, MAX_BYTES, MIB, TIB};
 use crate::kind::Kind;

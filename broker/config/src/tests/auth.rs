@@ -3,7 +3,7 @@
 use super::load;
 use crate::effective_yaml;
 
-fn user(keys: &str) -> String {
+fn user_yaml(keys: &str) -> String {
     format!("auth:\n  accounts: [{{name: A}}]\n  users: [{{name: u, {keys}}}]\n")
 }
 
@@ -11,7 +11,7 @@ fn user(keys: &str) -> String {
 fn an_unknown_hash_is_refused_with_its_location() {
     for (yaml, location) in [
         (
-            user("password: '$argon2id$s3cret'"),
+            user_yaml("password: '$argon2id$s3cret'"),
             "m.yaml:3:31: auth.users[0].password",
         ),
         (
@@ -25,7 +25,7 @@ fn an_unknown_hash_is_refused_with_its_location() {
             "{error}"
         );
     }
-    load(&user("password: '$pa$$word'")).unwrap();
+    load(&user_yaml("password: '$pa$$word'")).unwrap();
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn virtual_hosts_are_distinct_known_accounts() {
         ("{account: $G}", "virtual_hosts[0].account: the user already has"),
         ("{permissions: {}}", "virtual_hosts[0].account: missing"),
     ] {
-        let error = load(&user(&format!("password: p, virtual_hosts: [{hosts}]")))
+        let error = load(&user_yaml(&format!("password: p, virtual_hosts: [{hosts}]")))
             .unwrap_err()
             .join("\n");
         assert!(error.contains(expected), "{error}");
@@ -50,7 +50,7 @@ fn virtual_hosts_are_distinct_known_accounts() {
 fn a_topic_filter_extends_deny_but_not_allow() {
     let keys =
         "password: p, virtual_hosts: [{account: A, permissions: {publish: {allow: [a/+], deny: ['b/#']}}}]";
-    let options = load(&user(keys)).unwrap();
+    let options = load(&user_yaml(keys)).unwrap();
     let publish = &options.auth.users[0].virtual_hosts[0]
         .permissions
         .as_ref()

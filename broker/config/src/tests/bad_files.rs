@@ -5,7 +5,7 @@ use super::load;
 const USER_NKEY: &str = "UAFHG6FUD2UU4SDFVAFUL5LDFO2XM4WYM76UNXTPJYJK7EEMYRBHT2VE";
 
 /// Asserts that each file is rejected with the given lines, each prefixed with `m.yaml:`.
-fn refused(cases: &[(&str, &[&str])]) {
+fn assert_rejected(cases: &[(&str, &[&str])]) {
     let mut mismatches = String::new();
     for (yaml, expected) in cases {
         let lines = load(yaml).expect_err(yaml);
@@ -21,7 +21,7 @@ fn refused(cases: &[(&str, &[&str])]) {
 
 #[test]
 fn invisible_characters_are_named() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats:\n  port:\u{a0}4222\n  host: a\n",
             &[
@@ -74,13 +74,13 @@ fn empty_secrets_are_rejected() {
             "1:36: auth.users[0].password",
         ),
     ] {
-        refused(&[(yaml, &[&format!("{location}: {EMPTY}")])]);
+        assert_rejected(&[(yaml, &[&format!("{location}: {EMPTY}")])]);
     }
 }
 
 #[test]
 fn invalid_yaml() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats: {port: 1",
             &["2:1: invalid YAML: while parsing a flow mapping, did not find expected ',' or '}'"],
@@ -124,7 +124,7 @@ fn invalid_yaml() {
 
 #[test]
 fn unknown_keys() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats:\n  prot: 4222\n",
             &["2:3: nats.prot: unknown key; did you mean \"port\"?"],
@@ -166,7 +166,7 @@ fn unknown_keys() {
 
 #[test]
 fn values_of_the_wrong_type() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats: 4222\n",
             &[
@@ -277,7 +277,7 @@ fn invalid_sizes_and_durations() {
             "99999999999999999999GiB is above the maximum",
         ),
     ] {
-        refused(&[(
+        assert_rejected(&[(
             &format!("nats:\n  max_payload: {value}\n"),
             &[&format!("2:16: {size}: {error}; {sizes}")],
         )]);
@@ -291,13 +291,13 @@ fn invalid_sizes_and_durations() {
         ("61m", "61m is above the maximum"),
     ] {
         let yaml = format!("drain_timeout: {value}\n");
-        refused(&[(&yaml, &[&format!("1:16: drain_timeout: {error}; {durations}")])]);
+        assert_rejected(&[(&yaml, &[&format!("1:16: drain_timeout: {error}; {durations}")])]);
     }
 }
 
 #[test]
 fn values_out_of_bounds() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats: {max_control_line: 511B}\n",
             &[
@@ -337,7 +337,7 @@ fn values_out_of_bounds() {
 
 #[test]
 fn malformed_strings() {
-    refused(&[
+    assert_rejected(&[
         (
             "log: {level: loud}\n",
             &["1:14: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace"],
@@ -406,7 +406,7 @@ fn malformed_strings() {
 
 #[test]
 fn conflicting_ports() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats:\n  port: 8222\n",
             &[
@@ -458,7 +458,7 @@ fn conflicting_ports() {
 
 #[test]
 fn missing_or_invalid_files() {
-    refused(&[
+    assert_rejected(&[
         (
             "nats:\n  tls: {}\n",
             &[
@@ -510,9 +510,9 @@ fn missing_or_invalid_files() {
 }
 
 #[test]
-fn constraints_between_keys() {
+fn conflicting_keys_are_rejected() {
     let tls = "cert_file: $DIR/cert.pem\n    key_file: $DIR/key.pem";
-    refused(&[
+    assert_rejected(&[
         (
             "admin:\n  tls: true\n",
             &["2:8: admin.tls: requires a certificate in nats.tls"],
@@ -541,8 +541,8 @@ fn constraints_between_keys() {
 }
 
 #[test]
-fn users_and_accounts() {
-    refused(&[
+fn invalid_users_and_accounts_are_rejected() {
+    assert_rejected(&[
         (
             "auth:\n  users:\n    - name: a\n",
             &["3:7: auth.users[0].password: missing; user \"a\" needs a password or certificate: true"],
@@ -661,10 +661,10 @@ fn users_and_accounts() {
 }
 
 #[test]
-fn bridges() {
+fn invalid_bridges_are_rejected() {
     let bridge =
         |keys: &str| format!("bridges: [{{name: b, address: h, topics: [{{filter: a}}], {keys}}}]\n");
-    refused(&[
+    assert_rejected(&[
         (
             "bridges: [{address: h}]\n",
             &["1:11: bridges[0].name: missing; every bridge needs a name"],
@@ -720,7 +720,7 @@ fn bridges() {
 
 #[test]
 fn problems_are_listed_in_file_order() {
-    refused(&[(
+    assert_rejected(&[(
         "nats:\n  port: x\n  max_payload: 1\nlog:\n  leve: info\n",
         &[
             "2:9: nats.port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",

@@ -16,7 +16,7 @@ fn the_schema_of_the_chart_is_current() {
     let manifest_dir = std::env::var("CARGO_MANIFEST_DIR").unwrap();
     let path = Path::new(&manifest_dir).join("../../deploy/chart/values.schema.json");
     let mut schema: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
-    let current = section(&default_entries());
+    let current = section_schema(&default_entries());
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         schema["definitions"]["config"] = current.clone();
         std::fs::write(&path, format!("{schema:#}\n")).unwrap();
@@ -27,12 +27,12 @@ fn the_schema_of_the_chart_is_current() {
     );
 }
 
-fn section(entries: &[Entry]) -> Value {
+fn section_schema(entries: &[Entry]) -> Value {
     let property = |entry: &Entry| {
         let mut schema = match &entry.content {
-            Content::Leaf { kind, unset, .. } => leaf(kind, unset.is_some()),
-            Content::Section { entries, .. } => section(entries),
-            Content::Records { sample, .. } => json!({"type": "array", "items": section(sample)}),
+            Content::Leaf { kind, unset, .. } => leaf_schema(kind, unset.is_some()),
+            Content::Section { entries, .. } => section_schema(entries),
+            Content::Records { sample, .. } => json!({"type": "array", "items": section_schema(sample)}),
         };
         schema["description"] = entry.doc.into();
         (entry.name.to_owned(), schema)
@@ -42,7 +42,7 @@ fn section(entries: &[Entry]) -> Value {
 }
 
 /// Returns the schema of a leaf key. Validation of string contents is left to the broker.
-fn leaf(kind: &Kind, is_optional: bool) -> Value {
+fn leaf_schema(kind: &Kind, is_optional: bool) -> Value {
     let number = |min: u64, max: u64| json!({"type": "integer", "minimum": min, "maximum": max});
     // Without quotes, Helm reads `0`, `1001` and `1.3` as numbers, and `off` as false. Secrets need quotes: `007` would become 7.
     let text = |pattern: &str| json!({"type": ["string", "integer"], "pattern": pattern, "minimum": 0, "maximum": 0});

@@ -103,7 +103,7 @@ fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
 }
 
 /// Returns options with a pseudo-random subset of keys set to valid values.
-fn options_with(mut seed: u64) -> Options {
+fn random_options(mut seed: u64) -> Options {
     let mut options = Options::default();
     let mut report = Report::default();
     for leaf in leaves(&default_entries()) {
@@ -139,7 +139,7 @@ fn options_with(mut seed: u64) -> Options {
     options
 }
 
-fn reload(yaml: &str) -> Options {
+fn parse_printed(yaml: &str) -> Options {
     let mut options = Options::default();
     let mut report = Report::default();
     let node = yaml::parse("printed", yaml).unwrap_or_else(|problem| panic!("{problem}\n{yaml}"));
@@ -213,7 +213,7 @@ prop_compose! {
 #[test]
 fn default_options_round_trip() {
     let default = Options::default();
-    assert_eq!(reload(&effective_yaml(&default)), default);
+    assert_eq!(parse_printed(&effective_yaml(&default)), default);
 }
 
 prop_compose! {
@@ -292,7 +292,7 @@ proptest! {
         roles in prop::collection::vec(prop::option::of(any_permissions()), 0..3),
         bridges in prop::collection::vec(any_bridge(), 0..3),
     ) {
-        let mut options = options_with(seed);
+        let mut options = random_options(seed);
         for user in users {
             if !options.auth.users.iter().any(|other| other.name == user.name) {
                 options.auth.users.push(user);
@@ -318,6 +318,6 @@ proptest! {
                 options.bridges.push(bridge);
             }
         }
-        prop_assert_eq!(reload(&effective_yaml(&options)), options);
+        prop_assert_eq!(parse_printed(&effective_yaml(&options)), options);
     }
 }

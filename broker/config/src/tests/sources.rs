@@ -459,7 +459,7 @@ fn ports_can_be_turned_off_and_reopened() {
         "admin.metrics_port" => options.admin.metrics_port.is_some(),
         other => panic!("untested port {other}"),
     };
-    let settables = crate::settables();
+    let settables = crate::settable_keys();
     // Skip the `tls.plaintext_port` keys, which cannot be set without a certificate in their section.
     for port in settables
         .iter()

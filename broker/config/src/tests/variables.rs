@@ -3,7 +3,7 @@
 use super::{Sources, load, load_with};
 use crate::{Setting, effective_yaml};
 
-fn with(environment: &[(&str, &str)]) -> Sources {
+fn sources_with_env(environment: &[(&str, &str)]) -> Sources {
     Sources {
         environment: environment
             .iter()
@@ -15,7 +15,7 @@ fn with(environment: &[(&str, &str)]) -> Sources {
 
 #[test]
 fn a_reference_loads_like_the_value_that_it_names() {
-    let sources = with(&[
+    let sources = sources_with_env(&[
         ("MAINSTEM_A", "s3: #cret"),
         ("MAINSTEM_B", "4333"),
         ("MAINSTEM_C", "https://a.test,https://b.test"),
@@ -50,7 +50,10 @@ fn an_unset_variable_is_an_error_in_every_source() {
         }],
         ..Sources::default()
     };
-    for sources in [flag, with(&[("MAINSTEM_AUTH_TOKEN", "${NO_SUCH_VARIABLE}")])] {
+    for sources in [
+        flag,
+        sources_with_env(&[("MAINSTEM_AUTH_TOKEN", "${NO_SUCH_VARIABLE}")]),
+    ] {
         let lines = load_with("", sources).unwrap_err().lines;
         assert!(lines.len() == 1 && lines[0].ends_with(problem), "{lines:?}");
     }
@@ -58,7 +61,12 @@ fn an_unset_variable_is_an_error_in_every_source() {
 
 #[test]
 fn a_variable_cannot_turn_authentication_off() {
-    let token = |value| load_with("auth:\n  token: ${MAINSTEM_A}\n", with(&[("MAINSTEM_A", value)]));
+    let token = |value| {
+        load_with(
+            "auth:\n  token: ${MAINSTEM_A}\n",
+            sources_with_env(&[("MAINSTEM_A", value)]),
+        )
+    };
     assert!(token("").is_err());
     assert!(token("null").unwrap().auth.token.is_some());
 }

@@ -23,8 +23,8 @@ pub(crate) fn load(auth: &mut AuthConfig, variables: &mut Variables<'_>, report:
         return;
     };
     match read(&path) {
-        Ok(text) => auth.file_users = users(auth, &path, &text, variables, report),
-        Err(error) => report.problem_of(KEY, format!("cannot read {}: {error}", path.display())),
+        Ok(text) => auth.file_users = parse_users(auth, &path, &text, variables, report),
+        Err(error) => report.problem_at_key(KEY, format!("cannot read {}: {error}", path.display())),
     }
 }
 
@@ -40,7 +40,7 @@ pub fn read(path: &Path) -> io::Result<String> {
     mainstem_text::text::decode_lines(&bytes)
 }
 
-fn users(
+fn parse_users(
     auth: &AuthConfig,
     path: &Path,
     text: &str,
@@ -59,7 +59,7 @@ fn users(
         };
         let line_error = |text| LineError { column: 1, text };
         let Line { name, secret, .. } = line;
-        let password = password(secret, variables).map_err(line_error)?;
+        let password = resolve_password(secret, variables).map_err(line_error)?;
         let account = line.account.unwrap_or(GLOBAL_ACCOUNT);
         if !accounts.contains(account) {
             return Err(line_error(format!(
@@ -101,7 +101,7 @@ fn users(
                     line: index + 1,
                     column,
                 };
-                report.problem(&origin, "", text);
+                report.add_problem(&origin, "", text);
             }
         }
     }
@@ -109,7 +109,7 @@ fn users(
 }
 
 /// Returns a line's secret, resolving it if it is a `${NAME}` reference.
-fn password(secret: &str, variables: &mut Variables<'_>) -> Result<String, String> {
+fn resolve_password(secret: &str, variables: &mut Variables<'_>) -> Result<String, String> {
     let Some((name, value)) = variables.resolve(secret)? else {
         return Ok(secret.to_owned());
     };
@@ -150,7 +150,7 @@ mod tests {
         };
         let mut report = Report::default();
         let environment = [("SET", "secret"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into()));
-        let users = users(
+        let users = parse_users(
             &auth,
             Path::new("users.txt"),
             text,

@@ -14,7 +14,7 @@ use crate::account::{Account, Accounts};
 use crate::config::AuthConfig;
 
 /// Maximum characters of an unauthenticated user name in the log.
-const LOGGED_NAME_CHARS: usize = 256;
+const MAX_LOGGED_NAME_CHARS: usize = 256;
 
 /// The node's authentication service, shared by all frontends.
 pub struct Access {
@@ -42,12 +42,12 @@ pub enum AuthError {
 }
 
 /// A login that waits for a password hash.
-pub type Pending<T = Principal> = Pin<Box<dyn Future<Output = Result<T, AuthError>> + Send>>;
+pub type PendingLogin<T = Principal> = Pin<Box<dyn Future<Output = Result<T, AuthError>> + Send>>;
 
 /// The outcome of a login. Any failure has already been logged.
 pub enum Login<T = Principal> {
     Done(Result<T, AuthError>),
-    Pending(Pending<T>),
+    PendingLogin(PendingLogin<T>),
 }
 
 impl<T> Login<T> {
@@ -56,7 +56,7 @@ impl<T> Login<T> {
     pub async fn wait(self) -> Result<T, AuthError> {
         match self {
             Self::Done(outcome) => outcome,
-            Self::Pending(pending) => pending.await,
+            Self::PendingLogin(pending) => pending.await,
         }
     }
 }
@@ -113,7 +113,7 @@ impl Access {
             Verdict::NeedsHash { check, identity } => {
                 let (access, verified) = (Arc::clone(self), self.pool.verify(check));
                 let (label, name) = (label.to_owned(), presented.logged_name().to_owned());
-                Login::Pending(Box::pin(async move {
+                Login::PendingLogin(Box::pin(async move {
                     let outcome = match verified.await {
                         Ok(true) => access.renew(&identity),
                         Ok(false) => Err(AuthError::Credentials),
@@ -126,7 +126,7 @@ impl Access {
     }
 
     /// Returns the principal of a connection that has not sent credentials yet, if it needs none. Logs nothing.
-    pub fn implicit(&self, presented: &Credentials<'_>) -> Option<Principal> {
+    pub fn implicit_principal(&self, presented: &Credentials<'_>) -> Option<Principal> {
         let users = self.users();
         match users.check(presented) {
             Verdict::Accepted(principal) => users.renew(&principal).ok(),
@@ -173,7 +173,7 @@ impl Access {
         }
         let message = message.to_vec();
         let proved = self.pool.run(move || login.finish(&message));
-        Login::Pending(Box::pin(async move { conclude(proved.await.ok()) }))
+        Login::PendingLogin(Box::pin(async move { conclude(proved.await.ok()) }))
     }
 
     /// Re-evaluates a principal under the current configuration.
@@ -243,7 +243,12 @@ impl Access {
 
     /// Returns the current principal of the user who set up a binding, a will or the like, or `None` if that user has lost
     /// access to the account. A changed password does not matter. If no users are configured, everything is allowed.
-    pub fn owner(&self, user: &str, account: &Arc<Account>, client_id: Option<&str>) -> Option<Principal> {
+    pub fn owner_principal(
+        &self,
+        user: &str,
+        account: &Arc<Account>,
+        client_id: Option<&str>,
+    ) -> Option<Principal> {
         let users = self.users.load();
         match users.has_users() {
             true => users.principal(user, &account.name, client_id.map(Arc::from)),
@@ -253,7 +258,7 @@ impl Access {
 }
 
 fn log_failure(label: &str, name: &str, error: AuthError) -> AuthError {
-    let name: String = name.chars().take(LOGGED_NAME_CHARS).collect();
+    let name: String = name.chars().take(MAX_LOGGED_NAME_CHARS).collect();
     match (error, name.as_str()) {
         (AuthError::Busy, _) => tracing::error!("{label} - too many pending password checks"),
         (_, "") => tracing::error!("{label} - authentication error"),

@@ -62,8 +62,8 @@ struct Request {
     role: Role,
     /// The client uses the NATS operator subjects without the role that the administration APIs require.
     lacks_role: bool,
-    sees_all: bool,
-    via: &'static str,
+    sees_all_accounts: bool,
+    api_name: &'static str,
     address: Option<IpAddr>,
     is_audited: AtomicBool,
 }
@@ -90,9 +90,9 @@ impl Actor {
             name: login.name().to_owned(),
             role: role.ok_or_else(|| Denied(format!("user {:?} has no admin_role", login.name())))?,
             lacks_role: false,
-            sees_all: is_system || !users.has_users(),
+            sees_all_accounts: is_system || !users.has_users(),
             login: login.clone(),
-            via,
+            api_name: via,
             address,
             is_audited: AtomicBool::new(false),
         };
@@ -111,9 +111,9 @@ impl Actor {
             name: user.unwrap_or(principal.name()).to_owned(),
             role: Role::Administrator,
             lacks_role: users.has_users() && role.is_none(),
-            sees_all: principal.account.name == users.system_account,
+            sees_all_accounts: principal.account.name == users.system_account,
             login: principal.clone(),
-            via: "nats",
+            api_name: "nats",
             address: None,
             is_audited: AtomicBool::new(false),
         };
@@ -141,8 +141,8 @@ impl Actor {
     }
 
     /// Whether the actor may see every account, and data that spans accounts.
-    pub fn sees_all(&self) -> bool {
-        self.request.sees_all
+    pub fn sees_all_accounts(&self) -> bool {
+        self.request.sees_all_accounts
     }
 
     /// Returns the accounts that the actor can act in.
@@ -172,13 +172,13 @@ impl Actor {
             access,
             login,
             name,
-            sees_all,
+            sees_all_accounts,
             ..
         } = &*self.request;
         let principal = match access.in_account(login, &account.name) {
             Ok(principal) => principal,
             // A system user keeps its restrictions in other accounts, but cannot own anything there.
-            Err(_) if *sees_all => {
+            Err(_) if *sees_all_accounts => {
                 let proof = match &login.proof {
                     Proof::User(_) => Proof::Service(name.as_str().into()),
                     proof => proof.clone(),
@@ -201,7 +201,7 @@ impl Actor {
         let Request {
             access,
             login,
-            via,
+            api_name: via,
             address,
             ..
         } = &*self.request;
@@ -237,7 +237,7 @@ impl Actor {
         let Request {
             access,
             name,
-            via,
+            api_name: via,
             address,
             is_audited,
             ..

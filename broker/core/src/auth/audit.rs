@@ -8,9 +8,9 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// Maximum entries waiting to be stored.
-const BACKLOG: usize = 4096;
+const MAX_BACKLOG: usize = 4096;
 /// The part of the backlog that only users with a role can fill.
-const RESERVED: usize = BACKLOG / 2;
+const BACKLOG_RESERVED_FOR_ROLES: usize = MAX_BACKLOG / 2;
 /// Maximum characters per entry field. Fields quote a client's input, so longer ones are truncated.
 const MAX_FIELD_CHARS: usize = 512;
 
@@ -59,7 +59,7 @@ pub struct Audit(ArcSwapOption<mpsc::Sender<(SystemTime, AuditEntry)>>);
 impl Audit {
     /// Replaces the previous subscriber. Entries without an account are only logged, so that they cannot displace others.
     pub fn subscribe(&self) -> mpsc::Receiver<(SystemTime, AuditEntry)> {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
+        let (sender, receiver) = mpsc::channel(MAX_BACKLOG);
         self.0.store(Some(Arc::new(sender)));
         receiver
     }
@@ -87,7 +87,7 @@ impl Audit {
         let Some(sender) = self.0.load_full().filter(|_| !entry.account.is_empty()) else {
             return;
         };
-        let is_reserved = entry.lacks_role && sender.capacity() <= RESERVED;
+        let is_reserved = entry.lacks_role && sender.capacity() <= BACKLOG_RESERVED_FOR_ROLES;
         if is_reserved
             || matches!(
                 sender.try_send((SystemTime::now(), entry)),
@@ -107,7 +107,7 @@ mod tests {
     fn users_without_a_role_cannot_fill_the_backlog() {
         let audit = Audit::default();
         let mut entries = audit.subscribe();
-        for lacks_role in std::iter::repeat_n(true, BACKLOG).chain([false]) {
+        for lacks_role in std::iter::repeat_n(true, MAX_BACKLOG).chain([false]) {
             audit.record(AuditEntry {
                 account: "A".into(),
                 lacks_role,

@@ -18,14 +18,14 @@ use crate::account::{Account, Accounts};
 use crate::config::{AuthConfig, Credential, SYSTEM_ACCOUNT, UserConfig};
 use crate::permissions::Permissions;
 
-use self::password::{VerifiedPassword, is_equal};
+use self::password::{VerifiedPassword, constant_time_eq};
 use self::scram_login::ScramUsers;
 
 use self::hash_pool::HashPool;
 use self::password::HashCheck;
 use self::principal::Proof;
 pub use crate::permissions::WildcardScope;
-pub use access::{Access, AuthError, Login, Pending};
+pub use access::{Access, AuthError, Login, PendingLogin};
 pub use actor::{Actor, ChangeError, Denied, Role};
 pub use audit::{Audit, AuditEntry, Outcome};
 pub(crate) use guard::API_PREFIX;
@@ -103,7 +103,7 @@ enum Verdict {
 pub struct Authenticator {
     users: HashMap<Arc<str>, User>,
     /// User names that may be certificate distinguished names.
-    distinguished: Vec<Arc<str>>,
+    distinguished_names: Vec<Arc<str>>,
     scram: ScramUsers,
     /// Also true if a users file is configured but still empty.
     has_users: bool,
@@ -191,7 +191,7 @@ impl Authenticator {
                 .unwrap_or(SYSTEM_ACCOUNT)
                 .to_owned(),
             has_nkeys: all.iter().any(|user| user.credential == Credential::Nkey),
-            distinguished: users.keys().filter(|name| name.contains('=')).cloned().collect(),
+            distinguished_names: users.keys().filter(|name| name.contains('=')).cloned().collect(),
             users,
         }
     }
@@ -236,7 +236,7 @@ impl Authenticator {
 
     /// Restores the principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that
     /// they had at login. Without a user, the session belongs to the shared token.
-    pub fn resume(
+    pub fn resume_session(
         &self,
         user: Option<&str>,
         connection_type: &str,
@@ -245,7 +245,7 @@ impl Authenticator {
     ) -> Option<Principal> {
         let principal = match user {
             Some(name) => self
-                .allowed(
+                .allowed_user(
                     name,
                     &Credentials {
                         connection_type,
@@ -260,7 +260,7 @@ impl Authenticator {
                 None,
             ),
         };
-        let is_same = is_equal(&principal.fingerprint(key)?, fingerprint);
+        let is_same = constant_time_eq(&principal.fingerprint(key)?, fingerprint);
         self.renew(&principal).ok().filter(|_| is_same)
     }
 
@@ -276,7 +276,7 @@ impl Authenticator {
 
     /// Iterates over the user names that may be certificate distinguished names.
     pub fn distinguished_names(&self) -> impl Iterator<Item = &str> + Clone {
-        self.distinguished.iter().map(|name| &**name)
+        self.distinguished_names.iter().map(|name| &**name)
     }
 
     /// Whether to advertise that credentials are optional. A client without any becomes the `no_auth_user`.
@@ -340,7 +340,7 @@ impl Authenticator {
             Certificate::NotMapped => {}
             Certificate::UnknownUser => return Verdict::Refused,
             Certificate::User(name) => {
-                return match self.allowed(name, presented) {
+                return match self.allowed_user(name, presented) {
                     Some(user) => Verdict::Accepted(user.identity.clone()),
                     None => Verdict::Refused,
                 };
@@ -356,7 +356,7 @@ impl Authenticator {
                 .no_auth_user
                 .or(self.no_auth_user.as_deref())
                 .filter(|_| !presented.refuses_anonymous);
-            return match name.and_then(|name| self.allowed(name, presented)) {
+            return match name.and_then(|name| self.allowed_user(name, presented)) {
                 Some(user) => Verdict::Accepted(user.identity.clone()),
                 None => Verdict::Refused,
             };
@@ -369,7 +369,7 @@ impl Authenticator {
             (Verdict::Refused, Some((token, verified)))
                 if presented.user.is_empty() || presented.password_may_be_token =>
             {
-                compare(
+                check_secret(
                     (token, verified.as_ref()),
                     secret,
                     global(Proof::Token(token.as_str().into())),
@@ -379,7 +379,7 @@ impl Authenticator {
         }
     }
 
-    fn allowed(&self, name: &str, presented: &Credentials<'_>) -> Option<&User> {
+    fn allowed_user(&self, name: &str, presented: &Credentials<'_>) -> Option<&User> {
         let user = self.users.get(name)?;
         let types = user.config.allowed_connection_types.as_ref();
         types
@@ -392,11 +392,11 @@ impl Authenticator {
     }
 
     fn check_password(&self, presented: &Credentials<'_>) -> Verdict {
-        let Some(user) = self.allowed(presented.user, presented) else {
+        let Some(user) = self.allowed_user(presented.user, presented) else {
             return Verdict::Refused;
         };
         match &user.config.credential {
-            Credential::Password(stored) => compare(
+            Credential::Password(stored) => check_secret(
                 (stored, user.verified.as_ref()),
                 presented.password,
                 user.identity.clone(),
@@ -410,7 +410,7 @@ impl Authenticator {
             let key = nkeys::KeyPair::from_public_key(presented.nkey).ok()?;
             key.verify(presented.nonce, presented.signature).ok()
         };
-        match self.allowed(presented.nkey, presented) {
+        match self.allowed_user(presented.nkey, presented) {
             Some(user)
                 if user.config.credential == Credential::Nkey
                     && !presented.nonce.is_empty()
@@ -427,13 +427,13 @@ fn cache_for(stored: &str) -> Option<VerifiedPassword> {
     is_hashed(stored).then(VerifiedPassword::default)
 }
 
-fn compare(
+fn check_secret(
     (stored, verified): (&str, Option<&VerifiedPassword>),
     presented: &str,
     identity: Principal,
 ) -> Verdict {
     let is_correct = match verified {
-        None => is_equal(stored, presented),
+        None => constant_time_eq(stored, presented),
         Some(verified) if verified.matches(presented) => true,
         Some(verified) => {
             return match HashCheck::new(stored, presented, verified) {

@@ -201,13 +201,14 @@ impl Principal {
         } else if resource.starts_with(b"$QUEUE.") && !self.may_receive(resource) {
             false
         } else {
-            self.permits(|rules| !rules.denies_delivery(subject, None)) && !self.denies_collected(subject)
+            self.permits(|rules| !rules.denies_delivery(subject, None))
+                && !self.denies_subscription_copy(subject)
         }
     }
 
     /// Whether a queue's message with this stored subject is a durable subscription's copy of a denied subject.
     #[inline]
-    pub fn denies_collected(&self, subject: &[u8]) -> bool {
+    pub fn denies_subscription_copy(&self, subject: &[u8]) -> bool {
         !self.permits(|rules| {
             subject::collected_topic(subject).is_none_or(|topic| !rules.denies_delivery(topic, None))
         })

@@ -16,7 +16,7 @@ const NONCE_BYTES: usize = 24;
 const SALT_BYTES: usize = 16;
 
 /// The seed of generated salts. Deriving them from passwords instead would let anyone who sees a salt guess passwords offline.
-static SEED: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+static SALT_SEED: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
 /// Users who can log in by SCRAM.
 pub(super) struct ScramUsers {
@@ -63,8 +63,8 @@ impl ScramUsers {
     }
 
     /// Derives pseudorandom bytes that are stable for a user name: eight to pick a decoy, and the rest for a salt.
-    fn bytes_for(&self, user: &str) -> ([u8; 8], Vec<u8>) {
-        let mut bytes = keyed_hash::<Hmac<Sha512>>(&*SEED, user.as_bytes());
+    fn derive_decoy_bytes(&self, user: &str) -> ([u8; 8], Vec<u8>) {
+        let mut bytes = keyed_hash::<Hmac<Sha512>>(&*SALT_SEED, user.as_bytes());
         let salt = bytes.split_off(8);
         (bytes.try_into().unwrap_or_default(), salt)
     }
@@ -101,7 +101,7 @@ impl Authenticator {
             connection_type,
             ..Credentials::default()
         };
-        let user = self.allowed(&client_first.user, &credentials);
+        let user = self.allowed_user(&client_first.user, &credentials);
         let known = user.and_then(|user| Some((self.secret(&client_first.user, user, mechanism)?, user)));
         let (secret, identity) = match known {
             Some((secret, user)) => (Some(secret), Some(user.identity.clone())),
@@ -131,7 +131,7 @@ impl Authenticator {
         match stored.parse::<Verifier>() {
             Ok(verifier) => (verifier.mechanism == mechanism).then_some(Secret::Stored(verifier)),
             Err(_) => {
-                let (_, mut salt) = self.scram.bytes_for(name);
+                let (_, mut salt) = self.scram.derive_decoy_bytes(name);
                 salt.truncate(SALT_BYTES);
                 Some(Secret::Plain {
                     password: stored.to_owned(),
@@ -145,7 +145,7 @@ impl Authenticator {
     /// the difference.
     fn decoy_secret(&self, name: &str, mechanism: Mechanism) -> Option<Secret> {
         let names = &self.scram.names[mechanism as usize];
-        let (choice, bytes) = self.scram.bytes_for(name);
+        let (choice, bytes) = self.scram.derive_decoy_bytes(name);
         let model = u64::from_le_bytes(choice).checked_rem(names.len() as u64)?;
         let model = self.users.get(&names[model as usize])?;
         let mut secret = self.secret(name, model, mechanism)?;

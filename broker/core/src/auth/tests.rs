@@ -130,7 +130,7 @@ fn with_passwords(users: &[(&str, &str)]) -> AuthConfig {
 }
 
 #[test]
-fn a_slow_password_is_checked_once() {
+fn verified_password_hash_is_cached() {
     let accounts = Accounts::default();
     let hashes = ["secret", "other"].map(|password| bcrypt::hash(password, 4).unwrap_or_default());
     let config = with_passwords(&[("a", &hashes[0]), ("b", &hashes[0])]);
@@ -312,7 +312,7 @@ fn a_lowered_limit_evicts_exactly_the_surplus() {
     let access = Access::start(&config, &accounts, 1).expect("threads");
     let connect = || {
         access
-            .implicit(&Credentials::password("a", "p"))
+            .implicit_principal(&Credentials::password("a", "p"))
             .expect("a user")
             .connect()
     };

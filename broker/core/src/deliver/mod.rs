@@ -11,7 +11,7 @@ use self::encoded_run::EncodedRun;
 pub use self::publisher::{Forbidden, Publisher};
 use crate::conn::{Conn, LONG_SUBJECT_BYTES, MAX_STALL, RunSelection, Stall};
 use crate::inject::MatchCache;
-use crate::message::{Address, Batch, BatchRun, Origin, Run};
+use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
 use crate::route::{Pick, QueueRoute, Route};
 use crate::subscription::Subscription;
@@ -44,7 +44,7 @@ impl Worker {
             self.feed_taps(&route, publisher, run);
         }
         if route.destinations != 0 {
-            let address = Address {
+            let address = RunAddress {
                 account: local.account.id,
                 destinations: route.destinations,
                 queue: None,
@@ -59,7 +59,7 @@ impl Worker {
             self.outgoing.borrow_mut().push(address, run);
         }
         if route.queues.is_empty() {
-            report_local_no_responders(publisher, &run.after(delivered));
+            report_local_no_responders(publisher, &run.skip_first(delivered));
             return;
         }
         for index in 0..run.entries.len() {
@@ -119,7 +119,7 @@ impl Worker {
         match queue.pick(self.random()) {
             None => false,
             Some(Pick::Remote(destination)) => {
-                self.redirect(queue, run, local, Hop::first(origin, sole, destination));
+                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
                 true
             }
             Some(Pick::Member(first)) => {
@@ -130,7 +130,7 @@ impl Worker {
                 let Some(destination) = queue.fallback(true) else {
                     return false;
                 };
-                self.redirect(queue, run, local, Hop::first(origin, sole, destination));
+                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
                 true
             }
         }
@@ -153,13 +153,13 @@ impl Worker {
         false
     }
 
-    fn redirect(&self, queue: &QueueRoute, run: &Run<'_>, local: &LocalAccount, hop: Hop<'_>) {
-        let address = Address {
+    fn redirect(&self, queue: &QueueRoute, run: &Run<'_>, local: &LocalAccount, hop: QueueGroupHop<'_>) {
+        let address = RunAddress {
             account: local.account.id,
             destinations: 1 << hop.destination,
             queue: Some(&queue.name),
             redirected: hop.redirected,
-            sole: hop.sole,
+            sole: hop.is_sole_recipient,
             origin: hop.origin,
             from_peer: hop.from_peer,
             tapped: false,
@@ -188,7 +188,7 @@ impl Worker {
                 continue;
             }
             let taken = target.take(run.entries.len());
-            let selection = match conn.selects() {
+            let selection = match conn.filters_runs() {
                 true => self.select(&run.first(taken), target, own),
                 false => RunSelection::All,
             };
@@ -271,7 +271,7 @@ impl Worker {
                     let route = self.route(&local, run.subject);
                     let delivered = self.deliver_plain(&route.plain, &run, None);
                     if batch_run.sole {
-                        self.report_undelivered(batch_run.origin, &run.after(delivered));
+                        self.report_undelivered(batch_run.origin, &run.skip_first(delivered));
                     }
                 }
             }
@@ -303,10 +303,10 @@ impl Worker {
             if let Some(destination) = queue.fallback(!batch_run.from_peer)
                 && !batch_run.redirected
             {
-                let hop = Hop {
+                let hop = QueueGroupHop {
                     destination,
                     redirected: true,
-                    sole: batch_run.sole,
+                    is_sole_recipient: batch_run.sole,
                     origin: batch_run.origin,
                     from_peer: batch_run.from_peer,
                     route: Some(subject),
@@ -402,23 +402,23 @@ pub(crate) fn report_local_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
 }
 
 /// The forwarding of a queue group message to another worker or peer.
-struct Hop<'a> {
+struct QueueGroupHop<'a> {
     destination: usize,
     /// Whether this is the message's second hop between workers or nodes. There is never a third.
     redirected: bool,
     /// The message has no other recipient.
-    sole: bool,
+    is_sole_recipient: bool,
     origin: Option<Origin>,
     from_peer: bool,
     route: Option<&'a [u8]>,
 }
 
-impl Hop<'_> {
-    fn first(origin: Origin, sole: bool, destination: usize) -> Self {
+impl QueueGroupHop<'_> {
+    fn first(origin: Origin, is_sole_recipient: bool, destination: usize) -> Self {
         Self {
             destination,
             redirected: false,
-            sole,
+            is_sole_recipient,
             origin: Some(origin),
             from_peer: false,
             route: None,

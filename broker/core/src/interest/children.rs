@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock};
 
 use super::trie::Node;
 
-const BITS: u32 = 5;
-const MASK: u64 = (1 << BITS) - 1;
+const BITS_PER_LEVEL: u32 = 5;
+const LEVEL_MASK: u64 = (1 << BITS_PER_LEVEL) - 1;
 /// Beyond this shift the hash has no bits left, and colliding nodes share a list.
 const MAX_SHIFT: u32 = 60;
 
@@ -57,7 +57,7 @@ impl<V> Children<V> {
                 Slot::Collision(nodes) => return nodes.iter().find(|node| *node.token == *token),
                 Slot::Branch(next) => branch = next,
             }
-            shift += BITS;
+            shift += BITS_PER_LEVEL;
         }
     }
 }
@@ -117,7 +117,7 @@ impl<V> Branch<V> {
     }
 
     fn slot(&self, hash: u64, shift: u32) -> Option<&Slot<V>> {
-        let bit = bit(hash, shift);
+        let bit = slot_bit(hash, shift);
         (self.bitmap & bit != 0).then(|| &self.slots[self.slot_index(bit)])
     }
 }
@@ -131,18 +131,18 @@ impl<V: Clone> Branch<V> {
         make: &impl Fn() -> Arc<Node<V>>,
     ) -> &'a mut Arc<Node<V>> {
         let this = Arc::make_mut(this);
-        let bit = bit(hash, shift);
+        let bit = slot_bit(hash, shift);
         let index = this.slot_index(bit);
         if this.bitmap & bit == 0 {
             this.bitmap |= bit;
             this.slots.reserve_exact(1);
             this.slots.insert(index, Slot::Leaf(make()));
         } else {
-            this.slots[index].make_room(token, hash, shift);
+            this.slots[index].split_leaf(token, hash, shift);
         }
         match &mut this.slots[index] {
             Slot::Leaf(node) => node,
-            Slot::Branch(next) => Self::node(next, token, hash, shift + BITS, make),
+            Slot::Branch(next) => Self::node(next, token, hash, shift + BITS_PER_LEVEL, make),
             Slot::Collision(nodes) => {
                 let at = nodes
                     .iter()
@@ -158,7 +158,7 @@ impl<V: Clone> Branch<V> {
 
     /// Removes a token's node. Returns true if the branch is now empty.
     fn remove(this: &mut Arc<Self>, token: &[u8], hash: u64, shift: u32) -> bool {
-        let bit = bit(hash, shift);
+        let bit = slot_bit(hash, shift);
         if this.bitmap & bit == 0 {
             return false;
         }
@@ -166,7 +166,7 @@ impl<V: Clone> Branch<V> {
         let index = this.slot_index(bit);
         let emptied = match &mut this.slots[index] {
             Slot::Leaf(node) => *node.token == *token,
-            Slot::Branch(next) => Self::remove(next, token, hash, shift + BITS),
+            Slot::Branch(next) => Self::remove(next, token, hash, shift + BITS_PER_LEVEL),
             Slot::Collision(nodes) => {
                 nodes.retain(|node| *node.token != *token);
                 nodes.is_empty()
@@ -183,7 +183,7 @@ impl<V: Clone> Branch<V> {
 impl<V> Slot<V> {
     /// If this slot holds another token's leaf, moves it one level down, or into a collision list if the hashes cannot be told
     /// apart.
-    fn make_room(&mut self, token: &[u8], hash: u64, shift: u32) {
+    fn split_leaf(&mut self, token: &[u8], hash: u64, shift: u32) {
         let Slot::Leaf(other) = self else { return };
         if *other.token == *token {
             return;
@@ -192,7 +192,7 @@ impl<V> Slot<V> {
         *self = if shift >= MAX_SHIFT || other.hash == hash {
             Slot::Collision(vec![other])
         } else {
-            let bitmap = bit(other.hash, shift + BITS);
+            let bitmap = slot_bit(other.hash, shift + BITS_PER_LEVEL);
             Slot::Branch(Arc::new(Branch {
                 bitmap,
                 slots: vec![Slot::Leaf(other)],
@@ -201,6 +201,6 @@ impl<V> Slot<V> {
     }
 }
 
-fn bit(hash: u64, shift: u32) -> u32 {
-    1 << ((hash >> shift) & MASK)
+fn slot_bit(hash: u64, shift: u32) -> u32 {
+    1 << ((hash >> shift) & LEVEL_MASK)
 }

@@ -8,7 +8,7 @@ pub const MAX_WORKERS: usize = 48;
 pub const MAX_PEERS: usize = 16;
 
 /// The bits of workers; the rest are peers.
-pub(crate) const WORKERS: Destinations = (1 << MAX_WORKERS) - 1;
+pub(crate) const WORKER_MASK: Destinations = (1 << MAX_WORKERS) - 1;
 
 /// Iterates over the destinations in a set, in ascending order.
 #[inline]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::destinations::{WORKERS, is_worker};
+use super::destinations::{WORKER_MASK, is_worker};
 use super::members::Members;
 use super::node::{Interest, NodeInterest, QueueInterest, Shard, set_bit};
 use super::trie::Trie;
@@ -154,7 +154,7 @@ impl Shard {
 impl Interest {
     /// Whether this node has plain subscriptions or shared taps on the filter.
     pub(super) fn is_own(&self) -> bool {
-        self.plain & WORKERS != 0 || self.taps.iter().any(|tap| tap.tap.is_shared())
+        self.plain & WORKER_MASK != 0 || self.taps.iter().any(|tap| tap.tap.is_shared())
     }
 
     /// Returns a queue group's member count on this node.

@@ -72,13 +72,13 @@ impl LocalInterest {
         trie.update(filter, |entry| match subscription.queue() {
             None => {
                 if entry.plain.is_empty() {
-                    account.set_plain(filter, worker, true);
+                    account.set_plain_interest(filter, worker, true);
                 }
-                put(&mut entry.plain, subscription);
+                push_indexed(&mut entry.plain, subscription);
             }
             Some(name) => match entry.queues.iter_mut().find(|queue| *queue.name == *name) {
                 Some(queue) => {
-                    put(&mut queue.members, subscription);
+                    push_indexed(&mut queue.members, subscription);
                     queue.count.add();
                     account.members_changed(filter, name, &queue.count);
                 }
@@ -86,7 +86,7 @@ impl LocalInterest {
                     let name: Arc<[u8]> = Arc::from(name);
                     let count = account.add_queue(filter, &name, worker);
                     let mut members = Vec::with_capacity(1);
-                    put(&mut members, subscription);
+                    push_indexed(&mut members, subscription);
                     entry.queues.push(Queue { name, members, count });
                 }
             },
@@ -101,8 +101,8 @@ impl LocalInterest {
         let worker = self.worker;
         trie.update(filter, |entry| match subscription.queue() {
             None => {
-                if take(&mut entry.plain, subscription) && entry.plain.is_empty() {
-                    account.set_plain(filter, worker, false);
+                if remove_indexed(&mut entry.plain, subscription) && entry.plain.is_empty() {
+                    account.set_plain_interest(filter, worker, false);
                 }
             }
             Some(name) => {
@@ -110,7 +110,7 @@ impl LocalInterest {
                     return;
                 };
                 let queue = &mut entry.queues[at];
-                if take(&mut queue.members, subscription) {
+                if remove_indexed(&mut queue.members, subscription) {
                     queue.count.remove();
                 }
                 if queue.members.is_empty() {
@@ -169,12 +169,12 @@ impl LocalInterest {
 
 /// Appends a subscription and records its index, for removal in constant time: a client may close with 100,000 subscriptions to
 /// one filter.
-fn put(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) {
+fn push_indexed(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) {
     subscription.set_list_index(subscriptions.len());
     subscriptions.push(Rc::clone(subscription));
 }
 
-fn take(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) -> bool {
+fn remove_indexed(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) -> bool {
     let index = subscription.list_index();
     if !subscriptions
         .get(index)

@@ -47,7 +47,7 @@ pub(super) struct Shard {
     /// Workers and peers with a plain subscription to any filter of the shard.
     plain: AtomicU64,
     /// Number of filters with queue groups or taps.
-    shared: AtomicUsize,
+    queue_or_tap_filters: AtomicUsize,
     /// Incremented for each new version of the trie, after that is readable.
     generation: AtomicU64,
     writer: Mutex<ShardWriter>,
@@ -68,14 +68,14 @@ pub(super) struct FilterCounts {
     /// Filters with plain subscriptions, by worker or peer.
     plain: [u32; u64::BITS as usize],
     /// Filters with queue groups or taps.
-    shared: usize,
+    queue_or_tap_filters: usize,
 }
 
 impl Default for FilterCounts {
     fn default() -> Self {
         Self {
             plain: [0; u64::BITS as usize],
-            shared: 0,
+            queue_or_tap_filters: 0,
         }
     }
 }
@@ -83,7 +83,7 @@ impl Default for FilterCounts {
 impl FilterCounts {
     /// Applies a change to one filter's interest, and updates the counts.
     pub(super) fn track<R>(&mut self, interest: &mut Interest, change: impl FnOnce(&mut Interest) -> R) -> R {
-        let before = (interest.plain, interest.is_shared());
+        let before = (interest.plain, interest.has_queues_or_taps());
         let result = change(interest);
         for destination in destinations::each(before.0 ^ interest.plain) {
             match interest.plain & (1 << destination) {
@@ -91,8 +91,8 @@ impl FilterCounts {
                 _ => self.plain[destination] += 1,
             }
         }
-        self.shared += usize::from(interest.is_shared());
-        self.shared -= usize::from(before.1);
+        self.queue_or_tap_filters += usize::from(interest.has_queues_or_taps());
+        self.queue_or_tap_filters -= usize::from(before.1);
         result
     }
 
@@ -232,7 +232,7 @@ impl NodeInterest {
 impl Shard {
     fn visit_others(&self, worker: usize, subject: &[u8], visit: &mut impl FnMut(&Interest)) -> usize {
         let others = self.plain.load(Ordering::Acquire) & !(1 << worker);
-        match others == 0 && self.shared.load(Ordering::Acquire) == 0 {
+        match others == 0 && self.queue_or_tap_filters.load(Ordering::Acquire) == 0 {
             true => 0,
             false => self.trie.load().visit(subject, visit),
         }
@@ -265,14 +265,15 @@ impl Shard {
         writer.trie = Some(self.trie.swap(next));
         writer.stale_filters.extend(changed.into_iter().map(Box::from));
         self.plain.store(writer.counts.destinations(), Ordering::Release);
-        self.shared.store(writer.counts.shared, Ordering::Release);
+        self.queue_or_tap_filters
+            .store(writer.counts.queue_or_tap_filters, Ordering::Release);
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
 
 impl Interest {
     /// Whether the filter has queue groups or taps.
-    fn is_shared(&self) -> bool {
+    fn has_queues_or_taps(&self) -> bool {
         !self.queues.is_empty() || !self.taps.is_empty()
     }
 
@@ -312,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generations_move_only_where_something_changed() {
+    fn only_changed_shards_get_a_new_generation() {
         let interest = NodeInterest::default();
         let orders = shard_of(b"orders.new");
         let before = interest.generations(orders);

@@ -86,7 +86,7 @@ impl<V: Value> Trie<V> {
 
     /// Visits every filter and its value, in no particular order.
     pub fn for_each<'t>(&'t self, visit: &mut dyn FnMut(&[u8], &'t V)) {
-        each_node(&self.root, &mut Vec::new(), visit);
+        visit_subtree(&self.root, &mut Vec::new(), visit);
     }
 
     /// Returns the value of exactly this filter.
@@ -164,7 +164,7 @@ fn update_value<V: Value, R>(slot: &mut Option<Arc<V>>, change: impl FnOnce(&mut
 }
 
 /// Visits the values of a node and its descendants. `path` is the node's filter.
-fn each_node<'t, V: Value>(node: &'t Node<V>, path: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8], &'t V)) {
+fn visit_subtree<'t, V: Value>(node: &'t Node<V>, path: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8], &'t V)) {
     let len = path.len();
     let descend = |path: &mut Vec<u8>, token: &[u8]| {
         if len > 0 {
@@ -182,7 +182,7 @@ fn each_node<'t, V: Value>(node: &'t Node<V>, path: &mut Vec<u8>, visit: &mut dy
     }
     let mut below = |next: &'t Node<V>| {
         descend(path, &next.token);
-        each_node(next, path, visit);
+        visit_subtree(next, path, visit);
         path.truncate(len);
     };
     if let Some(star) = &node.star {
@@ -257,7 +257,7 @@ mod tests {
         found
     }
 
-    fn listed(trie: &Trie<Ids>) -> BTreeMap<String, Vec<u32>> {
+    fn all_entries(trie: &Trie<Ids>) -> BTreeMap<String, Vec<u32>> {
         let mut listed = BTreeMap::new();
         trie.for_each(&mut |filter, ids| {
             listed.insert(String::from_utf8_lossy(filter).into_owned(), ids.0.clone());
@@ -314,14 +314,14 @@ mod tests {
                 } else if let Some(filter) = behind.take() {
                     next.copy_from_newer(filter.as_bytes(), &now);
                 }
-                let before = listed(&now);
+                let before = all_entries(&now);
                 next.update(filter.as_bytes(), |ids: &mut Ids| {
                     ids.0.retain(|have| *have != id);
                     if insert {
                         ids.0.push(id);
                     }
                 });
-                prop_assert_eq!(listed(&now), before, "readers see no change");
+                prop_assert_eq!(all_entries(&now), before, "readers see no change");
                 let mut expected = now.clone();
                 expected.update(filter.as_bytes(), |ids: &mut Ids| {
                     ids.0.retain(|have| *have != id);
@@ -329,8 +329,8 @@ mod tests {
                         ids.0.push(id);
                     }
                 });
-                prop_assert_eq!(listed(&next), listed(&expected));
-                prop_assert_eq!(next.root.is_empty(), listed(&next).is_empty(), "the path is pruned");
+                prop_assert_eq!(all_entries(&next), all_entries(&expected));
+                prop_assert_eq!(next.root.is_empty(), all_entries(&next).is_empty(), "the path is pruned");
                 std::mem::swap(&mut now, &mut next);
                 behind = Some(filter);
             }

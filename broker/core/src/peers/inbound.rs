@@ -6,9 +6,9 @@ use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
 use crate::inject::pick_worker;
-use crate::interest::destinations::{Destinations, WORKERS};
+use crate::interest::destinations::{Destinations, WORKER_MASK};
 use crate::interest::{Interest, InterestChange, QueueInterest};
-use crate::message::{Address, Batch, Origin, Run};
+use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::subject;
 use crate::tap::{self, Source, Tap};
 
@@ -74,7 +74,7 @@ impl<'p> InboundBatch<'p> {
         if !subject::is_insertable(interest.filter) {
             return;
         }
-        self.account(interest.account);
+        self.switch_account(interest.account);
         self.pending_interest.push(PendingInterest {
             filter: Box::from(interest.filter),
             queue: interest.queue.map(Box::from),
@@ -106,7 +106,7 @@ impl<'p> InboundBatch<'p> {
     }
 
     /// Switches to the named account, creating it if it is unknown here, since its users may connect later.
-    fn account(&mut self, name: &str) -> Arc<Account> {
+    fn switch_account(&mut self, name: &str) -> Arc<Account> {
         if let Some(account) = self.account.as_ref().filter(|account| account.name == name) {
             return Arc::clone(account);
         }
@@ -118,7 +118,7 @@ impl<'p> InboundBatch<'p> {
 
     fn on_run(&mut self, message: &PeerRun<'_>) {
         let run = &message.run;
-        let account = self.account(message.account);
+        let account = self.switch_account(message.account);
         self.count_in(run);
         let origin = message.origin.map(|origin| self.origin(origin));
         let recipients = Recipients::new(&account, message);
@@ -137,7 +137,7 @@ impl<'p> InboundBatch<'p> {
             }
             return;
         }
-        let address = Address {
+        let address = RunAddress {
             account: account.id,
             destinations,
             queue: message.queue,
@@ -153,7 +153,7 @@ impl<'p> InboundBatch<'p> {
     }
 
     fn on_forwarded(&mut self, channel: u8, account: &str, origin: Option<PeerOrigin>, run: &Run<'_>) {
-        let account = self.account(account);
+        let account = self.switch_account(account);
         self.apply_interest();
         self.count_in(run);
         if let Some(receiver) = self.peer.node.peers.forward_receiver.get() {
@@ -217,7 +217,7 @@ impl Recipients {
         account.interest.visit(subject, |interest| match message.queue {
             Some(name) => recipients.add_members(interest, name),
             None => {
-                recipients.plain |= interest.plain & WORKERS;
+                recipients.plain |= interest.plain & WORKER_MASK;
                 if message.tapped {
                     tap::add_once(&mut recipients.taps, &interest.taps);
                 }

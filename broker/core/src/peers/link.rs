@@ -64,7 +64,7 @@ impl Peer {
     }
 
     /// Visits all of this node's interest. It works on a snapshot of one shard at a time, so subscribers are not blocked.
-    pub fn visit_own(&self, visit: &mut dyn FnMut(&PeerInterest<'_>)) {
+    pub fn visit_local_interest(&self, visit: &mut dyn FnMut(&PeerInterest<'_>)) {
         for account in self.node.accounts.all_synchronized().iter() {
             account.interest.visit_own(&mut |change: InterestChange<'_>| {
                 visit(&PeerInterest {
@@ -123,7 +123,7 @@ impl Peer {
     }
 
     fn emit(&self, item: &PeerItem, take: &mut dyn FnMut(&PeerMessage<'_>)) {
-        self.slot().touch();
+        self.slot().record_progress();
         match item {
             PeerItem::Batch(batch) => self.emit_batch(batch, take),
             PeerItem::Forward(channel, batch) => self.emit_forwarded(*channel, batch, take),

@@ -24,7 +24,7 @@ use self::slot::{InterestNotice, PeerItem, PeerSlot};
 use crate::account::AccountId;
 use crate::interest::destinations::{self, Destinations};
 use crate::interest::{MAX_PEERS, MAX_WORKERS, Members};
-use crate::message::{Address, Batch, Origin, Run};
+use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::node::Node;
 use crate::tap::Source;
 
@@ -209,7 +209,7 @@ impl Node {
             worker: source.worker,
             conn: source.conn,
         };
-        let address = Address {
+        let address = RunAddress {
             account: source.account,
             destinations: 1 << destination,
             queue: None,

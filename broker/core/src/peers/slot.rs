@@ -124,12 +124,12 @@ impl PeerSlot {
 
     pub(super) fn send(&self, item: PeerItem, bytes: usize) {
         if self.queue.waiting_bytes() == 0 {
-            self.touch();
+            self.record_progress();
         }
         self.queue.send(item, bytes);
     }
 
-    pub(super) fn touch(&self) {
+    pub(super) fn record_progress(&self) {
         self.progress_at_ms.store(now_ms(), Ordering::Relaxed);
     }
 
@@ -159,7 +159,7 @@ impl PeerSlot {
                 PeerItem::NoResponders { .. } | PeerItem::Resync => {}
             }
         }
-        self.touch();
+        self.record_progress();
         self.needs_resync.store(false, Ordering::Relaxed);
     }
 

@@ -58,7 +58,7 @@ pub struct TestCluster {
 
 impl TestCluster {
     pub fn new(nodes: usize) -> Self {
-        Self::limited(
+        Self::with_limits(
             nodes,
             CoreLimits {
                 workers: 2,
@@ -67,7 +67,7 @@ impl TestCluster {
         )
     }
 
-    pub fn limited(nodes: usize, limits: CoreLimits) -> Self {
+    pub fn with_limits(nodes: usize, limits: CoreLimits) -> Self {
         let members = (0..nodes).map(|_| {
             let node = Node::new(limits.clone());
             let (stop, stopping) = tokio::sync::watch::channel(false);
@@ -115,7 +115,7 @@ impl TestCluster {
         sender.open();
         receiver.clear_interest();
         let mut inbound = receiver.inbound_batch();
-        sender.visit_own(&mut |interest| inbound.push(&PeerMessage::Interest(*interest)));
+        sender.visit_local_interest(&mut |interest| inbound.push(&PeerMessage::Interest(*interest)));
         inbound.finish(());
     }
 
@@ -130,7 +130,7 @@ impl TestCluster {
     /// Delivers queued items on all links, until all queues are empty and all workers idle.
     pub fn run_until_idle(&self) {
         loop {
-            self.fence();
+            self.wait_for_workers();
             let mut moved = false;
             let all: Vec<_> = self.peers.borrow().keys().copied().collect();
             for (from, to) in all {
@@ -158,7 +158,7 @@ impl TestCluster {
         moved
     }
 
-    fn fence(&self) {
+    fn wait_for_workers(&self) {
         // Twice, because the first round may pass batches to another worker.
         for _ in 0..2 {
             for member in &self.members {
@@ -171,7 +171,7 @@ impl TestCluster {
 
     /// Dequeues the messages from one node to another, and describes each as text.
     pub fn take(&self, from: usize, to: usize) -> Vec<String> {
-        self.fence();
+        self.wait_for_workers();
         let mut words = Vec::new();
         while self
             .peer(from, to)
@@ -212,7 +212,7 @@ impl TestCluster {
 
     pub fn subscribe_more(&self, client: &Client, filter: &str, queue: Option<&str>) {
         let (filter, queue) = (filter.to_owned(), queue.map(str::to_owned));
-        self.with(client, move |worker, conn| {
+        self.with_conn(client, move |worker, conn| {
             let id = filter.as_bytes();
             let queue = queue.as_ref().map(String::as_bytes);
             worker.subscribe(conn, filter.as_bytes(), queue, id).unwrap();
@@ -220,11 +220,11 @@ impl TestCluster {
     }
 
     /// Makes all of a client's subscriptions end after `max` messages.
-    pub fn limit(&self, client: &Client, max: u64) {
-        self.with(client, move |_, conn| {
+    pub fn set_max_deliveries(&self, client: &Client, max: u64) {
+        self.with_conn(client, move |_, conn| {
             conn.all_subscriptions()
                 .iter()
-                .for_each(|subscription| subscription.set_max(max));
+                .for_each(|subscription| subscription.set_max_deliveries(max));
         });
     }
 
@@ -250,7 +250,7 @@ impl TestCluster {
     pub fn publish(&self, client: &Client, subject: &str, reply: &str, body: &str) {
         let buffer = [subject, reply, body].concat();
         let ends = (subject.len(), subject.len() + reply.len());
-        self.with(client, move |worker, conn| {
+        self.with_conn(client, move |worker, conn| {
             let buffer = buffer.as_bytes();
             let mut publisher = Publisher::new(worker, conn, buffer, None);
             let (subject, reply, body) = (&buffer[..ends.0], &buffer[ends.0..ends.1], &buffer[ends.1..]);
@@ -261,7 +261,7 @@ impl TestCluster {
     }
 
     pub fn is_stalled(&self, client: &Client) -> bool {
-        self.with(client, |worker, conn| worker.is_stalled(conn))
+        self.with_conn(client, |worker, conn| worker.is_stalled(conn))
     }
 
     /// Waits until the client's stall times out.
@@ -280,7 +280,7 @@ impl TestCluster {
         sender
     }
 
-    fn with<T: Send + 'static>(
+    fn with_conn<T: Send + 'static>(
         &self,
         client: &Client,
         work: impl FnOnce(&Rc<Worker>, &Rc<Conn>) -> T + Send + 'static,

@@ -14,12 +14,12 @@ use crate::connect;
 use crate::dialect::Negotiation;
 use crate::error::BridgeError;
 use crate::events::Event;
-use crate::flow::suspects::Suspects;
+use crate::flow::suspects::PoisonSuspects;
 use crate::relay::Relay;
 use crate::retained::{RetainedTracker, SnapshotFailures, rows};
 use crate::status::{State, Status};
 use crate::subscribe::Subscriptions;
-use crate::topics::Topics;
+use crate::topics::TopicMappings;
 use crate::via::Via;
 
 /// Initial and maximum delay between connection attempts.
@@ -33,7 +33,7 @@ const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Bridge {
     pub(crate) front: Arc<Front>,
     pub(crate) config: BridgeConfig,
-    pub(crate) topics: Topics,
+    pub(crate) topics: TopicMappings,
     /// The client ID on the local broker, the same on all nodes.
     pub(crate) local_client_id: String,
     /// The client ID at the peer.
@@ -51,7 +51,7 @@ pub(crate) struct PeerState {
     pub(crate) snapshot_failures: SnapshotFailures,
     pub(crate) negotiation: Negotiation,
     /// Messages suspected of making a broker close the connection, for the outbound and the inbound flow.
-    pub(crate) suspects: (Suspects, Suspects),
+    pub(crate) suspects: (PoisonSuspects, PoisonSuspects),
     /// The peer's CONNACK reported no session, and the local session has not been adjusted yet.
     pub(crate) is_session_lost: bool,
     /// The time at which the last connection attempt succeeded, or `None` if it failed.
@@ -84,12 +84,12 @@ impl Bridge {
     }
 
     /// Returns the client ID of the second, short-lived connection that reads the peer's retained messages.
-    pub(crate) fn snapshot_id(&self) -> String {
+    pub(crate) fn snapshot_client_id(&self) -> String {
         format!("{}.snapshot", self.peer_client_id)
     }
 
     /// Records whether a broker refuses a filter, and logs a new refusal.
-    pub(crate) fn note_filter(&self, side: &'static str, filter: &str, refusal: Option<String>) {
+    pub(crate) fn record_filter_refusal(&self, side: &'static str, filter: &str, refusal: Option<String>) {
         if self.status.set_refusal(side, filter, refusal.clone())
             && let Some(reason) = refusal
         {
@@ -100,7 +100,7 @@ impl Bridge {
         }
     }
 
-    pub(crate) async fn is_elsewhere(&self) -> bool {
+    pub(crate) async fn is_owned_by_other_node(&self) -> bool {
         self.front.session_leader(&self.config.account).await == SessionLeader::OtherNode
     }
 
@@ -114,11 +114,11 @@ impl Bridge {
             let connected_at = peer_state.connected_at.take();
             let Err(error) = ended else {
                 if connected_at.is_some() {
-                    self.emit(Event::Stopped, None).await;
+                    self.publish_event(Event::Stopped, None).await;
                 }
                 return peer_state;
             };
-            if matches!(error, BridgeError::Moved) || self.is_elsewhere().await {
+            if matches!(error, BridgeError::Moved) || self.is_owned_by_other_node().await {
                 // Another node has taken over both sessions.
                 (failed_attempts, backoff, is_announced) = (0, 0, false);
                 continue;
@@ -147,7 +147,7 @@ impl Bridge {
                 },
                 error.to_string(),
             );
-            if self.status.failed(state, &error) {
+            if self.status.record_failure(state, &error) {
                 tracing::warn!(
                     "bridge {name} has no connection to {}: {error}",
                     self.config.address
@@ -159,14 +159,14 @@ impl Bridge {
                 } else {
                     Event::ConnectFailed
                 };
-                self.emit(event, Some(&error)).await;
+                self.publish_event(event, Some(&error)).await;
                 is_announced = true;
             }
             if is_exhausted {
                 tracing::error!(
                     "bridge {name} stopped retrying after {failed_attempts} attempts (max_attempts); reload to retry"
                 );
-                self.emit(Event::GaveUp, Some(&error)).await;
+                self.publish_event(Event::GaveUp, Some(&error)).await;
             }
             let delay = if is_exhausted {
                 Duration::MAX

@@ -184,7 +184,7 @@ impl BridgeConfig {
     ///
     /// # Errors
     /// The file or variable is missing or empty.
-    pub fn secret(&self) -> Result<Option<String>, BridgeError> {
+    pub fn read_password(&self) -> Result<Option<String>, BridgeError> {
         let (text, origin) = match (&self.password, &self.password_file, &self.password_variable) {
             (Some(password), _, _) => return Ok(Some(password.clone())),
             (_, Some(file), _) => {
@@ -236,8 +236,8 @@ mod tests {
             password_file: Some(file.path().into()),
             ..BridgeConfig::default()
         };
-        assert!(matches!(config.secret(), Err(BridgeError::NoPassword(_))));
+        assert!(matches!(config.read_password(), Err(BridgeError::NoPassword(_))));
         std::fs::write(file.path(), "s3cret\n").unwrap();
-        assert_eq!(config.secret().unwrap().as_deref(), Some("s3cret"));
+        assert_eq!(config.read_password().unwrap().as_deref(), Some("s3cret"));
     }
 }

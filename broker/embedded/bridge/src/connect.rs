@@ -21,17 +21,17 @@ use crate::retained::rows;
 use crate::subscribe::Confirmed;
 use crate::tls;
 use crate::topics::{FlowDirection, is_filter};
-use crate::wire::{ConnAck, Packet, Step, code_name};
+use crate::wire::{AckKind, ConnAck, Packet, code_name};
 use crate::writer::ConnectOptions;
 
 /// Timeout of each step of connection setup, such as CONNECT or SUBSCRIBE.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCAL_KEEP_ALIVE_S: u16 = 60;
 /// Maximum number of unacknowledged messages that each broker may send to the bridge.
-const WINDOW: u16 = 100;
+const RECEIVE_MAXIMUM: u16 = 100;
 /// In-flight limit assumed for an MQTT 3.1.1 peer, which cannot announce its own. The value is Mosquitto's default; Mosquitto
 /// acknowledges but discards QoS 2 messages beyond it.
-const V3_WINDOW: u16 = 20;
+const V3_DEFAULT_MAX_INFLIGHT: u16 = 20;
 
 pub(crate) const LOCAL: &str = "this broker";
 pub(crate) const PEER: &str = "the peer";
@@ -62,10 +62,10 @@ pub(crate) async fn connect(bridge: &Bridge, peer_state: &mut PeerState) -> Resu
         subscribe_local(bridge, &mut local, &session.filters, &mut early),
     )
     .await?;
-    let window = local_connack.limits.window.min(usize::from(WINDOW)) as u16;
+    let window = local_connack.limits.window.min(usize::from(RECEIVE_MAXIMUM)) as u16;
     let (peer, peer_connack) = tokio::select! {
         connected = connect_peer(bridge, peer_state, window) => connected?,
-        unexpected = response(&mut local, &mut early) => {
+        unexpected = next_response(&mut local, &mut early) => {
             unexpected?;
             return Err(local.inbox.malformed("unexpected response"));
         }
@@ -73,10 +73,10 @@ pub(crate) async fn connect(bridge: &Bridge, peer_state: &mut PeerState) -> Resu
     if peer_state.is_session_lost {
         // The peer will reuse these QoS 2 packet IDs for other messages.
         for id in &session.received {
-            local.outbox.writer.ack(Step::Rel.with_id(*id));
+            local.outbox.writer.ack(AckKind::Rel.with_id(*id));
         }
         for _ in &session.received {
-            with_timeout("PUBREL", response(&mut local, &mut early)).await?;
+            with_timeout("PUBREL", next_response(&mut local, &mut early)).await?;
         }
         peer_state.subscriptions.active.clear();
         peer_state.subscriptions.granted.clear();
@@ -100,7 +100,7 @@ pub(crate) async fn delete_session(bridge: &Bridge) -> Result<()> {
     with_timeout("DISCONNECT", local.outbox.send_all()).await?;
     if let Some(store) = bridge.store().await? {
         let mut versions = Vec::new();
-        store.rows(&mut |version, _| versions.push(version)).await?;
+        store.visit_rows(&mut |version, _| versions.push(version)).await?;
         rows::remove(&store, versions).await;
     }
     Ok(())
@@ -121,7 +121,7 @@ async fn connect_local(bridge: &Bridge, ends_session: bool) -> Result<(Link, Con
         clean_start: ends_session,
         expiry_s: if ends_session { 0 } else { u32::MAX },
         keep_alive_s: LOCAL_KEEP_ALIVE_S,
-        window: WINDOW.max(bridge.config.max_inflight.unwrap_or_default()),
+        window: RECEIVE_MAXIMUM.max(bridge.config.max_inflight.unwrap_or_default()),
         ..ConnectOptions::default()
     };
     let connack = local.handshake(options).await?;
@@ -143,14 +143,14 @@ async fn subscribe_local(
         .collect();
     if !stale.is_empty() {
         local.outbox.writer.unsubscribe(stale);
-        response(local, early).await?;
+        next_response(local, early).await?;
     }
     let (new, invalid): (Vec<_>, Vec<_>) = wanted
         .into_iter()
         .filter(|one| !old.contains(one))
         .partition(|(filter, _)| is_filter(filter));
     for (filter, _) in invalid {
-        bridge.note_filter(
+        bridge.record_filter_refusal(
             LOCAL,
             &filter,
             Some("prefix and filter do not form a valid filter".into()),
@@ -161,23 +161,23 @@ async fn subscribe_local(
             .outbox
             .writer
             .subscribe(&new, &RetainForwardRule::Never, None);
-        let Packet::SubAck(codes) = response(local, early).await? else {
+        let Packet::SubAck(codes) = next_response(local, early).await? else {
             return Err(local.inbox.malformed("unexpected response"));
         };
         for ((filter, _), code) in new.iter().zip(codes) {
-            bridge.note_filter(LOCAL, filter, (code >= 0x80).then(|| code_name(code)));
+            bridge.record_filter_refusal(LOCAL, filter, (code >= 0x80).then(|| code_name(code)));
         }
     }
     Ok(())
 }
 
 /// Returns the local broker's next response. Deliveries that arrive first are saved for the relay, except at QoS 0. Cancel safe.
-async fn response(local: &mut Link, early: &mut EarlyPackets) -> Result<Packet> {
+async fn next_response(local: &mut Link, early: &mut EarlyPackets) -> Result<Packet> {
     local.outbox.send_all().await?;
     loop {
         match local.inbox.next().await? {
             Packet::Publish(message) if message.qos == QoS::AtMostOnce => {}
-            Packet::Ack(ack) if ack.step != Step::Rel => return Ok(Packet::Ack(ack)),
+            Packet::Ack(ack) if ack.step != AckKind::Rel => return Ok(Packet::Ack(ack)),
             packet @ (Packet::Publish(_) | Packet::Ack(_)) => early.push((packet, Instant::now())),
             packet => return Ok(packet),
         }
@@ -187,7 +187,7 @@ async fn response(local: &mut Link, early: &mut EarlyPackets) -> Result<Packet> 
 async fn connect_peer(bridge: &Bridge, peer_state: &mut PeerState, window: u16) -> Result<(Link, ConnAck)> {
     let (full, guess) = (
         Dialect::full(&bridge.config),
-        peer_state.negotiation.guess(&bridge.config),
+        peer_state.negotiation.next_dialect(&bridge.config),
     );
     let mut outcome = negotiate(bridge, peer_state, window, guess).await;
     if guess != full
@@ -248,7 +248,7 @@ async fn negotiate(
         let mut peer = Link::new(
             PEER,
             config.version,
-            with_timeout("connection attempt", open(config)).await?,
+            with_timeout("connection attempt", open_socket(config)).await?,
         );
         // Assume that the session may be lost until a CONNACK arrives: a reload can cancel the handshake after CONNECT was sent.
         let may_be_lost = std::mem::replace(&mut peer_state.subscriptions.may_be_lost, true);
@@ -267,7 +267,7 @@ async fn negotiate(
         let default_window = if config.version == Version::V5 {
             u16::MAX
         } else {
-            V3_WINDOW
+            V3_DEFAULT_MAX_INFLIGHT
         };
         let limits = &mut connack.limits;
         limits.window = limits
@@ -287,7 +287,7 @@ async fn negotiate(
 pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<(Link, ConnAck)> {
     let config = &bridge.config;
     let mut options = ConnectOptions {
-        client_id: bridge.snapshot_id(),
+        client_id: bridge.snapshot_client_id(),
         will: None,
         has_bridge_flag: false,
         ..connect_options(bridge, 1, Dialect::full(config))?
@@ -295,7 +295,7 @@ pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<
     if is_clean {
         (options.clean_start, options.expiry_s) = (true, 0);
     }
-    let socket = with_timeout("connection attempt", open(config)).await?;
+    let socket = with_timeout("connection attempt", open_socket(config)).await?;
     let mut link = Link::new(PEER, config.version, socket);
     let connack = with_timeout("CONNECT", link.handshake(options)).await?;
     Ok((link, connack))
@@ -305,7 +305,7 @@ pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<
 /// messages, whereas the bridge stores them as undeliverable.
 fn connect_options(bridge: &Bridge, window: u16, dialect: Dialect) -> Result<ConnectOptions> {
     let config = &bridge.config;
-    let login = match (&config.user, config.secret()?) {
+    let login = match (&config.user, config.read_password()?) {
         (None, None) => None,
         (user, password) => Some((user.clone().unwrap_or_default(), password.unwrap_or_default())),
     };
@@ -326,7 +326,7 @@ fn connect_options(bridge: &Bridge, window: u16, dialect: Dialect) -> Result<Con
     })
 }
 
-async fn open(config: &BridgeConfig) -> Result<Box<dyn Socket>> {
+async fn open_socket(config: &BridgeConfig) -> Result<Box<dyn Socket>> {
     let (host, port) = config.host_and_port();
     let stream = TcpStream::connect((host, port)).await?;
     stream.set_nodelay(true)?;

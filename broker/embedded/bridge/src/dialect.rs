@@ -52,7 +52,7 @@ pub(crate) struct Negotiation {
 }
 
 impl Negotiation {
-    pub(crate) fn guess(&self, config: &BridgeConfig) -> Dialect {
+    pub(crate) fn next_dialect(&self, config: &BridgeConfig) -> Dialect {
         let full = Dialect::full(config);
         match self.accepted {
             _ if config.version == Version::V5 => full,

@@ -58,7 +58,7 @@ pub enum BridgeError {
 
 impl BridgeError {
     /// Whether the broker `by` may have closed the connection because of a packet that it received.
-    pub(crate) fn may_be_refusal(&self, by: &str) -> bool {
+    pub(crate) fn may_be_caused_by_packet(&self, by: &str) -> bool {
         match self {
             Self::Closed { side, code, .. } if *side == by => match code {
                 // A malformed, forbidden, oversized or unsupported packet.

@@ -22,7 +22,7 @@ pub(crate) enum Event {
 }
 
 impl Bridge {
-    pub(crate) async fn emit(&self, event: Event, error: Option<&str>) {
+    pub(crate) async fn publish_event(&self, event: Event, error: Option<&str>) {
         let config = &self.config;
         let topic = |leaf| {
             format!(

@@ -40,7 +40,7 @@ use tokio::task::JoinHandle;
 use crate::bridge::{Bridge, PeerState};
 use crate::config::BridgeConfig;
 use crate::status::{State, Status};
-use crate::topics::Topics;
+use crate::topics::TopicMappings;
 
 pub use crate::error::BridgeError;
 pub use crate::monitor::register;
@@ -105,7 +105,7 @@ impl Bridges {
 
     /// Reconciles the running bridges with `configs`. Unchanged bridges keep running, unless they have exhausted `max_attempts`.
     #[crate::boxed]
-    pub async fn set(&self, configs: &[BridgeConfig]) {
+    pub async fn reconcile(&self, configs: &[BridgeConfig]) {
         let is_kept = |running: &RunningBridge| {
             let bridge = &running.bridge;
             configs.contains(&bridge.config) && bridge.status.current().state != State::GivenUp
@@ -157,7 +157,7 @@ impl Bridges {
         let bridge = Arc::new(Bridge {
             front: Arc::clone(&self.front),
             config: config.clone(),
-            topics: Topics::new(&config.topics),
+            topics: TopicMappings::new(&config.topics),
             local_client_id: format!("$bridge/{}", config.name),
             peer_client_id,
             process_id: self.process_id,
@@ -181,7 +181,7 @@ impl Bridges {
 /// Deletes a removed bridge's local session in the background, so that no more messages queue up for it.
 fn delete_session(bridge: Arc<Bridge>) {
     tokio::spawn(async move {
-        if bridge.is_elsewhere().await {
+        if bridge.is_owned_by_other_node().await {
             return;
         }
         if let Err(error) = connect::delete_session(&bridge).await {

@@ -73,7 +73,7 @@ impl Link {
         self.pings
     }
 
-    pub(crate) fn keep_alive(&mut self) -> Result<(), BridgeError> {
+    pub(crate) fn check_keep_alive(&mut self) -> Result<(), BridgeError> {
         if self.inbox.last_received.elapsed() > self.keep_alive * 3 / 2 {
             return Err(BridgeError::KeepAliveTimeout {
                 side: self.inbox.side,
@@ -121,17 +121,17 @@ impl Inbox {
             .read_half
             .read_buf(&mut self.input)
             .await
-            .map_err(|error| closed(self.side, &error))?
+            .map_err(|error| closed_error(self.side, &error))?
             == 0
         {
-            return Err(closed(self.side, &"no reason given"));
+            return Err(closed_error(self.side, &"no reason given"));
         }
         self.last_received = Instant::now();
         Ok(())
     }
 
     /// Returns the next complete packet in the buffer, if any.
-    pub(crate) fn take(&mut self) -> Result<Option<Packet>, BridgeError> {
+    pub(crate) fn try_next(&mut self) -> Result<Option<Packet>, BridgeError> {
         match read(self.version, &mut self.input) {
             Ok(Some(Packet::Disconnect(code, why))) => Err(BridgeError::Closed {
                 side: self.side,
@@ -149,7 +149,7 @@ impl Inbox {
     /// Waits for the next packet. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Packet, BridgeError> {
         loop {
-            match self.take()? {
+            match self.try_next()? {
                 Some(packet) => return Ok(packet),
                 None => self.fill().await?,
             }
@@ -164,7 +164,7 @@ impl Inbox {
     }
 }
 
-fn closed(side: &'static str, why: &impl ToString) -> BridgeError {
+fn closed_error(side: &'static str, why: &impl ToString) -> BridgeError {
     BridgeError::Closed {
         side,
         code: None,
@@ -183,14 +183,14 @@ impl Outbox {
             self.write_half
                 .flush()
                 .await
-                .map_err(|error| closed(self.side, &error))?;
+                .map_err(|error| closed_error(self.side, &error))?;
             self.is_flushed = true;
         } else {
             self.is_flushed = false;
             self.write_half
                 .write_buf(&mut self.writer.out)
                 .await
-                .map_err(|error| closed(self.side, &error))?;
+                .map_err(|error| closed_error(self.side, &error))?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BoxFuture, Registry, Reply, handler};
-use mainstem_mqtt_store::admin::{BridgeStatus, Outbound};
+use mainstem_mqtt_store::admin::{BridgeStatus, OutboundBridge};
 use serde::Serialize;
 
 use crate::Bridges;
@@ -15,7 +15,7 @@ use crate::topics::FlowDirection;
 
 /// Adds `/bridgez` and the metrics of bridges.
 pub fn register(registry: &mut Registry, bridges: &Arc<Bridges>) {
-    registry.metrics(Arc::new(Metrics(Arc::clone(bridges))));
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(bridges))));
     let bridges = Arc::clone(bridges);
     let endpoint = handler(move |_| {
         let bridges = Arc::clone(&bridges);
@@ -97,13 +97,13 @@ async fn reports(bridges: &Bridges) -> Vec<BridgeReport> {
 }
 
 impl BridgeStatus for Bridges {
-    fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
+    fn outbound(&self, account: &str, topic: &str) -> Vec<OutboundBridge> {
         let describe = |bridge: Arc<Bridge>| {
             let ((remote_topic, _), state) = (
                 bridge.topics.map_topic(FlowDirection::Out, topic)?,
                 bridge.status.current().state,
             );
-            (bridge.config.account == account && state != State::Elsewhere).then(|| Outbound {
+            (bridge.config.account == account && state != State::Elsewhere).then(|| OutboundBridge {
                 name: bridge.config.name.clone(),
                 session: bridge.local_client_id.clone(),
                 address: bridge.config.address.clone(),

@@ -18,20 +18,20 @@ use crate::config::Version;
 use crate::connect::{LOCAL, Links, PEER};
 use crate::error::{BridgeError, Result};
 use crate::events::Event;
-use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
+use crate::flow::{Flow, FlowMessage, MAX_UNSENT_BYTES};
 use crate::link::Link;
-use crate::retained::{Arrival, Observed, Reader};
-use crate::subscribe::SNAPSHOT_ID;
+use crate::retained::{Arrival, RetainedKind, RetainedReader};
+use crate::subscribe::SNAPSHOT_SUBSCRIPTION_ID;
 use crate::topics::FlowDirection;
-use crate::via::{Passed, Via};
-use crate::wire::{Packet, Step};
+use crate::via::{PriorPassage, Via};
+use crate::wire::{AckKind, Packet};
 use crate::writer::PacketWriter;
 
 /// Interval between checks of the keep-alives, and of whether this node should still run the bridge.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that outbound messages stay paused after connecting, while the peer's retained values are being read.
-const MAX_OPEN_DELAY: Duration = Duration::from_secs(2);
+const MAX_OUTBOUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// The connection that a message arrived on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) peer: Link,
     /// The second connection to the peer, which reads retained messages, if it is being kept open for further single-topic
     /// lookups.
-    pub(crate) reader: Option<Reader>,
+    pub(crate) snapshot_reader: Option<RetainedReader>,
     pub(crate) outward: Flow,
     pub(crate) inward: Flow,
     /// Number of the peer's QoS 1 and 2 messages that were unacknowledged when it answered the ping `inflight_ping`.
@@ -59,7 +59,7 @@ pub(crate) struct Relay<'a> {
     has_overflowed: bool,
     /// Packets that the local broker delivered while the peer was being connected.
     early: Vec<(Packet, Instant)>,
-    open_at: Option<Instant>,
+    outbound_start_at: Option<Instant>,
     ticks: Interval,
 }
 
@@ -95,12 +95,12 @@ impl<'a> Relay<'a> {
             via,
             local: links.local,
             peer: links.peer,
-            reader: None,
+            snapshot_reader: None,
             inflight: 0,
             inflight_ping: 0,
             has_overflowed: false,
             early: links.early,
-            open_at: None,
+            outbound_start_at: None,
             ticks,
         }
     }
@@ -113,7 +113,7 @@ impl<'a> Relay<'a> {
         for (packet, at) in take(&mut self.early) {
             self.handle(FlowDirection::Out, packet, at)?;
         }
-        self.process().await?;
+        self.process_input().await?;
         self.await_backlog().await?;
         self.subscribe_and_compare().await?;
         loop {
@@ -123,14 +123,14 @@ impl<'a> Relay<'a> {
 
     /// Reports the bridge as connected and starts sending outbound messages. Until then, a close by the peer cannot be blamed on
     /// a message.
-    pub(crate) async fn open(&mut self) -> Result<()> {
+    pub(crate) async fn start_outbound(&mut self) -> Result<()> {
         if !take(&mut self.outward.is_paused) {
             return Ok(());
         }
         let bridge = self.bridge;
-        self.announce("1");
+        self.publish_state("1");
         self.peer_state.connected_at = Some(Instant::now());
-        let event = if bridge.status.connected() {
+        let event = if bridge.status.record_connected() {
             Event::Connected
         } else {
             Event::Reconnected
@@ -140,35 +140,35 @@ impl<'a> Relay<'a> {
             bridge.config.name,
             bridge.config.address
         );
-        bridge.emit(event, None).await;
-        self.process().await
+        bridge.publish_event(event, None).await;
+        self.process_input().await
     }
 
     /// Schedules [`Self::start_outbound`] to run within [`MAX_OUTBOUND_PAUSE`].
-    pub(crate) fn open_soon(&mut self) {
-        self.open_at = Some(Instant::now() + MAX_OPEN_DELAY);
+    pub(crate) fn schedule_outbound_start(&mut self) {
+        self.outbound_start_at = Some(Instant::now() + MAX_OUTBOUND_PAUSE);
     }
 
-    fn announce(&mut self, state: &'static str) {
+    fn publish_state(&mut self, state: &'static str) {
         if let Some(topic) = &self.bridge.config.state_topic {
             self.peer
                 .outbox
                 .writer
-                .announce(topic, state, self.outward.limits.retain);
+                .publish_text(topic, state, self.outward.limits.retain);
         }
     }
 
-    pub(crate) async fn until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<()> {
+    pub(crate) async fn relay_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<()> {
         while !is_done(self) {
-            self.step(pin!(pending::<()>())).await?;
+            self.relay_once(pin!(pending::<()>())).await?;
         }
         Ok(())
     }
 
-    pub(crate) async fn during<T>(&mut self, task: impl Future<Output = T>) -> Result<T> {
+    pub(crate) async fn relay_during<T>(&mut self, task: impl Future<Output = T>) -> Result<T> {
         let mut task = pin!(task);
         loop {
-            if let Some(output) = self.step(task.as_mut()).await? {
+            if let Some(output) = self.relay_once(task.as_mut()).await? {
                 return Ok(output);
             }
         }
@@ -176,9 +176,9 @@ impl<'a> Relay<'a> {
 
     /// Waits until the receiver in `direction` has processed all messages that the bridge has accepted for it so far.
     pub(crate) async fn flush(&mut self, direction: FlowDirection) -> Result<()> {
-        self.process().await?;
+        self.process_input().await?;
         let last = self.receiver(direction).0.last_number;
-        self.until(|relay| relay.receiver(direction).0.has_finished(last))
+        self.relay_until(|relay| relay.receiver(direction).0.has_finished(last))
             .await?;
         self.round_trip(direction).await
     }
@@ -190,7 +190,7 @@ impl<'a> Relay<'a> {
         } else {
             self.peer.ping()
         };
-        self.until(|relay| relay.receiver(direction).1.inbox.pongs >= ping)
+        self.relay_until(|relay| relay.receiver(direction).1.inbox.pongs >= ping)
             .await
     }
 
@@ -198,7 +198,7 @@ impl<'a> Relay<'a> {
     /// arrived.
     pub(crate) async fn measure_inflight(&mut self) -> Result<usize> {
         (self.inflight, self.inflight_ping) = (self.inward.outstanding(), self.peer.ping());
-        self.until(|relay| relay.peer.inbox.pongs >= relay.inflight_ping)
+        self.relay_until(|relay| relay.peer.inbox.pongs >= relay.inflight_ping)
             .await?;
         Ok(self.inflight)
     }
@@ -228,13 +228,13 @@ impl<'a> Relay<'a> {
         self.inward.is_stalled && self.bridge.config.keeps_session() && self.outward.outstanding() > 0
     }
 
-    pub(crate) fn reads_peer(&self) -> bool {
+    pub(crate) fn should_read_peer(&self) -> bool {
         (!self.inward.is_full() || self.may_overflow())
             && self.local.outbox.writer.out.len() < MAX_UNSENT_BYTES / 2
     }
 
-    async fn step<T>(&mut self, task: Pin<&mut impl Future<Output = T>>) -> Result<Option<T>> {
-        let reads_peer = self.reads_peer();
+    async fn relay_once<T>(&mut self, task: Pin<&mut impl Future<Output = T>>) -> Result<Option<T>> {
+        let reads_peer = self.should_read_peer();
         let retry_at = self
             .inward
             .retry_at
@@ -256,19 +256,26 @@ impl<'a> Relay<'a> {
             () = retry => {}
             output = task => return Ok(Some(output)),
         }
-        self.process().await.map(|()| None)
+        self.process_input().await.map(|()| None)
     }
 
     async fn tick(&mut self) -> Result<()> {
         let bridge = self.bridge;
-        if bridge.is_elsewhere().await {
+        if bridge.is_owned_by_other_node().await {
             return Err(BridgeError::Moved);
         }
-        if self.open_at.take_if(|at| *at <= Instant::now()).is_some() {
-            Box::pin(self.open()).await?;
+        if self
+            .outbound_start_at
+            .take_if(|at| *at <= Instant::now())
+            .is_some()
+        {
+            Box::pin(self.start_outbound()).await?;
         }
-        if let Some(reader) = self.reader.take_if(|reader| reader.is_idle()) {
-            Box::pin(reader.close()).await;
+        if let Some(snapshot_reader) = self
+            .snapshot_reader
+            .take_if(|snapshot_reader| snapshot_reader.is_idle())
+        {
+            Box::pin(snapshot_reader.close()).await;
         }
         if self.has_overflowed && self.inward.outstanding() == 0 {
             return Err(BridgeError::Overflow);
@@ -284,26 +291,26 @@ impl<'a> Relay<'a> {
                 );
             }
         }
-        if !self.reads_peer() {
+        if !self.should_read_peer() {
             self.peer.inbox.last_received = Instant::now();
         }
-        self.local.keep_alive()?;
-        self.peer.keep_alive()
+        self.local.check_keep_alive()?;
+        self.peer.check_keep_alive()
     }
 
     /// Handles the packets that were read, and stores what must be durable before the next write.
-    async fn process(&mut self) -> Result<()> {
+    async fn process_input(&mut self) -> Result<()> {
         let now = Instant::now();
-        while let Some(packet) = self.local.inbox.take()? {
+        while let Some(packet) = self.local.inbox.try_next()? {
             self.handle(FlowDirection::Out, packet, now)?;
         }
-        while let Some(packet) = self.peer.inbox.take()? {
+        while let Some(packet) = self.peer.inbox.try_next()? {
             self.handle(FlowDirection::In, packet, now)?;
         }
         for direction in [FlowDirection::In, FlowDirection::Out] {
             let (flow, from, to) = self.flow(direction);
             flow.retry_at.take_if(|at| *at <= now);
-            flow.pump(from, to);
+            flow.send_queued(from, to);
             if !flow.rejected.is_empty() {
                 Box::pin(self.store_undeliverable(direction)).await?;
             }
@@ -342,7 +349,7 @@ impl<'a> Relay<'a> {
             } else {
                 &bridge.status.outward
             };
-            if counts.undeliverable() && self.store.is_none() {
+            if counts.count_undeliverable() && self.store.is_none() {
                 tracing::warn!(
                     "bridge {}: discarding undeliverable messages, because streams are disabled: {reason}",
                     bridge.config.name
@@ -358,18 +365,20 @@ impl<'a> Relay<'a> {
     fn handle(&mut self, direction: FlowDirection, packet: Packet, at: Instant) -> Result<()> {
         match packet {
             Packet::Publish(message) if direction == FlowDirection::In => {
-                self.receive(Item::new(message, at))
+                self.receive(FlowMessage::new(message, at))
             }
-            Packet::Publish(message) => self.forward(direction, Item::new(message, at), Source::Session),
-            Packet::Ack(ack) if ack.step == Step::Rel => {
+            Packet::Publish(message) => {
+                self.forward(direction, FlowMessage::new(message, at), Source::Session)
+            }
+            Packet::Ack(ack) if ack.step == AckKind::Rel => {
                 let (flow, from, to) = self.flow(direction);
-                flow.release(ack.id, from, to);
+                flow.on_pubrel(ack.id, from, to);
             }
             Packet::Ack(ack) => {
                 let (flow, from, to) = self.flow(direction.opposite());
                 flow.on_ack(ack, from, to);
             }
-            Packet::SubAck(codes) if direction == FlowDirection::In => self.subscribed(codes),
+            Packet::SubAck(codes) if direction == FlowDirection::In => self.on_suback(codes),
             Packet::UnsubAck if direction == FlowDirection::In => self.peer_state.subscriptions.on_response(),
             Packet::PingResp => {}
             _ => {
@@ -384,7 +393,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Handles a message from the session at the peer.
-    fn receive(&mut self, item: Item) {
+    fn receive(&mut self, item: FlowMessage) {
         self.peer_state.subscriptions.note_message(&item.message);
         if item.message.qos != QoS::AtMostOnce {
             self.inflight += usize::from(self.peer.inbox.pongs < self.inflight_ping);
@@ -407,7 +416,7 @@ impl<'a> Relay<'a> {
                 .is_none_or(|dialect| dialect.bridge_flag)
     }
 
-    pub(crate) fn forward(&mut self, direction: FlowDirection, mut item: Item, connection: Source) {
+    pub(crate) fn forward(&mut self, direction: FlowDirection, mut item: FlowMessage, connection: Source) {
         let (bridge, message) = (self.bridge, &mut item.message);
         let source = message.topic.clone();
         let source = std::str::from_utf8(&source).unwrap_or_default();
@@ -430,7 +439,7 @@ impl<'a> Relay<'a> {
                 .response_topic
                 .take_if(|topic| direction == FlowDirection::In && !bridge.topics.allows_response(topic));
             properties.topic_alias = None;
-            is_marked = take(&mut properties.subscription_identifiers).contains(&SNAPSHOT_ID);
+            is_marked = take(&mut properties.subscription_identifiers).contains(&SNAPSHOT_SUBSCRIPTION_ID);
         }
         let has_stamps = direction == FlowDirection::In
             || bridge.config.version == Version::V5
@@ -438,36 +447,36 @@ impl<'a> Relay<'a> {
         let passed = if has_stamps {
             self.via.stamp(direction, local, message)
         } else {
-            Passed::Never
+            PriorPassage::Never
         };
         let observed = if connection == Source::Snapshot {
-            if passed == Passed::Unchanged {
+            if passed == PriorPassage::Unchanged {
                 self.peer_state.tracker.note_own(local);
             }
             self.peer_state.tracker.observe_stored(local, &message.payload)
         } else if direction == FlowDirection::In && message.retain {
             let arrival = Arrival {
-                is_marked,
-                needs_proof: message.qos != QoS::AtMostOnce && self.has_retain_as_published(),
+                has_snapshot_id: is_marked,
+                may_be_live: message.qos != QoS::AtMostOnce && self.has_retain_as_published(),
             };
             self.peer_state
                 .tracker
                 .observe(source, local, &message.payload, arrival)
         } else {
-            Observed::Live
+            RetainedKind::Live
         };
         let is_skipped = match observed {
-            Observed::Current => false,
-            Observed::Redundant => true,
-            Observed::Live => passed == Passed::Unchanged,
-            Observed::Conflicting => passed == Passed::Unchanged || message.qos == QoS::AtMostOnce,
+            RetainedKind::Current => false,
+            RetainedKind::Redundant => true,
+            RetainedKind::Live => passed == PriorPassage::Unchanged,
+            RetainedKind::Conflicting => passed == PriorPassage::Unchanged || message.qos == QoS::AtMostOnce,
         };
-        message.retain &= observed != Observed::Conflicting;
+        message.retain &= observed != RetainedKind::Conflicting;
         if is_skipped {
             let (flow, from, _) = self.flow(direction);
             return flow.acknowledge(&item, from);
         }
-        if passed == Passed::Renamed {
+        if passed == PriorPassage::Renamed {
             return self
                 .flow(direction)
                 .0
@@ -483,20 +492,21 @@ impl<'a> Relay<'a> {
         message.topic = target.into();
         let (flow, from, to) = self.flow(direction);
         if !flow.publish(item, from, to) && is_repairable {
-            self.peer_state.tracker.repair(source);
+            self.peer_state.tracker.schedule_resend(source);
         }
     }
 
     /// Saves the state that the next connection needs, and disconnects. The peer gets a DISCONNECT only if no connection has
     /// failed.
     pub(crate) async fn close(mut self, error: Option<&BridgeError>) {
-        let is_outward = error.is_some_and(|error| error.may_be_refusal(PEER));
-        self.peer_state.has_suspect = (is_outward && self.outward.blame())
-            || (error.is_some_and(|error| error.may_be_refusal(LOCAL)) && self.inward.blame());
+        let is_outward = error.is_some_and(|error| error.may_be_caused_by_packet(PEER));
+        self.peer_state.has_suspect = (is_outward && self.outward.suspect_in_flight())
+            || (error.is_some_and(|error| error.may_be_caused_by_packet(LOCAL))
+                && self.inward.suspect_in_flight());
         let is_filter =
             (is_outward && !self.peer_state.has_suspect) || matches!(error, Some(BridgeError::Timeout(_)));
-        self.peer_state.subscriptions.interrupt(is_filter);
-        self.peer_state.tracker.interrupt(
+        self.peer_state.subscriptions.on_disconnect(is_filter);
+        self.peer_state.tracker.on_disconnect(
             self.outward
                 .unfinished()
                 .chain(self.inward.unfinished())
@@ -506,12 +516,12 @@ impl<'a> Relay<'a> {
         self.bridge.status.inward.set_stalled(false);
         self.bridge.status.outward.set_stalled(false);
         if matches!(error, None | Some(BridgeError::Moved | BridgeError::Overflow)) {
-            self.announce("0");
+            self.publish_state("0");
             self.peer.outbox.writer.disconnect();
         }
         self.local.outbox.writer.disconnect();
-        if let Some(reader) = self.reader.take() {
-            reader.close().await;
+        if let Some(snapshot_reader) = self.snapshot_reader.take() {
+            snapshot_reader.close().await;
         }
         // Flush pending acknowledgements on a best-effort basis: each one that gets through avoids a duplicate after
         // reconnecting.

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 /// Message counters of one direction since startup.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct FlowCounters {
     messages: AtomicU64,
     dropped: AtomicU64,
     refused: AtomicU64,
@@ -17,21 +17,21 @@ pub(crate) struct Counts {
     is_stalled: AtomicBool,
 }
 
-impl Counts {
-    pub(crate) fn sent(&self) {
+impl FlowCounters {
+    pub(crate) fn count_sent(&self) {
         self.messages.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn dropped(&self) {
+    pub(crate) fn count_dropped(&self) {
         self.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn refused(&self) {
+    pub(crate) fn count_refused(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts an undeliverable message. Returns whether it is the first.
-    pub(crate) fn undeliverable(&self) -> bool {
+    pub(crate) fn count_undeliverable(&self) -> bool {
         self.undeliverable.fetch_add(1, Ordering::Relaxed) == 0
     }
 
@@ -106,8 +106,8 @@ pub(crate) struct Status {
     pub(crate) connections: AtomicU64,
     pub(crate) failures: AtomicU64,
     /// Counters from the peer to the local broker, and in the opposite direction.
-    pub(crate) inward: Arc<Counts>,
-    pub(crate) outward: Arc<Counts>,
+    pub(crate) inward: Arc<FlowCounters>,
+    pub(crate) outward: Arc<FlowCounters>,
 }
 
 impl Status {
@@ -125,7 +125,7 @@ impl Status {
     }
 
     /// Records a successful connection. Returns whether it is this node's first.
-    pub(crate) fn connected(&self) -> bool {
+    pub(crate) fn record_connected(&self) -> bool {
         let earlier = self.connections.fetch_add(1, Ordering::Relaxed);
         self.change(State::Connected, |current| current.error = None);
         earlier == 0
@@ -153,12 +153,12 @@ impl Status {
         earlier == 0
     }
 
-    pub(crate) fn is_first_save_failure(&self) -> bool {
+    pub(crate) fn record_save_failure(&self) -> bool {
         !self.has_failed_to_save.swap(true, Ordering::Relaxed)
     }
 
     /// Records a connection failure. Returns whether the error differs from the previous one.
-    pub(crate) fn failed(&self, state: State, error: &str) -> bool {
+    pub(crate) fn record_failure(&self, state: State, error: &str) -> bool {
         self.change(state, |current| {
             let is_new = current.error.as_deref() != Some(error);
             current.error = Some(error.to_owned());

@@ -2,7 +2,7 @@
 
 use crate::config::{Direction, TopicConfig};
 
-pub(crate) const SHARE: &str = "$share/";
+pub(crate) const SHARE_PREFIX: &str = "$share/";
 
 /// The direction of a message through the bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,15 +65,15 @@ impl Rule {
 }
 
 fn take_share(text: &mut String) -> Option<String> {
-    let group = text.strip_prefix(SHARE)?.find('/')?;
-    Some(text.drain(..=SHARE.len() + group).collect())
+    let group = text.strip_prefix(SHARE_PREFIX)?.find('/')?;
+    Some(text.drain(..=SHARE_PREFIX.len() + group).collect())
 }
 
 /// All mappings of a bridge. The first that matches a message applies.
 #[derive(Clone, Debug)]
-pub(crate) struct Topics(Vec<Rule>);
+pub(crate) struct TopicMappings(Vec<Rule>);
 
-impl Topics {
+impl TopicMappings {
     pub(crate) fn new(topics: &[TopicConfig]) -> Self {
         let rules = topics.iter().flat_map(|topic| {
             let directions: &[FlowDirection] = match topic.direction {
@@ -93,7 +93,7 @@ impl Topics {
     }
 
     /// Whether the retained values of this subscription at the peer are reconciled.
-    pub(crate) fn mirrors(&self, filter: &str) -> bool {
+    pub(crate) fn reconciles_retained(&self, filter: &str) -> bool {
         self.rules(FlowDirection::In)
             .any(|rule| rule.is_reconciled() && rule.subscription() == filter)
     }
@@ -227,8 +227,8 @@ pub fn is_filter(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn topics(direction: Direction, filter: &str, prefixes: (&str, &str)) -> Topics {
-        Topics::new(&[TopicConfig {
+    fn topics(direction: Direction, filter: &str, prefixes: (&str, &str)) -> TopicMappings {
+        TopicMappings::new(&[TopicConfig {
             filter: filter.into(),
             direction,
             local_prefix: prefixes.0.into(),

@@ -6,11 +6,11 @@ use crc32c::crc32c;
 use crate::topics::FlowDirection;
 use crate::wire::Publish;
 
-const NAME: &str = "Bridge-Via";
+const VIA_PROPERTY: &str = "Bridge-Via";
 
 /// Whether a message has passed through this bridge before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Passed {
+pub(crate) enum PriorPassage {
     Never,
     /// The message passed before under the same local topic, so both brokers already have it.
     Unchanged,
@@ -24,38 +24,46 @@ pub(crate) struct Via(pub(crate) String);
 impl Via {
     /// Adds this bridge's loop-detection property to a message, and removes those that were copied from a different message.
     /// Returns whether the message has passed through this bridge before.
-    pub(crate) fn stamp(&self, direction: FlowDirection, local_topic: &str, message: &mut Publish) -> Passed {
-        let own = self.value(direction, local_topic, &message.payload);
+    pub(crate) fn stamp(
+        &self,
+        direction: FlowDirection,
+        local_topic: &str,
+        message: &mut Publish,
+    ) -> PriorPassage {
+        let own = self.stamp_value(direction, local_topic, &message.payload);
         let properties = &mut message.properties.get_or_insert_default().user_properties;
-        let mut passed = Passed::Never;
-        properties.retain(|(name, value)| {
-            let stamps = (name == NAME).then(|| fields(value).zip(fields(&own))).flatten();
+        let mut passed = PriorPassage::Never;
+        properties.retain(|(name, stamp_value)| {
+            let stamps = (name == VIA_PROPERTY)
+                .then(|| stamp_fields(stamp_value).zip(stamp_fields(&own)))
+                .flatten();
             let Some((old, new)) = stamps else { return true };
             let [same_payload, same_topic, same_direction, same_bridge] =
                 std::array::from_fn(|at| old[at] == new[at]);
             if same_payload && same_bridge && same_topic {
-                passed = Passed::Unchanged;
+                passed = PriorPassage::Unchanged;
                 return false;
             }
-            if same_payload && same_bridge && same_direction && passed == Passed::Never {
-                passed = Passed::Renamed;
+            if same_payload && same_bridge && same_direction && passed == PriorPassage::Never {
+                passed = PriorPassage::Renamed;
             }
             same_payload
         });
-        properties.push((NAME.to_owned(), own));
+        properties.push((VIA_PROPERTY.to_owned(), own));
         passed
     }
 
     /// Whether a local message came from this bridge's peer. Earlier releases stamped only the bridge's identity.
     pub(crate) fn is_from_peer(&self, topic: &str, message: &Publish) -> bool {
         let properties = message.properties.iter().flat_map(|all| &all.user_properties);
-        let last = properties.rev().find(|(name, _)| name == NAME);
-        last.is_some_and(|(_, value)| {
-            *value == self.0 || *value == self.value(FlowDirection::In, topic, &message.payload)
+        let last = properties.rev().find(|(name, _)| name == VIA_PROPERTY);
+        last.is_some_and(|(_, stamp_value)| {
+            *stamp_value == self.0
+                || *stamp_value == self.stamp_value(FlowDirection::In, topic, &message.payload)
         })
     }
 
-    fn value(&self, direction: FlowDirection, topic: &str, payload: &[u8]) -> String {
+    fn stamp_value(&self, direction: FlowDirection, topic: &str, payload: &[u8]) -> String {
         let direction = if direction == FlowDirection::In {
             "in"
         } else {
@@ -71,7 +79,7 @@ impl Via {
 }
 
 /// Splits a stamp into its fields, in reverse order.
-fn fields(stamp: &str) -> Option<[&str; 4]> {
+fn stamp_fields(stamp: &str) -> Option<[&str; 4]> {
     let mut parts = stamp.rsplitn(4, '/');
     Some([parts.next()?, parts.next()?, parts.next()?, parts.next()?])
 }
@@ -89,15 +97,15 @@ mod tests {
         };
         assert_eq!(
             via.stamp(FlowDirection::In, "request", &mut request),
-            Passed::Never
+            PriorPassage::Never
         );
         assert!(via.is_from_peer("request", &request) && !via.is_from_peer("reply", &request));
         for (direction, topic, payload, expected) in [
-            (FlowDirection::Out, "request", "x", Passed::Unchanged),
-            (FlowDirection::In, "request", "x", Passed::Unchanged),
-            (FlowDirection::In, "ring/request", "x", Passed::Renamed),
-            (FlowDirection::Out, "reply", "x", Passed::Never),
-            (FlowDirection::Out, "request", "y", Passed::Never),
+            (FlowDirection::Out, "request", "x", PriorPassage::Unchanged),
+            (FlowDirection::In, "request", "x", PriorPassage::Unchanged),
+            (FlowDirection::In, "ring/request", "x", PriorPassage::Renamed),
+            (FlowDirection::Out, "reply", "x", PriorPassage::Never),
+            (FlowDirection::Out, "request", "y", PriorPassage::Never),
         ] {
             let mut next = Publish {
                 payload: payload.into(),
@@ -105,7 +113,7 @@ mod tests {
             };
             assert_eq!(
                 Via("other".into()).stamp(direction, topic, &mut next),
-                Passed::Never
+                PriorPassage::Never
             );
             assert_eq!(
                 via.stamp(direction, topic, &mut next),

@@ -61,21 +61,21 @@ impl Default for Limits {
 /// A packet of the QoS 1 or QoS 2 acknowledgement flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ack {
-    pub(crate) step: Step,
+    pub(crate) step: AckKind,
     pub(crate) id: u16,
     pub(crate) code: u8,
 }
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum AckKind {
     Ack,
     Rec,
     Rel,
     Comp,
 }
 
-impl Step {
+impl AckKind {
     pub(crate) fn with_id(self, id: u16) -> Ack {
         Ack {
             step: self,
@@ -94,12 +94,12 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
     let Some(body) = body.get(..length) else {
         return Ok(None);
     };
-    if let Some(packet) = response(version, first >> 4, body) {
+    if let Some(packet) = decode_lenient(version, first >> 4, body) {
         input.advance(size);
         return Ok(Some(packet));
     }
     let codes = (body.first().copied(), body.get(1).copied().unwrap_or_default());
-    let unreadable = unreadable(first, body);
+    let unreadable = placeholder_publish(first, body);
     let mut frame = input.split_to(size);
     let packet = match version {
         Version::V5 => v5::Packet::read(&mut frame, None)
@@ -138,13 +138,13 @@ fn varint(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, String> {
 
 /// Decodes the packets that rumqttc parses too strictly: brokers send reason codes that the specification does not list for
 /// them.
-fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
+fn decode_lenient(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
     Some(match (kind, body) {
         (2, [_, code @ 0x80..=0xFF, ..]) if version == Version::V3_1_1 => {
             Packet::Refused(*code, code_name(*code))
         }
         (4..=7, [high, low, rest @ ..]) => Packet::Ack(Ack {
-            step: [Step::Ack, Step::Rec, Step::Rel, Step::Comp][usize::from(kind - 4)],
+            step: [AckKind::Ack, AckKind::Rec, AckKind::Rel, AckKind::Comp][usize::from(kind - 4)],
             id: u16::from_be_bytes([*high, *low]),
             code: rest.first().copied().unwrap_or_default(),
         }),
@@ -162,7 +162,7 @@ fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
 
 /// Returns a placeholder for a PUBLISH that does not parse. It has no topic, so it is counted as undeliverable instead of being
 /// resent forever.
-fn unreadable(first: u8, mut body: &[u8]) -> Option<Packet> {
+fn placeholder_publish(first: u8, mut body: &[u8]) -> Option<Packet> {
     let topic_bytes = body.try_get_u16().ok().filter(|_| first >> 4 == 3)?;
     let qos = qos(first >> 1 & 3);
     let pkid = if qos == QoS::AtMostOnce {
@@ -292,7 +292,7 @@ mod tests {
         assert!(read(Version::V5, &mut input).unwrap().is_none());
         input.extend_from_slice(&[7]);
         let packet = read(Version::V5, &mut input).unwrap();
-        assert!(matches!(packet, Some(Packet::Ack(ack)) if ack == Step::Ack.with_id(7)));
+        assert!(matches!(packet, Some(Packet::Ack(ack)) if ack == AckKind::Ack.with_id(7)));
         assert!(input.is_empty());
     }
 

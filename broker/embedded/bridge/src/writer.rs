@@ -5,8 +5,8 @@ use rumqttc::mqttbytes::{self as v3, v4};
 use rumqttc::v5::mqttbytes::{QoS, v5};
 
 use crate::config::{Version, WillConfig};
-use crate::topics::SHARE;
-use crate::wire::{Ack, MAX_PACKET_BYTES, Publish, Step, qos};
+use crate::topics::SHARE_PREFIX;
+use crate::wire::{Ack, AckKind, MAX_PACKET_BYTES, Publish, qos};
 
 /// Protocol level bit that marks an MQTT 3.1.1 client as a bridge. The broker then does not echo its messages, and preserves
 /// retain flags.
@@ -103,7 +103,7 @@ impl PacketWriter {
     }
 
     /// Publishes `text` at QoS 0.
-    pub(crate) fn announce(&mut self, topic: &str, text: &'static str, retain: bool) {
+    pub(crate) fn publish_text(&mut self, topic: &str, text: &'static str, retain: bool) {
         let mut message = Publish::new(topic, QoS::AtMostOnce, Bytes::from_static(text.as_bytes()), None);
         message.retain = retain;
         self.publish(message);
@@ -111,10 +111,10 @@ impl PacketWriter {
 
     pub(crate) fn ack(&mut self, Ack { step, id, .. }: Ack) {
         let first = match step {
-            Step::Ack => 0x40,
-            Step::Rec => 0x50,
-            Step::Rel => 0x62,
-            Step::Comp => 0x70,
+            AckKind::Ack => 0x40,
+            AckKind::Rec => 0x50,
+            AckKind::Rel => 0x62,
+            AckKind::Comp => 0x70,
         };
         // Without a reason code, the encoding is the same in all versions.
         let [high, low] = id.to_be_bytes();
@@ -135,7 +135,7 @@ impl PacketWriter {
                     path: path.clone(),
                     qos: qos(*max_qos),
                     // No Local is a protocol error on a shared subscription [MQTT-3.8.3-4].
-                    nolocal: !path.starts_with(SHARE),
+                    nolocal: !path.starts_with(SHARE_PREFIX),
                     preserve_retain: true,
                     retain_forward_rule: retained.clone(),
                 });

@@ -63,7 +63,7 @@ impl Refusal {
     }
 
     pub(crate) fn no_queues() -> Self {
-        OperationError::no_queues().into()
+        OperationError::queues_disabled().into()
     }
 
     /// Turns the refusal into a connection error caused by `method`.
@@ -137,7 +137,7 @@ impl Close for CloseReason {
         )
     }
 
-    fn websocket(&self) -> (u16, &'static str) {
+    fn websocket_close(&self) -> (u16, &'static str) {
         // There is no AMQP over WebSocket.
         (1000, "")
     }

@@ -20,7 +20,7 @@ pub type Front = front_queues::Front<Session>;
 
 #[derive(Default)]
 pub struct State {
-    pub(crate) returning: RecentRequeues,
+    pub(crate) recent_requeues: RecentRequeues,
     pub(crate) channel_errors: AtomicU64,
     /// Messages that were not routed to any queue.
     pub(crate) unroutable: AtomicU64,
@@ -59,14 +59,15 @@ impl Protocol for Session {
     }
 
     fn reauthorize(connection: &Connection, _: &Rc<Conn>) -> Result<(), String> {
-        consumers::recheck(connection).map_err(|denied| authorization::refused(connection, &denied).text)
+        consumers::recheck(connection)
+            .map_err(|denied| authorization::denied_to_refusal(connection, &denied).text)
     }
 
-    fn revoked(text: String) -> CloseReason {
+    fn revoked_reason(text: String) -> CloseReason {
         CloseReason::exception(ReplyCode::CONNECTION_FORCED, text)
     }
 
-    fn stopping() -> CloseReason {
+    fn shutdown_reason() -> CloseReason {
         let text = "broker forced connection closure with reason 'shutdown'";
         CloseReason::exception(ReplyCode::CONNECTION_FORCED, text)
     }

@@ -29,7 +29,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub fn with(self, message: impl ToString) -> Error {
+    pub fn with_message(self, message: impl ToString) -> Error {
         Error {
             kind: self,
             message: message.to_string(),
@@ -45,37 +45,37 @@ impl Error {
 
     /// A frontend sent something that its client cannot read.
     pub(crate) fn malformed(reason: impl std::fmt::Display) -> Self {
-        Kind::Unavailable.with(format!("unexpected response from the broker: {reason}"))
+        Kind::Unavailable.with_message(format!("unexpected response from the broker: {reason}"))
     }
 }
 
 impl From<tokio::time::error::Elapsed> for Error {
     fn from(_: tokio::time::error::Elapsed) -> Self {
-        Kind::Timeout.with("no response in time; the operation may still take effect")
+        Kind::Timeout.with_message("no response in time; the operation may still take effect")
     }
 }
 
 impl From<tokio::sync::oneshot::error::RecvError> for Error {
     fn from(_: tokio::sync::oneshot::error::RecvError) -> Self {
-        Kind::Unavailable.with("the operation was interrupted; its outcome is unknown")
+        Kind::Unavailable.with_message("the operation was interrupted; its outcome is unknown")
     }
 }
 
 impl From<AuthError> for Error {
     fn from(error: AuthError) -> Self {
-        Kind::Forbidden.with(error)
+        Kind::Forbidden.with_message(error)
     }
 }
 
 impl From<SubscribeError> for Error {
     fn from(error: SubscribeError) -> Self {
         match error {
-            SubscribeError::BadSubject => Kind::Invalid.with("invalid subject"),
-            SubscribeError::Forbidden => Kind::Forbidden.with("permission denied to subscribe"),
+            SubscribeError::BadSubject => Kind::Invalid.with_message("invalid subject"),
+            SubscribeError::Forbidden => Kind::Forbidden.with_message("permission denied to subscribe"),
             SubscribeError::AccountLimit => {
-                Kind::Limit.with("subscription limit reached (auth.accounts[].max_subscriptions)")
+                Kind::Limit.with_message("subscription limit reached (auth.accounts[].max_subscriptions)")
             }
-            SubscribeError::GroupLimit => Kind::Limit.with("the subject has too many queue groups"),
+            SubscribeError::GroupLimit => Kind::Limit.with_message("the subject has too many queue groups"),
         }
     }
 }
@@ -95,6 +95,6 @@ impl From<mainstem_streams::Error> for Error {
             E::OutcomeUnknown => Kind::Timeout,
             _ => Kind::Unavailable,
         };
-        kind.with(error)
+        kind.with_message(error)
     }
 }

@@ -57,7 +57,7 @@ fn text(bytes: &[u8]) -> String {
 
 fn check_length(field: &str, length: usize, limit: usize) -> Result<()> {
     match length > limit {
-        true => Err(Kind::Invalid.with(format!("{field} is longer than {limit} bytes"))),
+        true => Err(Kind::Invalid.with_message(format!("{field} is longer than {limit} bytes"))),
         false => Ok(()),
     }
 }

@@ -35,7 +35,7 @@ impl Link {
         }
         let read = poll_fn(|cx| self.pipe.poll_read(cx, usize::MAX)).await;
         if read.is_empty() {
-            return Err(Kind::Unavailable.with("the broker closed the connection"));
+            return Err(Kind::Unavailable.with_message("the broker closed the connection"));
         }
         self.input.unsplit(read);
         Ok(())

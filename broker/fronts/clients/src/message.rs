@@ -10,10 +10,10 @@ use serde_json::{Map, Value};
 const BUFFER_BYTES: usize = 8 << 20;
 /// A buffer's size limit while the process holds more than [`PROCESS_SOFT_LIMIT_BYTES`] of received messages.
 const SMALL_BUFFER_BYTES: usize = 16 << 10;
-const PROCESS_BYTES: usize = 256 << 20;
+const PROCESS_SOFT_LIMIT_BYTES: usize = 256 << 20;
 
 /// While the process holds more than this, live messages are dropped instead of buffered.
-const MAX_PROCESS_BYTES: usize = 2 * PROCESS_BYTES;
+const MAX_PROCESS_BYTES: usize = 2 * PROCESS_SOFT_LIMIT_BYTES;
 
 static HELD_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -24,7 +24,7 @@ pub fn held_bytes() -> usize {
 
 /// Returns the number of message bytes that one buffer may currently hold.
 pub fn buffer_limit() -> usize {
-    if held_bytes() > PROCESS_BYTES {
+    if held_bytes() > PROCESS_SOFT_LIMIT_BYTES {
         SMALL_BUFFER_BYTES
     } else {
         BUFFER_BYTES
@@ -49,7 +49,7 @@ pub struct Message {
     /// The message's stream sequence, if it comes from a stream.
     pub sequence: Option<u64>,
     pub redelivered: bool,
-    pub(crate) charge: Charge,
+    pub(crate) charge: MemoryCharge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,22 +61,22 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Charge(usize);
+pub(crate) struct MemoryCharge(usize);
 
-impl Charge {
+impl MemoryCharge {
     fn new(bytes: usize) -> Self {
         HELD_BYTES.fetch_add(bytes, Relaxed);
         Self(bytes)
     }
 }
 
-impl Clone for Charge {
+impl Clone for MemoryCharge {
     fn clone(&self) -> Self {
         Self::new(self.0)
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         HELD_BYTES.fetch_sub(self.0, Relaxed);
     }
@@ -84,7 +84,7 @@ impl Drop for Charge {
 
 impl Message {
     /// Approximate memory use.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let headers: usize = self
             .headers
             .iter()
@@ -100,10 +100,10 @@ impl Message {
 
     /// Counts the message against the process-wide limit until it is dropped.
     pub(crate) fn charge(&mut self) {
-        self.charge = Charge::new(self.bytes());
+        self.charge = MemoryCharge::new(self.size_bytes());
     }
 
-    pub(crate) fn set(&mut self, name: &str, value: Option<impl Into<Value>>) {
+    pub(crate) fn set_property(&mut self, name: &str, value: Option<impl Into<Value>>) {
         self.properties
             .extend(value.map(|value| (name.to_owned(), value.into())));
     }

@@ -93,7 +93,7 @@ impl Client {
             ping: None,
         };
         client.write(&packet, true);
-        client.wait_below(1).await?;
+        client.wait_until_pending_below(1).await?;
         Ok(client)
     }
 
@@ -105,7 +105,7 @@ impl Client {
     /// Sends a message without waiting for its [confirmation](Self::confirm).
     pub async fn publish(&mut self, message: &Publish<'_>) -> Result<()> {
         let mut packet = message.to_packet()?;
-        self.wait_below(self.window).await?;
+        self.wait_until_pending_below(self.window).await?;
         self.link.writable().await?;
         if message.qos > 0 {
             packet.pkid = self.next_id();
@@ -122,7 +122,7 @@ impl Client {
         if let Some(seconds) = decoded.expiry_s {
             wire_mqtt::encode::property(&mut decoded.properties, &wire_mqtt::Property::ExpiryS(seconds));
         }
-        self.wait_below(self.window).await?;
+        self.wait_until_pending_below(self.window).await?;
         self.link.writable().await?;
         let head = wire_mqtt::encode::Head {
             dup: false,
@@ -136,7 +136,7 @@ impl Client {
         wire_mqtt::encode::publish_head(&mut packet, version, &head, &decoded.properties, payload.len());
         packet.extend_from_slice(payload);
         wire_mqtt::parse(&packet, Some(version), usize::MAX)
-            .map_err(|error| Kind::Invalid.with(error.what))?;
+            .map_err(|error| Kind::Invalid.with_message(error.what))?;
         self.write(&packet, qos > 0);
         Ok(())
     }
@@ -144,17 +144,17 @@ impl Client {
     /// Waits until the broker has handled everything sent so far.
     pub async fn confirm(&mut self) -> Result<()> {
         self.write(&[PINGREQ, 0], true);
-        self.wait_below(1).await
+        self.wait_until_pending_below(1).await
     }
 
     /// Checks the syntax of a subscription.
     pub fn check_filter(filter: &str, level: u8) -> Result<()> {
-        subscription(1, filter, level, false).map(drop)
+        encode_subscribe(1, filter, level, false).map(drop)
     }
 
     /// Subscribes to `filter` with QoS `level`. With `retained`, a new subscription first gets the retained messages.
     pub async fn subscribe(&mut self, filter: &str, level: u8, retained: bool) -> Result<()> {
-        let packet = subscription(self.next_id(), filter, level, retained)?;
+        let packet = encode_subscribe(self.next_id(), filter, level, retained)?;
         self.write(&packet, true);
         self.confirm().await
     }
@@ -170,7 +170,7 @@ impl Client {
             }))?,
             true,
         );
-        self.wait_below(1).await
+        self.wait_until_pending_below(1).await
     }
 
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
@@ -207,7 +207,7 @@ impl Client {
                 self.ping = Some((interval, Instant::now() + interval));
                 self.write(&[PINGREQ, 0], true);
             }
-            if let Some((head, length)) = frame(&self.link.input) {
+            if let Some((head, length)) = packet_lengths(&self.link.input) {
                 let packet = self.link.input.split_to(length);
                 return self.handle(packet, head);
             }
@@ -220,10 +220,12 @@ impl Client {
 
     fn handle(&mut self, mut packet: BytesMut, head: usize) -> Result<()> {
         match (packet[0], &packet[head..]) {
-            (CONNACK, &[_, code @ 0x80..=0xFF, ..]) | (DISCONNECT, &[code, ..]) => return Err(refusal(code)),
+            (CONNACK, &[_, code @ 0x80..=0xFF, ..]) | (DISCONNECT, &[code, ..]) => {
+                return Err(reason_code_to_error(code));
+            }
             (PUBACK | PUBREC, &[_, _, code @ 0x80..=0xFF, ..])
             | (SUBACK | UNSUBACK, &[.., code @ 0x80..=0xFF]) => {
-                self.refusal.get_or_insert(refusal(code));
+                self.refusal.get_or_insert(reason_code_to_error(code));
                 self.on_response();
             }
             (PUBREC, &[high, low, ..]) => self.send_ack(PUBREL, [high, low]),
@@ -270,14 +272,14 @@ impl Client {
             redelivered: publish.dup,
             ..Message::default()
         };
-        message.set("qos", Some(publish.qos as u8));
-        message.set("retain", Some(publish.retain));
-        message.set("expiry", properties.message_expiry_interval);
-        message.set("content_type", properties.content_type);
+        message.set_property("qos", Some(publish.qos as u8));
+        message.set_property("retain", Some(publish.retain));
+        message.set_property("expiry", properties.message_expiry_interval);
+        message.set_property("content_type", properties.content_type);
         if let Some(data) = properties.correlation_data {
             match std::str::from_utf8(&data) {
-                Ok(id) => message.set("correlation_id", Some(id)),
-                Err(_) => message.set("correlation_id_base64", Some(STANDARD.encode(&data))),
+                Ok(id) => message.set_property("correlation_id", Some(id)),
+                Err(_) => message.set_property("correlation_id_base64", Some(STANDARD.encode(&data))),
             }
         }
         if publish.qos != QoS::AtMostOnce {
@@ -293,7 +295,7 @@ impl Client {
         self.inbox.push(message);
     }
 
-    async fn wait_below(&mut self, limit: u64) -> Result<()> {
+    async fn wait_until_pending_below(&mut self, limit: u64) -> Result<()> {
         with_timeout(async {
             while self.pending_responses >= limit {
                 self.receive().await?;
@@ -403,7 +405,7 @@ impl Publish<'_> {
     }
 }
 
-fn subscription(pkid: u16, filter: &str, level: u8, retained: bool) -> Result<BytesMut> {
+fn encode_subscribe(pkid: u16, filter: &str, level: u8, retained: bool) -> Result<BytesMut> {
     check_field(filter.as_bytes())?;
     let retain_forward_rule = if retained {
         v5::RetainForwardRule::OnNewSubscribe
@@ -427,14 +429,14 @@ fn encode(packet: &Packet) -> Result<BytesMut> {
     let mut out = BytesMut::new();
     packet
         .write(&mut out, None)
-        .map_err(|error| Kind::Invalid.with(error))?;
+        .map_err(|error| Kind::Invalid.with_message(error))?;
     let version = (!matches!(packet, Packet::Connect(..))).then_some(wire_mqtt::Version::V5);
-    wire_mqtt::parse(&out, version, usize::MAX).map_err(|error| Kind::Invalid.with(error.what))?;
+    wire_mqtt::parse(&out, version, usize::MAX).map_err(|error| Kind::Invalid.with_message(error.what))?;
     Ok(out)
 }
 
 /// The lengths of the fixed header and of the packet, once it is complete.
-fn frame(input: &[u8]) -> Option<(usize, usize)> {
+fn packet_lengths(input: &[u8]) -> Option<(usize, usize)> {
     let head = 2 + input.iter().skip(1).position(|byte| byte & 0x80 == 0)?;
     let length = head
         + input[1..head]
@@ -453,10 +455,10 @@ fn qos(level: u8) -> Result<QoS> {
 }
 
 fn invalid_qos() -> Error {
-    Kind::Invalid.with("qos must be 0, 1 or 2")
+    Kind::Invalid.with_message("qos must be 0, 1 or 2")
 }
 
-fn refusal(code: u8) -> Error {
+fn reason_code_to_error(code: u8) -> Error {
     let code = ReasonCode::from_u8(code).unwrap_or(ReasonCode::UNSPECIFIED_ERROR);
     let kind = match code {
         ReasonCode::NOT_AUTHORIZED | ReasonCode::BAD_USER_NAME_OR_PASSWORD => Kind::Forbidden,
@@ -471,5 +473,5 @@ fn refusal(code: u8) -> Error {
         | ReasonCode::KEEP_ALIVE_TIMEOUT => Kind::Unavailable,
         _ => Kind::Invalid,
     };
-    kind.with(format!("MQTT: {}", code.name()))
+    kind.with_message(format!("MQTT: {}", code.name()))
 }

@@ -116,7 +116,7 @@ impl Client {
         };
         self.link.input.advance(frame.length);
         match &*frame.command {
-            "ERROR" => return Err(refusal(&frame.take("message").unwrap_or_default())),
+            "ERROR" => return Err(classify_error(&frame.take_header("message").unwrap_or_default())),
             "MESSAGE" => self.deliver(frame),
             _ => self.pending_receipts = self.pending_receipts.saturating_sub(1),
         }
@@ -124,8 +124,8 @@ impl Client {
     }
 
     fn deliver(&mut self, mut frame: Frame) {
-        let address = frame.take("destination").unwrap_or_default();
-        let tag = frame.take("ack").map(|id| {
+        let address = frame.take_header("destination").unwrap_or_default();
+        let tag = frame.take_header("ack").map(|id| {
             self.last_tag += 1;
             self.unsettled.insert(self.last_tag, id);
             self.last_tag
@@ -139,8 +139,10 @@ impl Client {
                 subject
             });
         let (reply, redelivered) = (
-            frame.take("reply-to"),
-            frame.take("redelivered").is_some_and(|value| value == "true"),
+            frame.take_header("reply-to"),
+            frame
+                .take_header("redelivered")
+                .is_some_and(|value| value == "true"),
         );
         frame
             .headers
@@ -173,7 +175,7 @@ impl Client {
             head += &format!("{}:{}\n", escape(name), escape(value));
         }
         if head.contains('\0') {
-            return Err(Kind::Invalid.with("a STOMP destination or header cannot contain NUL"));
+            return Err(Kind::Invalid.with_message("a STOMP destination or header cannot contain NUL"));
         }
         self.link
             .pipe
@@ -219,7 +221,7 @@ impl Frame {
             length: 0,
         };
         let length = frame
-            .take("content-length")
+            .take_header("content-length")
             .and_then(|length| length.parse().ok())
             .or_else(|| rest.iter().position(|byte| *byte == 0))?;
         (rest.len() > length).then(|| Self {
@@ -229,7 +231,7 @@ impl Frame {
         })
     }
 
-    fn take(&mut self, name: &str) -> Option<String> {
+    fn take_header(&mut self, name: &str) -> Option<String> {
         let at = self.headers.iter().position(|(other, _)| other == name)?;
         Some(self.headers.remove(at).1)
     }
@@ -250,7 +252,7 @@ fn unescape(text: &str) -> String {
 }
 
 /// Classifies an `ERROR` frame by its message text, because STOMP has no error codes. The first match wins.
-fn refusal(message: &str) -> Error {
+fn classify_error(message: &str) -> Error {
     const PHRASES: [(Kind, &[&str]); 7] = [
         (
             Kind::Forbidden,
@@ -308,7 +310,9 @@ fn refusal(message: &str) -> Error {
     let found = PHRASES
         .iter()
         .find(|(_, phrases)| phrases.iter().any(|phrase| unquoted.contains(phrase)));
-    found.map_or(Kind::Invalid, |(kind, _)| *kind).with(message)
+    found
+        .map_or(Kind::Invalid, |(kind, _)| *kind)
+        .with_message(message)
 }
 
 #[cfg(test)]
@@ -328,7 +332,7 @@ mod tests {
     #[test]
     fn quoted_names_do_not_affect_error_classification() {
         assert_eq!(
-            refusal(r#"queue "permission denied" not found"#).kind,
+            classify_error(r#"queue "permission denied" not found"#).kind,
             Kind::NotFound
         );
     }

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::connection::Connection;
-use crate::local::{Local, Pair};
+use crate::local::{ConnectionPair, Local};
 use crate::session::{Front, Session};
 
 /// Interval between checks for remaining connections.
@@ -88,17 +88,17 @@ pub(crate) fn on_worker<S: Session>(
 ) {
     front.connection_count().increment();
     let (front, node) = (Arc::clone(front), front.node());
-    node.call(node.assign(), move |worker| match Local::<S>::current() {
+    node.call(node.assign_worker(), move |worker| match Local::<S>::current() {
         Some(local) => start(&local),
         None => {
-            worker.node().release(worker.index());
+            worker.node().unassign_worker(worker.index());
             front.connection_count().decrement();
         }
     });
 }
 
 /// A frontend's connections on this worker, except those that are closing.
-pub fn open_pairs<S: Session>() -> impl Iterator<Item = Pair<S>> {
+pub fn open_pairs<S: Session>() -> impl Iterator<Item = ConnectionPair<S>> {
     let pairs = Local::<S>::current().map(|local| local.pairs());
     let pairs = pairs.unwrap_or_default().into_iter();
     pairs.filter(|pair| !pair.connection.is_closing())

@@ -20,7 +20,7 @@ mod timers;
 
 pub use accept::AcceptLoops;
 pub use connection::{Connection, ConnectionInfo};
-pub use local::{Local, Pair, conn as local_conn};
+pub use local::{ConnectionPair, Local, conn as local_conn};
 pub use mainstem_core::address;
 pub use session::{Close, CommonClose, ConnectionCount, Front, InputDrain, Progress, Session};
 pub use step::{Continuation, Step};

@@ -18,12 +18,12 @@ use crate::timers::Timers;
 pub const READ_BYTES: usize = 64 << 10;
 
 /// The core's and the frontend's halves of a connection.
-pub struct Pair<S: Session> {
+pub struct ConnectionPair<S: Session> {
     pub conn: Rc<Conn>,
     pub connection: Rc<Connection<S>>,
 }
 
-impl<S: Session> Clone for Pair<S> {
+impl<S: Session> Clone for ConnectionPair<S> {
     fn clone(&self) -> Self {
         Self {
             conn: Rc::clone(&self.conn),
@@ -42,8 +42,8 @@ pub struct Local<S: Session> {
     /// Shared by all of the frontend's connections on this worker.
     pub read_buffer: RefCell<Box<[u8]>>,
     /// Reusable buffer for decoded TLS and WebSocket input.
-    pub plain: RefCell<Vec<u8>>,
-    pub(crate) pairs: RefCell<HashMap<u64, Pair<S>>>,
+    pub plaintext_buffer: RefCell<Vec<u8>>,
+    pub(crate) pairs: RefCell<HashMap<u64, ConnectionPair<S>>>,
     /// The traffic of closed connections.
     pub(crate) closed_totals: RefCell<HashMap<AccountId, Totals>>,
 }
@@ -68,7 +68,7 @@ impl<S: Session> Local<S> {
             state: S::WorkerState::default(),
             timers: Timers::default(),
             read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
-            plain: RefCell::default(),
+            plaintext_buffer: RefCell::default(),
             pairs: RefCell::default(),
             closed_totals: RefCell::default(),
         });
@@ -86,12 +86,12 @@ impl<S: Session> Local<S> {
         local.and_then(|local| local.downcast().ok())
     }
 
-    pub(crate) fn insert(&self, pair: Pair<S>) {
+    pub(crate) fn insert(&self, pair: ConnectionPair<S>) {
         self.pairs.borrow_mut().insert(pair.conn.id(), pair);
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        let Some(Pair { conn, connection }) = self.pairs.borrow_mut().remove(&id) else {
+        let Some(ConnectionPair { conn, connection }) = self.pairs.borrow_mut().remove(&id) else {
             return;
         };
         let totals = Totals {
@@ -106,11 +106,11 @@ impl<S: Session> Local<S> {
             .add(&totals);
     }
 
-    pub fn pair(&self, id: u64) -> Option<Pair<S>> {
+    pub fn pair(&self, id: u64) -> Option<ConnectionPair<S>> {
         self.pairs.borrow().get(&id).cloned()
     }
 
-    pub fn pairs(&self) -> Vec<Pair<S>> {
+    pub fn pairs(&self) -> Vec<ConnectionPair<S>> {
         self.pairs.borrow().values().cloned().collect()
     }
 }
@@ -118,7 +118,7 @@ impl<S: Session> Local<S> {
 async fn watch_timers<S: Session>(local: Rc<Local<S>>) {
     loop {
         let id = local.timers.next().await;
-        if let Some(Pair { conn, connection }) = local.pair(id) {
+        if let Some(ConnectionPair { conn, connection }) = local.pair(id) {
             S::on_timer(&connection, &conn);
             local.worker.finish_batch();
         }

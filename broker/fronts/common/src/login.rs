@@ -79,9 +79,9 @@ impl Endpoint<'_> {
         }
     }
 
-    /// Returns the principal that the client gets without presenting credentials, if any; see [`Access::implicit`].
-    pub fn implicit(&self, access: &Access) -> Option<Principal> {
-        access.implicit(&self.complete_credentials(&access.users(), Credentials::default()))
+    /// Returns the principal that the client gets without presenting credentials, if any; see [`Access::implicit_principal`].
+    pub fn implicit_principal(&self, access: &Access) -> Option<Principal> {
+        access.implicit_principal(&self.complete_credentials(&access.users(), Credentials::default()))
     }
 
     /// Rechecks an open connection after a reload, like [`Access::recheck`]. If the listener pins certificates, the client's
@@ -90,14 +90,14 @@ impl Endpoint<'_> {
     /// # Errors
     /// The connection must be closed.
     pub fn recheck(&self, access: &Access, connected: &mut Connected) -> Result<(), AuthError> {
-        match self.is_pinned() {
+        match self.passes_pinning() {
             true => access.recheck(connected),
             false => Err(AuthError::Credentials),
         }
     }
 
     /// Whether the listener's certificate pins, if it has any, admit this connection.
-    pub fn is_pinned(&self) -> bool {
+    pub fn passes_pinning(&self) -> bool {
         let (Some(config), Some(tls)) = (self.config, self.tls) else {
             return true;
         };
@@ -116,7 +116,8 @@ impl Endpoint<'_> {
     ) -> Credentials<'c> {
         if self.maps_certificates() {
             let peer = self.tls.and_then(|tls| tls.peer.as_ref());
-            let user = peer.and_then(|peer| peer.user(|name| users.find(name), users.distinguished_names()));
+            let user =
+                peer.and_then(|peer| peer.map_to_user(|name| users.find(name), users.distinguished_names()));
             credentials.certificate = user.map_or(Certificate::UnknownUser, Certificate::User);
         }
         Credentials {

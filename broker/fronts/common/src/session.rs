@@ -23,7 +23,7 @@ pub trait Front: Send + Sync + 'static {
     fn write_deadline(&self) -> Duration;
 
     /// Called when backpressure pauses a publisher.
-    fn stalled(&self);
+    fn on_publisher_stalled(&self);
 }
 
 /// A frontend's number of connections, including those not yet handed to a worker.
@@ -58,7 +58,7 @@ pub trait Close: Clone + Send + From<CommonClose> + From<Exhausted> + 'static {
     }
 
     /// The WebSocket close code (RFC 6455, section 7.4.1) and reason text.
-    fn websocket(&self) -> (u16, &'static str);
+    fn websocket_close(&self) -> (u16, &'static str);
 }
 
 /// How much already received input is processed when a connection closes. That input may contain a graceful disconnect.
@@ -119,7 +119,7 @@ pub trait Session: Sized + 'static {
     fn encoder() -> &'static dyn Encoder;
 
     /// Returns the prefix of the connection ID in log lines, such as `aid` for AMQP.
-    fn kind(is_websocket: bool) -> &'static str;
+    fn log_id_prefix(is_websocket: bool) -> &'static str;
 
     /// The client's identity for log lines; empty until it is authenticated.
     fn label(&self) -> String;
@@ -156,14 +156,14 @@ pub trait Session: Sized + 'static {
     fn write_close_message(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 
     /// Called after the connection has closed, for logging and statistics.
-    fn closed(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
+    fn on_closed(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 
     /// Called when a message that this connection published with a reply subject had no subscribers.
     fn no_responders(_connection: &Connection<Self>, _conn: &Rc<Conn>, _subject: &[u8], _reply: &[u8]) {}
 
     /// Chooses which messages of a run this connection gets, or writes them to `out` itself; see
     /// [`ConnIo::select`](mainstem_core::ConnIo::select).
-    fn pick(
+    fn select_deliveries(
         _connection: &Connection<Self>,
         _run: &Run<'_>,
         _id: &[u8],
@@ -175,7 +175,7 @@ pub trait Session: Sized + 'static {
 
     /// Called after `count` bytes of `slices` were written. Must not deliver messages.
     #[inline]
-    fn sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
+    fn on_sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
     /// Like [`on_sent`](Self::on_sent), but called only if trace logging is enabled.
     fn trace_sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}

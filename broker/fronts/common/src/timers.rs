@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_earliest_comes_first() {
+    async fn earliest_timer_fires_first() {
         let timers = Timers::default();
         let now = Instant::now();
         timers.schedule(now + Duration::from_millis(2), 2);

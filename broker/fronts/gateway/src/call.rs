@@ -18,7 +18,7 @@ use crate::Gateway;
 use crate::error::{Error, Result};
 
 /// The default content type of `curl -d`.
-const FORM: &str = "application/x-www-form-urlencoded";
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 pub(crate) const HEADER_PREFIX: &str = "x-header-";
 /// Size limit of a JSON request body. It is small because such bodies hold only declarations and lists of handles.
 const MAX_JSON_BYTES: usize = 256 << 10;
@@ -71,7 +71,7 @@ impl Call {
     }
 
     /// The values of a query parameter that may be repeated.
-    pub(crate) fn repeated(&self, name: &str) -> Vec<String> {
+    pub(crate) fn query_values(&self, name: &str) -> Vec<String> {
         let pairs = form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
         pairs
             .filter(|(key, _)| key == name)
@@ -91,9 +91,11 @@ impl Call {
     /// Parses the body as JSON, charging it to the memory budget. An empty body counts as `{}`.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         if self.body.is_empty() {
-            return Ok(front_http_common::json(b"{}")?);
+            return Ok(front_http_common::parse_json(b"{}")?);
         }
-        if media_type(&self.head.headers).is_some_and(|kind| kind != "application/json" && kind != FORM) {
+        if media_type(&self.head.headers)
+            .is_some_and(|kind| kind != "application/json" && kind != FORM_CONTENT_TYPE)
+        {
             return Err(Error::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "the body must be application/json",
@@ -108,18 +110,20 @@ impl Call {
         let mut charge = self.caller.charge();
         charge_json(&mut charge, &self.body).map_err(Rejection::from)?;
         self.json_charge.get_or_init(|| charge);
-        Ok(front_http_common::json(&self.body)?)
+        Ok(front_http_common::parse_json(&self.body)?)
     }
 
     /// The content type of the message in the body.
     pub(crate) fn content_type(&self) -> Result<Option<&str>> {
-        Ok(self.header("content-type")?.filter(|kind| *kind != FORM))
+        Ok(self
+            .header("content-type")?
+            .filter(|kind| *kind != FORM_CONTENT_TYPE))
     }
 
     /// The message's own headers, from `header=NAME:VALUE` and `X-Header-NAME`.
     pub(crate) fn user_headers(&self) -> Result<Headers> {
         let mut headers = Headers::new();
-        for header in self.repeated("header") {
+        for header in self.query_values("header") {
             let (name, value) = header
                 .split_once(':')
                 .ok_or_else(|| Error::invalid(format!("header {header:?} is not NAME:VALUE")))?;
@@ -171,7 +175,11 @@ fn utf8<'a>(name: &str, value: &'a [u8]) -> Result<&'a str> {
 }
 
 /// Parses a duration parameter such as `500ms` or `2m`, up to `limit`. A bare number is seconds.
-pub(crate) fn duration(name: &str, text: Option<&str>, limit: Duration) -> Result<Option<Duration>> {
+pub(crate) fn parse_duration_param(
+    name: &str,
+    text: Option<&str>,
+    limit: Duration,
+) -> Result<Option<Duration>> {
     let Some(text) = text else { return Ok(None) };
     let parsed = text
         .parse()

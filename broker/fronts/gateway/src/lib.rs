@@ -22,9 +22,9 @@ use crate::session::registry::Registry;
 
 struct Gateway {
     clients: Arc<Clients>,
-    api: api::Description,
-    subscriptions: Arc<Registry<consume::subscription::Handle>>,
-    transactions: Arc<Registry<session::transaction::Shared>>,
+    api: api::KnownQueryParams,
+    subscriptions: Arc<Registry<consume::subscription::SubscriptionHandle>>,
+    transactions: Arc<Registry<session::transaction::SharedTransaction>>,
 }
 
 impl Gateway {
@@ -49,7 +49,7 @@ pub fn app(clients: Arc<Clients>) -> App {
     let mut app = App::new(router.with_state(Arc::new(gateway)), |rejection| {
         Error::from(rejection).into_response()
     });
-    app.public = &["/", api::DOCUMENT];
-    app.consumes = |request| request.method() == Method::GET;
+    app.public_paths = &["/", api::OPENAPI_PATH];
+    app.consumes_messages = |request| request.method() == Method::GET;
     app
 }

@@ -15,7 +15,7 @@ use mainstem_core::auth::{Actor, AuditEntry, Denied, Outcome, Principal};
 use crate::app::{App, Rejection};
 use crate::caller::Caller;
 use crate::config::HttpConfig;
-use crate::connection::{buffer, dispatch, without_trailing_slash};
+use crate::connection::{buffer_body, dispatch, without_trailing_slash};
 use crate::login::Client;
 use crate::{body, origin};
 
@@ -27,7 +27,7 @@ const API_PREFIX: &str = "/api/";
 /// Body size limit for logins, and for requests that the caller's role does not allow.
 const MAX_UNAUTHORIZED_BODY_BYTES: usize = 16 << 10;
 
-pub(crate) const HEADERS: [(HeaderName, &str); 4] = [
+pub(crate) const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
     (
         CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; \
@@ -166,14 +166,14 @@ async fn serve(
         return Ok(app.call(Request::from_parts(head, ().into())).await);
     }
     origin::check_site(config, &head.headers)?;
-    if let Some(response) = origin::preflight(&head) {
+    if let Some(response) = origin::preflight_response(&head) {
         return Ok(response);
     }
     if let Some(uri) = without_trailing_slash(&head.uri) {
         head.uri = uri;
     }
     let mut charge = front.node.budget.charge();
-    if app.public.contains(&head.uri.path()) {
+    if app.public_paths.contains(&head.uri.path()) {
         check_csrf(&head)?;
         let body = body::read(body, &unauthorized_config(config), &mut charge).await?;
         head.extensions.insert(PublicRequest {
@@ -196,11 +196,11 @@ async fn serve(
         check_csrf(&head)?;
     }
     let body = match actor.require((app.body_role)(&head)) {
-        Ok(()) => buffer(&mut caller, config, app, &head, body, &mut charge).await?,
+        Ok(()) => buffer_body(&mut caller, config, app, &head, body, &mut charge).await?,
         // A small body still reaches the handler, which checks the role itself and records the action and its target in the
         // audit log.
         Err(denied) => {
-            match buffer(
+            match buffer_body(
                 &mut caller,
                 &unauthorized_config(config),
                 app,
@@ -226,13 +226,15 @@ async fn serve(
     }
 
     // Run a modifying request in its own task, so that it completes even if the client disconnects.
-    let permit = Arc::clone(&front.changes)
+    let permit = Arc::clone(&front.change_permits)
         .acquire_owned()
         .await
         .map_err(Rejection::unavailable)?;
     let (app, access, entry) = (Arc::clone(app), Arc::clone(&front.access), entry.clone());
     let change = tokio::spawn(async move {
-        let response = dispatch(&app, caller, request).await.unwrap_or_else(app.error);
+        let response = dispatch(&app, caller, request)
+            .await
+            .unwrap_or_else(app.render_error);
         if !actor.is_audited() {
             access.audit.record(with_outcome(
                 entry,

@@ -22,13 +22,13 @@ const MAX_MESSAGE_CHARS: usize = 2048;
 pub struct App {
     pub router: Router,
     /// Renders an error in the API's format.
-    pub error: fn(Rejection) -> Response,
+    pub render_error: fn(Rejection) -> Response,
     /// Paths that need no authentication.
-    pub public: &'static [&'static str],
+    pub public_paths: &'static [&'static str],
     /// Whether the handler reads and bounds this request's body itself. Other bodies are buffered before it runs.
     pub streams_body: fn(&request::Parts) -> bool,
     /// Whether the request consumes messages, which would be lost or delayed if the client has disconnected.
-    pub consumes: fn(&Request) -> bool,
+    pub consumes_messages: fn(&Request) -> bool,
     /// Administration APIs only: the role that a request needs before a large body is read.
     pub body_role: fn(&request::Parts) -> Role,
     /// Login sessions; administration APIs only.
@@ -73,14 +73,14 @@ impl IntoResponse for Rejection {
 }
 
 impl App {
-    pub fn new(router: Router, error: fn(Rejection) -> Response) -> Self {
+    pub fn new(router: Router, render_error: fn(Rejection) -> Response) -> Self {
         Self {
             // Without `with_state`, axum would rebuild a handler's service for each request.
             router: router.layer(DefaultBodyLimit::disable()).with_state(()),
-            error,
-            public: &[],
+            render_error,
+            public_paths: &[],
             streams_body: |_| false,
-            consumes: |_| false,
+            consumes_messages: |_| false,
             body_role: |_| Role::Operator,
             sessions: None,
         }
@@ -104,7 +104,7 @@ impl App {
             Ok(text) if !text.is_empty() => String::from_utf8_lossy(&text).into_owned(),
             _ => format!("HTTP {status}"),
         };
-        let mut response = (self.error)(Rejection::new(status, message));
+        let mut response = (self.render_error)(Rejection::new(status, message));
         head.headers.remove(CONTENT_TYPE);
         head.headers.remove(CONTENT_LENGTH);
         response.headers_mut().extend(head.headers);

@@ -16,20 +16,20 @@ use crate::app::Rejection;
 use crate::config::HttpConfig;
 
 /// Bytes that count against the memory budget until their last reference is dropped.
-struct Charged {
+struct ChargedBytes {
     bytes: Bytes,
     _charge: Charge,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-pub(crate) fn charged(bytes: Bytes, mut charge: Charge) -> Bytes {
+pub(crate) fn attach_charge(bytes: Bytes, mut charge: Charge) -> Bytes {
     charge.set(bytes.len());
-    Bytes::from_owner(Charged {
+    Bytes::from_owner(ChargedBytes {
         bytes,
         _charge: charge,
     })

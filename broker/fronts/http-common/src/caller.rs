@@ -57,7 +57,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`refresh`](Self::refresh) fails, or the node is draining. The response must then end.
-    pub async fn changed(&mut self) -> Result<(), Rejection> {
+    pub async fn wait_for_reload(&mut self) -> Result<(), Rejection> {
         self.lifecycle.reloaded().await?;
         self.refresh()
     }
@@ -87,7 +87,7 @@ impl Caller {
         loop {
             tokio::select! {
                 biased;
-                changed = self.changed(), if is_open_ended => changed?,
+                changed = self.wait_for_reload(), if is_open_ended => changed?,
                 chunk = timeout(idle, poll_fn(|cx| poll_chunk(body, charge, cx))) => {
                     self.refresh()?;
                     return chunk.map_err(|_| Rejection::new(StatusCode::REQUEST_TIMEOUT, "the request body is idle"))?;

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::app::{App, Rejection};
 use crate::caller::Caller;
 use crate::config::{Api, HttpConfig};
-use crate::event_stream::EventRequest;
+use crate::event_stream::EventStreamRequest;
 use crate::front::Front;
 use crate::login::Client;
 use crate::parsed::charge_json;
@@ -144,7 +144,7 @@ async fn serve(
         biased;
         () = client.registration.kicked() => Ok(()),
         ended = serving => ended,
-        () = socket.reset() => Ok(()),
+        () = socket.wait_for_reset() => Ok(()),
     }
 }
 
@@ -159,12 +159,12 @@ async fn respond(
     let (front, started) = (&client.front, Instant::now());
     let (config, app) = (front.config.load_full(), front.app.load_full());
     let (origin, has_body) = (
-        origin::allowed(&config, request.headers()),
+        origin::allowed_origin(&config, request.headers()),
         !request.body().is_end_stream(),
     );
-    let events = EventRequest::from_request(&request).filter(|_| config.api == Api::Gateway);
+    let events = EventStreamRequest::from_request(&request).filter(|_| config.api == Api::Gateway);
     let is_safe = request.method().is_safe();
-    let probe_delay = (!(app.consumes)(&request)).then_some(PROBE_DELAY);
+    let probe_delay = (!(app.consumes_messages)(&request)).then_some(PROBE_DELAY);
     let handling = async {
         if is_excess {
             Err(Rejection::unavailable(format!(
@@ -181,11 +181,11 @@ async fn respond(
     let handled = tokio::select! {
         biased;
         handled = handling => handled,
-        () = cutoff.notified() => Err(interrupted(is_safe)),
+        () = cutoff.notified() => Err(interrupted_rejection(is_safe)),
         never = socket.probe_on_half_close(probe_delay) => match never {},
     };
     let is_unread = has_body && handled.is_err();
-    let mut response = handled.unwrap_or_else(app.error);
+    let mut response = handled.unwrap_or_else(app.render_error);
     let status = response.status();
     let mut default = |name, value| {
         response
@@ -196,7 +196,7 @@ async fn respond(
     default(X_CONTENT_TYPE_OPTIONS, "nosniff");
     default(CACHE_CONTROL, "no-store");
     if config.api.is_administrative() {
-        for (name, value) in administration::HEADERS {
+        for (name, value) in administration::SECURITY_HEADERS {
             default(name, value);
         }
     }
@@ -216,17 +216,17 @@ async fn respond(
         origin::add_cors_headers(response.headers_mut(), origin);
     }
     if let Some(events) = events {
-        response = events.adapt(response, socket);
+        response = events.adapt_response(response, socket);
     }
     front.counts.record(status, started.elapsed());
-    client.registration.count(|traffic| {
+    client.registration.count_traffic(|traffic| {
         traffic.in_msgs += 1;
         traffic.out_msgs += 1;
     });
     response
 }
 
-fn interrupted(is_safe: bool) -> Rejection {
+fn interrupted_rejection(is_safe: bool) -> Rejection {
     const REASON: &str = "a shutdown or reload interrupted the request";
     if is_safe {
         Rejection::unavailable(format!("{REASON}: retry it"))
@@ -249,7 +249,7 @@ async fn handle(
         origin::check_host(config, &head.headers)?;
     }
     origin::check_site(config, &head.headers)?;
-    if let Some(response) = origin::preflight(&head) {
+    if let Some(response) = origin::preflight_response(&head) {
         return Ok(response);
     }
     if config.api != Api::Gateway
@@ -258,17 +258,17 @@ async fn handle(
         head.uri = uri;
     }
     let authorization = head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-    if app.public.contains(&head.uri.path()) {
+    if app.public_paths.contains(&head.uri.path()) {
         return Ok(app.call(Request::from_parts(head, Body::empty())).await);
     }
     let mut caller = client.authenticate(config, authorization).await?;
     let mut charge = caller.charge();
-    let body = buffer(&mut caller, config, app, &head, body, &mut charge).await?;
+    let body = buffer_body(&mut caller, config, app, &head, body, &mut charge).await?;
     dispatch(app, caller, Request::from_parts(head, body)).await
 }
 
 /// Reads the body, unless the handler streams it.
-pub(crate) async fn buffer(
+pub(crate) async fn buffer_body(
     caller: &mut Caller,
     config: &HttpConfig,
     app: &App,
@@ -322,7 +322,7 @@ pub(crate) async fn dispatch(app: &App, caller: Caller, mut request: Request) ->
         let bytes = axum::body::to_bytes(body, usize::MAX)
             .await
             .map_err(Rejection::unavailable)?;
-        body = body::charged(bytes, charge).into();
+        body = body::attach_charge(bytes, charge).into();
     }
     Ok(Response::from_parts(head, body))
 }

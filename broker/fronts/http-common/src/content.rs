@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 
 use crate::app::Rejection;
 
-const MAX_DEPTH: usize = 100;
+const MAX_JSON_DEPTH: usize = 100;
 
 /// `Content-Type` in lower case, without parameters.
 pub fn media_type(headers: &HeaderMap) -> Option<String> {
@@ -53,7 +53,7 @@ fn rank(range: &str, offer: &str) -> Option<(u8, u16)> {
 ///
 /// # Errors
 /// 400 if the body is malformed or nested too deeply, 422 if it has the wrong shape.
-pub fn json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
+pub fn parse_json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
     // Check the nesting depth first: serde_json's own limit does not cover raw or ignored values.
     JsonScanner::default().scan(body)?;
     serde_json::from_slice(body).map_err(|error| match serde_json::from_slice::<IgnoredAny>(body) {
@@ -97,8 +97,8 @@ impl JsonScanner {
                     let rest = &text[self.position..];
                     self.position += memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
                 }
-                (false, b'{' | b'[') if self.depth == MAX_DEPTH => {
-                    let message = format!("JSON is nested more than {MAX_DEPTH} levels deep");
+                (false, b'{' | b'[') if self.depth == MAX_JSON_DEPTH => {
+                    let message = format!("JSON is nested more than {MAX_JSON_DEPTH} levels deep");
                     return Err(Rejection::new(StatusCode::BAD_REQUEST, message));
                 }
                 (false, b'{' | b'[') => self.depth += 1,
@@ -129,15 +129,18 @@ mod tests {
     #[test]
     fn json_errors_distinguish_syntax_depth_and_shape() {
         let status = |text: &str| {
-            json::<Vec<IgnoredAny>>(text.as_bytes()).map_or_else(|error| error.status.as_u16(), |_| 200)
+            parse_json::<Vec<IgnoredAny>>(text.as_bytes()).map_or_else(|error| error.status.as_u16(), |_| 200)
         };
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
         assert_eq!(
-            [status(&nested(MAX_DEPTH)), status(&nested(MAX_DEPTH + 1))],
+            [
+                status(&nested(MAX_JSON_DEPTH)),
+                status(&nested(MAX_JSON_DEPTH + 1))
+            ],
             [200, 400]
         );
         assert_eq!(["", "{", "[] x", "{}"].map(status), [400, 400, 400, 422]);
-        let lines = json::<IgnoredAny>(b"{}\n{}\n").unwrap_err();
+        let lines = parse_json::<IgnoredAny>(b"{}\n{}\n").unwrap_err();
         assert!(lines.message.ends_with("send one JSON value per request"));
     }
 

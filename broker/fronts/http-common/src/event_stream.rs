@@ -16,11 +16,11 @@ use crate::socket::Socket;
 pub const EVENT_STREAM: &str = "text/event-stream";
 
 /// A request for an event stream.
-pub(crate) struct EventRequest {
+pub(crate) struct EventStreamRequest {
     last_id: Option<HeaderValue>,
 }
 
-impl EventRequest {
+impl EventStreamRequest {
     pub(crate) fn from_request(request: &Request) -> Option<Self> {
         let headers = request.headers();
         let wants_events = request.method() == Method::GET
@@ -30,7 +30,7 @@ impl EventRequest {
         })
     }
 
-    pub(crate) fn adapt(self, response: Response, socket: &Socket) -> Response {
+    pub(crate) fn adapt_response(self, response: Response, socket: &Socket) -> Response {
         match response.status() {
             StatusCode::OK
                 if response

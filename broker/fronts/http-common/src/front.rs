@@ -17,10 +17,10 @@ use crate::app::{App, Rejection};
 use crate::config::HttpConfig;
 use crate::connection;
 use crate::forward::Relay;
-use crate::metrics::Counts;
+use crate::metrics::RequestCounts;
 
 /// Maximum number of concurrent administrative changes. Further changes wait.
-const MAX_CHANGES: usize = 256;
+const MAX_CONCURRENT_CHANGES: usize = 256;
 /// The epoch value during a drain. Connections and responses that start in this epoch also end immediately.
 const DRAINING: u64 = u64::MAX;
 
@@ -30,9 +30,9 @@ pub struct Front {
     pub(crate) access: Arc<Access>,
     pub(crate) app: ArcSwap<App>,
     pub(crate) relay: ArcSwapOption<Relay>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: RequestCounts,
     pub registry: Arc<Registry>,
-    pub(crate) changes: Arc<Semaphore>,
+    pub(crate) change_permits: Arc<Semaphore>,
     /// Each open connection holds a receiver. Sending a value signals that the drain timeout has expired.
     pub(crate) connections: watch::Sender<()>,
     /// Each request that another node has forwarded holds a receiver.
@@ -45,7 +45,7 @@ pub struct Front {
 #[derive(Clone)]
 pub(crate) struct Lifecycle {
     epoch: watch::Receiver<u64>,
-    started_in: u64,
+    start_epoch: u64,
 }
 
 impl Lifecycle {
@@ -57,7 +57,7 @@ impl Lifecycle {
     }
 
     fn is_current(&self) -> bool {
-        *self.epoch.borrow() == self.started_in && self.started_in != DRAINING
+        *self.epoch.borrow() == self.start_epoch && self.start_epoch != DRAINING
     }
 }
 
@@ -67,11 +67,11 @@ impl Front {
             config: ArcSwap::from_pointee(config),
             node,
             access,
-            app: ArcSwap::from_pointee(App::new(unavailable(), IntoResponse::into_response)),
+            app: ArcSwap::from_pointee(App::new(unavailable_router(), IntoResponse::into_response)),
             relay: ArcSwapOption::empty(),
-            counts: Counts::default(),
+            counts: RequestCounts::default(),
             registry: Arc::default(),
-            changes: Arc::new(Semaphore::new(MAX_CHANGES)),
+            change_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHANGES)),
             connections: watch::Sender::default(),
             forwarded: watch::Sender::default(),
             epoch: watch::Sender::default(),
@@ -86,7 +86,7 @@ impl Front {
 
     /// Releases the app and the streams that it holds.
     pub fn unmount(&self) {
-        self.mount(App::new(unavailable(), self.app.load().error));
+        self.mount(App::new(unavailable_router(), self.app.load().render_error));
     }
 
     /// Enables or disables forwarding between nodes.
@@ -104,11 +104,14 @@ impl Front {
     pub(crate) fn lifecycle(&self) -> Lifecycle {
         let epoch = self.epoch.subscribe();
         let started_in = *epoch.borrow();
-        Lifecycle { epoch, started_in }
+        Lifecycle {
+            epoch,
+            start_epoch: started_in,
+        }
     }
 }
 
-fn unavailable() -> Router {
+fn unavailable_router() -> Router {
     Router::new().fallback(async || Rejection::unavailable("streams are disabled on this node"))
 }
 

@@ -22,7 +22,7 @@ pub use administration::{LoggedIn, PublicRequest, RequestActor, SESSION_COOKIE, 
 pub use app::{App, Rejection};
 pub use caller::Caller;
 pub use config::{Api, HttpConfig};
-pub use content::{JsonScanner, json, media_type, negotiate};
+pub use content::{JsonScanner, media_type, negotiate, parse_json};
 pub use event_stream::EVENT_STREAM;
 pub use forward::{ForwardError, Relay, identity};
 pub use front::Front;

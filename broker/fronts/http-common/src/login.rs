@@ -49,7 +49,7 @@ impl Client {
         let generation = access.generation();
         let principal = match authorization {
             None => endpoint
-                .implicit(access)
+                .implicit_principal(access)
                 .ok_or_else(|| Rejection::new(StatusCode::UNAUTHORIZED, "authentication required"))?,
             Some(header) => {
                 let malformed = || {
@@ -58,7 +58,7 @@ impl Client {
                         "malformed Authorization header; supported: Basic, Bearer",
                     )
                 };
-                let (user, password) = credentials(header).ok_or_else(malformed)?;
+                let (user, password) = parse_authorization(header).ok_or_else(malformed)?;
                 let label = format!("{} - {}", self.peer, config.api.section());
                 let login = endpoint.authenticate(access, &label, Credentials::password(&user, &password));
                 login.wait().await?
@@ -102,7 +102,7 @@ impl Client {
         let endpoint = self.endpoint(&config);
         match &mut *self.connected.lock() {
             Some(connected) => endpoint.recheck(&self.front.access, connected).is_ok(),
-            None => endpoint.is_pinned(),
+            None => endpoint.passes_pinning(),
         }
     }
 
@@ -114,7 +114,7 @@ impl Client {
 }
 
 /// Parses an `Authorization` header into user and password. A bearer token is a password without a user.
-fn credentials(header: &[u8]) -> Option<(String, String)> {
+fn parse_authorization(header: &[u8]) -> Option<(String, String)> {
     let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
     let pair = match scheme.to_ascii_lowercase().as_str() {
         "bearer" => format!(":{}", value.trim()),

@@ -10,20 +10,20 @@ use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
 
 use crate::front::Front;
 
-const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
-const BOUNDS_SECONDS: [f64; 8] = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0];
+const STATUS_CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
+const BUCKET_BOUNDS_SECONDS: [f64; 8] = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0];
 
 #[derive(Default)]
-pub(crate) struct Counts {
-    classes: [AtomicU64; CLASSES.len()],
-    durations: [AtomicU64; BOUNDS_SECONDS.len() + 1],
+pub(crate) struct RequestCounts {
+    classes: [AtomicU64; STATUS_CLASSES.len()],
+    durations: [AtomicU64; BUCKET_BOUNDS_SECONDS.len() + 1],
     total_us: AtomicU64,
 }
 
-impl Counts {
+impl RequestCounts {
     pub(crate) fn record(&self, status: StatusCode, duration: Duration) {
         self.classes[usize::from(status.as_u16() / 100).clamp(2, 5) - 2].fetch_add(1, Relaxed);
-        self.durations[BOUNDS_SECONDS.partition_point(|bound| *bound < duration.as_secs_f64())]
+        self.durations[BUCKET_BOUNDS_SECONDS.partition_point(|bound| *bound < duration.as_secs_f64())]
             .fetch_add(1, Relaxed);
         self.total_us.fetch_add(duration.as_micros() as u64, Relaxed);
     }
@@ -35,9 +35,11 @@ impl Counts {
         };
         for (index, count) in self.durations.iter().enumerate() {
             histogram.count += count.load(Relaxed);
-            histogram
-                .buckets
-                .extend(BOUNDS_SECONDS.get(index).map(|bound| (*bound, histogram.count)));
+            histogram.buckets.extend(
+                BUCKET_BOUNDS_SECONDS
+                    .get(index)
+                    .map(|bound| (*bound, histogram.count)),
+            );
         }
         histogram
     }
@@ -57,7 +59,7 @@ impl MetricSource for Metrics {
             let api = ("api", front.config.load().api.section());
             connections.add(&[api], front.connections.receiver_count());
             durations.add(&[api], front.counts.histogram());
-            for (class, count) in CLASSES.into_iter().zip(&front.counts.classes) {
+            for (class, count) in STATUS_CLASSES.into_iter().zip(&front.counts.classes) {
                 requests.add(&[api, ("status", class)], count.load(Relaxed));
             }
         }

@@ -18,13 +18,13 @@ use crate::config::{Api, HttpConfig};
 /// Host name patterns that public DNS cannot serve, and that therefore cannot be used for DNS rebinding.
 const PRIVATE_HOSTS: [&str; 4] = ["*.localhost", "*.internal", "*.svc", "*.cluster.local"];
 
-fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
 /// The `Host` header in lower case, without a port or brackets.
 fn host(headers: &HeaderMap) -> String {
-    let authority = text(headers, HOST).unwrap_or("localhost");
+    let authority = header_text(headers, HOST).unwrap_or("localhost");
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None => authority.split(':').next(),
@@ -91,8 +91,8 @@ fn check_listed<'a>(
 }
 
 /// The request's origin, if the configuration lists it.
-pub(crate) fn allowed(config: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
-    let origin = Origin::parse(text(headers, ORIGIN)?).ok()?;
+pub(crate) fn allowed_origin(config: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
+    let origin = Origin::parse(header_text(headers, ORIGIN)?).ok()?;
     let is_listed = config
         .allowed_origins
         .iter()
@@ -107,7 +107,7 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
     }
     // The scheme is not compared, because a proxy may terminate TLS.
     let is_host = |url: &str, header: &str| {
-        let ours = text(headers, header).and_then(|hosts| hosts.split(',').next());
+        let ours = header_text(headers, header).and_then(|hosts| hosts.split(',').next());
         url.split('/')
             .nth(2)
             .zip(ours)
@@ -119,9 +119,12 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
     let is_own = |url: &str| is_host(url, "host") || (is_console && is_host(url, "x-forwarded-host"));
     let is_browser = || {
         headers.contains_key(ACCEPT_LANGUAGE)
-            && text(headers, USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
+            && header_text(headers, USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
     };
-    let is_same_origin = match (text(headers, "sec-fetch-site"), text(headers, ORIGIN)) {
+    let is_same_origin = match (
+        header_text(headers, "sec-fetch-site"),
+        header_text(headers, ORIGIN),
+    ) {
         (Some("same-origin"), _) if is_console => true,
         (Some("same-origin" | "none") | None, Some(origin)) => is_own(origin),
         (Some(site), _) => matches!(site, "same-origin" | "none"),
@@ -130,10 +133,10 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
         (None, None) => {
             !matches!(config.api, Api::Gateway | Api::RestProxy)
                 || !is_browser()
-                || text(headers, REFERER).is_some_and(is_own)
+                || header_text(headers, REFERER).is_some_and(is_own)
         }
     };
-    if is_same_origin || allowed(config, headers).is_some() {
+    if is_same_origin || allowed_origin(config, headers).is_some() {
         return Ok(());
     }
     refuse(format!(
@@ -143,7 +146,7 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
 }
 
 /// Answers a CORS preflight request that has passed [`check_site`].
-pub(crate) fn preflight(head: &request::Parts) -> Option<Response> {
+pub(crate) fn preflight_response(head: &request::Parts) -> Option<Response> {
     let method = head
         .headers
         .get(ACCESS_CONTROL_REQUEST_METHOD)

@@ -8,24 +8,24 @@ const ARRAY_BYTES: usize = 128;
 /// Estimated size of an element, key or member value, assuming a half-full container.
 const VALUE_BYTES: usize = 64;
 /// Multiplier for the copies and conversions that handlers make of parsed values.
-const COPIES: usize = 2;
+const COPY_FACTOR: usize = 2;
 /// Parsed JSON up to this size is not charged, so that only `max_body` limits a body that is mostly text.
-const FREE_BYTES: usize = 64 << 10;
+const MAX_UNCHARGED_BYTES: usize = 64 << 10;
 
 /// Sets `charge` to cover `text` and the `serde_json::Value` that will be parsed from it.
 ///
 /// # Errors
 /// Other requests hold the memory, or the budget is too small.
 pub fn charge_json(charge: &mut Charge, text: &[u8]) -> Result<(), ChargeError> {
-    let bytes = COPIES * tree_bytes(text);
-    if bytes > FREE_BYTES {
+    let bytes = COPY_FACTOR * estimate_parsed_bytes(text);
+    if bytes > MAX_UNCHARGED_BYTES {
         charge.try_set(text.len() + bytes)?;
     }
     Ok(())
 }
 
 /// An estimate of the parsed size without the contents of strings. The text need not be valid.
-fn tree_bytes(mut text: &[u8]) -> usize {
+fn estimate_parsed_bytes(mut text: &[u8]) -> usize {
     let mut bytes = 0;
     while let [byte, rest @ ..] = text {
         text = rest;
@@ -56,10 +56,10 @@ mod tests {
 
     #[test]
     fn structure_counts_and_the_contents_of_strings_do_not() {
-        assert_eq!(tree_bytes(br#""[{,:\"[{,:\\""#), 0);
-        assert_eq!(tree_bytes(br#""[{\"#), 0);
+        assert_eq!(estimate_parsed_bytes(br#""[{,:\"[{,:\\""#), 0);
+        assert_eq!(estimate_parsed_bytes(br#""[{\"#), 0);
         assert_eq!(
-            tree_bytes(br#"["\\",{"a":{}}]"#),
+            estimate_parsed_bytes(br#"["\\",{"a":{}}]"#),
             ARRAY_BYTES + OBJECT_BYTES + 2 * VALUE_BYTES
         );
     }

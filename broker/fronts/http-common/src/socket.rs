@@ -34,7 +34,7 @@ struct State {
     /// The first byte of the next response has been sent.
     is_probed: bool,
     write_deadline: Duration,
-    blocked: Option<Pin<Box<Sleep>>>,
+    blocked_write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Socket {
@@ -46,12 +46,12 @@ impl Socket {
         Ok(Self(Arc::new(Mutex::new(State {
             transport: Transport::new(accepted.stream, accepted.layers, accepted.permit)?,
             registration,
-            plain: accepted.early,
+            plain: accepted.early_data,
             is_closed: false,
             has_failed: false,
             is_probed: false,
             write_deadline,
-            blocked: None,
+            blocked_write_timer: None,
         }))))
     }
 
@@ -79,7 +79,7 @@ impl Socket {
     }
 
     /// Completes when the client is known to have disconnected.
-    pub(crate) async fn reset(&self) {
+    pub(crate) async fn wait_for_reset(&self) {
         poll_fn(|cx| self.poll_input_end(cx)).await;
         if self.0.lock().has_failed {
             return;
@@ -119,7 +119,7 @@ impl State {
 
     fn poll_probe(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // A blocked write belongs to the previous response, and already serves as a probe.
-        if self.blocked.is_none() && ready!(self.transport.poll_writable(cx)).is_ok() {
+        if self.blocked_write_timer.is_none() && ready!(self.transport.poll_writable(cx)).is_ok() {
             self.is_probed = self
                 .transport
                 .try_write(&[IoSlice::new(PROBE)])
@@ -137,13 +137,13 @@ impl State {
             match write(&mut self.transport) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => {
-                    self.blocked = None;
+                    self.blocked_write_timer = None;
                     return Poll::Ready(written);
                 }
             }
             if self.transport.poll_writable(cx)?.is_pending() {
                 let timer = self
-                    .blocked
+                    .blocked_write_timer
                     .get_or_insert_with(|| Box::pin(sleep(self.write_deadline)));
                 return timer
                     .as_mut()
@@ -165,14 +165,14 @@ impl AsyncRead for Socket {
             let capacity = buffer.remaining();
             ready!(this.transport.poll_read_uninit(cx, buffer))?;
             this.registration
-                .count(|traffic| traffic.in_bytes += (capacity - buffer.remaining()) as u64);
+                .count_traffic(|traffic| traffic.in_bytes += (capacity - buffer.remaining()) as u64);
             return Poll::Ready(Ok(()));
         }
         ready!(this.poll_fill::<{ 16 << 10 }>(cx))?;
         let count = this.plain.len().min(buffer.remaining());
         buffer.put_slice(&this.plain[..count]);
         this.registration
-            .count(|traffic| traffic.in_bytes += count as u64);
+            .count_traffic(|traffic| traffic.in_bytes += count as u64);
         this.plain = this.plain[count..].to_vec();
         Poll::Ready(Ok(()))
     }
@@ -198,7 +198,7 @@ impl AsyncWrite for Socket {
             }))?
         };
         this.registration
-            .count(|traffic| traffic.out_bytes += count as u64);
+            .count_traffic(|traffic| traffic.out_bytes += count as u64);
         Poll::Ready(Ok(count))
     }
 

@@ -13,7 +13,7 @@ use super::pull;
 pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
 /// Payload of [`AckKind::Unseen`], used only between nodes. Older nodes treat it as a plain `-NAK`.
-const UNSEEN: &str = "-NAK unseen";
+const UNSEEN_PAYLOAD: &str = "-NAK unseen";
 /// Number of tokens after the prefix, in each of the two forms.
 const TOKENS: usize = 7;
 const TOKENS_WITH_DOMAIN: usize = 9;
@@ -77,7 +77,7 @@ impl AckSubjectBuilder {
         }
     }
 
-    pub(crate) fn next(&mut self, delivery: &Delivery<'_>) -> &[u8] {
+    pub(crate) fn build(&mut self, delivery: &Delivery<'_>) -> &[u8] {
         self.subject.truncate(self.prefix_len);
         for number in [delivery.delivered, delivery.stream_seq, delivery.consumer_seq] {
             push_number(&mut self.subject, number);
@@ -103,7 +103,7 @@ fn push_number(out: &mut Vec<u8>, number: u64) {
 }
 
 /// Rebuilds the subject of a parsed acknowledgement, for forwarding. The last two tokens are 0, as [`AckSubject`] ignores them.
-pub(crate) fn subject(consumer: &ConsumerRef, ack: &Ack) -> String {
+pub(crate) fn format_subject(consumer: &ConsumerRef, ack: &Ack) -> String {
     let (stream, name) = (consumer.stream().name(), consumer.name());
     let Ack {
         delivered,
@@ -115,13 +115,13 @@ pub(crate) fn subject(consumer: &ConsumerRef, ack: &Ack) -> String {
 }
 
 /// The inverse of [`parse_kind`].
-pub(crate) fn payload(kind: &AckKind) -> String {
+pub(crate) fn format_payload(kind: &AckKind) -> String {
     match kind {
         AckKind::Ack => "+ACK".to_owned(),
         AckKind::Unknown => "?".to_owned(),
         AckKind::Progress => "+WPI".to_owned(),
         AckKind::Nak { delay_ns } => format!("-NAK {{\"delay\":{delay_ns}}}"),
-        AckKind::Unseen => UNSEEN.to_owned(),
+        AckKind::Unseen => UNSEEN_PAYLOAD.to_owned(),
         AckKind::Term { reason } => format!("+TERM {reason}"),
         AckKind::Next(request) => format!("+NXT {}", pull::write(request)),
     }
@@ -139,7 +139,7 @@ pub(crate) fn parse_kind(payload: &[u8], reply: &Bytes) -> AckKind {
                 Err(_) => AckKind::Ack,
             }
         }
-        _ if payload == UNSEEN.as_bytes() => AckKind::Unseen,
+        _ if payload == UNSEEN_PAYLOAD.as_bytes() => AckKind::Unseen,
         _ if payload.starts_with(b"-NAK") => AckKind::Nak {
             delay_ns: nak_delay(&payload[4..]),
         },
@@ -211,7 +211,7 @@ mod tests {
         };
         let mut replies = AckSubjectBuilder::new("S", "c");
         assert_eq!(
-            replies.next(&delivery),
+            replies.build(&delivery),
             b"$JS.ACK.S.c.1.2.3.1790000000000000000.4"
         );
         let (stream_seq, pending) = (10, 0);
@@ -221,14 +221,14 @@ mod tests {
             ..delivery
         };
         assert_eq!(
-            replies.next(&same_timestamp),
+            replies.build(&same_timestamp),
             b"$JS.ACK.S.c.1.10.3.1790000000000000000.0"
         );
         let later = Delivery {
             timestamp_ns: 77,
             ..delivery
         };
-        assert_eq!(replies.next(&later), b"$JS.ACK.S.c.1.2.3.77.4");
+        assert_eq!(replies.build(&later), b"$JS.ACK.S.c.1.2.3.77.4");
     }
 
     #[test]
@@ -256,7 +256,7 @@ mod tests {
             AckKind::Term { reason },
             AckKind::Next(request),
         ] {
-            assert_eq!(parse_kind(payload(&ack_kind).as_bytes(), &reply), ack_kind);
+            assert_eq!(parse_kind(format_payload(&ack_kind).as_bytes(), &reply), ack_kind);
         }
     }
 

@@ -23,9 +23,9 @@ const MAX_QUEUED_REQUESTS: usize = 10_000;
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Number of tasks that serve direct gets. A connection always uses the same task, which keeps its responses in order.
-const DIRECT_TASKS: usize = 4;
+const DIRECT_GET_TASKS: usize = 4;
 /// Maximum number of direct gets whose responses are sent together.
-const DIRECT_BATCH: usize = 64;
+const MAX_DIRECT_GET_BATCH: usize = 64;
 
 /// A JetStream API request.
 pub(crate) struct Request {
@@ -107,7 +107,7 @@ impl Api {
 
     /// Like [`Self::queue`], for a direct get.
     pub(crate) fn queue_direct(&self, request: Request) -> Option<Request> {
-        let task = request.source.conn as usize % DIRECT_TASKS;
+        let task = request.source.conn as usize % DIRECT_GET_TASKS;
         self.send(request, |queues| &queues.direct[task])
     }
 
@@ -135,7 +135,7 @@ impl Api {
     }
 
     /// Releases a completed request and counts it.
-    fn finished(&self, request: &Request, failed: bool) {
+    fn finish_request(&self, request: &Request, failed: bool) {
         self.release(request);
         self.counts.count(failed);
         request.counts.count(failed);
@@ -161,7 +161,7 @@ impl Api {
 pub(crate) fn start(jetstream: &Arc<JetStream>, runtime: &Handle) {
     let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
     runtime.spawn(serve_requests(Arc::clone(jetstream), waiting));
-    let direct = (0..DIRECT_TASKS).map(|_| {
+    let direct = (0..DIRECT_GET_TASKS).map(|_| {
         let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
         runtime.spawn(serve_direct_gets(Arc::clone(jetstream), waiting));
         requests
@@ -184,27 +184,27 @@ async fn serve_requests(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<R
         tokio::spawn(async move {
             if let Some(Op::Transfer(transfer)) = Op::parse(&request.subject) {
                 let failed = backup::handle(&jetstream, &request, transfer).await;
-                jetstream.audit(&request, b"", failed);
-                return jetstream.api.finished(&request, failed);
+                jetstream.publish_audit_advisory(&request, b"", failed);
+                return jetstream.api.finish_request(&request, failed);
             }
             if request.owner.is_some() && !owner::should_record(&jetstream, &request).await {
                 request.owner = None;
             }
             let response = forward::dispatch(&jetstream, &request).await;
             // Count before responding, so that the client's next request for the statistics includes this one.
-            jetstream.api.finished(&request, response.failed);
+            jetstream.api.finish_request(&request, response.failed);
             if let Some(json) = response.json.as_ref().filter(|_| !request.reply.is_empty()) {
                 jetstream.send(&request.account, &request.reply, b"", json);
             }
-            jetstream.audit(&request, &response.json.unwrap_or_default(), response.failed);
+            jetstream.publish_audit_advisory(&request, &response.json.unwrap_or_default(), response.failed);
             drop(permit);
         });
     }
 }
 
 async fn serve_direct_gets(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
-    let mut requests = Vec::with_capacity(DIRECT_BATCH);
-    while waiting.recv_many(&mut requests, DIRECT_BATCH).await > 0 {
+    let mut requests = Vec::with_capacity(MAX_DIRECT_GET_BATCH);
+    while waiting.recv_many(&mut requests, MAX_DIRECT_GET_BATCH).await > 0 {
         direct::handle_all(&jetstream, &requests).await;
         for request in requests.drain(..) {
             jetstream.api.release(&request);

@@ -10,9 +10,9 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::{CapturedSubjects, ClientOnlyNode};
 use parking_lot::Mutex;
 
-use super::puller::AttributedRun;
+use super::attribution::AttributedRun;
 use super::subject::is_admin_route;
-use super::tap::{CLIENT_ONLY_CHANNEL, FLOW_CONTROL};
+use super::tap::{CLIENT_ONLY_CHANNEL, FLOW_CONTROL_FILTER};
 use super::{ack, status};
 use crate::FrontContext;
 
@@ -21,7 +21,7 @@ const FILTERS: [&str; 5] = [
     "$JS.API.>",
     "$JS.*.API.>",
     ack::FILTER,
-    FLOW_CONTROL,
+    FLOW_CONTROL_FILTER,
     super::backup::FILTER,
 ];
 

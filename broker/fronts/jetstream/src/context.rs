@@ -33,7 +33,7 @@ pub trait Peers: Send + Sync {
 
     /// Handles a message trace request from another node, on [`TRACE_CHANNEL`](super::TRACE_CHANNEL). It passes through
     /// JetStream, because a node has one receiver for all forwarding channels and JetStream owns it.
-    fn trace(self: Arc<Self>, source: Source, run: &Run<'_>);
+    fn handle_trace(self: Arc<Self>, source: Source, run: &Run<'_>);
 }
 
 impl FrontContext {

@@ -40,7 +40,7 @@ pub(crate) async fn handle_all(jetstream: &Arc<JetStream>, requests: &[Request])
         jetstream,
         pending: None,
     };
-    let unavailable = catch_up(jetstream, requests).await;
+    let unavailable = run_read_barriers(jetstream, requests).await;
     for request in requests.iter().filter(|request| !request.reply.is_empty()) {
         let mut responder = Responder {
             outgoing: &mut outgoing,
@@ -66,7 +66,10 @@ fn stream_key(request: &Request) -> (&str, &str) {
 
 /// Makes all previously acknowledged writes readable on this node, with one read barrier per stream. Returns the streams whose
 /// barrier failed because they have no reachable leader.
-async fn catch_up<'a>(jetstream: &JetStream, requests: &'a [Request]) -> HashSet<(&'a str, &'a str)> {
+async fn run_read_barriers<'a>(
+    jetstream: &JetStream,
+    requests: &'a [Request],
+) -> HashSet<(&'a str, &'a str)> {
     let mut unavailable = HashSet::new();
     let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
         return unavailable;
@@ -119,7 +122,7 @@ impl ResponseBuffer<'_> {
             .pending
             .as_ref()
             .map_or(0, |(_, pending)| pending.size_bytes());
-        if size_bytes < FLUSH_BYTES || !self.send().full {
+        if size_bytes < FLUSH_BYTES || !self.send().is_queue_full {
             return;
         }
         for _ in 0..MAX_BACKPRESSURE_POLLS {
@@ -214,7 +217,7 @@ async fn handle_one(
 fn parse_request(request: &Request) -> Result<MessageGet, Refusal> {
     let get = serde_json::from_slice(&request.body);
     // The slower fallback parser treats `null` as an absent field.
-    get.or_else(|_| json::read(&request.body, false))
+    get.or_else(|_| json::parse_body(&request.body, false))
         .map_err(|_| Refusal::Status(408, "Malformed Request"))
 }
 
@@ -277,7 +280,7 @@ async fn get_one(
     responder.authorize(&message)?;
     let block = match get.no_hdr {
         true => Vec::new(),
-        false => headers(stream, &message).finish(),
+        false => response_headers(stream, &message).finish(),
     };
     responder.push(&block, &message.payload);
     Ok(())
@@ -307,8 +310,8 @@ async fn get_many(
         up_to_seq: get.up_to_seq,
         up_to_ns: get.up_to_time.map(|time| time.0),
         max_subjects: MAX_SUBJECTS,
-        batch: limit(get.batch, MAX_BATCH),
-        max_bytes: limit(get.max_bytes, MAX_BATCH_BYTES),
+        batch: clamp_limit(get.batch, MAX_BATCH),
+        max_bytes: clamp_limit(get.max_bytes, MAX_BATCH_BYTES),
     };
     let account = &responder.request.account.name;
     let mut batch = streams.get_batch(account, stream, &query).await?;
@@ -332,7 +335,7 @@ async fn get_many(
 }
 
 /// Caps a requested limit at `max`. Zero or less means `max`.
-fn limit(requested: i64, max: usize) -> usize {
+fn clamp_limit(requested: i64, max: usize) -> usize {
     match usize::try_from(requested) {
         Ok(0) | Err(_) => max,
         Ok(requested) => requested.min(max),
@@ -348,7 +351,7 @@ fn push_batch_message(
 ) {
     let block = match get.no_hdr && get.multi_last.is_empty() {
         true => Vec::new(),
-        false => headers(stream, message)
+        false => response_headers(stream, message)
             .number("Nats-Num-Pending", message.pending)
             .number("Nats-Last-Sequence", message.last_seq)
             .finish(),
@@ -368,10 +371,10 @@ fn push_end_of_batch(multi: bool, end: &BatchEnd, responder: &mut Responder<'_, 
 }
 
 /// The message's own headers, plus its stream, subject, sequence and timestamp.
-fn headers(stream: &str, message: &StoredMessage) -> Builder {
+fn response_headers(stream: &str, message: &StoredMessage) -> Builder {
     Builder::from(&message.headers)
         .line("Nats-Stream", stream)
         .line("Nats-Subject", &message.subject)
         .number("Nats-Sequence", message.seq)
-        .line("Nats-Time-Stamp", Time(message.timestamp_ns).text())
+        .line("Nats-Time-Stamp", Time(message.timestamp_ns).to_rfc_3339())
 }

@@ -48,7 +48,7 @@ impl ApiError {
     }
 
     /// The consumer configuration uses an unsupported feature.
-    pub(crate) fn consumer_create(reason: impl Into<String>) -> Self {
+    pub(crate) fn unsupported_consumer_config(reason: impl Into<String>) -> Self {
         Self::new(500, 10012, reason)
     }
 
@@ -60,7 +60,7 @@ impl ApiError {
         Self::new(403, 10003, "permission denied")
     }
 
-    pub(crate) fn not_empty() -> Self {
+    pub(crate) fn payload_not_empty() -> Self {
         Self::new(400, 10038, "expected an empty request payload")
     }
 
@@ -143,7 +143,7 @@ impl ApiError {
     }
 
     /// The message uses a feature that the stream does not enable.
-    pub(crate) fn message_feature(feature: MessageFeature) -> Self {
+    pub(crate) fn feature_disabled(feature: MessageFeature) -> Self {
         match feature {
             MessageFeature::Counter => Self::new(400, 10168, "message counters is disabled"),
             MessageFeature::FastBatch => Self::new(400, 10205, "batch publish is disabled"),

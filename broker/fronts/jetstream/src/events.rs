@@ -16,7 +16,7 @@ use mainstem_streams::{
 use super::error::ApiError;
 use super::headers::Builder;
 use super::requester::Requester;
-use super::{JetStream, ack, advisory, owner, pull, puller, status};
+use super::{JetStream, ack, advisory, attribution, owner, pull, status};
 
 /// Bodies of at least this size are referenced instead of copied. A reference keeps the whole frame in memory.
 const MIN_SHARED_BYTES: usize = 16 << 10;
@@ -24,29 +24,34 @@ const MIN_SHARED_BYTES: usize = 16 << 10;
 impl StreamEvents for JetStream {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let gate = self.gate(consumer);
-        let mut injection = Injection::new(&self.account(&to.account)).gated(gate);
+        let mut injection = Injection::new(&self.account(&to.account)).with_gate(gate);
         let mut ack_subjects = ack::AckSubjectBuilder::for_consumer(consumer);
         if let Some(first) = deliveries.first() {
             let copied_bytes = deliveries
                 .iter()
                 .map(body_bytes)
                 .filter(|&bytes| bytes < MIN_SHARED_BYTES);
-            let overhead_bytes = deliveries.len() * (ack_subjects.next(first).len() + 8)
+            let overhead_bytes = deliveries.len() * (ack_subjects.build(first).len() + 8)
                 + to.subject.len()
                 + first.subject.len();
             injection.reserve(deliveries.len(), copied_bytes.sum::<usize>() + overhead_bytes);
         }
         for delivery in deliveries {
-            push(&mut injection, &to.subject, ack_subjects.next(delivery), delivery);
+            push_delivery(
+                &mut injection,
+                &to.subject,
+                ack_subjects.build(delivery),
+                delivery,
+            );
         }
         let injected = self.front.node.inject(injection);
-        match injected.full || !gate.is_open() {
+        match injected.is_queue_full || !gate.is_open() {
             true => DeliveryCapacity::Full,
             false => DeliveryCapacity::Available,
         }
     }
 
-    fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
+    fn send_status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
         if let Status::NoConsumer { requester } = status
             && let Ok(requester) = Requester::unpack(requester)
         {
@@ -57,7 +62,7 @@ impl StreamEvents for JetStream {
             Status::FlowControl { id } => flow_control(*id),
             _ => String::new(),
         };
-        let block = status::block(status, flow_control);
+        let block = status::encode(status, flow_control);
         let mut injection = Injection::new(&self.account(&to.account));
         injection.push(&to.subject, &to.subject, reply.as_bytes(), &block, b"");
         self.front.node.inject(injection);
@@ -65,7 +70,7 @@ impl StreamEvents for JetStream {
 
     fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize {
         let sent = ack::AckSubjectBuilder::for_consumer(consumer)
-            .next(delivery)
+            .build(delivery)
             .len()
             + mainstem_message::nats::decode(delivery.headers).len();
         sent as isize - delivery.headers.len() as isize
@@ -75,8 +80,11 @@ impl StreamEvents for JetStream {
         self.account(account).has_interest(subject)
     }
 
-    fn may_fire(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
-        let owner = self.front.access.owner(owner, &self.account(account), None);
+    fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
+        let owner = self
+            .front
+            .access
+            .owner_principal(owner, &self.account(account), None);
         owner.is_some_and(|owner| mainstem_streams::timed::permits(&owner, headers))
     }
 
@@ -96,7 +104,7 @@ impl StreamEvents for JetStream {
         config: &ConsumerConfig,
         requester: &[u8],
     ) -> Option<Reader> {
-        puller::authorize(self, to, consumer, config, requester)
+        attribution::authorize(self, to, consumer, config, requester)
     }
 
     fn access_generation(&self) -> u64 {
@@ -104,7 +112,12 @@ impl StreamEvents for JetStream {
     }
 
     /// Sends a PubAck for each publish outcome. For this frontend, an outcome's `ticket` is the publish's reply subject.
-    fn published(&self, _front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    fn on_published(
+        &self,
+        _front: FrontId,
+        account: &str,
+        outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    ) {
         let mut pub_acks = PubAckWriter::new(&self.account(account));
         let domain = self.config.domain.as_deref();
         for Published {
@@ -122,14 +135,14 @@ impl StreamEvents for JetStream {
         pub_acks.send(&self.front.node);
     }
 
-    fn confirmed(&self, account: &str, reply: Bytes) {
+    fn on_ack_committed(&self, account: &str, reply: Bytes) {
         self.send(&self.account(account), &reply, b"", b"");
     }
 
     fn forward_to_leader(&self, consumer: &ConsumerRef, input: ConsumerInput) {
         let headers = match &input {
-            ConsumerInput::Pull(request) => puller::forwarding_headers(self, &request.requester),
-            ConsumerInput::Ack(ack) => puller::forwarding_headers(self, &ack.requester),
+            ConsumerInput::Pull(request) => attribution::forwarding_headers(self, &request.requester),
+            ConsumerInput::Ack(ack) => attribution::forwarding_headers(self, &ack.requester),
         };
         let (subject, reply, payload) = match input {
             ConsumerInput::Pull(request) => {
@@ -137,24 +150,25 @@ impl StreamEvents for JetStream {
                 (pull_subject(consumer), request.reply, payload)
             }
             ConsumerInput::Ack(ack) => {
-                let payload = ack::payload(&ack.kind);
+                let payload = ack::format_payload(&ack.kind);
                 (
-                    ack::subject(consumer, &ack),
+                    ack::format_subject(consumer, &ack),
                     ack.reply.unwrap_or_default(),
                     payload,
                 )
             }
         };
         let account = self.account(consumer.stream().account());
-        let mut injection = Injection::new(&account).captured();
+        let mut injection = Injection::new(&account).deliver_to_taps();
         let subject = subject.as_bytes();
         injection.push(subject, subject, &reply, &headers, payload.as_bytes());
         self.front.node.inject(injection);
     }
 
-    fn advisory(&self, account: &str, advisory: Advisory) {
+    fn publish_advisory(&self, account: &str, advisory: Advisory) {
         let account = self.account(account);
-        let (subject, body) = advisory::message(&account.name, &advisory, self.config.domain.as_deref());
+        let (subject, body) =
+            advisory::encode_advisory(&account.name, &advisory, self.config.domain.as_deref());
         self.publish_advisory(&account, &subject, || body);
     }
 
@@ -188,7 +202,7 @@ fn flow_control_subject(consumer: &ConsumerRef, id: u64) -> String {
     format!("$JS.FC.{stream}.{name}.{id}")
 }
 
-fn push(injection: &mut Injection, route: &[u8], reply: &[u8], delivery: &Delivery<'_>) {
+fn push_delivery(injection: &mut Injection, route: &[u8], reply: &[u8], delivery: &Delivery<'_>) {
     if delivery.headers_only || delivery.pinned.is_some() {
         let mut headers = Builder::from(delivery.headers);
         if delivery.headers_only {
@@ -263,7 +277,7 @@ impl PubAckWriter {
             self.write_json_string(total);
         }
         self.json.push(b'}');
-        self.push(reply, b"");
+        self.push_delivery(reply, b"");
     }
 
     /// Appends the error PubAck of a refused message.
@@ -288,7 +302,7 @@ impl PubAckWriter {
         } else {
             b""
         };
-        self.push(reply, headers);
+        self.push_delivery(reply, headers);
     }
 
     fn write_json_string(&mut self, text: &str) {
@@ -296,7 +310,7 @@ impl PubAckWriter {
         let _ = serde_json::to_writer(&mut self.json, text);
     }
 
-    fn push(&mut self, reply: &[u8], headers: &[u8]) {
+    fn push_delivery(&mut self, reply: &[u8], headers: &[u8]) {
         self.injection.push(reply, reply, b"", headers, &self.json);
     }
 

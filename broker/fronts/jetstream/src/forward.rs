@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::api::{ApiCounters, Request};
 use super::ops::{self, ApiResponse};
 use super::subject::Op;
-use super::{JetStream, guard, puller};
+use super::{JetStream, attribution, guard};
 
 /// Time limit for retrying a request while leadership changes.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -21,11 +21,11 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
-const REQUIRES_NEWER_API: u8 = 1;
-const ENABLED: u8 = 2;
+const FLAG_REQUIRES_NEWER_API: u8 = 1;
+const FLAG_JETSTREAM_ENABLED: u8 = 2;
 /// Flag: a user name follows the subject. It is the owner to record, or the reading user if that user has deny rules. Requires
 /// format 4.
-const HAS_OWNER: u8 = 4;
+const FLAG_HAS_OWNER: u8 = 4;
 
 /// Handles a request here or on the leader. Retries it if it had no effect because of a leader change.
 pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> ApiResponse {
@@ -46,7 +46,7 @@ pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> A
 }
 
 async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Request) -> ApiResponse {
-    let node = match leader(streams, request).await {
+    let node = match remote_leader(streams, request).await {
         Ok(Some(node)) => node,
         Ok(None) => return ops::execute(jetstream, request).await,
         Err(error) => return ops::refuse(&error.into()),
@@ -68,7 +68,7 @@ async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &
 ///
 /// # Errors
 /// [`Error::NotAvailable`]: the metadata is unavailable, or the group has no leader.
-async fn leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Error> {
+async fn remote_leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Error> {
     let Some(op) = Op::parse(&request.subject).filter(|_| streams.is_clustered()) else {
         return Ok(None);
     };
@@ -107,7 +107,7 @@ pub(crate) async fn handle_forwarded(jetstream: Arc<JetStream>, encoded_request:
     let streams = jetstream.streams()?;
     // The sender may learn of the stream, or of this node's leadership, before this node does. `remote_leader` waits to catch
     // up.
-    if !matches!(leader(&streams, &request).await, Ok(None)) {
+    if !matches!(remote_leader(&streams, &request).await, Ok(None)) {
         return None;
     }
     let ApiResponse {
@@ -129,9 +129,9 @@ fn encode_request(request: &Request) -> Bytes {
     let user = request.owner.as_deref().or(request.reader.restricted_name());
     out.put_u8(VERSION);
     out.put_u8(
-        flag(request.requires_newer_api, REQUIRES_NEWER_API)
-            | flag(request.enabled, ENABLED)
-            | flag(user.is_some(), HAS_OWNER),
+        flag(request.requires_newer_api, FLAG_REQUIRES_NEWER_API)
+            | flag(request.enabled, FLAG_JETSTREAM_ENABLED)
+            | flag(user.is_some(), FLAG_HAS_OWNER),
     );
     out.put_bytes(request.account.name.as_bytes());
     out.put_bytes(request.subject.as_bytes());
@@ -162,13 +162,13 @@ fn decode_request(jetstream: &JetStream, encoded_request: &Bytes) -> Result<Requ
     let account = std::str::from_utf8(bytes.bytes()?)?;
     let account = jetstream.account(account);
     let subject = std::str::from_utf8(bytes.bytes()?)?;
-    let mut user = match flags & HAS_OWNER {
+    let mut user = match flags & FLAG_HAS_OWNER {
         0 => None,
         _ => Some(std::str::from_utf8(bytes.bytes()?)?),
     };
     let reader = user
         .take_if(|_| Op::parse(subject).is_some_and(guard::needs_reader))
-        .map(|user| puller::named_reader(jetstream, &account, user));
+        .map(|user| attribution::named_reader(jetstream, &account, user));
     Ok(Request {
         // The forwarding node keeps the client's connection and reply subject.
         source: Source {
@@ -184,8 +184,8 @@ fn decode_request(jetstream: &JetStream, encoded_request: &Bytes) -> Result<Requ
         user: None,
         reply: Bytes::new(),
         body: encoded_request.slice_ref(bytes.rest()),
-        requires_newer_api: flags & REQUIRES_NEWER_API != 0,
-        enabled: flags & ENABLED != 0,
+        requires_newer_api: flags & FLAG_REQUIRES_NEWER_API != 0,
+        enabled: flags & FLAG_JETSTREAM_ENABLED != 0,
         counts: Arc::<ApiCounters>::default(),
     })
 }

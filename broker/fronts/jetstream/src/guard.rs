@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use mainstem_core::auth::{Guard, Principal, WildcardScope};
 use mainstem_core::reserved;
 use mainstem_core::subject::{is_reserved, tokens};
-use mainstem_routing::permissions::{may_read, may_transform, subjects};
+use mainstem_routing::permissions::{may_read, may_transform, stored_subjects};
 use mainstem_routing::sources;
 use mainstem_streams::Streams;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
@@ -36,7 +36,7 @@ impl Guard for ApiGuard {
 }
 
 /// Looks up the stream and consumer configurations known to this node.
-pub(super) trait Catalog {
+pub(super) trait ConfigCatalog {
     fn has_streams(&self) -> bool;
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
     fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
@@ -48,7 +48,7 @@ impl ApiGuard {
     }
 }
 
-impl Catalog for ApiGuard {
+impl ConfigCatalog for ApiGuard {
     fn has_streams(&self) -> bool {
         self.streams().is_some()
     }
@@ -106,30 +106,31 @@ pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a 
 pub(super) fn may_pull(
     principal: &Principal,
     (stream, consumer): (&str, &str),
-    catalog: &impl Catalog,
+    catalog: &impl ConfigCatalog,
 ) -> bool {
     !principal.denies_any(b">", WildcardScope::All)
         || catalog
             .consumer(&principal.account().name, stream, consumer)
-            .is_none_or(|config| may_share(principal, stream, &config, catalog))
+            .is_none_or(|config| may_share_consumer(principal, stream, &config, catalog))
 }
 
 /// Whether a message that is withheld from one user for lack of permission can be lost to the consumer's other users, because
 /// the consumer does not redeliver indefinitely.
-pub(super) fn loses_withheld(stream: &str, config: &ConsumerConfig) -> bool {
+pub(super) fn can_lose_withheld_messages(stream: &str, config: &ConsumerConfig) -> bool {
     !is_managed(stream) && (config.ack_policy != AckPolicy::Explicit || config.max_deliver > 0)
 }
 
 /// Whether the user may share the consumer with others. Either it redelivers the messages withheld from this user, or none of
 /// its messages is denied.
-pub(super) fn may_share(
+pub(super) fn may_share_consumer(
     principal: &Principal,
     stream: &str,
     config: &ConsumerConfig,
-    catalog: &impl Catalog,
+    catalog: &impl ConfigCatalog,
 ) -> bool {
     let lookup = || catalog.stream(&principal.account().name, stream);
-    !loses_withheld(stream, config) || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
+    !can_lose_withheld_messages(stream, config)
+        || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
 }
 
 /// Whether a waiting pull request is still permitted.
@@ -137,11 +138,11 @@ pub(super) fn may_keep_pulling(
     principal: &Principal,
     stream: &str,
     config: &ConsumerConfig,
-    catalog: &impl Catalog,
+    catalog: &impl ConfigCatalog,
 ) -> bool {
     match is_managed(stream) {
         true => may_use_managed(principal, stream, true),
-        false => may_share(principal, stream, config, catalog),
+        false => may_share_consumer(principal, stream, config, catalog),
     }
 }
 
@@ -154,7 +155,7 @@ pub(super) fn records_owner(subject: &[u8]) -> bool {
     )
 }
 
-fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
+fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl ConfigCatalog) -> bool {
     let Some(request) = strip_api_prefix(subject) else {
         let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
         return stream.is_none_or(|stream| may_use_managed(principal, stream, true))
@@ -195,7 +196,7 @@ fn may_access_messages(
     principal: &Principal,
     (op, stream): (Op<'_>, &str),
     payload: &[u8],
-    catalog: &impl Catalog,
+    catalog: &impl ConfigCatalog,
 ) -> bool {
     let account = &principal.account().name;
     let lookup = || catalog.stream(account, stream);
@@ -207,14 +208,14 @@ fn may_access_messages(
         // subject.
         Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
         Op::StreamCreate { .. } | Op::StreamUpdate { .. } => {
-            let config = json::read::<json::stream::StreamConfig>(payload, false).ok();
+            let config = json::parse_body::<json::stream::StreamConfig>(payload, false).ok();
             config.map(StreamConfig::from).is_none_or(|new| {
                 let old = lookup();
                 may_configure(principal, &new, old.as_deref())
                     && may_source(principal, &new, old.as_deref(), catalog)
             })
         }
-        Op::ConsumerCreate(_) => json::read::<ConsumerCreate>(payload, false)
+        Op::ConsumerCreate(_) => json::parse_body::<ConsumerCreate>(payload, false)
             .ok()
             .is_none_or(|request| {
                 let config = ConsumerConfig::from(request.config);
@@ -238,7 +239,7 @@ fn may_access_messages(
         Op::Transfer(_) => may_read(&[]),
         Op::DirectGetLast { subject, .. } => may_read(&[subject]),
         Op::MessageGet { .. } | Op::DirectGet { .. } => {
-            let get: MessageGet = json::read(payload, false).unwrap_or_default();
+            let get: MessageGet = json::parse_body(payload, false).unwrap_or_default();
             // A get by sequence, time or batch without `next_by_subj` can return any subject, so its other filters do not
             // restrict it.
             let is_unfiltered =
@@ -259,7 +260,7 @@ fn may_access_messages(
 }
 
 pub(super) fn lists_subjects(payload: &[u8]) -> bool {
-    let request = json::read::<json::request::StreamInfo>(payload, false);
+    let request = json::parse_body::<json::request::StreamInfo>(payload, false);
     request.is_ok_and(|request| {
         mainstem_streams::InfoOptions::from(request)
             .subjects_filter
@@ -293,7 +294,7 @@ pub(super) fn may_source(
     principal: &Principal,
     new: &StreamConfig,
     old: Option<&StreamConfig>,
-    catalog: &impl Catalog,
+    catalog: &impl ConfigCatalog,
 ) -> bool {
     let may_copy = |source: &StreamSource| {
         let origin = catalog.stream(&principal.account().name, &source.name);
@@ -325,7 +326,7 @@ fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamC
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect::<Vec<_>>()
     };
-    let (after, before) = (subjects(new), old.map(subjects).unwrap_or_default());
+    let (after, before) = (stored_subjects(new), old.map(stored_subjects).unwrap_or_default());
     let reroutes =
         routing(new) != old.map(routing).unwrap_or_default() || (is_managed(&new.name) && after != before);
     // Removed subjects are checked too: their messages stay, and later checks could not tell that from the configuration.
@@ -353,7 +354,7 @@ mod tests {
         has_streams: bool,
     }
 
-    impl Catalog for Fixture {
+    impl ConfigCatalog for Fixture {
         fn has_streams(&self) -> bool {
             self.has_streams
         }

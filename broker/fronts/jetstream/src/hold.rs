@@ -59,12 +59,12 @@ impl JetStream {
     ) -> bool {
         let streams = self.streams();
         let found = streams.and_then(|streams| Some((streams.find(&account.name, stream).ok()?, streams)));
-        let (Some((stream, streams)), Some(runtime)) = (found, self.hold.runtime.get()) else {
+        let (Some((stream, streams)), Some(runtime)) = (found, self.hold_buffer.runtime.get()) else {
             return false;
         };
         let held = HeldRun::new(account, stream, run);
         let kib = u32::try_from(held.messages.size_bytes() / 1024 + 1).unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(&self.hold.budget_kib).try_acquire_many_owned(kib) else {
+        let Ok(permit) = Arc::clone(&self.hold_buffer.budget_kib).try_acquire_many_owned(kib) else {
             return false;
         };
         let jetstream = Arc::clone(self);
@@ -102,7 +102,7 @@ impl JetStream {
 
 impl HeldRun {
     fn new(account: &Arc<Account>, stream: StreamRef, run: &Run<'_>) -> Self {
-        let mut messages = Injection::new(account).captured();
+        let mut messages = Injection::new(account).deliver_to_taps();
         let mut replies = Vec::new();
         for entry in run.entries {
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);

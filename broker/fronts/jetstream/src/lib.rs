@@ -23,6 +23,7 @@
 mod ack;
 mod advisory;
 mod api;
+mod attribution;
 mod backup;
 mod batch;
 mod client_only;
@@ -41,7 +42,6 @@ mod owner;
 mod peek;
 mod publish;
 mod pull;
-mod puller;
 mod requester;
 mod sources;
 mod status;
@@ -88,8 +88,8 @@ pub struct JetStream {
     /// `None` before [`JetStream::open`] and after [`JetStream::close`].
     streams: ArcSwapOption<Streams>,
     api: Api,
-    hold: HoldBuffer,
-    peeks: Arc<Semaphore>,
+    hold_buffer: HoldBuffer,
+    peek_permits: Arc<Semaphore>,
     transfers: backup::TransferSlots,
     pub sources: Arc<Sources>,
     batches: Arc<batch::Batches>,
@@ -130,8 +130,8 @@ impl JetStream {
             config,
             streams: ArcSwapOption::empty(),
             api: Api::default(),
-            hold: HoldBuffer::default(),
-            peeks: Arc::new(Semaphore::new(peek::MAX_PEEKS)),
+            hold_buffer: HoldBuffer::default(),
+            peek_permits: Arc::new(Semaphore::new(peek::MAX_PEEKS)),
             transfers: backup::TransferSlots::default(),
             sources: Sources::new(&front.node, &front.access),
             account_taps: Mutex::default(),
@@ -148,13 +148,13 @@ impl JetStream {
 
     /// Starts serving `streams`, with API requests handled by tasks on `runtime`.
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
-        self.hold.runtime.get_or_init(|| runtime.clone());
+        self.hold_buffer.runtime.get_or_init(|| runtime.clone());
         streams.serve(Service::JetStream, self, forward::handle_forwarded);
         self.sources.open(&streams, runtime);
         self.streams.store(Some(streams));
         api::start(self, runtime);
         self.tap_accounts(&self.config.accounts);
-        let system_tap = tap::add_system(self, &self.account(&self.front.system_account));
+        let system_tap = tap::install_system_tap(self, &self.account(&self.front.system_account));
         self.system_tap.store(system_tap.map(Arc::new));
     }
 
@@ -171,7 +171,7 @@ impl JetStream {
             }
             let known = tapped.iter().position(|tapped| tapped.account == account.name);
             let index = known.unwrap_or_else(|| {
-                tapped.push(tap::add(self, account));
+                tapped.push(tap::install_account_taps(self, account));
                 tapped.len() - 1
             });
             match (tapped[index].is_enabled(), enabled.contains(&account.name)) {

@@ -25,21 +25,21 @@ pub(super) fn authorize_push(
     config: &ConsumerConfig,
 ) -> Result<Vec<Reader>, String> {
     let account = || jetstream.account(&to.account);
-    let principal = |user: &str| jetstream.front.access.owner(user, &account(), None);
+    let principal = |user: &str| jetstream.front.access.owner_principal(user, &account(), None);
     if let Some(owner) = config.owner()
         && principal(owner).is_some_and(|owner| !owner.may_reply_to(&to.subject))
     {
         return Err(format!("its owner {owner:?} is denied the deliver subject"));
     }
     let stream = consumer.stream().name();
-    if config.deliver_group.is_empty() || !guard::loses_withheld(stream, config) {
+    if config.deliver_group.is_empty() || !guard::can_lose_withheld_messages(stream, config) {
         return Ok(Vec::new());
     }
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let members = account().restricted_members(&to.subject, config.deliver_group.as_bytes());
     let mut readers = Vec::new();
     for member in members.iter().filter_map(|user| principal(user)) {
-        if !guard::may_share(&member, stream, config, &catalog) {
+        if !guard::may_share_consumer(&member, stream, config, &catalog) {
             return Err(format!(
                 "group member {:?} is denied some of its messages, which would be lost",
                 member.name()
@@ -54,12 +54,12 @@ pub(super) fn authorize_push(
 /// support owners.
 pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> bool {
     // A stream that needs an owner also needs format 5, so there is no need to check that the nodes support owners.
-    if json::read::<json::stream::StreamConfig>(&request.body, false)
+    if json::parse_body::<json::stream::StreamConfig>(&request.body, false)
         .is_ok_and(|config| StreamConfig::from(config).needs_owner())
     {
         return true;
     }
-    let needs_owner = json::read::<ConsumerCreate>(&request.body, false).is_ok_and(|create| {
+    let needs_owner = json::parse_body::<ConsumerCreate>(&request.body, false).is_ok_and(|create| {
         let config = ConsumerConfig::from(create.config);
         config.is_push() && !is_inbox(config.deliver_subject.as_bytes())
     });

@@ -23,19 +23,19 @@ use super::json::info::StoredMessage;
 pub(super) const MAX_PEEKS: usize = 32;
 
 #[derive(Deserialize)]
-struct Request {
-    batch: Peek,
+struct PeekRequest {
+    batch: PeekOptions,
 }
 
 #[derive(Deserialize)]
-struct Peek {
+struct PeekOptions {
     peek: usize,
     #[serde(default)]
     from: (usize, u64),
 }
 
 #[derive(Serialize)]
-struct Ready {
+struct PeekedMessage {
     message: StoredMessage,
     redelivered: bool,
 }
@@ -48,15 +48,15 @@ pub(super) fn try_start(
     reply: &[u8],
     body: &[u8],
 ) -> bool {
-    let (Some(StreamKind::Queue), Ok(Request { batch }), Some(streams), Some(runtime)) = (
+    let (Some(StreamKind::Queue), Ok(PeekRequest { batch }), Some(streams), Some(runtime)) = (
         StreamKind::from_reserved_name(stream),
         serde_json::from_slice(body),
         jetstream.streams(),
-        jetstream.hold.runtime.get(),
+        jetstream.hold_buffer.runtime.get(),
     ) else {
         return false;
     };
-    let Ok(permit) = Arc::clone(&jetstream.peeks).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&jetstream.peek_permits).try_acquire_owned() else {
         respond(jetstream, account, reply, Err(Error::TooManyRequests));
         return true;
     };
@@ -91,7 +91,7 @@ fn respond(jetstream: &JetStream, account: &Arc<Account>, reply: &[u8], page: Re
         let subject = message.subject.clone();
         let message = StoredMessage::new(message, true);
         // Strings and numbers always serialize.
-        let json = serde_json::to_vec(&Ready { message, redelivered }).unwrap_or_default();
+        let json = serde_json::to_vec(&PeekedMessage { message, redelivered }).unwrap_or_default();
         injection.push(reply, &subject, b"", b"", &json);
     }
     let status = Builder::status(code, text).finish();

@@ -49,7 +49,7 @@ impl Admission for JetStream {
     }
 
     fn user(&self, source: Source) -> Box<str> {
-        super::puller::user(source, b"")
+        super::attribution::requesting_user(source, b"")
     }
 
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
@@ -62,15 +62,15 @@ impl Admission for JetStream {
 fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: AllowedHeaders) -> Result<Conditions<'a>, ApiError> {
     match headers {
         _ if reply.ends_with(super::batch::FAST_SUFFIX) => {
-            Err(ApiError::message_feature(MessageFeature::FastBatch))
+            Err(ApiError::feature_disabled(MessageFeature::FastBatch))
         }
         [] => Ok(Conditions::default()),
-        headers => conditions(headers, allowed),
+        headers => parse_conditions(headers, allowed),
     }
 }
 
 /// Parses the conditions in one pass over the headers. If a header is repeated, the first value wins.
-pub(super) fn conditions(block: &[u8], allowed: AllowedHeaders) -> Result<Conditions<'_>, ApiError> {
+pub(super) fn parse_conditions(block: &[u8], allowed: AllowedHeaders) -> Result<Conditions<'_>, ApiError> {
     let mut conditions = Conditions::default();
     let mut seen = SeenHeaders::default();
     for (name, value) in headers::lines(block) {
@@ -129,7 +129,7 @@ impl SeenHeaders {
             }
             b"Rollup" if !self.rollup => {
                 self.rollup = true;
-                conditions.rollup = rollup(value)?;
+                conditions.rollup = parse_rollup(value)?;
             }
             other => return disabled_feature_error(other, value).map_or(Ok(()), Err),
         }
@@ -137,7 +137,7 @@ impl SeenHeaders {
     }
 }
 
-fn rollup(value: &[u8]) -> Result<Rollup, ApiError> {
+fn parse_rollup(value: &[u8]) -> Result<Rollup, ApiError> {
     match value.to_ascii_lowercase().as_slice() {
         b"sub" => Ok(Rollup::Subject),
         b"all" => Ok(Rollup::All),
@@ -157,7 +157,7 @@ fn disabled_feature_error(name: &[u8], value: &[u8]) -> Option<ApiError> {
         b"Batch-Id" => MessageFeature::Batch,
         _ => return None,
     };
-    Some(ApiError::message_feature(feature))
+    Some(ApiError::feature_disabled(feature))
 }
 
 fn is_integer(value: &[u8]) -> bool {

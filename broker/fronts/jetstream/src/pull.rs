@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstem_streams::{PullPriority, PullRequest, Window};
 
-use super::json::{self, request::Next};
+use super::json::{self, request::NextRequest};
 
 /// Group names and pin IDs are truncated to this length to bound a waiting request's size. Valid ones are shorter, so truncation
 /// never creates a match.
@@ -65,14 +65,14 @@ fn write_priority(options: &PullPriority) -> String {
     )
 }
 
-fn parse_json(body: &[u8]) -> Result<Next, String> {
+fn parse_json(body: &[u8]) -> Result<NextRequest, String> {
     serde_json::from_slice(body).or_else(|error| {
         // async-nats sends `null` for unset fields, which only the slower fallback parser accepts.
-        json::read(body, false).map_err(|_| error.to_string())
+        json::parse_body(body, false).map_err(|_| error.to_string())
     })
 }
 
-fn apply_json(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
+fn apply_json(next: &NextRequest, request: PullRequest) -> Result<PullRequest, String> {
     if next.idle_heartbeat > 0 && next.idle_heartbeat.saturating_mul(2) > next.expires {
         return Err("heartbeat value too large".to_owned());
     }

@@ -103,7 +103,7 @@ impl JetStream {
     }
 
     /// A stream's info after a creation or an update.
-    pub(super) async fn describe_changed(
+    pub(super) async fn describe_after_change(
         &self,
         account: &str,
         info: mainstem_streams::StreamInfo,
@@ -187,7 +187,7 @@ fn has_quorum(streams: &Streams, stream: &StreamRef) -> bool {
 
 /// Refuses mirrors, sources and imports involving other frontends' streams. Those frontends rely on being the only writers of
 /// their streams, and the only consumers of queues.
-pub(super) fn check(config: &StreamConfig) -> Result<(), ApiError> {
+pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
     if let Some(source) = config.origins().find(|source| is_managed(&source.name)) {
         return Err(ApiError::invalid_stream(format!(
             "stream {:?} is internal and can not be mirrored or sourced",

@@ -14,7 +14,7 @@ const PENDING_MESSAGES: &str = "Nats-Pending-Messages";
 const PENDING_BYTES: &str = "Nats-Pending-Bytes";
 
 /// Encodes a status as a header block. `flow_control` builds the reply subject of a flow control request from its ID.
-pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Vec<u8> {
+pub(crate) fn encode(status: &Status, flow_control: impl Fn(u64) -> String) -> Vec<u8> {
     let with_pending = |code, text, messages: u64, bytes: u64| {
         Builder::status(code, text)
             .number(PENDING_MESSAGES, messages)
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     fn text(status: &Status) -> String {
-        String::from_utf8(block(status, |id| format!("$JS.FC.S.c.{id}"))).unwrap()
+        String::from_utf8(encode(status, |id| format!("$JS.FC.S.c.{id}"))).unwrap()
     }
 
     #[test]

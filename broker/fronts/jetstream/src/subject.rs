@@ -8,7 +8,7 @@ use super::backup::Transfer;
 pub const PREFIX: &str = "$JS.API.";
 
 /// Subject filters served to ordinary accounts. Any other subject under [`PREFIX`] gets an error.
-pub(crate) const SERVED: &[&str] = &[
+pub(crate) const ACCOUNT_SUBJECTS: &[&str] = &[
     "INFO",
     "STREAM.CREATE.*",
     "STREAM.UPDATE.*",
@@ -43,7 +43,7 @@ pub(crate) const SERVED: &[&str] = &[
 ];
 
 /// Subject filters served to the system account.
-pub(crate) const SYSTEM_SERVED: &[&str] = &[
+pub(crate) const SYSTEM_SUBJECTS: &[&str] = &[
     "META.LEADER.STEPDOWN",
     "SERVER.REMOVE",
     "NODE.*",
@@ -394,9 +394,9 @@ mod tests {
         ];
         for (subject, op) in table {
             assert_eq!(Op::parse(subject), Some(op), "{subject}");
-            let served = SERVED
+            let served = ACCOUNT_SUBJECTS
                 .iter()
-                .chain(SYSTEM_SERVED)
+                .chain(SYSTEM_SUBJECTS)
                 .any(|filter| mainstem_core::subject::is_subset(subject.as_bytes(), filter.as_bytes()));
             assert!(served, "{subject}");
         }

@@ -12,15 +12,15 @@ use mainstem_streams::{Ack, LeaderLocation, PullRequest, Streams};
 
 use super::ack::{self, AckSubject};
 use super::api::{ApiCounters, Request};
+use super::attribution::{self, AttributedRun};
 use super::error::ApiError;
 use super::headers::{self, Builder};
 use super::json::{self, info::Success};
-use super::puller::{self, AttributedRun};
 use super::requester::Requester;
-use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED, is_admin_route};
+use super::subject::{ACCOUNT_SUBJECTS, Op, PREFIX, SYSTEM_SUBJECTS, is_admin_route};
 use super::{API_LEVEL, AccountTaps, JetStream, guard, pull, status};
 
-pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
+pub(super) const FLOW_CONTROL_FILTER: &str = "$JS.FC.>";
 
 /// Link channel for messages forwarded to a stream's leader, which dispatches them by subject.
 pub(crate) const LEADER_CHANNEL: u8 = 1;
@@ -32,7 +32,7 @@ pub(crate) const CLIENT_ONLY_CHANNEL: u8 = 2;
 pub const TRACE_CHANNEL: u8 = 3;
 
 /// Installs an account's API taps.
-pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> AccountTaps {
+pub(crate) fn install_account_taps(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> AccountTaps {
     let counts = Arc::<ApiCounters>::default();
     let enabled = Arc::<AtomicBool>::default();
     let domain = jetstream.config.domain.as_ref();
@@ -66,7 +66,7 @@ pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Account
 }
 
 /// Installs the tap of the system account, which has no streams but serves cluster-wide requests.
-pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Option<TapId> {
+pub(crate) fn install_system_tap(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Option<TapId> {
     let tap = Arc::new(ApiTap {
         jetstream: Arc::clone(jetstream),
         account: Arc::clone(account),
@@ -90,7 +90,7 @@ impl ForwardReceiver for ForwardedPublishes {
             CLIENT_ONLY_CHANNEL => jetstream.take_from_client_only(source, run),
             TRACE_CHANNEL => {
                 if let Some(peers) = jetstream.front.peers() {
-                    peers.trace(source, run);
+                    peers.handle_trace(source, run);
                 }
             }
             _ => {
@@ -133,7 +133,7 @@ fn forward_to_leader(
 
 /// Enables JetStream for an account.
 pub(crate) fn enable(account: &Account, account_taps: &mut AccountTaps) {
-    for filter in [ack::FILTER, FLOW_CONTROL] {
+    for filter in [ack::FILTER, FLOW_CONTROL_FILTER] {
         let tap = Arc::clone(&account_taps.acks) as Arc<dyn Tap>;
         account_taps.ids.extend(account.add_tap(filter.as_bytes(), tap));
     }
@@ -178,7 +178,7 @@ impl Tap for ApiTap {
         };
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run, || puller::format_version(&self.jetstream)));
+            .and_then(|_| AttributedRun::new(source, run, || attribution::format_version(&self.jetstream)));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -193,7 +193,7 @@ impl Tap for ApiTap {
             return;
         }
         for entry in run.entries {
-            if puller::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
+            if attribution::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
                 continue;
             }
             let (block, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
@@ -202,7 +202,7 @@ impl Tap for ApiTap {
                 | Op::ConsumerCreate(_)
                 | Op::Transfer(_)
                 | Op::StreamCreate { .. }
-                | Op::StreamUpdate { .. } => puller::user(source, block),
+                | Op::StreamUpdate { .. } => attribution::requesting_user(source, block),
                 _ => Box::default(),
             };
             let incoming = IncomingRequest {
@@ -220,7 +220,7 @@ impl Tap for ApiTap {
                 _ if lacks_leader => self.send_no_responders(&incoming),
                 Op::Next { stream, consumer } => self.pull(stream, consumer, &incoming),
                 op if guard::needs_reader(op) => {
-                    let reader = puller::reader(&self.jetstream, &self.account, source, block);
+                    let reader = attribution::read_permissions(&self.jetstream, &self.account, source, block);
                     self.queue(subject, &op, &incoming, reader);
                 }
                 op => self.queue(subject, &op, &incoming, Reader::default()),
@@ -251,8 +251,8 @@ fn matches_any(routes: &[&str], subject: &[u8]) -> bool {
 impl ApiTap {
     fn serves(&self, subject: &[u8], op: &Op<'_>) -> bool {
         match self.is_system {
-            true => matches_any(SYSTEM_SERVED, subject),
-            false => op.replies_directly() || matches_any(SERVED, subject),
+            true => matches_any(SYSTEM_SUBJECTS, subject),
+            false => op.replies_directly() || matches_any(ACCOUNT_SUBJECTS, subject),
         }
     }
 
@@ -262,8 +262,8 @@ impl ApiTap {
             return;
         }
         let error = match self.is_system {
-            true if matches_any(SERVED, subject) => ApiError::not_enabled_for_account(),
-            false if matches_any(SYSTEM_SERVED, subject) => {
+            true if matches_any(ACCOUNT_SUBJECTS, subject) => ApiError::not_enabled_for_account(),
+            false if matches_any(SYSTEM_SUBJECTS, subject) => {
                 ApiError::new(403, 10003, "this request requires a system account user")
             }
             _ if subject.starts_with(b"ACCOUNT.") => {
@@ -341,7 +341,7 @@ impl ApiTap {
             source: incoming.requester.source,
             user: direct
                 .is_none()
-                .then(|| puller::user(incoming.requester.source, b""))
+                .then(|| attribution::requesting_user(incoming.requester.source, b""))
                 .filter(|user| !user.is_empty()),
             owner: Some(incoming.requester.user)
                 .filter(|user| !user.is_empty())
@@ -416,7 +416,7 @@ impl Tap for AckTap {
         let location = streams.leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run, || puller::format_version(&self.jetstream)));
+            .and_then(|_| AttributedRun::new(source, run, || attribution::format_version(&self.jetstream)));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -427,18 +427,18 @@ impl Tap for AckTap {
             return;
         }
         if !run.subject.starts_with(ack::PREFIX.as_bytes()) {
-            return self.flow_control(&streams, run);
+            return self.handle_flow_control(&streams, run);
         }
         // If there is no leader, or it has just changed, the stream service holds the acknowledgement for the next one.
         let subject = AckSubject::parse(run.subject);
         for entry in run.entries {
-            if puller::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
+            if attribution::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
                 continue;
             }
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let reply = run.reply(entry);
             let user = match payload.starts_with(b"+NXT") {
-                true => puller::user(source, block),
+                true => attribution::requesting_user(source, block),
                 false => Box::default(),
             };
             let requester = Requester {
@@ -463,12 +463,12 @@ impl Tap for AckTap {
 pub(super) fn stream_of(subject: &[u8]) -> Option<&str> {
     match AckSubject::parse(subject) {
         Some(subject) => Some(subject.stream),
-        None => flow_control_parts(subject).map(|(stream, ..)| stream),
+        None => parse_flow_control_subject(subject).map(|(stream, ..)| stream),
     }
 }
 
 /// Parses `$JS.FC.<stream>.<consumer>.<id>`. The newer form has a domain and an account hash before the stream.
-fn flow_control_parts(subject: &[u8]) -> Option<(&str, &str, u64)> {
+fn parse_flow_control_subject(subject: &[u8]) -> Option<(&str, &str, u64)> {
     let mut tokens = std::str::from_utf8(subject).ok()?.rsplitn(4, '.');
     let (id, consumer, stream) = (tokens.next()?, tokens.next()?, tokens.next()?);
     Some((stream, consumer, id.parse().ok()?))
@@ -502,8 +502,8 @@ impl AckTap {
             .is_ok()
     }
 
-    fn flow_control(&self, streams: &Streams, run: &Run<'_>) {
-        let Some((stream, consumer, id)) = flow_control_parts(run.subject) else {
+    fn handle_flow_control(&self, streams: &Streams, run: &Run<'_>) {
+        let Some((stream, consumer, id)) = parse_flow_control_subject(run.subject) else {
             return;
         };
         for entry in run.entries {

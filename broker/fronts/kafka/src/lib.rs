@@ -16,6 +16,6 @@ mod session;
 
 pub use admin::metrics::register;
 pub use front::Front;
-pub use mainstem_topics::records::thin;
+pub use mainstem_topics::records::compact_batch;
 pub use mainstem_topics::routes::TopicRoutes;
 pub use serve::External;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use front_common::ports::Ports;
-use mainstem_topics::calls::Advertised;
+use mainstem_topics::calls::AdvertisedListeners;
 
 use crate::config::{DEFAULT_PORT, KafkaConfig};
 use crate::front::Front;
@@ -31,7 +31,7 @@ impl Listener {
         }
     }
 
-    /// Returns the index in [`Advertised::listeners`] of this listener's port that is bound to `local`.
+    /// Returns the index in [`AdvertisedListeners::listeners`] of this listener's port that is bound to `local`.
     pub(crate) fn index(self, front: &Front, local: SocketAddr) -> usize {
         2 * self as usize + usize::from(self.is_plaintext_port(front, local))
     }
@@ -69,10 +69,10 @@ fn split_host_port(address: &str) -> (String, Option<u16>) {
 
 impl Front {
     /// Returns the listener addresses and rack that this node reports to its peers.
-    pub fn advertised(&self) -> Advertised {
-        let mut own = Advertised {
+    pub fn advertised(&self) -> AdvertisedListeners {
+        let mut own = AdvertisedListeners {
             rack: self.rack.clone(),
-            ..Advertised::default()
+            ..AdvertisedListeners::default()
         };
         for listener in [Listener::Internal, Listener::External] {
             let listening = self.listening(listener);

@@ -98,7 +98,7 @@ impl Close for CloseReason {
         }
     }
 
-    fn websocket(&self) -> (u16, &'static str) {
+    fn websocket_close(&self) -> (u16, &'static str) {
         match self {
             Self::Ended(_) | Self::Disconnected { .. } => (1000, ""),
             Self::WriteDeadline => (1008, "slow consumer"),

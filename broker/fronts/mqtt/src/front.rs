@@ -18,7 +18,7 @@ use crate::config::MqttConfig;
 /// Shared state of the MQTT frontend.
 pub struct Front {
     pub node: Arc<Node>,
-    pub(crate) open: ConnectionCount,
+    pub(crate) open_connections: ConnectionCount,
     pub config: ArcSwap<MqttConfig>,
     pub access: Arc<Access>,
     pub(crate) counts: Counts,
@@ -53,7 +53,7 @@ impl Front {
     pub fn new(node: Arc<Node>, config: MqttConfig, access: Arc<Access>) -> Self {
         Self {
             node,
-            open: ConnectionCount::default(),
+            open_connections: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,
             counts: Counts::default(),
@@ -98,14 +98,14 @@ impl front_common::Front for Front {
     }
 
     fn connection_count(&self) -> &ConnectionCount {
-        &self.open
+        &self.open_connections
     }
 
     fn write_deadline(&self) -> Duration {
         Duration::from_millis(self.config.load().write_deadline_ms)
     }
 
-    fn stalled(&self) {
+    fn on_publisher_stalled(&self) {
         count(&self.counts.stalls);
     }
 }

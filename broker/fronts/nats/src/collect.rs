@@ -89,7 +89,7 @@ impl MonitorSource for Collector {
                 let traffic = self
                     .front
                     .node
-                    .query_workers(move |worker| convert(worker.account_traffic(id)))
+                    .query_workers(move |worker| convert_traffic(worker.account_traffic(id)))
                     .await;
                 snapshots.push(AccountSnapshot {
                     name: account.name.clone(),
@@ -165,7 +165,7 @@ fn worker_traffic(worker: &Rc<Worker>) -> Traffic {
     let accounts = worker.node().accounts.all();
     sum(accounts
         .iter()
-        .map(|account| convert(worker.account_traffic(account.id))))
+        .map(|account| convert_traffic(worker.account_traffic(account.id))))
 }
 
 fn sum(parts: impl IntoIterator<Item = Traffic>) -> Traffic {
@@ -178,7 +178,7 @@ fn sum(parts: impl IntoIterator<Item = Traffic>) -> Traffic {
     })
 }
 
-fn convert(traffic: mainstem_core::Traffic) -> Traffic {
+fn convert_traffic(traffic: mainstem_core::Traffic) -> Traffic {
     Traffic {
         in_messages: traffic.in_msgs,
         in_bytes: traffic.in_bytes,
@@ -197,7 +197,11 @@ fn open_connections(subscriptions: bool) -> Vec<ConnSnapshot> {
 }
 
 /// The snapshot of a connection that is closing for `reason`.
-pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) -> ConnSnapshot {
+pub(crate) fn closed_snapshot(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    reason: &CloseReason,
+) -> ConnSnapshot {
     let end = CloseInfo {
         at: SystemTime::now(),
         reason: reason.name(),
@@ -238,7 +242,7 @@ fn snapshot(connection: &Connection, conn: &Rc<Conn>, subscriptions: bool) -> Co
         end: None,
         rtt: session.rtt,
         pending_bytes: conn.pending_bytes(),
-        traffic: convert(conn.traffic()),
+        traffic: convert_traffic(conn.traffic()),
         stalls: connection.stalls.get(),
         subscription_count: conn.subscription_count(),
         subscriptions,
@@ -273,7 +277,7 @@ fn subscription(subscription: &Subscription, account: &str, cid: u64) -> SubSnap
         queue: subscription.queue().map(text),
         sid: text(subscription.id()),
         messages: subscription.delivered(),
-        max: (subscription.max() > 0).then(|| subscription.max()),
+        max: (subscription.max_deliveries() > 0).then(|| subscription.max_deliveries()),
         cid,
     }
 }

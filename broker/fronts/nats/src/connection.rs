@@ -35,14 +35,14 @@ impl front_common::Front for Front {
     }
 
     fn connection_count(&self) -> &ConnectionCount {
-        &self.open
+        &self.open_connections
     }
 
     fn write_deadline(&self) -> Duration {
         Duration::from_millis(self.config.load().write_deadline_ms)
     }
 
-    fn stalled(&self) {
+    fn on_publisher_stalled(&self) {
         self.stalls.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -60,14 +60,14 @@ impl From<CommonClose> for CloseReason {
 
 impl front_common::Close for CloseReason {
     fn expects_client_to_read(&self) -> bool {
-        Self::is_heard(self)
+        Self::can_notify_client(self)
     }
 
     fn is_slow_consumer(&self) -> bool {
         Self::is_slow_consumer(self)
     }
 
-    fn websocket(&self) -> (u16, &'static str) {
+    fn websocket_close(&self) -> (u16, &'static str) {
         (self.websocket_code(), self.name())
     }
 }
@@ -90,7 +90,7 @@ impl front_common::Session for Session {
         &encoder::WITHOUT_HEADERS
     }
 
-    fn kind(is_websocket: bool) -> &'static str {
+    fn log_id_prefix(is_websocket: bool) -> &'static str {
         if is_websocket { "wid" } else { "cid" }
     }
 
@@ -113,7 +113,7 @@ impl front_common::Session for Session {
     }
 
     fn is_paused(&self) -> bool {
-        self.verifying.is_some()
+        self.pending_verification.is_some()
     }
 
     fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
@@ -133,20 +133,20 @@ impl front_common::Session for Session {
         }
     }
 
-    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         session::closed(connection, conn, reason);
         connection.local.state.0.borrow_mut().remove(&conn.id());
     }
 
     fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
-        session::no_responders(connection, conn, subject, reply);
+        session::send_no_responders(connection, conn, subject, reply);
     }
 
     fn trace_sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
-        trace::outgoing(connection, slices, count);
+        trace::log_outgoing(connection, slices, count);
     }
 
     fn trace_unsubscribed(connection: &Connection, id: &[u8]) {
-        trace::unsubscribed(connection, id);
+        trace::log_unsubscribed(connection, id);
     }
 }

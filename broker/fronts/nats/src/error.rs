@@ -80,7 +80,7 @@ impl CloseReason {
     }
 
     /// Whether the client is still connected and reading, so that a final message can reach it.
-    pub fn is_heard(&self) -> bool {
+    pub fn can_notify_client(&self) -> bool {
         let is_disconnected = matches!(self, Self::ClientClosed | Self::Read(_) | Self::Write(_));
         !is_disconnected && !self.is_slow_consumer()
     }

@@ -22,12 +22,12 @@ use crate::message_trace;
 use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 
 /// Number of closed connections kept for monitoring, as in nats-server.
-const MAX_CLOSED: usize = 10_000;
+const MAX_CLOSED_CONNECTIONS: usize = 10_000;
 
 /// Shared state of the NATS frontend.
 pub struct Front {
     pub node: Arc<Node>,
-    pub(crate) open: ConnectionCount,
+    pub(crate) open_connections: ConnectionCount,
     pub config: ArcSwap<NatsConfig>,
     /// The user database, shared by all frontends.
     pub access: Arc<Access>,
@@ -76,7 +76,7 @@ impl Front {
         let jetstream_context = FrontContext::new(&node, &access, &server_id, server_name, &system_account);
         Self {
             node,
-            open: ConnectionCount::default(),
+            open_connections: ConnectionCount::default(),
             config: {
                 encoder::set_max_line(config.max_control_line_bytes);
                 ArcSwap::from_pointee(config)
@@ -209,7 +209,7 @@ impl Front {
     /// Remembers a closed connection for monitoring.
     pub(crate) fn record_closed(&self, snapshot: ConnSnapshot) {
         let mut closed = self.closed.lock();
-        if closed.len() == MAX_CLOSED {
+        if closed.len() == MAX_CLOSED_CONNECTIONS {
             closed.pop_front();
         }
         closed.push_back(snapshot);
@@ -232,7 +232,7 @@ impl Peers for Front {
             .collect()
     }
 
-    fn trace(self: Arc<Self>, source: Source, run: &Run<'_>) {
+    fn handle_trace(self: Arc<Self>, source: Source, run: &Run<'_>) {
         message_trace::on_hop_request(&self, source, run);
     }
 }

@@ -39,7 +39,7 @@ impl Greeter for NatsGreeter {
         (Bytes::from(line), greeting)
     }
 
-    fn throttled(&self) -> Bytes {
+    fn throttled_response(&self) -> Bytes {
         let mut line = Vec::new();
         encode::error(
             &mut line,

@@ -1,6 +1,6 @@
 //! Exposes NATS connections to the administration service.
 
-use front_common::Pair;
+use front_common::ConnectionPair;
 use front_common::connection_registry::{ClientProfile, InspectSession, SubscriptionInfo};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Traffic};
@@ -40,12 +40,12 @@ impl InspectSession for Session {
             })
     }
 
-    fn kicked() -> CloseReason {
+    fn kick_reason() -> CloseReason {
         CloseReason::Kicked
     }
 
     /// Returns the connection's traffic counters, as `/connz` reports them.
-    fn traffic(pair: &Pair<Self>) -> Traffic {
+    fn traffic(pair: &ConnectionPair<Self>) -> Traffic {
         pair.conn.traffic()
     }
 }

@@ -32,4 +32,4 @@ pub use collect::Collector;
 pub use connection::Local;
 pub use error::CloseReason;
 pub use front::{ConnectUrls, Front, ListenAddrs, NATS_VERSION};
-pub use serve::{Bound, Serving, StartError, bind};
+pub use serve::{BoundListeners, Serving, StartError, bind};

@@ -49,7 +49,7 @@ pub struct PreparedConfig {
 }
 
 /// Listeners that are bound but not yet accepting.
-pub struct Bound {
+pub struct BoundListeners {
     client: Option<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
@@ -60,7 +60,7 @@ pub struct Bound {
 ///
 /// # Errors
 /// An address cannot be bound, or a certificate is unusable.
-pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<Bound, StartError> {
+pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<BoundListeners, StartError> {
     let client = match config.is_port_off {
         true => None,
         false => Some(listen(&config.listen, config.tls.as_ref())?.with_limit(permits)),
@@ -73,7 +73,7 @@ pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<Bound, Star
             Security::with_websocket(websocket)?.shared(),
         )),
     };
-    Ok(Bound {
+    Ok(BoundListeners {
         client,
         security,
         websocket,
@@ -99,7 +99,7 @@ fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
     Ok(security)
 }
 
-impl Bound {
+impl BoundListeners {
     /// Starts accepting connections. Must be called on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
         front
@@ -132,14 +132,14 @@ impl Serving {
     }
 
     /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`.
-    pub async fn lame_duck(&mut self, total: Duration, grace: Duration) {
+    pub async fn run_lame_duck(&mut self, total: Duration, grace: Duration) {
         self.stop_accepting().await;
-        if self.front.open.count() == 0 {
+        if self.front.open_connections.count() == 0 {
             return;
         }
         self.front.announce_lame_duck().await;
         tokio::time::sleep(grace.min(total)).await;
-        let clients = self.front.open.count().max(1);
+        let clients = self.front.open_connections.count().max(1);
         let delay = (total.saturating_sub(grace) / clients as u32).min(Duration::from_secs(1));
         for _ in 0..clients {
             if close_some::<Session>(&self.front, 1, &CloseReason::ServerShutdown).await == 0 {
@@ -248,7 +248,7 @@ fn reload_worker() {
     let Some(local) = Local::current() else { return };
     let config = local.front.config.load();
     for pair in local.pairs() {
-        if !endpoint(&config, &pair.connection.info).is_pinned() {
+        if !endpoint(&config, &pair.connection.info).passes_pinning() {
             pair.connection.close(CloseReason::CredentialsChanged);
             continue;
         }

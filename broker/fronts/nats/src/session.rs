@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use front_common::Progress;
-use mainstem_core::auth::{Connected, Pending};
+use mainstem_core::auth::{Connected, PendingLogin};
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::nats;
-use mainstem_message::reply::Correlated;
+use mainstem_message::reply::CorrelatedReply;
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, encode, parse};
 
 use crate::config::NatsConfig;
@@ -33,7 +33,7 @@ pub struct Session {
     pub(crate) identity: Option<Connected>,
     pub(crate) nonce: String,
     /// A password verification running on another thread. Commands are paused until it completes.
-    pub(crate) verifying: Option<Pending>,
+    pub(crate) pending_verification: Option<PendingLogin>,
     pub(crate) pings_out: u32,
     pub(crate) last_ping: Option<Instant>,
     pub(crate) next_ping: Instant,
@@ -63,7 +63,7 @@ impl Session {
                 None if front.access.users().needs_nonce() => crate::handshake::nonce(),
                 None => String::new(),
             },
-            verifying: None,
+            pending_verification: None,
             pings_out: 0,
             last_ping: None,
             next_ping: now,
@@ -102,7 +102,7 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
         ops::info::send(connection, conn, false);
     }
     let config = front.config.load();
-    if front.open.count() > config.connection_limit() {
+    if front.open_connections.count() > config.connection_limit() {
         tracing::error!("{} - maximum connections exceeded", connection.label(conn));
         connection.close(CloseReason::MaxConnections);
         return;
@@ -157,7 +157,7 @@ pub(crate) fn process(
         is_active |= !matches!(command, Command::Pong);
         // Cold functions take the command by value, because taking its address would keep it out of registers.
         if flags.trace {
-            trace::incoming(connection, conn, command, &data[used - len..used]);
+            trace::log_incoming(connection, conn, command, &data[used - len..used]);
         }
         match command {
             Command::Publish(message) => publish(connection, conn, &mut publisher, &flags, &message),
@@ -166,7 +166,7 @@ pub(crate) fn process(
                 ops::connect::connect(connection, conn, json)?;
                 publisher.identity_changed();
                 flags = SessionFlags::new(connection);
-                if connection.session.borrow().verifying.is_some() {
+                if connection.session.borrow().pending_verification.is_some() {
                     break;
                 }
             }
@@ -213,7 +213,7 @@ fn handle_control(connection: &Connection, conn: &Rc<Conn>, command: Command<'_>
         Command::Unsubscribe { sid, max } => ops::unsub::unsubscribe(connection, conn, sid, max),
         Command::Ping => ops::ping::ping(connection, conn),
         Command::Pong => ops::ping::pong(connection),
-        Command::Info(json) => return ops::info::from_client(json),
+        Command::Info(json) => return ops::info::validate_client_info(json),
         Command::Error(text) => {
             return Err(CloseReason::ClientError(
                 String::from_utf8_lossy(text).into_owned(),
@@ -238,13 +238,13 @@ fn publish<'a>(
     }
     if matches!(message.subject.first(), Some(b'$' | b'_')) && ops::publish::is_reserved(message.subject) {
         publisher.end_run();
-        return ops::publish::forbidden(connection, conn, message.subject);
+        return ops::publish::report_forbidden_subject(connection, conn, message.subject);
     }
     if matches!(message.reply.first(), Some(b'$' | b'_')) && ops::publish::is_reserved_reply(message.reply) {
         publisher.end_run();
-        return ops::publish::reply_forbidden(connection, conn, message.reply);
+        return ops::publish::report_forbidden_reply(connection, conn, message.reply);
     }
-    if message.subject.starts_with(subject::CORRELATED)
+    if message.subject.starts_with(subject::CORRELATED_PREFIX)
         || (message.header_len > 0 && nats::needs_encoding(&message.body[..message.header_len]))
     {
         publisher.end_run();
@@ -257,7 +257,7 @@ fn publish<'a>(
 #[cold]
 fn send_converted(connection: &Connection, conn: &Rc<Conn>, flags: &SessionFlags, message: Publish<'_>) {
     let (headers, payload) = message.body.split_at(message.header_len);
-    let correlated = Correlated::of_subject(message.subject);
+    let correlated = CorrelatedReply::from_subject(message.subject);
     let subject = correlated
         .as_ref()
         .map_or(message.subject, |correlated| &correlated.subject);
@@ -303,7 +303,7 @@ fn send<'a>(
         Ok(()) => {}
         Err(_) => {
             publisher.end_run();
-            ops::publish::forbidden(connection, conn, message.subject);
+            ops::publish::report_forbidden_subject(connection, conn, message.subject);
         }
     }
 }
@@ -334,12 +334,12 @@ fn log_protocol_error(connection: &Connection, conn: &Conn, error: ProtocolError
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     let verified = {
         let mut session = connection.session.borrow_mut();
-        let Some(verifying) = &mut session.verifying else {
+        let Some(verifying) = &mut session.pending_verification else {
             return Poll::Ready(());
         };
         ready!(verifying.as_mut().poll(cx))
     };
-    connection.session.borrow_mut().verifying = None;
+    connection.session.borrow_mut().pending_verification = None;
     let outcome = verified
         .map_err(CloseReason::from)
         .and_then(|principal| ops::connect::on_authenticated(connection, conn, principal));
@@ -351,7 +351,7 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
 }
 
 /// Sends a "no responders" status for `subject`, if the client opted in.
-pub(crate) fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
+pub(crate) fn send_no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
     if !connection
         .session
         .try_borrow()
@@ -387,6 +387,6 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
         _ => {}
     }
     tracing::debug!("{label} - Client connection closed: {}", reason.name());
-    front.record_closed(crate::collect::closed(connection, conn, reason));
+    front.record_closed(crate::collect::closed_snapshot(connection, conn, reason));
     connection.session.borrow_mut().identity = None;
 }

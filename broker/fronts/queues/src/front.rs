@@ -20,7 +20,7 @@ pub struct Front<P: Protocol> {
     /// Random ID of this process, new with each start. Used in inbox names.
     pub process_id: u64,
     pub node: Arc<Node>,
-    pub open: ConnectionCount,
+    pub open_connections: ConnectionCount,
     pub config: ArcSwap<P::Config>,
     pub access: Arc<Access>,
     pub counts: Counts,
@@ -49,7 +49,7 @@ impl<P: Protocol> Front<P> {
         Self {
             process_id: rand::random(),
             node,
-            open: ConnectionCount::default(),
+            open_connections: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,
             counts: Counts::default(),
@@ -92,14 +92,14 @@ impl<P: Protocol> front_common::Front for Front<P> {
     }
 
     fn connection_count(&self) -> &ConnectionCount {
-        &self.open
+        &self.open_connections
     }
 
     fn write_deadline(&self) -> Duration {
         Duration::from_millis(P::write_deadline_ms(&self.config.load()))
     }
 
-    fn stalled(&self) {
+    fn on_publisher_stalled(&self) {
         count(&self.counts.stalls);
     }
 }

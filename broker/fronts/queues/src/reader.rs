@@ -42,7 +42,7 @@ pub struct Reader {
     is_withdrawn: bool,
     /// The client's buffer is full. Deliveries are requeued until the next pull request, which keeps their order.
     pub(crate) is_overrun: bool,
-    renewed: Instant,
+    claims_renewed_at: Instant,
     /// Delivery numbers, each with a time by which it had been delivered. Used for the consumer timeout.
     delivered_by: VecDeque<(u64, Instant)>,
     /// The queue's leader at the last tick.
@@ -96,7 +96,7 @@ impl Reader {
             max_prefetch: options.prefetch,
             is_withdrawn: false,
             is_overrun: false,
-            renewed: Instant::now(),
+            claims_renewed_at: Instant::now(),
             delivered_by: VecDeque::new(),
             requested: 0,
             last_consumer_seq: 0,
@@ -143,14 +143,14 @@ impl Reader {
         if self.is_stream_queue() {
             return is_wanted.then(|| self.accept(delivery_id));
         }
-        if !self.fence.admits(delivery_id.lead, Instant::now) {
+        if !self.fence.admits(delivery_id.leadership, Instant::now) {
             // The former leader's handover named this client as the message's owner, so requeue it unless the client has it.
             if self.unacked.values().all(|known| known.seq != delivery_id.seq) {
                 self.withheld.push((delivery_id, REQUEUE_STALE));
             }
         } else if is_done {
             self.withhold(delivery_id, AckKind::Ack);
-        } else if delivery_id.delivered > 1 && self.replace_if_unacked(delivery_id) {
+        } else if delivery_id.delivery_count > 1 && self.replace_if_unacked(delivery_id) {
             // The client already has the message, but the previous leader did not pass that on.
             self.record_receipt(delivery_id);
         } else if !is_wanted || self.is_overrun || self.is_withdrawn {
@@ -292,12 +292,12 @@ impl Reader {
         self.ack_withheld(&backend.streams);
         self.withdraw(&backend.streams);
         if is_consumer_inbox(&self.inbox) {
-            backend.consumer_left(&self.stream);
+            backend.on_consumer_left(&self.stream);
         }
     }
 
     /// The consumer timeout, if the client has held a message for longer. Call it on every tick.
-    pub(crate) fn timed_out(&mut self, streams: &Streams) -> Option<Duration> {
+    pub(crate) fn exceeded_consumer_timeout(&mut self, streams: &Streams) -> Option<Duration> {
         let oldest = *self
             .unacked
             .keys()
@@ -326,7 +326,7 @@ impl Reader {
     pub(crate) fn pull_up_to(&mut self, streams: &Streams, limit: usize) {
         self.is_overrun = false;
         self.cursor.iter().for_each(StreamCursor::resume);
-        if self.is_stale() && !self.is_stream_queue() {
+        if self.is_pull_stale() && !self.is_stream_queue() {
             self.requested = 0;
         }
         let capacity = (self.prefetch as usize)
@@ -368,7 +368,7 @@ impl Reader {
     }
 
     /// Whether the pull request is due to be repeated.
-    fn is_stale(&self) -> bool {
+    fn is_pull_stale(&self) -> bool {
         self.requested_at.elapsed() >= PULL_REPEAT_INTERVAL
     }
 
@@ -381,10 +381,10 @@ impl Reader {
         let leader = streams.leader_location(&self.stream);
         let before = std::mem::replace(&mut self.leader, leader);
         let has_new_leader = leader != before && leader != LeaderLocation::Unknown;
-        let claims_all = has_new_leader || self.renewed.elapsed() >= CLAIM_RENEWAL_INTERVAL;
+        let claims_all = has_new_leader || self.claims_renewed_at.elapsed() >= CLAIM_RENEWAL_INTERVAL;
         self.send_claims(streams, claims_all);
         if claims_all {
-            self.renewed = Instant::now();
+            self.claims_renewed_at = Instant::now();
         }
         if has_new_leader
             && !self.unacked.is_empty()
@@ -397,7 +397,7 @@ impl Reader {
             self.requested = 0;
         }
         // The pull request may have been lost.
-        has_new_leader || self.is_stale()
+        has_new_leader || self.is_pull_stale()
     }
 
     /// Confirms receipt of the messages that have been unacknowledged for a whole tick, because deliveries can be lost between

@@ -8,7 +8,7 @@ use front_common::accept::{close_all, open_pairs, wait_until_closed};
 use front_common::login::Endpoint;
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
-use front_common::{Connection, ConnectionInfo, Local, Pair, Session};
+use front_common::{Connection, ConnectionInfo, ConnectionPair, Local, Session};
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Connected, Principal};
 
@@ -30,9 +30,9 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     /// Checks the subscriptions against a renewed principal. An error closes the connection.
     fn reauthorize(connection: &Connection<Self>, conn: &Rc<Conn>) -> Result<(), String>;
     /// The close reason for a client that lost access in a reload.
-    fn revoked(why: String) -> Self::Close;
+    fn revoked_reason(why: String) -> Self::Close;
     /// The close reason at shutdown.
-    fn stopping() -> Self::Close;
+    fn shutdown_reason() -> Self::Close;
 
     fn endpoint<'a>(config: &'a Self::Config, facts: &'a ConnectionInfo) -> Endpoint<'a> {
         Self::ports(config).endpoint(Self::CONNECTION_TYPES, facts)
@@ -56,7 +56,7 @@ impl<P: Protocol> FrontLifecycle for Front<P> {
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
-        close_all::<P>(self, &P::stopping()).await;
+        close_all::<P>(self, &P::shutdown_reason()).await;
         wait_until_closed(&**self, timeout).await;
     }
 }
@@ -69,14 +69,14 @@ fn reload_worker<P: Protocol>() {
         if let Err(reason) = recheck(&pair) {
             // Nothing may be delivered while the connection closes.
             local.worker.unsubscribe_all(&pair.conn);
-            pair.connection.close(P::revoked(reason));
+            pair.connection.close(P::revoked_reason(reason));
         }
     }
     local.worker.invalidate_routes();
     local.worker.finish_batch();
 }
 
-fn recheck<P: Protocol>(Pair { connection, conn }: &Pair<P>) -> Result<(), String> {
+fn recheck<P: Protocol>(ConnectionPair { connection, conn }: &ConnectionPair<P>) -> Result<(), String> {
     let (local, config) = (&connection.local, connection.local.front.config.load());
     let endpoint = P::endpoint(&config, &connection.info);
     let renewed = connection.session.borrow_mut().connected().map(|connected| {

@@ -30,14 +30,14 @@ struct PendingAck {
 
 /// A connection's pending acknowledgements, by confirmation number.
 #[derive(Default)]
-pub struct Unconfirmed {
+pub struct UnconfirmedAcks {
     pending: BTreeMap<u64, PendingAck>,
     /// The messages whose pending acknowledgement is a positive one.
     acknowledged: HashSet<(StreamId, u64), foldhash::fast::RandomState>,
     last_number: u64,
 }
 
-impl Unconfirmed {
+impl UnconfirmedAcks {
     /// Sends an acknowledgement for `frame`, which [`confirmed`](Self::confirmed) later returns.
     pub fn send(
         &mut self,

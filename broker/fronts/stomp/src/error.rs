@@ -137,7 +137,7 @@ impl CloseReason {
     }
 
     /// Returns a description for the log.
-    pub fn name(&self) -> &str {
+    pub fn description(&self) -> &str {
         match self {
             Self::Ended(CommonClose::Closed) => "closed by the client",
             Self::Ended(CommonClose::Read(reason) | CommonClose::Write(reason)) => reason,
@@ -189,7 +189,7 @@ impl Close for CloseReason {
         )
     }
 
-    fn websocket(&self) -> (u16, &'static str) {
+    fn websocket_close(&self) -> (u16, &'static str) {
         match self {
             Self::Ended(_) | Self::Disconnected => (1000, ""),
             Self::WriteDeadline => (1008, "slow consumer"),

@@ -25,7 +25,7 @@ pub type Front = front_queues::Front<Session>;
 #[derive(Default)]
 pub struct State {
     /// Set on a client-only cluster node, which stores no streams.
-    pub guest: ArcSwapOption<ClientOnlyNode>,
+    pub client_only_node: ArcSwapOption<ClientOnlyNode>,
 }
 
 /// Returns the parser limits for a client before or after authentication.
@@ -73,18 +73,18 @@ impl Protocol for Session {
     }
 
     fn reauthorize(connection: &Connection, conn: &Rc<Conn>) -> Result<(), String> {
-        if subscribe::recheck(connection, conn) {
+        if subscribe::recheck_permissions(connection, conn) {
             Ok(())
         } else {
             Err("a subscription is no longer authorized".to_owned())
         }
     }
 
-    fn revoked(why: String) -> CloseReason {
+    fn revoked_reason(why: String) -> CloseReason {
         CloseReason::refused(why)
     }
 
-    fn stopping() -> CloseReason {
+    fn shutdown_reason() -> CloseReason {
         let why = "server is shutting down: reconnect to another node";
         CloseReason::with_error(Kind::Stopping, why, None)
     }

@@ -46,7 +46,7 @@ fn explain_error(certificate: &CertificateDer<'_>, error: Error) -> Error {
 }
 
 /// Describes a handshake error in one line.
-pub(crate) fn reason(error: &Error) -> String {
+pub(crate) fn describe_error(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
             format!("invalid peer certificate: {cause}")
@@ -132,7 +132,7 @@ mod tests {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = verifier(&provider, roots).unwrap();
         let verified = verifier.verify_client_cert(client, &[], UnixTime::since_unix_epoch(VALID_AT));
-        reason(&verified.unwrap_err())
+        describe_error(&verified.unwrap_err())
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
 
         // This certificate's chain is valid; only its handshake signature is rejected.
         let small = explain_error(&der(RSA_1024), CertificateError::BadSignature.into());
-        assert!(reason(&small).contains("this one has 1024"), "{small}");
+        assert!(describe_error(&small).contains("this one has 1024"), "{small}");
     }
 
     #[test]

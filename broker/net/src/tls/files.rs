@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 
 use super::flaw::Flaw;
-use super::{TlsError, parse};
+use super::{TlsError, parse_certificate};
 
 /// The expected contents of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,10 @@ pub(super) fn certified_key(
     key: &Path,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(Role::Certificate, cert)?;
-    if chain.iter().any(|certificate| parse(certificate).is_none()) {
+    if chain
+        .iter()
+        .any(|certificate| parse_certificate(certificate).is_none())
+    {
         return Err(unusable(Role::Certificate, cert, "malformed certificate".into()));
     }
     let der = private_key(key)?;
@@ -66,7 +69,8 @@ fn matches_key(certificate: &CertificateDer<'_>, signer: &dyn SigningKey) -> boo
     let Some(public_key) = signer.public_key() else {
         return true;
     };
-    parse(certificate).is_some_and(|certificate| certificate.public_key().raw == public_key.as_ref())
+    parse_certificate(certificate)
+        .is_some_and(|certificate| certificate.public_key().raw == public_key.as_ref())
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -94,7 +98,7 @@ pub(super) fn certificates(role: Role, path: &Path) -> Result<Vec<CertificateDer
 }
 
 /// Loads CA certificates. Unparsable ones are skipped, as in Go; a file without a usable one is an error.
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+pub(super) fn load_authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(certificates(Role::Authority, path)?);
     match added {
@@ -103,7 +107,7 @@ pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     }
 }
 
-pub(super) fn system_authorities() -> Result<RootCertStore, TlsError> {
+pub(super) fn load_system_authorities() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if added == 0 {

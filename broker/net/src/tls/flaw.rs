@@ -4,10 +4,10 @@ use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::X509Version;
 use x509_parser::public_key::PublicKey;
 
-use super::parse;
+use super::parse_certificate;
 
 /// Minimum RSA key size.
-const LEAST_RSA_BITS: usize = 2048;
+const MIN_RSA_BITS: usize = 2048;
 
 /// A reason why rustls rejects a certificate that other servers may accept. Each message includes the openssl command that fixes
 /// it.
@@ -24,8 +24,8 @@ pub enum Flaw {
     )]
     Authority,
     #[error(
-        "RSA keys need at least {LEAST_RSA_BITS} bits, but this one has {bits}; generate a new key: openssl \
-         genrsa -out key.pem {LEAST_RSA_BITS}"
+        "RSA keys need at least {MIN_RSA_BITS} bits, but this one has {bits}; generate a new key: openssl \
+         genrsa -out key.pem {MIN_RSA_BITS}"
     )]
     SmallRsaKey { bits: usize },
     #[error(
@@ -38,7 +38,7 @@ pub enum Flaw {
 impl Flaw {
     /// Finds the defect of a client certificate, if any.
     pub(super) fn of_certificate(der: &[u8]) -> Option<Self> {
-        let certificate = parse(der)?;
+        let certificate = parse_certificate(der)?;
         if certificate.version() != X509Version::V3 {
             return Some(Self::Version1);
         }
@@ -50,11 +50,11 @@ impl Flaw {
 
     /// Finds the defect of a certificate's public key, if any.
     pub(super) fn of_key(der: &[u8]) -> Option<Self> {
-        let certificate = parse(der)?;
+        let certificate = parse_certificate(der)?;
         let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else {
             return None;
         };
         let bits = BigUint::from_bytes_be(key.modulus).bits() as usize;
-        (bits < LEAST_RSA_BITS).then_some(Self::SmallRsaKey { bits })
+        (bits < MIN_RSA_BITS).then_some(Self::SmallRsaKey { bits })
     }
 }

@@ -22,7 +22,7 @@ use thiserror::Error;
 use x509_parser::prelude::X509Certificate;
 
 use crate::config::TlsConfig;
-pub(crate) use client_auth::reason;
+pub(crate) use client_auth::describe_error;
 pub use files::Role;
 pub use outbound::client_config;
 pub use peer::{PeerCertificate, TlsInfo, peer_names};
@@ -92,7 +92,7 @@ impl TlsError {
     }
 }
 
-fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
     Some(x509_parser::parse_x509_certificate(der).ok()?.1)
 }
 
@@ -192,13 +192,13 @@ fn client_verifier(
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     if !(settings.verify || settings.verify_and_map) {
         if let Some(path) = &settings.ca_file {
-            files::authorities(path)?;
+            files::load_authorities(path)?;
         }
         return Ok(None);
     }
     let roots = match &settings.ca_file {
-        Some(path) => files::authorities(path)?,
-        None => files::system_authorities()?,
+        Some(path) => files::load_authorities(path)?,
+        None => files::load_system_authorities()?,
     };
     client_auth::verifier(provider, roots).map(Some)
 }

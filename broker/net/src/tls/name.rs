@@ -41,7 +41,7 @@ impl Subject {
         let names = name.iter().map(|relative| {
             relative
                 .iter()
-                .map(|pair| Some((pair.attr_type().to_id_string(), text(pair.attr_value())?)))
+                .map(|pair| Some((pair.attr_type().to_id_string(), decode_string(pair.attr_value())?)))
                 .collect::<Option<Vec<_>>>()
         });
         names.collect::<Option<_>>().map(Self)
@@ -257,7 +257,7 @@ fn short_name(oid: &str) -> Option<&'static str> {
         .map(|(_, short)| *short)
 }
 
-fn text(value: &Any<'_>) -> Option<String> {
+fn decode_string(value: &Any<'_>) -> Option<String> {
     match value.tag() {
         Tag::Utf8String | Tag::NumericString | Tag::PrintableString | Tag::TeletexString | Tag::Ia5String => {
             String::from_utf8(value.data.to_vec()).ok()

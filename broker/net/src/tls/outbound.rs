@@ -13,7 +13,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Version};
 
-use super::{Role, TlsError, files, parse};
+use super::{Role, TlsError, files, parse_certificate};
 
 /// Intermediate certificates that are considered for a version 1 certificate.
 const MAX_INTERMEDIATES: usize = 6;
@@ -31,11 +31,11 @@ pub fn client_config(
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let builder = match ca_file {
-        None => builder.with_root_certificates(files::system_authorities()?),
+        None => builder.with_root_certificates(files::load_system_authorities()?),
         Some(path) => builder
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier {
-                roots: files::authorities(path)?,
+            .with_custom_certificate_verifier(Arc::new(CaFileVerifier {
+                roots: files::load_authorities(path)?,
                 trusted: files::certificates(Role::Authority, path)?,
                 algorithms: provider.signature_verification_algorithms,
             })),
@@ -50,14 +50,14 @@ pub fn client_config(
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct CaFileVerifier {
     roots: RootCertStore,
     /// The contents of `ca_file`. A server that presents one of them is pinned, whatever its name.
     trusted: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
+impl CaFileVerifier {
     /// Verifies that a certificate without subject alternative names chains to a CA in `ca_file`.
     fn verify_chain(
         &self,
@@ -65,11 +65,15 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let trusted: Vec<_> = self.trusted.iter().filter_map(|der| parse(der)).collect();
+        let trusted: Vec<_> = self
+            .trusted
+            .iter()
+            .filter_map(|der| parse_certificate(der))
+            .collect();
         let sent: Vec<_> = intermediates
             .iter()
             .take(MAX_INTERMEDIATES)
-            .filter_map(|der| parse(der))
+            .filter_map(|der| parse_certificate(der))
             .collect();
         let mut current = leaf;
         for depth in 0..=sent.len() {
@@ -99,13 +103,13 @@ impl Verifier {
             &certificate.signature_value.data,
         );
         self.algorithms.all.iter().any(|algorithm| {
-            field(certificate.as_raw(), 1) == Some(algorithm.signature_alg_id().as_ref())
-                && verifies(*algorithm, issuer, signed, signature)
+            der_field(certificate.as_raw(), 1) == Some(algorithm.signature_alg_id().as_ref())
+                && is_valid_signature(*algorithm, issuer, signed, signature)
         })
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CaFileVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -114,7 +118,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let leaf = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
+        let leaf = parse_certificate(end_entity).ok_or(CertificateError::BadEncoding)?;
         check_validity(&leaf, now)?;
         if self.trusted.iter().any(|pinned| pinned[..] == end_entity[..]) {
             return Ok(ServerCertVerified::assertion());
@@ -154,14 +158,15 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let signer = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let signer = parse_certificate(certificate).ok_or(CertificateError::BadEncoding)?;
         let of_scheme = self
             .algorithms
             .mapping
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
-        match algorithms.any(|algorithm| verifies(*algorithm, &signer, message, signed.signature())) {
+        match algorithms.any(|algorithm| is_valid_signature(*algorithm, &signer, message, signed.signature()))
+        {
             true => Ok(HandshakeSignatureValid::assertion()),
             false => Err(CertificateError::BadSignature.into()),
         }
@@ -173,7 +178,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let signer = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let signer = parse_certificate(certificate).ok_or(CertificateError::BadEncoding)?;
         verify_tls13_signature_with_raw_key(
             message,
             &signer.public_key().raw.into(),
@@ -213,21 +218,21 @@ fn may_issue(authority: &X509Certificate<'_>, depth: usize) -> bool {
         })
 }
 
-fn verifies(
+fn is_valid_signature(
     algorithm: &dyn SignatureVerificationAlgorithm,
     signer: &X509Certificate<'_>,
     message: &[u8],
     signature: &[u8],
 ) -> bool {
     let key = signer.public_key();
-    field(key.raw, 0) == Some(algorithm.public_key_alg_id().as_ref())
+    der_field(key.raw, 0) == Some(algorithm.public_key_alg_id().as_ref())
         && algorithm
             .verify_signature(&key.subject_public_key.data, message, signature)
             .is_ok()
 }
 
 /// Returns the encoded content of field `index` of a DER sequence. rustls identifies algorithms by these bytes.
-fn field(sequence: &[u8], index: usize) -> Option<&[u8]> {
+fn der_field(sequence: &[u8], index: usize) -> Option<&[u8]> {
     let mut rest = Any::from_der(sequence).ok()?.1.data;
     for _ in 0..index {
         rest = Any::from_der(rest).ok()?.0;

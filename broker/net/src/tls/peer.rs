@@ -52,7 +52,7 @@ impl PeerCertificate {
     }
 
     fn parse(der: &[u8]) -> Option<Self> {
-        let certificate = super::parse(der)?;
+        let certificate = super::parse_certificate(der)?;
         let subject = Subject::from_x509(certificate.subject()).unwrap_or_default();
         let go_string = subject.to_go_string();
         let components = subject.domain_components();
@@ -82,23 +82,23 @@ impl PeerCertificate {
     /// Maps the certificate to a user. Tries the alternative names, then the distinguished name (in any spelling, then with its
     /// parts in any order), then the subject as Go prints it. `find` looks up a user by name; `distinguished` lists the user
     /// names that may be distinguished names.
-    pub fn user<'u>(
+    pub fn map_to_user<'u>(
         &self,
         find: impl Fn(&str) -> Option<&'u str>,
         distinguished: impl Iterator<Item = &'u str> + Clone,
     ) -> Option<&'u str> {
-        let literal = |name: &String| find(name).filter(|user| !user.is_empty());
+        let literal = |name: &String| find(name).filter(|map_to_user| !map_to_user.is_empty());
         let by_distinguished_name = || {
             let own = self.distinguished_name.as_ref().filter(|name| !name.is_empty())?;
             let parsed = || {
                 distinguished
                     .clone()
-                    .filter_map(|user| Some((user, DistinguishedName::parse(user)?)))
+                    .filter_map(|map_to_user| Some((map_to_user, DistinguishedName::parse(map_to_user)?)))
             };
             let exact = parsed().find(|(_, name)| name == own);
             exact
                 .or_else(|| parsed().find(|(_, name)| name.has_same_parts(own)))
-                .map(|(user, _)| user)
+                .map(|(map_to_user, _)| map_to_user)
         };
         let alternative = self.alternative_names.iter().find_map(literal);
         alternative
@@ -182,7 +182,7 @@ mod tests {
         let peer = certificate();
         let user = |users: &[&'static str]| {
             let find = |name: &str| users.iter().copied().find(|user| *user == name);
-            peer.user(find, users.iter().copied())
+            peer.map_to_user(find, users.iter().copied())
         };
         assert_eq!(user(&["CN=bob,O=acme", "app.example", "x"]), Some("app.example"));
         assert_eq!(user(&["cn=bob, o=acme, dc=com"]), Some("cn=bob, o=acme, dc=com"));

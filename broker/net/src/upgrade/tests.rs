@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const LINES: [&str; 6] = [
+const VALID_REQUEST_LINES: [&str; 6] = [
     "GET / HTTP/1.1",
     "Host: broker.example:8080",
     "Upgrade: websocket",
@@ -15,13 +15,13 @@ fn request(lines: &[&str]) -> Vec<u8> {
     format!("{}\r\n\r\n", lines.join("\r\n")).into_bytes()
 }
 
-fn with(extra: &[&str]) -> Vec<u8> {
-    request(&[&LINES, extra].concat())
+fn request_with(extra: &[&str]) -> Vec<u8> {
+    request(&[&VALID_REQUEST_LINES, extra].concat())
 }
 
-fn without(header: &str) -> Vec<u8> {
+fn request_without(header: &str) -> Vec<u8> {
     request(
-        &LINES
+        &VALID_REQUEST_LINES
             .iter()
             .copied()
             .filter(|line| !line.starts_with(header))
@@ -35,7 +35,7 @@ fn parse_default(request: &[u8]) -> Result<Upgrade, Refusal> {
 
 #[test]
 fn the_rfc_example_is_accepted() {
-    let upgrade = parse_default(&with(&[])).unwrap();
+    let upgrade = parse_default(&request_with(&[])).unwrap();
     assert_eq!(
         String::from_utf8(upgrade.response).unwrap(),
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -46,7 +46,7 @@ fn the_rfc_example_is_accepted() {
 
 #[test]
 fn partial_request_needs_more_input() {
-    let whole = with(&[]);
+    let whole = request_with(&[]);
     for cut in 0..whole.len() {
         assert_eq!(
             parse(&whole[..cut], false, &UpgradeRules::default()),
@@ -60,30 +60,41 @@ fn partial_request_needs_more_input() {
 fn invalid_handshakes_are_refused_like_nats_server() {
     let cases: [(Vec<u8>, u16, &str); 8] = [
         (
-            request(&[&["POST / HTTP/1.1"], &LINES[1..]].concat()),
+            request(&[&["POST / HTTP/1.1"], &VALID_REQUEST_LINES[1..]].concat()),
             405,
             "request method must be GET",
         ),
         (
-            request(&[&["GET / HTTP/1.0"], &LINES[2..]].concat()),
+            request(&[&["GET / HTTP/1.0"], &VALID_REQUEST_LINES[2..]].concat()),
             400,
             "'Host' missing in request",
         ),
-        (without("Upgrade"), 400, "invalid value for header 'Upgrade'"),
         (
-            without("Connection"),
+            request_without("Upgrade"),
+            400,
+            "invalid value for header 'Upgrade'",
+        ),
+        (
+            request_without("Connection"),
             400,
             "invalid value for header 'Connection'",
         ),
-        (without("Sec-WebSocket-Key"), 400, "key missing"),
-        (without("Sec-WebSocket-Version"), 400, "invalid version"),
+        (request_without("Sec-WebSocket-Key"), 400, "key missing"),
+        (request_without("Sec-WebSocket-Version"), 400, "invalid version"),
         (
-            request(&[&LINES[..4], &["Sec-WebSocket-Key: c2hvcnQ="], &LINES[5..]].concat()),
+            request(
+                &[
+                    &VALID_REQUEST_LINES[..4],
+                    &["Sec-WebSocket-Key: c2hvcnQ="],
+                    &VALID_REQUEST_LINES[5..],
+                ]
+                .concat(),
+            ),
             400,
             "invalid websocket key",
         ),
         (
-            request(&[&LINES[..5], &["Sec-WebSocket-Version: 8"]].concat()),
+            request(&[&VALID_REQUEST_LINES[..5], &["Sec-WebSocket-Version: 8"]].concat()),
             400,
             "invalid version",
         ),
@@ -107,20 +118,23 @@ fn invalid_handshakes_are_refused_like_nats_server() {
 #[test]
 fn refusals_are_worded_like_gos_http_server() {
     assert_eq!(
-        String::from_utf8(parse_default(&without("Upgrade")).unwrap_err().response()).unwrap(),
+        String::from_utf8(parse_default(&request_without("Upgrade")).unwrap_err().response()).unwrap(),
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nSec-Websocket-Version: 13\r\n\
          X-Content-Type-Options: nosniff\r\nContent-Length: 12\r\nConnection: close\r\n\r\nBad Request\n"
     );
     let bodies = [
-        (without("Host"), "400 Bad Request: missing required Host header"),
-        (with(&["Host: other"]), "400 Bad Request"),
-        (with(&["no colon"]), "400 Bad Request"),
+        (
+            request_without("Host"),
+            "400 Bad Request: missing required Host header",
+        ),
+        (request_with(&["Host: other"]), "400 Bad Request"),
+        (request_with(&["no colon"]), "400 Bad Request"),
         (b"CONNECT {}\r\nPING\r\n".to_vec(), "400 Bad Request"),
         (
             b"GET / HTTP/3.1\r\n\r\n".to_vec(),
             "505 HTTP Version Not Supported: unsupported protocol version",
         ),
-        (with(&["X: a"; 65]), "431 Request Header Fields Too Large"),
+        (request_with(&["X: a"; 65]), "431 Request Header Fields Too Large"),
     ];
     for (request, body) in bodies {
         let response = parse_default(&request).unwrap_err().response();
@@ -131,7 +145,7 @@ fn refusals_are_worded_like_gos_http_server() {
 
 #[test]
 fn oversized_request_gets_431() {
-    let mut endless = request(&LINES[..2]);
+    let mut endless = request(&VALID_REQUEST_LINES[..2]);
     endless.truncate(endless.len() - 2);
     endless.extend_from_slice(b"X: ");
     endless.resize(MAX_REQUEST_BYTES, b'a');
@@ -146,7 +160,7 @@ fn oversized_request_gets_431() {
 
 #[test]
 fn frames_before_the_response_are_refused_silently() {
-    let mut early = with(&[]);
+    let mut early = request_with(&[]);
     early.push(0x82);
     assert_eq!(parse_default(&early), Err(Refusal::EarlyData));
     assert!(Refusal::EarlyData.response().is_empty());
@@ -158,7 +172,7 @@ fn deflate_is_negotiated_only_if_offered_and_enabled() {
         compression: true,
         ..UpgradeRules::default()
     };
-    let offer = with(&["Sec-WebSocket-Extensions: foo, permessage-deflate; client_max_window_bits"]);
+    let offer = request_with(&["Sec-WebSocket-Extensions: foo, permessage-deflate; client_max_window_bits"]);
     let upgrade = parse(&offer, false, &rules).unwrap().unwrap();
     assert!(upgrade.options.deflate && upgrade.info.compressed);
     assert!(String::from_utf8(upgrade.response).unwrap().contains(
@@ -166,7 +180,13 @@ fn deflate_is_negotiated_only_if_offered_and_enabled() {
          client_no_context_takeover\r\n"
     ));
     assert!(!parse_default(&offer).unwrap().options.deflate);
-    assert!(!parse(&with(&[]), false, &rules).unwrap().unwrap().options.deflate);
+    assert!(
+        !parse(&request_with(&[]), false, &rules)
+            .unwrap()
+            .unwrap()
+            .options
+            .deflate
+    );
 }
 
 #[test]
@@ -211,13 +231,16 @@ fn origins_are_checked() {
         ),
     ];
     for (rules, over_tls, origin, refused) in cases {
-        let result = parse(&with(&[&format!("Origin: {origin}")]), over_tls, rules);
+        let result = parse(&request_with(&[&format!("Origin: {origin}")]), over_tls, rules);
         let expected = refused.map(|why| Refusal::Handshake {
             status: 403,
             reason: format!("origin not allowed: {why}").into(),
         });
         assert_eq!(result.err(), expected, "{origin}");
-        assert!(parse(&with(&[]), over_tls, rules).is_ok(), "no Origin, no check");
+        assert!(
+            parse(&request_with(&[]), over_tls, rules).is_ok(),
+            "no Origin, no check"
+        );
     }
 }
 
@@ -234,7 +257,7 @@ fn allowed_origins_must_be_able_to_match() {
 
 #[test]
 fn extracts_client_info_from_headers() {
-    let request = with(&[
+    let request = request_with(&[
         "Cookie: jwt=abc; user=\"bob\"; broken",
         "X-Forwarded-For: 10.1.2.3",
         "User-Agent: Mozilla/5.0 (Macintosh) Version/17.0 Safari/605.1",
@@ -254,7 +277,7 @@ fn extracts_client_info_from_headers() {
             .unwrap()
             .contains("\r\nNats-No-Masking: true\r\n")
     );
-    let chain = parse_default(&with(&[
+    let chain = parse_default(&request_with(&[
         "X-Forwarded-For: 10.1.2.3, 10.1.2.4",
         "User-Agent: Mozilla Chrome",
     ]))
@@ -269,7 +292,15 @@ fn paths_can_be_switched_off() {
         unknown_path_suffixes: vec!["/mqtt".into()],
         ..UpgradeRules::default()
     };
-    let to = |path: &str| request(&[&[format!("GET {path} HTTP/1.1").as_str()], &LINES[1..]].concat());
+    let to = |path: &str| {
+        request(
+            &[
+                &[format!("GET {path} HTTP/1.1").as_str()],
+                &VALID_REQUEST_LINES[1..],
+            ]
+            .concat(),
+        )
+    };
     assert!(matches!(
         parse(&to("/mqtt?x=1"), false, &rules),
         Err(Refusal::Handshake { status: 404, .. })
@@ -285,7 +316,7 @@ proptest! {
     fn no_bytes_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..512), at in 0usize..200) {
         let rules = UpgradeRules { same_origin: true, compression: true, ..UpgradeRules::default() };
         let _ = parse(&bytes, true, &rules);
-        let mut damaged = with(&["Origin: http://x", "Cookie: a=b"]);
+        let mut damaged = request_with(&["Origin: http://x", "Cookie: a=b"]);
         let at = at.min(damaged.len());
         damaged.splice(at..at, bytes);
         let _ = parse(&damaged, true, &rules);

@@ -28,20 +28,20 @@ pub struct Decoder {
     header_len: usize,
     frame: Option<Frame>,
     control: Vec<u8>,
-    message: Message,
+    message: MessageState,
 }
 
 /// The frame whose payload is being read.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
-    first: u8,
+    first_byte: u8,
     remaining: u64,
     mask: [u8; 4],
 }
 
 /// The kind of message in progress.
 #[derive(Debug)]
-enum Message {
+enum MessageState {
     None,
     Plain,
     Deflated(Box<Inflater>),
@@ -55,7 +55,7 @@ impl Decoder {
             header_len: 0,
             frame: None,
             control: Vec::new(),
-            message: Message::None,
+            message: MessageState::None,
         }
     }
 
@@ -75,11 +75,11 @@ impl Decoder {
                 }
                 continue;
             };
-            if is_control(frame.first) {
+            if is_control(frame.first_byte) {
                 if !self.read_control(frame, &mut rest) {
                     return Ok(Progress::Done);
                 }
-                if self.finish_control(frame.first, respond)? {
+                if self.finish_control(frame.first_byte, respond)? {
                     return Ok(Progress::Closed);
                 }
             } else {
@@ -103,7 +103,7 @@ impl Decoder {
             self.header_len += 1;
             *rest = after;
             if self.header_len == 2 {
-                self.check(self.header[0], self.header[1])?;
+                self.check_header_start(self.header[0], self.header[1])?;
             }
             if self.header_len >= 2 && self.header_len == frame::header_bytes(self.header[1]) {
                 return self.begin_frame().map(|()| true);
@@ -113,7 +113,7 @@ impl Decoder {
     }
 
     /// Validates the first two bytes of a frame.
-    fn check(&self, first: u8, second: u8) -> Result<(), WsError> {
+    fn check_header_start(&self, first: u8, second: u8) -> Result<(), WsError> {
         let deflated = first & RSV1 != 0;
         if first & (RSV2 | RSV3) != 0 {
             return Err(WsError::protocol("RSV2 and RSV3 must be clear"));
@@ -128,10 +128,10 @@ impl Decoder {
         }
         match first & 0x0f {
             opcode::CLOSE | opcode::PING | opcode::PONG => check_control(first, second),
-            opcode::TEXT | opcode::BINARY if !matches!(self.message, Message::None) => Err(
+            opcode::TEXT | opcode::BINARY if !matches!(self.message, MessageState::None) => Err(
                 WsError::protocol("new message started before final frame for previous message was received"),
             ),
-            opcode::CONTINUATION if matches!(self.message, Message::None) || deflated => {
+            opcode::CONTINUATION if matches!(self.message, MessageState::None) || deflated => {
                 Err(WsError::protocol("invalid continuation frame"))
             }
             opcode::TEXT | opcode::BINARY | opcode::CONTINUATION => Ok(()),
@@ -148,14 +148,14 @@ impl Decoder {
         let first = self.header[0];
         if matches!(first & 0x0f, opcode::TEXT | opcode::BINARY) {
             self.message = if first & RSV1 != 0 {
-                Message::Deflated(Box::new(Inflater::new(self.options.max_inflated_bytes)))
+                MessageState::Deflated(Box::new(Inflater::new(self.options.max_inflated_bytes)))
             } else {
-                Message::Plain
+                MessageState::Plain
             };
         }
         let mask = extent.mask.unwrap_or_default();
         self.frame = Some(Frame {
-            first,
+            first_byte: first,
             remaining: extent.payload_bytes,
             mask,
         });
@@ -196,7 +196,7 @@ impl Decoder {
         plain: &mut Vec<u8>,
     ) -> Result<(), WsError> {
         match &mut self.message {
-            Message::Deflated(inflater) => {
+            MessageState::Deflated(inflater) => {
                 let part = take(rest, frame.remaining, INFLATE_STEP_BYTES);
                 let mut step = [0; INFLATE_STEP_BYTES];
                 let step = &mut step[..part.len()];
@@ -218,8 +218,8 @@ impl Decoder {
             return Ok(());
         }
         self.frame = None;
-        if frame.first & FIN != 0
-            && let Message::Deflated(inflater) = std::mem::replace(&mut self.message, Message::None)
+        if frame.first_byte & FIN != 0
+            && let MessageState::Deflated(inflater) = std::mem::replace(&mut self.message, MessageState::None)
         {
             inflater.finish(plain)?;
         }

@@ -35,11 +35,11 @@ impl Greeter for TestGreeter {
         (Bytes::from_static(GREETING), "greeted")
     }
 
-    fn throttled(&self) -> Bytes {
+    fn throttled_response(&self) -> Bytes {
         Bytes::from_static(THROTTLED)
     }
 
-    fn failed(&self, failure: &HandshakeFailure) {
+    fn on_handshake_failure(&self, failure: &HandshakeFailure) {
         // `HandshakeError` is not `Clone`; its variant and message are enough.
         let copy = match &failure.error {
             HandshakeError::Timeout { stage } => HandshakeError::Timeout { stage },
@@ -109,7 +109,7 @@ pub async fn echo(accepted: Accepted<&'static str>) -> Decoded {
     let mut stream = TcpStream::from_std(accepted.stream).unwrap();
     let mut layers = accepted.layers.unwrap_or_default();
     let mut wire = Vec::new();
-    layers.encode(&accepted.early, &mut wire).unwrap();
+    layers.encode(&accepted.early_data, &mut wire).unwrap();
     let mut raw = vec![0; 16 * 1024];
     loop {
         stream.write_all(&wire).await.unwrap();
@@ -147,7 +147,7 @@ pub struct Authority {
 }
 
 /// The names to put in a certificate.
-pub struct Names<'a> {
+pub struct CertificateNames<'a> {
     pub common: &'a str,
     pub dns: &'a [&'a str],
     pub email: Option<&'a str>,
@@ -174,7 +174,7 @@ impl Authority {
         }
     }
 
-    pub fn issue(&self, names: &Names<'_>) -> (CertificateDer<'static>, String, KeyPair) {
+    pub fn issue(&self, names: &CertificateNames<'_>) -> (CertificateDer<'static>, String, KeyPair) {
         let dns = names.dns.iter().map(ToString::to_string).collect::<Vec<_>>();
         let mut params = CertificateParams::new(dns).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -192,7 +192,7 @@ impl Authority {
 
     /// Writes a server certificate and key for localhost, and returns their configuration.
     pub fn server(&self) -> TlsConfig {
-        let (_, pem, key) = self.issue(&Names {
+        let (_, pem, key) = self.issue(&CertificateNames {
             common: "server",
             dns: &["localhost"],
             email: None,
@@ -212,7 +212,7 @@ impl Authority {
     }
 
     /// As [`Authority::server`], with TLS from the first byte.
-    pub fn server_first(&self) -> TlsConfig {
+    pub fn tls_first_server(&self) -> TlsConfig {
         TlsConfig {
             handshake_first: HandshakeFirst::Always,
             ..self.server()
@@ -242,7 +242,7 @@ impl Authority {
     }
 
     /// A client of any version without a certificate.
-    pub fn anonymous(&self) -> Arc<ClientConfig> {
+    pub fn anonymous_client(&self) -> Arc<ClientConfig> {
         self.client(rustls::ALL_VERSIONS, None)
     }
 }

@@ -28,7 +28,7 @@ pub struct Client {
         global = true,
         value_name = "name",
         env = "NATS_USER",
-        value_parser = secret::argument
+        value_parser = secret::parse_argument
     )]
     pub user: Option<String>,
     /// Password, or a token if --user is not set
@@ -38,7 +38,7 @@ pub struct Client {
         value_name = "text",
         env = "NATS_PASSWORD",
         hide_env_values = true,
-        value_parser = secret::argument
+        value_parser = secret::parse_argument
     )]
     pub password: Option<String>,
     /// Credentials file

@@ -53,7 +53,7 @@ impl Server {
                 }
                 match self.as_json {
                     true => print::json(&serde_json::to_value(&status)?),
-                    false => show(&status),
+                    false => print_status(&status),
                 }
             }
         }
@@ -92,7 +92,7 @@ impl Server {
     }
 }
 
-fn show(status: &Status) -> Result<()> {
+fn print_status(status: &Status) -> Result<()> {
     let mut out = std::io::stdout().lock();
     let none = || "none".to_owned();
     writeln!(out, "Cluster {}", status.cluster)?;
@@ -145,7 +145,7 @@ fn show(status: &Status) -> Result<()> {
             group.term.to_string(),
             group.committed.to_string(),
             group.streams.to_string(),
-            replicas(group),
+            format_replicas(group),
         ]
     };
     let titles = [
@@ -194,7 +194,7 @@ fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()>
 }
 
 /// Formats a group's replicas with their lag: `n1 (0), n2 (12), n3 (OFFLINE)`.
-pub(super) fn replicas(group: &Group) -> String {
+pub(super) fn format_replicas(group: &Group) -> String {
     let one = |replica: &Replica| {
         let lag = match (replica.online, replica.lag) {
             (false, _) => "OFFLINE".to_owned(),

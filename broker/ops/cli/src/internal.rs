@@ -32,14 +32,14 @@ impl Server {
                 StreamKind::classify(stream, has_topic_key)
             }
         };
-        match objection(stream, kind, removal) {
+        match removal_objection(stream, kind, removal) {
             Some(objection) => bail!("stream {stream} {objection}\n{escape}"),
             None => Ok(()),
         }
     }
 
     async fn has_topic_key(&self, stream: &str) -> Result<bool> {
-        let mut refusal = self.refusal.clone();
+        let mut refusal = self.last_server_error.clone();
         let request = json!({});
         let info: Value = tokio::select! {
             info = self.context.request(format!("STREAM.INFO.{stream}"), &request) => info?,
@@ -58,7 +58,7 @@ impl Server {
 
 /// Explains why the stream must not be removed and which command to use instead. `None` if the removal is harmless or a
 /// documented procedure.
-fn objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String> {
+fn removal_objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String> {
     Some(match kind {
         StreamKind::Plain => return None,
         StreamKind::Queue => {
@@ -80,11 +80,14 @@ fn objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String>
                 ),
             }
         }
-        StreamKind::Internal => format!("holds the broker's own state: {}", alternative(stream, removal)?),
+        StreamKind::Internal => format!(
+            "holds the broker's own state: {}",
+            alternative_command(stream, removal)?
+        ),
     })
 }
 
-fn alternative(stream: &str, removal: Removal) -> Option<&'static str> {
+fn alternative_command(stream: &str, removal: Removal) -> Option<&'static str> {
     Some(match (stream, removal) {
         (reserved::UNDELIVERABLE, Removal::Purge) | (reserved::SCHEMAS, Removal::Delete) => return None,
         (reserved::UNDELIVERABLE, _) => "empty it with `mainstem stream purge`",

@@ -14,13 +14,13 @@ use super::internal::Removal;
 use super::{Server, confirm, escape, print};
 
 /// Name prefix of the streams that back key-value buckets.
-const PREFIX: &str = "KV_";
+const BUCKET_STREAM_PREFIX: &str = "KV_";
 
 impl Server {
     pub(super) async fn kv(&self, command: Kv) -> Result<()> {
         match command.verb {
-            KvVerb::Ls { bucket: None } => self.buckets().await,
-            KvVerb::Ls { bucket: Some(bucket) } => self.keys(&bucket).await,
+            KvVerb::Ls { bucket: None } => self.list_buckets().await,
+            KvVerb::Ls { bucket: Some(bucket) } => self.list_keys(&bucket).await,
             KvVerb::Create {
                 bucket,
                 history,
@@ -61,11 +61,11 @@ impl Server {
                 revision,
             } => self.put(&bucket, &key, value, create, revision).await,
             KvVerb::Del { bucket, key } => {
-                self.bucket(&bucket).await?.delete(&key).await?;
+                self.open_bucket(&bucket).await?.delete(&key).await?;
                 self.report_success(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
             }
             KvVerb::Purge { bucket, key } => {
-                self.bucket(&bucket).await?.purge(&key).await?;
+                self.open_bucket(&bucket).await?.purge(&key).await?;
                 self.report_success(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
             }
             KvVerb::Watch {
@@ -75,12 +75,13 @@ impl Server {
                 no_follow,
             } => self.watch(&bucket, &key, history, no_follow).await,
             KvVerb::History { bucket, key } => {
-                let history = self.bucket(&bucket).await?.history(&key).await?;
-                self.entries(history.map_err(anyhow::Error::from), false).await
+                let history = self.open_bucket(&bucket).await?.history(&key).await?;
+                self.print_entries(history.map_err(anyhow::Error::from), false)
+                    .await
             }
             KvVerb::Rm { bucket, force } => {
                 // A Kafka topic's partition can have the same name as a bucket's stream.
-                self.ensure_removable(&format!("{PREFIX}{bucket}"), Removal::Delete)
+                self.ensure_removable(&format!("{BUCKET_STREAM_PREFIX}{bucket}"), Removal::Delete)
                     .await?;
                 confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
                 self.context.delete_key_value(&bucket).await?;
@@ -89,28 +90,34 @@ impl Server {
         }
     }
 
-    async fn bucket(&self, bucket: &str) -> Result<Store> {
+    async fn open_bucket(&self, bucket: &str) -> Result<Store> {
         self.context
             .get_key_value(bucket)
             .await
             .with_context(|| format!("cannot open bucket {bucket}"))
     }
 
-    async fn buckets(&self) -> Result<()> {
+    async fn list_buckets(&self) -> Result<()> {
         let names: Vec<String> = self.context.stream_names().try_collect().await?;
         let buckets: Vec<&str> = names
             .iter()
-            .filter_map(|name| name.strip_prefix(PREFIX))
+            .filter_map(|name| name.strip_prefix(BUCKET_STREAM_PREFIX))
             .collect();
-        self.lines(&buckets)
+        self.print_lines(&buckets)
     }
 
-    async fn keys(&self, bucket: &str) -> Result<()> {
-        let keys: Vec<String> = self.bucket(bucket).await?.keys().await?.try_collect().await?;
-        self.lines(&keys)
+    async fn list_keys(&self, bucket: &str) -> Result<()> {
+        let keys: Vec<String> = self
+            .open_bucket(bucket)
+            .await?
+            .keys()
+            .await?
+            .try_collect()
+            .await?;
+        self.print_lines(&keys)
     }
 
-    fn lines(&self, lines: &[impl AsRef<str> + serde::Serialize]) -> Result<()> {
+    fn print_lines(&self, lines: &[impl AsRef<str> + serde::Serialize]) -> Result<()> {
         if self.as_json {
             return print::json(&json!(lines));
         }
@@ -122,7 +129,7 @@ impl Server {
     }
 
     async fn get(&self, bucket: &str, key: &str, revision: Option<u64>) -> Result<()> {
-        let store = self.bucket(bucket).await?;
+        let store = self.open_bucket(bucket).await?;
         let entry = match revision {
             Some(revision) => store.entry_for_revision(key, revision).await?,
             None => store.entry(key).await?,
@@ -158,7 +165,7 @@ impl Server {
                 bytes
             }
         };
-        let store = self.bucket(bucket).await?;
+        let store = self.open_bucket(bucket).await?;
         let revision = match revision {
             Some(revision) => store.update(key, value.into(), revision).await?,
             None if create => store.create(key, value.into()).await?,
@@ -171,7 +178,7 @@ impl Server {
     }
 
     async fn watch(&self, bucket: &str, key: &str, history: bool, no_follow: bool) -> Result<()> {
-        let store = self.bucket(bucket).await?;
+        let store = self.open_bucket(bucket).await?;
         if no_follow && store.status().await?.values() == 0 {
             return Ok(());
         }
@@ -180,11 +187,11 @@ impl Server {
             true => store.watch_with_history(key).await?,
             false => store.watch(key).await?,
         };
-        self.entries(changes.map_err(anyhow::Error::from), no_follow)
+        self.print_entries(changes.map_err(anyhow::Error::from), no_follow)
             .await
     }
 
-    async fn entries(
+    async fn print_entries(
         &self,
         mut entries: impl Stream<Item = Result<Entry>> + Unpin,
         ends_when_current: bool,

@@ -169,7 +169,7 @@ struct Server {
     timeout: Duration,
     as_json: bool,
     /// The last error that the server sent, or empty.
-    refusal: tokio::sync::watch::Receiver<String>,
+    last_server_error: tokio::sync::watch::Receiver<String>,
     /// Signals each lost connection. The client library also disconnects on a message whose headers are not UTF-8.
     disconnects: tokio::sync::watch::Receiver<()>,
 }
@@ -206,7 +206,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
     let mut options = ConnectOptions::new()
         .event_callback(move |event| {
             match event {
-                Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP) => {
+                Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP_SUBJECT) => {
                     drop(refused.send_replace(error.to_string()))
                 }
                 Event::Disconnected => disconnected.send_replace(()),
@@ -265,7 +265,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         context,
         timeout: client.timeout(),
         as_json: client.json,
-        refusal,
+        last_server_error: refusal,
         disconnects,
     })
 }

@@ -110,9 +110,9 @@ fn parse_headers(block: &[u8]) -> Vec<Header> {
 /// Sets `fields["headers"]` to a map from each name to its values as text. If any header is not UTF-8, also sets
 /// `headers_base64` to the same map with base64 values.
 pub fn put_headers(fields: &mut Value, headers: &[Header]) {
-    fields["headers"] = group(headers, String::from_utf8_lossy, String::from_utf8_lossy);
+    fields["headers"] = group_by_name(headers, String::from_utf8_lossy, String::from_utf8_lossy);
     if has_binary(headers) {
-        fields["headers_base64"] = group(
+        fields["headers_base64"] = group_by_name(
             headers,
             |name| str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string().into(), Cow::from),
             |value| BASE64_STANDARD.encode(value).into(),
@@ -129,7 +129,7 @@ pub fn has_binary(headers: &[Header]) -> bool {
 
 type Encode = fn(&[u8]) -> Cow<'_, str>;
 
-fn group(headers: &[Header], encode_name: Encode, encode_value: Encode) -> Value {
+fn group_by_name(headers: &[Header], encode_name: Encode, encode_value: Encode) -> Value {
     let mut groups = std::collections::BTreeMap::<_, Vec<_>>::new();
     for (name, value) in headers {
         let values = groups.entry(encode_name(name)).or_default();

@@ -102,12 +102,12 @@ impl Server {
         self.unless_refused(async {
             if request {
                 let reply = self.client.request_with_headers(subject, headers, payload).await;
-                return self.print_live(&reply.map_err(|error| anyhow!("{}", error.kind()))?, "");
+                return self.print_live_message(&reply.map_err(|error| anyhow!("{}", error.kind()))?, "");
             }
             self.client
                 .publish_with_headers(subject, headers, payload)
                 .await?;
-            self.round_trip().await
+            self.await_round_trip().await
         })
         .await
     }
@@ -130,7 +130,7 @@ impl Server {
                 Some(queue) => self.client.queue_subscribe(subject.clone(), queue).await?,
                 None => self.client.subscribe(subject.clone()).await?,
             };
-            self.round_trip().await?;
+            self.await_round_trip().await?;
             eprintln!("subscribed to {}", escape::text(&subject));
             let mut disconnects = self.disconnects.clone();
             let mut left = count.unwrap_or(u64::MAX);
@@ -139,7 +139,7 @@ impl Server {
                     biased;
                     message = messages.next() => {
                         let message = message.context("the connection was closed")?;
-                        self.print_live(&message, &format!("{}: ", message.subject))?;
+                        self.print_live_message(&message, &format!("{}: ", message.subject))?;
                         left -= 1;
                     }
                     Ok(()) = disconnects.changed() => {
@@ -154,7 +154,7 @@ impl Server {
 
     /// Fails as soon as the server sends an error, such as a permissions violation.
     pub(super) async fn unless_refused(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
-        let mut refusal = self.refusal.clone();
+        let mut refusal = self.last_server_error.clone();
         tokio::select! {
             biased;
             Ok(text) = refusal.wait_for(|text| !text.is_empty()) => Err(anyhow!(escape::text(&text))),
@@ -164,10 +164,10 @@ impl Server {
 
     /// Waits until the server has processed all earlier commands. The NATS client's `flush` does not guarantee that, but
     /// draining a subscription sends a PING, and the PONG increases the received byte count.
-    async fn round_trip(&self) -> Result<()> {
+    async fn await_round_trip(&self) -> Result<()> {
         let received = || self.client.statistics().in_bytes.load(Ordering::Relaxed);
         let before = received();
-        self.client.subscribe(ROUND_TRIP).await?.drain().await?;
+        self.client.subscribe(ROUND_TRIP_SUBJECT).await?.drain().await?;
         let answered = async {
             let mut is_answered = false;
             while !is_answered {
@@ -181,7 +181,7 @@ impl Server {
             .context("the server did not respond")
     }
 
-    fn print_live(&self, message: &Message, prefix: &str) -> Result<()> {
+    fn print_live_message(&self, message: &Message, prefix: &str) -> Result<()> {
         let mut fields = json!({"subject": message.subject.as_str(), "reply": message.reply.as_deref()});
         put_headers(&mut fields, &headers_of(message.headers.as_ref()));
         self.print_line(prefix, fields, Some(&message.payload))
@@ -197,4 +197,4 @@ impl Server {
 
 /// Subject of the temporary subscription in `round_trip`. A permissions error for it is harmless, and also completes the round
 /// trip.
-pub(super) const ROUND_TRIP: &str = "_INBOX.round-trip";
+pub(super) const ROUND_TRIP_SUBJECT: &str = "_INBOX.round-trip";

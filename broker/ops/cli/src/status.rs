@@ -247,7 +247,7 @@ fn number(value: &Value) -> u64 {
 mod tests {
     use serde_json::json;
 
-    use super::super::cluster::replicas;
+    use super::super::cluster::format_replicas;
     use super::*;
 
     fn server(name: &str) -> Value {
@@ -293,7 +293,7 @@ mod tests {
             [("n1", "1", true, 2), ("n2", "2", true, 0), ("n3", "3", false, 0)]
         );
         assert_eq!(status.groups.len(), 2);
-        assert_eq!(replicas(&status.groups[1]), "n1 (0), n2 (5), n3 (OFFLINE)");
+        assert_eq!(format_replicas(&status.groups[1]), "n1 (0), n2 (5), n3 (OFFLINE)");
     }
 
     #[test]
@@ -329,7 +329,10 @@ mod tests {
             ]
         );
         assert_eq!(status.leader.as_deref(), Some("nats#1"));
-        assert_eq!(replicas(&status.groups[1]), "n3 (0), nats#1 (0), nats#2 (0)");
+        assert_eq!(
+            format_replicas(&status.groups[1]),
+            "n3 (0), nats#1 (0), nats#2 (0)"
+        );
         assert_eq!(shared_names(&status.nodes), BTreeSet::from(["nats"]));
     }
 
@@ -339,6 +342,6 @@ mod tests {
         view["data"]["$SYS"]["R3F-16"]["leader"] = Value::Null;
         let status = merge_status(&[server("n2")], &[view]);
         assert_eq!(status.groups[1].leader, None);
-        assert_eq!(replicas(&status.groups[1]), "n1 (?), n2 (?)");
+        assert_eq!(format_replicas(&status.groups[1]), "n1 (?), n2 (?)");
     }
 }

@@ -27,7 +27,7 @@ impl Server {
             }
             StreamVerb::Create(create) => {
                 let info = self
-                    .api_request(&format!("STREAM.CREATE.{}", create.name), &config(&create)?)
+                    .api_request(&format!("STREAM.CREATE.{}", create.name), &build_config(&create)?)
                     .await?;
                 self.print_info(&info)
             }
@@ -226,7 +226,7 @@ impl Server {
 }
 
 /// Builds the stream configuration from the `--config` file and the flags.
-fn config(create: &CreateStream) -> Result<Value> {
+fn build_config(create: &CreateStream) -> Result<Value> {
     let mut config = match &create.config {
         None => Map::new(),
         Some(file) => {
@@ -318,7 +318,7 @@ mod tests {
 
     fn config_of(line: &str) -> Value {
         let words = ["create"].into_iter().chain(line.split(' '));
-        config(&Program::try_parse_from(words).unwrap().create).unwrap()
+        build_config(&Program::try_parse_from(words).unwrap().create).unwrap()
     }
 
     #[test]

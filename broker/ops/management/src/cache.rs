@@ -11,7 +11,7 @@ use crate::model::Totals;
 use crate::overview::Inventory;
 use crate::sessions::SessionDirectory;
 
-const MIN_ITEMS: usize = 5_000;
+const MIN_CACHED_ITEMS: usize = 5_000;
 /// Cache lifetime per scanned item: about a hundred times the cost of scanning it.
 const TTL_PER_ITEM: Duration = Duration::from_micros(100);
 const MAX_TTL: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ const MAX_TTL: Duration = Duration::from_secs(30);
 pub(crate) struct Caches {
     pub(crate) catalogs: Cache<Catalog>,
     pub(crate) inventories: Cache<Inventory>,
-    pub(crate) stored: Cache<Totals>,
+    pub(crate) totals: Cache<Totals>,
     pub(crate) sessions: Cache<SessionDirectory>,
 }
 
@@ -36,7 +36,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
     /// Caches `value` if the scan covered at least `MIN_CACHED_ITEMS` items, and returns it.
     pub(crate) fn insert_if_large(&self, account: &str, items: usize, value: T) -> Arc<T> {
         let value = Arc::new(value);
-        if items >= MIN_ITEMS {
+        if items >= MIN_CACHED_ITEMS {
             self.0.lock().insert(account.to_owned(), Arc::clone(&value));
             let (all, kept) = (Arc::clone(&self.0), Arc::downgrade(&value));
             tokio::spawn(async move {

@@ -28,27 +28,27 @@ pub(crate) trait NodeCall: Clone + Serialize + DeserializeOwned + Send + Sync + 
 type Handler = fn(Arc<Service>, Request) -> BoxFuture<'static, Option<Response>>;
 
 const HANDLERS: &[(&str, Handler)] = &[
-    handler::<crate::access::audit::Search>(),
-    handler::<crate::access::logins::Reconcile>(),
-    handler::<crate::catalog::Measure>(),
-    handler::<crate::catalog::Statistics>(),
-    handler::<crate::connections::Describe>(),
+    handler::<crate::access::audit::AuditSearch>(),
+    handler::<crate::access::logins::ReconcileSession>(),
+    handler::<crate::catalog::GetStreamSizes>(),
+    handler::<crate::catalog::GetStreamStats>(),
+    handler::<crate::connections::DescribeConnections>(),
     handler::<crate::connections::Disconnect>(),
-    handler::<crate::connections::List>(),
-    handler::<crate::consumers::List>(),
-    handler::<crate::data::Bounds>(),
-    handler::<crate::data::Commit>(),
-    handler::<crate::data::Observe>(),
-    handler::<crate::data::Read>(),
-    handler::<crate::data::Remove>(),
-    handler::<crate::data::Wait>(),
-    handler::<crate::groups::Delete>(),
-    handler::<crate::groups::List>(),
-    handler::<crate::overview::Report>(),
-    handler::<crate::rabbitmq::Collect>(),
-    handler::<crate::sessions::Describe>(),
-    handler::<crate::sessions::End>(),
-    handler::<crate::sessions::Ids>(),
+    handler::<crate::connections::ListConnections>(),
+    handler::<crate::consumers::ListConsumers>(),
+    handler::<crate::data::GetBounds>(),
+    handler::<crate::data::CommitOffsets>(),
+    handler::<crate::data::ObserveFlow>(),
+    handler::<crate::data::ReadMessages>(),
+    handler::<crate::data::RemoveMessages>(),
+    handler::<crate::data::WaitForMessages>(),
+    handler::<crate::groups::DeleteGroup>(),
+    handler::<crate::groups::ListGroups>(),
+    handler::<crate::overview::GetNodeReport>(),
+    handler::<crate::rabbitmq::CollectActivity>(),
+    handler::<crate::sessions::DescribeSessions>(),
+    handler::<crate::sessions::EndSession>(),
+    handler::<crate::sessions::ListSessionIds>(),
 ];
 
 const fn handler<C: NodeCall>() -> (&'static str, Handler) {
@@ -116,7 +116,7 @@ impl Service {
         }
         Ok(ClusterQuery {
             service: self,
-            own,
+            own_node_id: own,
             nodes,
             missing: Vec::new(),
         })
@@ -126,7 +126,7 @@ impl Service {
 /// Reads from all nodes on behalf of one request. A node that fails a call is skipped in later calls.
 pub(crate) struct ClusterQuery<'a> {
     service: &'a Service,
-    own: u64,
+    own_node_id: u64,
     /// The nodes that have responded to every call, in the same order as the returned replies.
     pub(crate) nodes: Vec<RosterNode>,
     /// Names of the nodes that failed to respond.
@@ -135,10 +135,10 @@ pub(crate) struct ClusterQuery<'a> {
 
 impl ClusterQuery<'_> {
     pub(crate) async fn call_all<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
-        let (service, own) = (self.service, self.own);
+        let (service, own_node_id) = (self.service, self.own_node_id);
         let call_one = |node: u64| async move {
             // The local node may be slow but is never unreachable, so give it more time.
-            let limit = if node == own {
+            let limit = if node == own_node_id {
                 5 * READ_TIMEOUT
             } else {
                 READ_TIMEOUT
@@ -146,7 +146,7 @@ impl ClusterQuery<'_> {
             timeout(limit, service.call_node(node, call)).await?
         };
         // The local call comes last, so that the other nodes work meanwhile.
-        self.nodes.sort_by_key(|node| node.id == own);
+        self.nodes.sort_by_key(|node| node.id == own_node_id);
         let calls: Vec<_> = self.nodes.iter().map(|node| call_one(node.id)).collect();
         let mut replies = Vec::new();
         for (reply, node) in join_all(calls)

@@ -11,7 +11,7 @@ use mainstem_core::auth::Actor;
 use mainstem_queues::{CONSUMER, Counts};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Definition, StreamInfo, StreamKind, TOPIC_KEY};
+use mainstem_streams::{StreamDefinition, StreamInfo, StreamKind, TOPIC_KEY};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -49,19 +49,19 @@ impl EntryClass {
     }
 }
 
-pub(crate) struct Entry {
+pub(crate) struct CatalogEntry {
     pub(crate) class: EntryClass,
     /// The user-facing name of the queue, topic, bucket or stream.
     pub(crate) name: String,
     /// Definition of the backing stream; for a topic, that of partition 0.
-    pub(crate) stream: Definition,
+    pub(crate) stream: StreamDefinition,
     /// A topic's other partitions.
     pub(crate) other_partitions: Vec<StreamId>,
 }
 
-impl Entry {
+impl CatalogEntry {
     /// Classifies a stream. Returns `None` for a topic partition other than the first.
-    fn new(store: &Store, account: &str, stream: Definition) -> Option<Self> {
+    fn new(store: &Store, account: &str, stream: StreamDefinition) -> Option<Self> {
         let (class, mut other_partitions) = (EntryClass::of(&stream.config), Vec::new());
         let name = match class {
             EntryClass::Stream | EntryClass::Internal => stream.config.name.to_string(),
@@ -94,7 +94,7 @@ impl Entry {
 pub(crate) struct Catalog {
     version: u64,
     /// Sorted by name.
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<CatalogEntry>,
 }
 
 impl Store {
@@ -117,7 +117,7 @@ impl Store {
         actor: &Actor,
         stream: &str,
         (noun, name): (&str, &str),
-    ) -> Result<Entry> {
+    ) -> Result<CatalogEntry> {
         let account = &actor.account().name;
         if !self.refresh().await && self.streams.definition(account, stream).is_none() {
             self.streams.refresh().await?;
@@ -125,7 +125,7 @@ impl Store {
         let entry = self
             .streams
             .definition(account, stream)
-            .and_then(|stream| Entry::new(self, account, stream));
+            .and_then(|stream| CatalogEntry::new(self, account, stream));
         entry.ok_or_else(|| Error::not_found(noun, name))
     }
 }
@@ -145,7 +145,7 @@ impl Service {
         let scanned = streams.len();
         let mut entries: Vec<_> = streams
             .into_iter()
-            .filter_map(|stream| Entry::new(store, account, stream))
+            .filter_map(|stream| CatalogEntry::new(store, account, stream))
             .collect();
         entries.sort_by(|one, other| one.name.cmp(&other.name));
         self.caches
@@ -157,8 +157,8 @@ impl Service {
         &self,
         actor: &Actor,
         query: &ListQuery,
-        is_wanted: impl Fn(&Entry) -> bool,
-        show: impl Fn(&Entry, &StatsByStream) -> T,
+        is_wanted: impl Fn(&CatalogEntry) -> bool,
+        show: impl Fn(&CatalogEntry, &StatsByStream) -> T,
     ) -> Result<Page<T>> {
         let (store, account, key) = (
             self.store()?,
@@ -171,7 +171,7 @@ impl Service {
             query.matcher(),
             self.cluster_query()?,
         );
-        let mut entries: Vec<&Entry> = catalog
+        let mut entries: Vec<&CatalogEntry> = catalog
             .entries
             .iter()
             .filter(|entry| matcher.matches(&entry.name) && is_wanted(entry))
@@ -179,7 +179,7 @@ impl Service {
         let total = entries.len();
         if key != "name" {
             let sizes = cluster
-                .call_all(&Measure {
+                .call_all(&GetStreamSizes {
                     account: account.clone(),
                     in_bytes: key == "bytes",
                 })
@@ -206,7 +206,7 @@ impl Service {
         })
     }
 
-    pub(crate) async fn fetch_entry_stats(&self, entry: &Entry) -> Result<StatsByStream> {
+    pub(crate) async fn fetch_entry_stats(&self, entry: &CatalogEntry) -> Result<StatsByStream> {
         let ids = entry.ids().collect();
         Ok(self.cluster_query()?.fetch_stats(ids).await)
     }
@@ -233,7 +233,7 @@ impl ClusterQuery<'_> {
         let mut by_stream = StatsByStream::default();
         // Make one call even without streams, to find out which nodes are missing.
         for start in (0..ids.len().max(1)).step_by(MAX_LIMIT) {
-            let call = Statistics {
+            let call = GetStreamStats {
                 streams: ids[start..].iter().take(MAX_LIMIT).map(|id| id.0).collect(),
             };
             let replies = self.call_all(&call).await;
@@ -245,19 +245,19 @@ impl ClusterQuery<'_> {
 
 /// Node call that returns the sizes of the non-empty streams that the node leads, for sorting a list.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Measure {
+pub(crate) struct GetStreamSizes {
     account: String,
     in_bytes: bool,
 }
 
-impl NodeCall for Measure {
+impl NodeCall for GetStreamSizes {
     const NAME: &'static str = "streams.measure";
     type Reply = Vec<(u64, u64)>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let mut sizes = Vec::new();
         if let Ok(store) = service.store() {
-            store.streams.visit_led(&self.account, |stream| {
+            store.streams.visit_led_streams(&self.account, |stream| {
                 if stream.msgs > 0 {
                     sizes.push((
                         stream.id.0,
@@ -272,11 +272,11 @@ impl NodeCall for Measure {
 
 /// Node call that returns statistics for each of `streams` that the node leads.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Statistics {
+pub(crate) struct GetStreamStats {
     streams: Vec<u64>,
 }
 
-impl NodeCall for Statistics {
+impl NodeCall for GetStreamStats {
     const NAME: &'static str = "streams.statistics";
     type Reply = Vec<(u64, LeaderStats)>;
 
@@ -284,7 +284,9 @@ impl NodeCall for Statistics {
         let Ok(store) = &service.store() else {
             return Ok(Vec::new());
         };
-        let led = store.streams.describe_led(self.streams.into_iter().map(StreamId));
+        let led = store
+            .streams
+            .describe_led_streams(self.streams.into_iter().map(StreamId));
         let by_stream = led.into_iter().map(|(id, info)| async move {
             let counts = queue_counts(store, id, &info).await;
             (id.0, (stats(info, &service.node_name), counts))
@@ -333,7 +335,7 @@ async fn queue_counts(
         return Some(stored);
     }
     let consumer = store.streams.local_consumer_info(id, CONSUMER).await?;
-    let (counts, delivered) = (Counts::of(&consumer), consumer.delivered);
+    let (counts, delivered) = (Counts::from_consumer_info(&consumer), consumer.delivered);
     Some(QueueCounts {
         ready: counts.ready,
         unacknowledged: counts.unacked,

@@ -15,7 +15,7 @@ use crate::model::{
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
-const KEYS: [&str; 6] = [
+const SORT_KEYS: [&str; 6] = [
     "since",
     "name",
     "messages_in",
@@ -23,27 +23,27 @@ const KEYS: [&str; 6] = [
     "pending_bytes",
     "subscriptions",
 ];
-const MAX_SUBSCRIPTIONS: usize = 1_000;
+const MAX_LISTED_SUBSCRIPTIONS: usize = 1_000;
 
 /// Cluster-wide connection ID: a process ID and the connection's number in that process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub(crate) struct Id(pub(crate) u32, pub(crate) u64);
+pub(crate) struct ClusterConnectionId(pub(crate) u32, pub(crate) u64);
 
-impl Id {
+impl ClusterConnectionId {
     fn parse(text: &str) -> Option<Self> {
         let (process, number) = text.split_once('-')?;
         Some(Self(u32::from_str_radix(process, 16).ok()?, number.parse().ok()?))
     }
 }
 
-impl std::fmt::Display for Id {
+impl std::fmt::Display for ClusterConnectionId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:08x}-{}", self.0, self.1)
     }
 }
 
 /// Sort key: a number or a name, depending on the sort field, then the ID as a tiebreaker.
-type Key = (u64, String, Id);
+type SortKey = (u64, String, ClusterConnectionId);
 
 impl Service {
     pub async fn connections(
@@ -52,23 +52,23 @@ impl Service {
         query: &ListQuery,
         filter: &ConnectionFilter,
     ) -> Result<Page<Connection>> {
-        query.sort_key(&KEYS)?;
+        query.sort_key(&SORT_KEYS)?;
         let (account, mut cluster) = (self.client_scope(actor), self.cluster_query()?);
         let replies = cluster
-            .call_all(&List {
+            .call_all(&ListConnections {
                 account: account.clone(),
                 query: query.clone(),
                 filter: filter.clone(),
             })
             .await;
         let total = replies.iter().map(|(total, _)| total).sum();
-        let mut keys: Vec<Key> = replies.into_iter().flat_map(|(_, keys)| keys).collect();
+        let mut keys: Vec<SortKey> = replies.into_iter().flat_map(|(_, keys)| keys).collect();
         query.sort_and_truncate(&mut keys, compare(query));
-        let ids: Vec<Id> = query.take_page(keys).into_iter().map(|(_, _, id)| id).collect();
+        let ids: Vec<ClusterConnectionId> = query.take_page(keys).into_iter().map(|(_, _, id)| id).collect();
         let mut items = Vec::new();
         for ids in ids.chunks(MAX_LIMIT) {
             let replies = cluster
-                .call_all(&Describe {
+                .call_all(&DescribeConnections {
                     account: account.clone(),
                     ids: ids.to_vec(),
                     subscriptions: filter.subscriptions,
@@ -101,7 +101,13 @@ impl Service {
         );
         let work = async {
             may_disconnect(actor.principal())?;
-            self.call_node(found?.0, &Disconnect { id: Id::parse(id) }).await
+            self.call_node(
+                found?.0,
+                &Disconnect {
+                    id: ClusterConnectionId::parse(id),
+                },
+            )
+            .await
         };
         actor
             .change(Role::Operator, "connection.close", &label, work)
@@ -110,16 +116,17 @@ impl Service {
 
     /// The account whose clients are shown; `None` means all accounts, for the system account.
     pub(crate) fn client_scope(&self, actor: &Actor) -> Option<String> {
-        Some(actor.account().name.clone()).filter(|name| !actor.sees_all() || *name != self.system_account)
+        Some(actor.account().name.clone())
+            .filter(|name| !actor.sees_all_accounts() || *name != self.system_account)
     }
 
     /// Finds a connection, and returns its node ID and description.
     async fn locate(&self, actor: &Actor, id: &str) -> Result<(u64, Connection)> {
         let mut cluster = self.cluster_query()?;
         let replies = cluster
-            .call_all(&Describe {
+            .call_all(&DescribeConnections {
                 account: self.client_scope(actor),
-                ids: Vec::from_iter(Id::parse(id)),
+                ids: Vec::from_iter(ClusterConnectionId::parse(id)),
                 subscriptions: true,
             })
             .await;
@@ -144,7 +151,7 @@ pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
     }
 }
 
-fn compare(query: &ListQuery) -> impl Fn(&Key, &Key) -> Ordering {
+fn compare(query: &ListQuery) -> impl Fn(&SortKey, &SortKey) -> Ordering {
     |one, other| query.apply_direction(one.cmp(other))
 }
 
@@ -162,15 +169,15 @@ fn since_ns(client: &Client<'_>) -> u64 {
 
 /// Node call that returns the number of matching connections, and the sort keys of the first ones in sort order.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct List {
+pub(crate) struct ListConnections {
     account: Option<String>,
     query: ListQuery,
     filter: ConnectionFilter,
 }
 
-impl NodeCall for List {
+impl NodeCall for ListConnections {
     const NAME: &'static str = "connections.list";
-    type Reply = (usize, Vec<Key>);
+    type Reply = (usize, Vec<SortKey>);
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let Self {
@@ -184,7 +191,7 @@ impl NodeCall for List {
                     ..
                 },
         } = self;
-        let (sort, matcher, process) = (query.sort_key(&KEYS)?, query.matcher(), service.process);
+        let (sort, matcher, process) = (query.sort_key(&SORT_KEYS)?, query.matcher(), service.process_id);
         let key = move |client: &Client<'_>| {
             let consumes = |queue: &String| {
                 (client.subscriptions)(usize::MAX)
@@ -208,10 +215,10 @@ impl NodeCall for List {
                 "subscriptions" => (client.profile.subscriptions as u64, ""),
                 _ => (since_ns(client), ""),
             };
-            is_wanted.then(|| (number, name.to_owned(), Id(process, client.id)))
+            is_wanted.then(|| (number, name.to_owned(), ClusterConnectionId(process, client.id)))
         };
         let mut keys = Vec::new();
-        for (item, source) in &service.sources {
+        for (item, source) in &service.connection_sources {
             if protocol.is_none_or(|protocol| protocol == *item)
                 && node.as_ref().is_none_or(|node| *node == service.node_name)
             {
@@ -225,18 +232,18 @@ impl NodeCall for List {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Describe {
+pub(crate) struct DescribeConnections {
     account: Option<String>,
-    ids: Vec<Id>,
+    ids: Vec<ClusterConnectionId>,
     subscriptions: bool,
 }
 
-impl NodeCall for Describe {
+impl NodeCall for DescribeConnections {
     const NAME: &'static str = "connections.describe";
     type Reply = Vec<Connection>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
-        let (process, subscriptions) = (service.process, self.subscriptions);
+        let (process, subscriptions) = (service.process_id, self.subscriptions);
         let numbers: Vec<u64> = self
             .ids
             .iter()
@@ -244,7 +251,7 @@ impl NodeCall for Describe {
             .map(|id| id.1)
             .collect();
         let mut found = Vec::new();
-        for &(protocol, ref source) in &service.sources {
+        for &(protocol, ref source) in &service.connection_sources {
             let (account, node) = (self.account.clone(), service.node_name.clone());
             let show = move |client: &Client<'_>| {
                 is_in_account(client, account.as_deref())
@@ -269,7 +276,7 @@ fn describe(
         ..
     } = client;
     let mut list = if subscriptions {
-        (client.subscriptions)(MAX_SUBSCRIPTIONS)
+        (client.subscriptions)(MAX_LISTED_SUBSCRIPTIONS)
     } else {
         Vec::new()
     };
@@ -298,7 +305,7 @@ fn describe(
         unconfirmed: channel.unconfirmed,
     });
     Connection {
-        id: Id(process, client.id).to_string(),
+        id: ClusterConnectionId(process, client.id).to_string(),
         protocol,
         node: node.to_owned(),
         account: principal.account().name.clone(),
@@ -326,7 +333,7 @@ fn describe(
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Disconnect {
-    id: Option<Id>,
+    id: Option<ClusterConnectionId>,
 }
 
 impl NodeCall for Disconnect {
@@ -334,8 +341,8 @@ impl NodeCall for Disconnect {
     type Reply = ();
 
     async fn run(self, service: &Service) -> Result<()> {
-        if let Some(Id(_, number)) = self.id.filter(|id| id.0 == service.process) {
-            for (_, source) in &service.sources {
+        if let Some(ClusterConnectionId(_, number)) = self.id.filter(|id| id.0 == service.process_id) {
+            for (_, source) in &service.connection_sources {
                 source.kick(&service.node, number).await;
             }
         }

@@ -14,7 +14,7 @@ use crate::catalog::EntryClass;
 use crate::model::{Consumer, ListQuery, Page, U64, time};
 use crate::{Kind, Result, Service};
 
-const KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
+const SORT_KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
 /// Number of consumers whose info is requested at once. The requests delay message delivery, so batches are small.
 const DESCRIBE_BATCH: usize = 128;
 
@@ -26,8 +26,8 @@ impl Service {
         query: &ListQuery,
         stream: Option<&str>,
     ) -> Result<Page<Consumer>> {
-        let (key, mut cluster) = (query.sort_key(&KEYS)?, self.cluster_query()?);
-        let call = List {
+        let (key, mut cluster) = (query.sort_key(&SORT_KEYS)?, self.cluster_query()?);
+        let call = ListConsumers {
             account: actor.account().name.clone(),
             stream: stream.map(str::to_owned),
             name: None,
@@ -46,7 +46,7 @@ impl Service {
 
     pub async fn consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<Consumer> {
         let mut cluster = self.cluster_query()?;
-        let call = List {
+        let call = ListConsumers {
             account: actor.account().name.clone(),
             stream: Some(stream.to_owned()),
             name: Some(name.to_owned()),
@@ -70,7 +70,7 @@ impl Service {
                     Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}"))
                 );
             }
-            self.jetstream(actor, "CONSUMER.DELETE", &[stream, name], &Value::Null)
+            self.call_jetstream(actor, "CONSUMER.DELETE", &[stream, name], &Value::Null)
                 .await
                 .map(drop)
         };
@@ -99,14 +99,14 @@ fn compare(query: &ListQuery, key: &str) -> impl Fn(&Consumer, &Consumer) -> Ord
 
 /// Returns the number of matching consumers on the streams that a node leads, and the first ones in sort order.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct List {
+pub(crate) struct ListConsumers {
     account: String,
     stream: Option<String>,
     name: Option<String>,
     query: ListQuery,
 }
 
-impl NodeCall for List {
+impl NodeCall for ListConsumers {
     const NAME: &'static str = "consumers.list";
     type Reply = (usize, Vec<Consumer>);
 
@@ -115,8 +115,8 @@ impl NodeCall for List {
             return Ok((0, Vec::new()));
         };
         let (query, mut names) = (&self.query, Vec::new());
-        let (key, matcher) = (query.sort_key(&KEYS)?, query.matcher());
-        store.streams.visit_led(&self.account, |stream| {
+        let (key, matcher) = (query.sort_key(&SORT_KEYS)?, query.matcher());
+        store.streams.visit_led_streams(&self.account, |stream| {
             if self
                 .stream
                 .as_deref()

@@ -27,7 +27,7 @@ impl Service {
 
     /// Like [`topology`](Self::topology), but without a leader falls back to this node's last copy. Also returns the names of
     /// the disconnected nodes in that case.
-    async fn known_topology(&self, actor: &Actor) -> Result<(Arc<Topology>, Vec<String>)> {
+    async fn topology_or_last_known(&self, actor: &Actor) -> Result<(Arc<Topology>, Vec<String>)> {
         if let Ok(current) = timeout(READ_TIMEOUT, self.topology(actor)).await {
             return Ok((current?, Vec::new()));
         }
@@ -51,7 +51,7 @@ impl Service {
     /// Lists exchanges, except the default exchange.
     pub async fn exchanges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Exchange>> {
         let (by_type, matcher) = (query.sort_key(&["name", "type"])? == "type", query.matcher());
-        let (topology, missing) = self.known_topology(actor).await?;
+        let (topology, missing) = self.topology_or_last_known(actor).await?;
         let mut all = topology.exchanges();
         all.retain(|(name, _)| matcher.matches(name));
         let total = all.len();
@@ -84,7 +84,7 @@ impl Service {
                 durable: new.durable,
                 auto_delete: new.auto_delete,
                 internal: new.internal,
-                arguments: encode(&new.arguments)?.into(),
+                arguments: encode_arguments(&new.arguments)?.into(),
             };
             Ok(self
                 .store()?
@@ -138,7 +138,7 @@ impl Service {
                     || matcher.matches(&found.destination)
                     || matcher.matches(&String::from_utf8_lossy(&found.key)))
         };
-        let (topology, missing) = self.known_topology(actor).await?;
+        let (topology, missing) = self.topology_or_last_known(actor).await?;
         let (mut all, mut step) = (Vec::new(), topology.bindings(None, BINDINGS_PER_READ));
         while let Some(&(last, _)) = step.last() {
             all.extend(step.into_iter().filter(is_wanted));
@@ -174,7 +174,11 @@ impl Service {
             Ok(self
                 .store()?
                 .queues
-                .bind(actor.principal(), link, &parse(&encode(&new.arguments)?)?)
+                .bind(
+                    actor.principal(),
+                    link,
+                    &parse_table(&encode_arguments(&new.arguments)?)?,
+                )
                 .await?)
         };
         actor
@@ -184,7 +188,10 @@ impl Service {
 
     /// Deletes the binding with these fields, if there is one.
     pub(crate) async fn unbind(&self, actor: &Actor, old: &Binding) -> Result<()> {
-        let work = async { self.unlink(actor, old.link()?, &encode(&old.arguments)?).await };
+        let work = async {
+            self.remove_link(actor, old.link()?, &encode_arguments(&old.arguments)?)
+                .await
+        };
         actor
             .change(Role::Administrator, "binding.delete", &old.label(), work)
             .await
@@ -192,14 +199,14 @@ impl Service {
 
     /// Deletes a binding by ID, which also works if JSON cannot express its key or arguments.
     pub async fn delete_binding(&self, actor: &Actor, id: &str) -> Result<()> {
-        let found = find(&*self.topology(actor).await?, id);
+        let found = find_binding(&*self.topology(actor).await?, id);
         let label = found
             .as_ref()
             .map_or_else(|| id.to_owned(), |found| binding(found).label());
         let work = async {
             let found = found.ok_or_else(|| Error::not_found("binding", id))?;
             let shown = binding(&found);
-            self.unlink(
+            self.remove_link(
                 actor,
                 Link {
                     key: Some(&found.1.key),
@@ -214,13 +221,13 @@ impl Service {
             .await
     }
 
-    async fn unlink(&self, actor: &Actor, link: Link<'_>, arguments: &[u8]) -> Result<()> {
+    async fn remove_link(&self, actor: &Actor, link: Link<'_>, arguments: &[u8]) -> Result<()> {
         permissions::unbind(actor.principal(), link)?;
         self.check_destination(actor, link).await?;
         Ok(self
             .store()?
             .queues
-            .unbind(actor.principal(), link, &parse(arguments)?)
+            .unbind(actor.principal(), link, &parse_table(arguments)?)
             .await?)
     }
 
@@ -253,7 +260,7 @@ impl Binding {
     }
 }
 
-fn find(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {
+fn find_binding(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {
     let (source, row) = id.split_once('-')?;
     let (source, row): (u64, u64) = (source.parse().ok()?, row.parse().ok()?);
     let next = topology
@@ -262,12 +269,12 @@ fn find(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {
     next.filter(|(row_ref, _)| *row_ref == RowRef::from((source, row)))
 }
 
-fn encode(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
+fn encode_arguments(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
     let raw = table::write(arguments).map_err(|error| Kind::Invalid.with(error))?;
-    Ok(parse(&raw)?.as_bytes().to_vec())
+    Ok(parse_table(&raw)?.as_bytes().to_vec())
 }
 
-fn parse(raw: &[u8]) -> Result<Table<'_>> {
+fn parse_table(raw: &[u8]) -> Result<Table<'_>> {
     Table::new(raw).map_err(|error| Kind::Invalid.with(error))
 }
 

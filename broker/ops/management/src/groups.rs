@@ -23,7 +23,7 @@ impl Service {
             query.matcher(),
             self.cluster_query()?,
         );
-        let mut groups = self.committed(&mut cluster, actor, None).await?;
+        let mut groups = self.groups_with_offsets(&mut cluster, actor, None).await?;
         groups.retain(|group| {
             matcher.matches(&group.name)
                 && topic.is_none_or(|wanted| group.topics.iter().any(|topic| topic == wanted))
@@ -48,13 +48,13 @@ impl Service {
 
     pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
         let mut cluster = self.cluster_query()?;
-        let mut groups = self.committed(&mut cluster, actor, Some(name)).await?;
+        let mut groups = self.groups_with_offsets(&mut cluster, actor, Some(name)).await?;
         self.add_lag(&mut cluster, actor, &mut groups).await?;
         if let Some(group) = groups.pop() {
             return Ok(group);
         }
         // While a node is missing, the coordinator can still confirm that there is no such group.
-        let call = List {
+        let call = ListGroups {
             account: actor.account().name.clone(),
             name: Some(name.to_owned()),
         };
@@ -87,7 +87,7 @@ impl Service {
                 .map_err(|_| Error::not_found("group", name))?;
             self.call_leader(
                 &stream,
-                &Delete {
+                &DeleteGroup {
                     account: account.clone(),
                     user,
                     name: name.to_owned(),
@@ -100,14 +100,14 @@ impl Service {
             .await
     }
 
-    async fn committed(
+    async fn groups_with_offsets(
         &self,
         cluster: &mut ClusterQuery<'_>,
         actor: &Actor,
         name: Option<&str>,
     ) -> Result<Vec<Group>> {
         let replies = cluster
-            .call_all(&List {
+            .call_all(&ListGroups {
                 account: actor.account().name.clone(),
                 name: name.map(str::to_owned),
             })
@@ -175,12 +175,12 @@ impl Service {
 
 /// Node call that returns the groups that the node coordinates, sorted by name, with their offsets.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct List {
+pub(crate) struct ListGroups {
     account: String,
     name: Option<String>,
 }
 
-impl NodeCall for List {
+impl NodeCall for ListGroups {
     const NAME: &'static str = "groups.list";
     type Reply = Vec<Group>;
 
@@ -188,11 +188,13 @@ impl NodeCall for List {
         let Ok(store) = service.store() else {
             return Ok(Vec::new());
         };
-        Ok(lag::committed(&store.topics, &self.account, self.name.as_deref())
-            .await?
-            .into_iter()
-            .map(group)
-            .collect())
+        Ok(
+            lag::committed_groups(&store.topics, &self.account, self.name.as_deref())
+                .await?
+                .into_iter()
+                .map(group)
+                .collect(),
+        )
     }
 }
 
@@ -216,14 +218,14 @@ fn group(found: GroupLag) -> Group {
 
 /// Deletes a group on its coordinator, which checks the user's permissions.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Delete {
+pub(crate) struct DeleteGroup {
     account: String,
     /// User whose permissions apply; `None` if the caller is unrestricted.
     user: Option<String>,
     name: String,
 }
 
-impl NodeCall for Delete {
+impl NodeCall for DeleteGroup {
     const NAME: &'static str = "groups.delete";
     type Reply = ();
 
@@ -235,7 +237,7 @@ impl NodeCall for Delete {
         let principal = match &self.user {
             Some(user) => service
                 .access
-                .owner(user, &account, None)
+                .owner_principal(user, &account, None)
                 .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)?,
             None => Principal::service("operator", account, None),
         };

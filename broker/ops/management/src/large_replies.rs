@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 pub(crate) const CHUNK_CALL: &str = "reply.chunk";
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long an unfetched reply is kept, in case the caller has gone away.
-const LIFETIME: Duration = Duration::from_secs(10);
+const UNFETCHED_REPLY_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct LargeReplies(Arc<Mutex<HashMap<u64, Bytes>>>);
@@ -31,7 +31,7 @@ impl LargeReplies {
         let (id, length, stored) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
         stored.lock().insert(id, reply);
         tokio::spawn(async move {
-            tokio::time::sleep(LIFETIME).await;
+            tokio::time::sleep(UNFETCHED_REPLY_TTL).await;
             stored.lock().remove(&id);
         });
         format!("[{id},{length}]").into()

@@ -29,4 +29,4 @@ mod topics;
 
 pub use access::console_app;
 pub use error::{Error, Kind, Result};
-pub use service::{Parts, Service, Store};
+pub use service::{Service, ServiceParts, Store};

@@ -68,23 +68,27 @@ impl ListQuery {
         }
     }
 
-    fn end(&self) -> usize {
+    fn page_end(&self) -> usize {
         self.offset.saturating_add(self.limit.unwrap_or(DEFAULT_LIMIT))
     }
 
     /// Sorts `items` and keeps those up to the end of the requested page, which is all that one node can contribute to a merged
     /// list.
     pub(crate) fn sort_and_truncate<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
-        if items.len() > self.end() {
-            items.select_nth_unstable_by(self.end(), &compare);
-            items.truncate(self.end());
+        if items.len() > self.page_end() {
+            items.select_nth_unstable_by(self.page_end(), &compare);
+            items.truncate(self.page_end());
         }
         items.sort_unstable_by(compare);
     }
 
     /// Returns the requested page of a sorted list.
     pub(crate) fn take_page<T>(&self, items: Vec<T>) -> Vec<T> {
-        items.into_iter().take(self.end()).skip(self.offset).collect()
+        items
+            .into_iter()
+            .take(self.page_end())
+            .skip(self.offset)
+            .collect()
     }
 }
 

@@ -10,7 +10,7 @@ use mainstem_queues::{
 use mainstem_streams::config::StreamConfig;
 use serde_json::Value;
 
-use crate::catalog::{Entry, EntryClass, StatsByStream};
+use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewQueue, Page, Queue};
 use crate::{Error, Kind, Result, Service};
 
@@ -37,7 +37,7 @@ impl Service {
     pub async fn queue(&self, actor: &Actor, name: &str) -> Result<Queue> {
         let entry = self
             .store()?
-            .entry(actor, &mainstem_queues::stream_of(name), ("queue", name))
+            .entry(actor, &mainstem_queues::stream_name_of(name), ("queue", name))
             .await?;
         Ok(queue(&entry, &self.fetch_entry_stats(&entry).await?))
     }
@@ -184,7 +184,7 @@ pub(crate) fn declaration_of(new: &NewQueue) -> Result<QueueDeclaration> {
 }
 
 /// Describes a queue from its stream configuration, without statistics.
-pub(crate) fn definition(config: &StreamConfig) -> Queue {
+pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
     let (life, arguments) = (
         Lifetime::from_metadata(&config.metadata),
         Arguments::from_metadata(&config.metadata).unwrap_or_default(),
@@ -215,10 +215,10 @@ pub(crate) fn definition(config: &StreamConfig) -> Queue {
     }
 }
 
-fn queue(Entry { stream, .. }: &Entry, by_stream: &StatsByStream) -> Queue {
+fn queue(CatalogEntry { stream, .. }: &CatalogEntry, by_stream: &StatsByStream) -> Queue {
     Queue {
         stats: by_stream.stats(stream.id).cloned(),
         counts: by_stream.counts(stream.id).cloned(),
-        ..definition(&stream.config)
+        ..queue_from_config(&stream.config)
     }
 }

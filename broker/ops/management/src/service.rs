@@ -23,7 +23,7 @@ use crate::large_replies::LargeReplies;
 use crate::model::Protocol;
 use crate::{Kind, Result, calls};
 
-pub struct Parts {
+pub struct ServiceParts {
     pub node_name: String,
     pub system_account: String,
     pub max_memory_bytes: u64,
@@ -52,11 +52,11 @@ pub struct Service {
     pub(crate) max_memory_bytes: u64,
     pub(crate) clients: Arc<Clients>,
     pub(crate) mqtt: Arc<dyn Frontend>,
-    pub(crate) sources: Vec<(Protocol, ConnectionSource)>,
+    pub(crate) connection_sources: Vec<(Protocol, ConnectionSource)>,
     pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
     pub(crate) runtime: Handle,
     /// Random ID that distinguishes this process from the node's earlier ones, which used the same connection numbers.
-    pub(crate) process: u32,
+    pub(crate) process_id: u32,
     pub(crate) started: jiff::Timestamp,
     pub(crate) caches: Caches,
     pub(crate) large_replies: LargeReplies,
@@ -67,7 +67,7 @@ pub struct Service {
 
 impl Service {
     /// Creates the service. Calls from other nodes run on the current runtime.
-    pub fn new(parts: Parts) -> Arc<Self> {
+    pub fn new(parts: ServiceParts) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(&parts.clients.node),
             access: Arc::clone(&parts.clients.access),
@@ -76,10 +76,10 @@ impl Service {
             max_memory_bytes: parts.max_memory_bytes,
             clients: parts.clients,
             mqtt: parts.mqtt,
-            sources: parts.connections,
+            connection_sources: parts.connections,
             bridges: OnceLock::new(),
             runtime: Handle::current(),
-            process: rand::random(),
+            process_id: rand::random(),
             started: jiff::Timestamp::now(),
             caches: Caches::default(),
             large_replies: LargeReplies::default(),

@@ -12,7 +12,7 @@ use mainstem_mqtt_store::admin::{directory, kick};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
-use crate::connections::{Id, may_disconnect};
+use crate::connections::{ClusterConnectionId, may_disconnect};
 use crate::model::{ListQuery, MqttSession, MqttSubscription, Page};
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
@@ -50,7 +50,7 @@ impl Service {
         }
         let (total, mut items) = (names.len(), Vec::new());
         for batch in query.take_page(names).chunks(MAX_LIMIT) {
-            let call = Describe {
+            let call = DescribeSessions {
                 account: account.clone(),
                 names: batch.iter().map(|(name, _)| name.clone()).collect(),
                 in_full: false,
@@ -70,7 +70,7 @@ impl Service {
     pub async fn mqtt_session(&self, actor: &Actor, name: &str) -> Result<MqttSession> {
         let (mut cluster, call) = (
             self.cluster_query()?,
-            Describe {
+            DescribeSessions {
                 account: actor.account().name.clone(),
                 names: vec![name.to_owned()],
                 in_full: true,
@@ -87,7 +87,7 @@ impl Service {
         let work = async {
             may_disconnect(actor.principal())?;
             let (account, mut cluster) = (&actor.account().name, self.cluster_query()?);
-            let end = End {
+            let end = EndSession {
                 account: account.clone(),
                 name: name.to_owned(),
                 is_stored: false,
@@ -97,7 +97,7 @@ impl Service {
                 existed |= self
                     .call_leader(
                         &stream,
-                        &End {
+                        &EndSession {
                             is_stored: true,
                             ..end
                         },
@@ -124,7 +124,7 @@ impl Service {
         }
         let mut names = Vec::new();
         for (connected, stored) in cluster
-            .call_all(&Ids {
+            .call_all(&ListSessionIds {
                 account: account.to_owned(),
             })
             .await
@@ -152,11 +152,11 @@ impl Service {
 /// Node call that returns the IDs of the node's connected clients and, if the node is responsible for stored sessions, their
 /// IDs.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Ids {
+pub(crate) struct ListSessionIds {
     account: String,
 }
 
-impl NodeCall for Ids {
+impl NodeCall for ListSessionIds {
     const NAME: &'static str = "sessions.ids";
     type Reply = (Vec<String>, Vec<String>);
 
@@ -164,19 +164,19 @@ impl NodeCall for Ids {
         let account = service.node.accounts.get_or_create(&self.account);
         Ok((
             service.mqtt.connected_names(account.id).await,
-            directory::stored(&*service.mqtt, &self.account).await?,
+            directory::stored_session_names(&*service.mqtt, &self.account).await?,
         ))
     }
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Describe {
+pub(crate) struct DescribeSessions {
     account: String,
     names: Vec<String>,
     in_full: bool,
 }
 
-impl Describe {
+impl DescribeSessions {
     async fn gather(&self, cluster: &mut ClusterQuery<'_>) -> Vec<MqttSession> {
         let mut found: Vec<_> = cluster.call_all(self).await.into_iter().flatten().collect();
         // Sort connected sessions last, so that their live state replaces the stored record.
@@ -189,7 +189,7 @@ impl Describe {
     }
 }
 
-impl NodeCall for Describe {
+impl NodeCall for DescribeSessions {
     const NAME: &'static str = "sessions.describe";
     type Reply = Vec<MqttSession>;
 
@@ -218,7 +218,7 @@ fn session(service: &Service, client: ClientInfo) -> MqttSession {
         node: connected.then(|| service.node_name.clone()),
         connection: client
             .connection
-            .map(|number| Id(service.process, number).to_string()),
+            .map(|number| ClusterConnectionId(service.process_id, number).to_string()),
         user: client.user,
         address: client.address,
         version: client.protocol.map(str::to_owned),
@@ -239,13 +239,13 @@ fn session(service: &Service, client: ClientInfo) -> MqttSession {
 
 /// Node call that ends a connected session or, with `is_stored`, removes a stored one. The reply says whether it existed.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct End {
+pub(crate) struct EndSession {
     pub(crate) account: String,
     pub(crate) name: String,
     pub(crate) is_stored: bool,
 }
 
-impl NodeCall for End {
+impl NodeCall for EndSession {
     const NAME: &'static str = "sessions.end";
     type Reply = bool;
 
@@ -253,7 +253,7 @@ impl NodeCall for End {
         let account = service.node.accounts.get_or_create(&self.account);
         service.caches.sessions.invalidate(&self.account);
         match (self.is_stored, service.mqtt.store()) {
-            (false, _) => Ok(service.mqtt.cut(account.id, &self.name, true).await > 0),
+            (false, _) => Ok(service.mqtt.disconnect(account.id, &self.name, true).await > 0),
             (true, Some(store)) => Ok(kick::delete_session(&store, &account, &self.name).await?),
             (true, None) => Ok(false),
         }

@@ -5,7 +5,7 @@ use mainstem_core::auth::{Actor, Role};
 use mainstem_streams::config::{Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
 
-use crate::catalog::{Entry, EntryClass, StatsByStream};
+use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, U64, time};
 use crate::{Error, Kind, Result, Service};
 
@@ -32,7 +32,7 @@ impl Service {
         query: &ListQuery,
         with_internal: bool,
     ) -> Result<Page<Stream>> {
-        let is_wanted = |entry: &Entry| {
+        let is_wanted = |entry: &CatalogEntry| {
             entry.class == EntryClass::Stream || (with_internal && entry.class == EntryClass::Internal)
         };
         self.list_entries(actor, query, is_wanted, stream).await
@@ -73,7 +73,7 @@ impl Service {
                 Role::Operator,
                 "stream.purge",
                 name,
-                self.remove(actor, "PURGE", EntryClass::Stream, name),
+                self.purge_or_delete(actor, "PURGE", EntryClass::Stream, name),
             )
             .await
     }
@@ -84,7 +84,7 @@ impl Service {
                 Role::Administrator,
                 "stream.delete",
                 name,
-                self.remove(actor, "DELETE", EntryClass::Stream, name),
+                self.purge_or_delete(actor, "DELETE", EntryClass::Stream, name),
             )
             .await
             .map(drop)
@@ -129,7 +129,7 @@ impl Service {
                 Role::Operator,
                 "bucket.purge",
                 &stream,
-                self.remove(actor, "PURGE", EntryClass::Bucket(kind), &stream),
+                self.purge_or_delete(actor, "PURGE", EntryClass::Bucket(kind), &stream),
             )
             .await
     }
@@ -141,14 +141,14 @@ impl Service {
                 Role::Administrator,
                 "bucket.delete",
                 &stream,
-                self.remove(actor, "DELETE", EntryClass::Bucket(kind), &stream),
+                self.purge_or_delete(actor, "DELETE", EntryClass::Bucket(kind), &stream),
             )
             .await
             .map(drop)
     }
 
     /// Calls `$JS.API.<operation>.<names>`.
-    pub(crate) async fn jetstream(
+    pub(crate) async fn call_jetstream(
         &self,
         actor: &Actor,
         operation: &str,
@@ -185,21 +185,21 @@ impl Service {
             .as_object_mut()
             .into_iter()
             .for_each(|fields| fields.retain(|_, value| !value.is_null()));
-        self.jetstream(actor, "STREAM.CREATE", &[name], &config)
+        self.call_jetstream(actor, "STREAM.CREATE", &[name], &config)
             .await
             .map(drop)
     }
 
     /// Purges or deletes a stream. Fails if it is not of `class`, because that would damage a topic, a queue or the broker's own
     /// state.
-    async fn remove(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
+    async fn purge_or_delete(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
         if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
             return Err(Kind::Conflict.with(format!(
                 "stream {name:?} is internal, or belongs to a queue, topic or bucket"
             )));
         }
         let response = self
-            .jetstream(actor, &format!("STREAM.{verb}"), &[name], &Value::Null)
+            .call_jetstream(actor, &format!("STREAM.{verb}"), &[name], &Value::Null)
             .await?;
         Ok(response["purged"].as_u64().unwrap_or_default())
     }
@@ -235,7 +235,7 @@ fn bucket_config(new: &NewBucket) -> Result<Value> {
     }))
 }
 
-fn stream(entry: &Entry, by_stream: &StatsByStream) -> Stream {
+fn stream(entry: &CatalogEntry, by_stream: &StatsByStream) -> Stream {
     let config = &entry.stream.config;
     let retention = match config.retention {
         Retention::Limits => "limits",
@@ -256,15 +256,15 @@ fn stream(entry: &Entry, by_stream: &StatsByStream) -> Stream {
         .to_owned(),
         retention: retention.to_owned(),
         replicas: config.num_replicas.max(1),
-        max_messages: limit(config.max_msgs).map(U64),
-        max_bytes: limit(config.max_bytes).map(U64),
-        max_age_seconds: limit(config.max_age_ns).map(|ns| ns as f64 / 1e9),
+        max_messages: positive_limit(config.max_msgs).map(U64),
+        max_bytes: positive_limit(config.max_bytes).map(U64),
+        max_age_seconds: positive_limit(config.max_age_ns).map(|ns| ns as f64 / 1e9),
         created: time(entry.stream.created_ns),
         stats: by_stream.stats(entry.stream.id).cloned(),
     }
 }
 
-fn bucket(entry: &Entry, by_stream: &StatsByStream) -> Bucket {
+fn bucket(entry: &CatalogEntry, by_stream: &StatsByStream) -> Bucket {
     let stream = stream(entry, by_stream);
     Bucket {
         name: entry.name.clone(),
@@ -274,7 +274,7 @@ fn bucket(entry: &Entry, by_stream: &StatsByStream) -> Bucket {
             BucketKind::Kv
         },
         stream: stream.name,
-        history: limit(entry.stream.config.max_msgs_per_subject),
+        history: positive_limit(entry.stream.config.max_msgs_per_subject),
         ttl_seconds: stream.max_age_seconds,
         storage: stream.storage,
         replicas: stream.replicas,
@@ -282,7 +282,7 @@ fn bucket(entry: &Entry, by_stream: &StatsByStream) -> Bucket {
     }
 }
 
-fn limit(value: i64) -> Option<u64> {
+fn positive_limit(value: i64) -> Option<u64> {
     (value > 0).then_some(value as u64)
 }
 

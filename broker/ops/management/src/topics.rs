@@ -7,12 +7,12 @@ use mainstem_topics::{Operation, TopicSpec, settings, stream_of};
 use serde_json::Value;
 use wire_kafka::ErrorCode;
 
-use crate::catalog::{Entry, EntryClass, StatsByStream};
+use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, U64};
 use crate::{Error, Result, Service};
 
 /// Kafka's config source code for a setting that the topic overrides.
-const TOPIC_SOURCE: i8 = 1;
+const TOPIC_CONFIG_SOURCE: i8 = 1;
 const MAX_CONCURRENT_PURGES: usize = 32;
 
 impl Service {
@@ -20,7 +20,7 @@ impl Service {
     pub async fn topics(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Topic>> {
         let store = self.store()?;
         let scope = store.topics.scope(actor.principal());
-        let is_wanted = |entry: &Entry| {
+        let is_wanted = |entry: &CatalogEntry| {
             entry.class == EntryClass::Topic
                 && scope
                     .topic(&entry.name)
@@ -118,7 +118,7 @@ impl Service {
                 let purges: Vec<_> = batch
                     .iter()
                     .map(|stream| async move {
-                        self.jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
+                        self.call_jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
                             .await
                     })
                     .collect();
@@ -145,7 +145,7 @@ impl Service {
             .await
     }
 
-    async fn topic_entry(&self, actor: &Actor, name: &str) -> Result<Entry> {
+    async fn topic_entry(&self, actor: &Actor, name: &str) -> Result<CatalogEntry> {
         let store = self.store()?;
         let entry = store.entry(actor, &stream_of(name, 0), ("topic", name)).await?;
         let scope = store.topics.scope(actor.principal());
@@ -161,11 +161,11 @@ impl Service {
 pub(crate) fn overrides(config: &StreamConfig) -> impl Iterator<Item = (String, Option<String>)> {
     let own = settings::describe(config, 0)
         .into_iter()
-        .filter(|setting| setting.source == TOPIC_SOURCE);
+        .filter(|setting| setting.source == TOPIC_CONFIG_SOURCE);
     own.map(|setting| (setting.name, setting.value))
 }
 
-fn topic(entry: &Entry, by_stream: &StatsByStream) -> Topic {
+fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
     let sum = |field: fn(&Stats) -> u64| {
         entry.ids().try_fold(0_u64, |sum, id| {
             Some(sum.saturating_add(field(by_stream.stats(id)?)))

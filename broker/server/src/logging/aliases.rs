@@ -3,7 +3,7 @@
 //! Tracing matches targets by string prefix. The longest matching target wins, and the last of equal ones.
 
 /// Former and current targets. A crate that was split has a row for each part that left it.
-const MOVED: &[(&str, &str)] = &[
+const MOVED_TARGETS: &[(&str, &str)] = &[
     ("front_amqp", "front_queues"),
     ("front_amqp::session::presence", "mainstem_queues::ownership"),
     ("front_http", "front_gateway"),
@@ -27,7 +27,7 @@ const MOVED: &[(&str, &str)] = &[
 ];
 
 /// Names that have become the prefix of an unrelated crate. Appending `::` confines them to their own modules.
-const AMBIGUOUS: [&str; 2] = ["front_http", "mainstem_schema"];
+const AMBIGUOUS_TARGETS: [&str; 2] = ["front_http", "mainstem_schema"];
 
 /// Adds a directive for the current location of all moved code that `filter` selects.
 pub(super) fn expand(filter: &str) -> String {
@@ -40,12 +40,16 @@ pub(super) fn expand(filter: &str) -> String {
     let mut by_specificity = directives.clone();
     by_specificity.sort_by_key(|(target, _)| target.len());
     let aliases = by_specificity.iter().flat_map(|(target, rest)| {
-        MOVED
+        MOVED_TARGETS
             .iter()
             .filter_map(move |(old, new)| Some(alias(target, old, new)? + rest))
     });
     let originals = directives.iter().map(|(target, rest)| {
-        let separator = if AMBIGUOUS.contains(target) { "::" } else { "" };
+        let separator = if AMBIGUOUS_TARGETS.contains(target) {
+            "::"
+        } else {
+            ""
+        };
         format!("{target}{separator}{rest}")
     });
     aliases.chain(originals).collect::<Vec<_>>().join(",")
@@ -75,7 +79,7 @@ mod tests {
 
     #[test]
     fn former_names_select_the_moved_code() {
-        for (old, new) in MOVED {
+        for (old, new) in MOVED_TARGETS {
             let name = old.split("::").next().unwrap_or(old);
             assert!(selects(&format!("info,{name}=debug"), new), "{old}");
             assert!(!selects(&format!("debug,{name}=off"), new), "{old}");

@@ -37,7 +37,7 @@ const OWN_CRATES: &[&str] = &["mainstem", "front_", "wire_", "nats_conf"];
 const NOISY_CRATES: &[&str] = &["openraft"];
 /// A tracing target whose errors are also hidden unless debug logging is on: its only error is that its Raft group has stopped,
 /// which happens in every shutdown.
-const HEARTBEAT_WORKER: &str = "openraft::core::heartbeat::worker";
+const HEARTBEAT_WORKER_TARGET: &str = "openraft::core::heartbeat::worker";
 
 /// Logs a fatal error. Takes the same arguments as [`tracing::error!`].
 #[macro_export]
@@ -174,7 +174,7 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
         // Libraries' info events are dropped; only their warnings and errors are logged.
         Level::INFO => max_level >= Level::INFO && is_own(metadata.target()),
         Level::WARN => max_level >= Level::WARN && (debug || !is_noisy(metadata.target())),
-        Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER,
+        Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER_TARGET,
     };
     let level_hint = if trace {
         LevelFilter::TRACE

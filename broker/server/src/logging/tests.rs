@@ -9,7 +9,7 @@ use tracing::subscriber::with_default;
 use super::*;
 
 /// Runs `log` with a logger that writes to a temporary file, and returns the file's contents.
-fn logged(options: LogOptions, log: impl FnOnce(&LogHandle, &Path)) -> String {
+fn capture_log(options: LogOptions, log: impl FnOnce(&LogHandle, &Path)) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let (subscriber, handle) = build(&LogOptions {
@@ -22,7 +22,7 @@ fn logged(options: LogOptions, log: impl FnOnce(&LogHandle, &Path)) -> String {
     fs::read_to_string(&path).unwrap_or_default()
 }
 
-fn every_level() {
+fn log_at_every_level() {
     tracing::trace!("wire");
     tracing::debug!("detail");
     tracing::info!("notice");
@@ -32,7 +32,7 @@ fn every_level() {
     tracing::debug!(target: "rustls", "of a library");
 }
 
-fn nats_server() -> LogOptions {
+fn nats_server_options() -> LogOptions {
     LogOptions {
         format: LogFormat::NatsServer,
         time: false,
@@ -45,7 +45,7 @@ fn nats_server() -> LogOptions {
 #[test]
 fn nats_server_format_matches_nats_server() {
     let pid = std::process::id();
-    let text = logged(nats_server(), |_, _| every_level());
+    let text = capture_log(nats_server_options(), |_, _| log_at_every_level());
     let expected = [
         ("TRC", "wire"),
         ("DBG", "detail"),
@@ -66,9 +66,9 @@ fn nats_server_time_has_microseconds() {
     let options = LogOptions {
         time: true,
         utc: true,
-        ..nats_server()
+        ..nats_server_options()
     };
-    let text = logged(options, |_, _| tracing::info!("Server is ready"));
+    let text = capture_log(options, |_, _| tracing::info!("Server is ready"));
     let rest = text.strip_prefix(&format!("[{}] ", std::process::id())).unwrap();
     let shape: String = rest
         .chars()
@@ -85,7 +85,7 @@ fn levels_and_filters_select_lines() {
             time: false,
             ..options
         };
-        let text = logged(options, |_, _| every_level());
+        let text = capture_log(options, |_, _| log_at_every_level());
         let codes = text
             .lines()
             .filter_map(|line| line.split(['[', ']']).nth(3))
@@ -142,7 +142,7 @@ fn levels_and_filters_select_lines() {
 #[test]
 fn raft_heartbeat_warnings_are_suppressed() {
     let warned = |options: LogOptions| {
-        let text = logged(options, |_, _| {
+        let text = capture_log(options, |_, _| {
             tracing::warn!(target: "openraft::core", "a warning");
             tracing::error!(target: "openraft::core::heartbeat::worker", "a warning");
             tracing::error!(target: "openraft::core", "an error");
@@ -168,9 +168,9 @@ fn text_and_json_carry_fields() {
         time: false,
         ..LogOptions::default()
     };
-    let text = logged(options.clone(), |_, _| tracing::info!(port = 4222, "listening"));
+    let text = capture_log(options.clone(), |_, _| tracing::info!(port = 4222, "listening"));
     assert_eq!(text, " INFO listening port=4222\n");
-    let json = logged(
+    let json = capture_log(
         LogOptions {
             format: LogFormat::Json,
             ..options
@@ -192,7 +192,7 @@ fn json_time_is_rfc_3339() {
         utc: true,
         ..LogOptions::default()
     };
-    let json = logged(options, |_, _| tracing::info!("x"));
+    let json = capture_log(options, |_, _| tracing::info!("x"));
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     let time: jiff::Timestamp = json["timestamp"].as_str().unwrap().parse().unwrap();
     assert!(time.as_second() > 0);
@@ -202,16 +202,16 @@ fn json_time_is_rfc_3339() {
 fn reload_changes_level_format_and_file() {
     let dir = tempfile::tempdir().unwrap();
     let second = dir.path().join("second");
-    let first = logged(
+    let first = capture_log(
         LogOptions {
             debug: false,
-            ..nats_server()
+            ..nats_server_options()
         },
         |log, path| {
             tracing::debug!("too early");
             let options = LogOptions {
                 file: Some(path.to_owned()),
-                ..nats_server()
+                ..nats_server_options()
             };
             log.reload(&options).unwrap();
             tracing::debug!("now");
@@ -231,11 +231,11 @@ fn reload_changes_level_format_and_file() {
 
 #[test]
 fn a_refused_reload_changes_nothing() {
-    let text = logged(nats_server(), |log, path| {
+    let text = capture_log(nats_server_options(), |log, path| {
         let file = Some(path.to_owned());
         let bad_file = LogOptions {
             file: Some("/nowhere/at/all".into()),
-            ..nats_server()
+            ..nats_server_options()
         };
         let message = log.reload(&bad_file).unwrap_err().to_string();
         assert!(
@@ -246,7 +246,7 @@ fn a_refused_reload_changes_nothing() {
             log.reload(&LogOptions {
                 filter: Some("=!".into()),
                 file,
-                ..nats_server()
+                ..nats_server_options()
             })
             .is_err()
         );
@@ -257,7 +257,7 @@ fn a_refused_reload_changes_nothing() {
 
 #[test]
 fn reopen_after_rotation_creates_a_new_file() {
-    let text = logged(nats_server(), |log, path| {
+    let text = capture_log(nats_server_options(), |log, path| {
         tracing::info!("old");
         log.flush();
         fs::rename(path, path.with_extension("1")).unwrap();
@@ -277,14 +277,14 @@ fn reopen_after_rotation_creates_a_new_file() {
 fn former_crate_names_apply_at_startup_and_after_a_reload() {
     let filtered = |filter: &str| LogOptions {
         filter: Some(filter.into()),
-        ..nats_server()
+        ..nats_server_options()
     };
     let log = |round: u8| {
         tracing::debug!(target: "front_jetstream::api", "jetstream {round}");
         tracing::debug!(target: "front_gateway::api", "gateway {round}");
         tracing::debug!(target: "front_http_common::serve", "common {round}");
     };
-    let text = logged(filtered("front_nats=debug"), |handle, path| {
+    let text = capture_log(filtered("front_nats=debug"), |handle, path| {
         log(1);
         let options = LogOptions {
             file: Some(path.to_owned()),

@@ -71,19 +71,19 @@ impl Writer {
         }
     }
 
-    fn line(&self, line: &[u8]) {
+    fn enqueue_line(&self, enqueue_line: &[u8]) {
         let counters = &self.counters;
-        let before = counters.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        let sent = if before + line.len() > MAX_QUEUED_BYTES {
+        let before = counters.bytes.fetch_add(enqueue_line.len(), Ordering::Relaxed);
+        let sent = if before + enqueue_line.len() > MAX_QUEUED_BYTES {
             false
         } else {
-            match self.commands.try_send(LogCommand::Line(line.to_vec())) {
+            match self.commands.try_send(LogCommand::Line(enqueue_line.to_vec())) {
                 Ok(()) => true,
                 Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => false,
             }
         };
         if !sent {
-            counters.bytes.fetch_sub(line.len(), Ordering::Relaxed);
+            counters.bytes.fetch_sub(enqueue_line.len(), Ordering::Relaxed);
             counters.lost_lines.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -113,7 +113,7 @@ fn single_line(event: &str) -> Cow<'_, str> {
 impl Write for &Writer {
     /// Queues one complete line. The formatter writes each event in a single call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.line(single_line(&String::from_utf8_lossy(line)).as_bytes());
+        self.enqueue_line(single_line(&String::from_utf8_lossy(line)).as_bytes());
         Ok(line.len())
     }
 

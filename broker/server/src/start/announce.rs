@@ -26,7 +26,7 @@ pub(super) fn identity(front: &Front, options: &Options) {
     }
 }
 
-pub(super) fn admin(options: &Options, admin: &mainstem_monitoring::Serving) {
+pub(super) fn admin(options: &Options, admin: &mainstem_monitoring::MonitoringServer) {
     let scheme = if options.admin.tls { "https" } else { "http" };
     if let Some(addr) = admin.addr {
         tracing::info!("Starting {scheme} monitor on {addr}");

@@ -17,14 +17,14 @@ pub(super) struct ConfigWatcher {
 
 #[derive(PartialEq)]
 struct Fingerprint {
-    read: Result<Options, String>,
+    config: Result<Options, String>,
     /// Hash of each certificate and key file; `None` if it was unreadable.
     files: Vec<Option<u64>>,
 }
 
 impl ConfigWatcher {
     /// Takes the baseline before startup, so that a file renewed during a slow startup counts as a change.
-    pub(super) fn since(options: &Options) -> Self {
+    pub(super) fn with_baseline(options: &Options) -> Self {
         let last = options
             .reload_interval_ms
             .map(|_| Fingerprint::new(Ok(options.clone()), options));
@@ -32,7 +32,7 @@ impl ConfigWatcher {
     }
 
     /// Waits for the next change.
-    pub(super) async fn next(&mut self, options: &Options, reload: &Reload) {
+    pub(super) async fn next_change(&mut self, options: &Options, reload: &Reload) {
         let Some(interval_ms) = options.reload_interval_ms else {
             return std::future::pending().await;
         };
@@ -54,10 +54,10 @@ impl Fingerprint {
         Self::new(reload(options), options)
     }
 
-    fn new(read: Result<Options, String>, options: &Options) -> Self {
-        let files = tls_files(read.as_ref().unwrap_or(options));
+    fn new(config: Result<Options, String>, options: &Options) -> Self {
+        let files = tls_files(config.as_ref().unwrap_or(options));
         let files = files.into_iter().map(digest).collect();
-        Self { read, files }
+        Self { config, files }
     }
 }
 

@@ -106,7 +106,7 @@ impl Broker {
         let principal = match &self.options.fixtures.user {
             Some(user) => clients
                 .access
-                .owner(user, &account, None)
+                .owner_principal(user, &account, None)
                 .ok_or("fixtures.user has no access")?,
             None => Principal::service("fixtures", account, None),
         };

@@ -14,7 +14,7 @@ use mainstem_config::options::Options;
 use mainstem_core::Worker;
 use mainstem_management::model::Protocol;
 use mainstem_management::operator::OperatorSubjects;
-use mainstem_management::{Parts, Service};
+use mainstem_management::{Service, ServiceParts};
 use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
@@ -105,7 +105,7 @@ impl Frontends {
                 ConnectionSource::Tasks(Arc::clone(&http.front.registry)),
             )
         }));
-        let management = Service::new(Parts {
+        let management = Service::new(ServiceParts {
             node_name: nats.server_name(),
             max_memory_bytes: super::process::memory::available(),
             system_account: nats.system_account.clone(),
@@ -168,8 +168,8 @@ impl Frontends {
         self.operator_subjects
             .get_or_init(|| OperatorSubjects::open(&self.management));
         front_mqtt::register(registry, &self.mqtt.front, nats.server_name());
-        registry.metrics(Arc::new(front_http_common::Metrics(self.http_fronts().into())));
-        registry.metrics(Arc::new(TrafficMetrics {
+        registry.add_metric_source(Arc::new(front_http_common::Metrics(self.http_fronts().into())));
+        registry.add_metric_source(Arc::new(TrafficMetrics {
             node: Arc::clone(&nats.node),
             fixtures: Arc::clone(&self.fixture_stats),
         }));

@@ -33,7 +33,7 @@ pub(super) fn attach(
                 address: kafka.advertised(),
             }
         };
-        registry.mount(front_confluent::registry::app(topics.registry().clone()));
+        registry.mount(front_confluent::registry::app(topics.schema_registry().clone()));
         rest.mount(front_confluent::rest::app(topics, Arc::clone(&relay), settings));
     }
     fronts.iter().for_each(|front| front.set_relay(Some(&relay)));

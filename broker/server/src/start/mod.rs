@@ -102,14 +102,14 @@ struct Broker {
     frontends: Frontends,
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
-    admin: mainstem_monitoring::Serving,
+    admin: mainstem_monitoring::MonitoringServer,
     /// Publishes the monitoring port's TLS configuration on reload.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
     stop_admin: watch::Sender<bool>,
     stop_workers: watch::Sender<bool>,
     workers: Vec<JoinHandle<()>>,
     files: files::Files,
-    streams: Option<streams::Running>,
+    streams: Option<streams::RunningStreams>,
     /// Shares the running streams with monitoring.
     current_streams: streams::CurrentStreams,
     /// Set on a client-only cluster node, which stores no streams.
@@ -125,7 +125,7 @@ async fn serve(
     monitor: &Handle,
 ) -> Result<ExitCode, StartError> {
     let mut signals = Signals::listen()?;
-    let config_watcher = ConfigWatcher::since(&options);
+    let config_watcher = ConfigWatcher::with_baseline(&options);
     // Opening a large store can take long, so a stop signal aborts startup.
     let mut broker = tokio::select! {
         broker = Broker::start(options, monitor) => broker?,
@@ -135,7 +135,7 @@ async fn serve(
             crate::exit::terminate_now(Exit::Ok);
         }
     };
-    let restart = broker.restart_needed();
+    let restart = broker.wait_until_restart_needed();
     let ended = tokio::select! {
         code = broker.handle_signals(&mut signals, config_watcher, &log, &reload) => Ok(code),
         restart = restart => Err(restart),
@@ -213,7 +213,7 @@ impl Broker {
         // With a new store, bind first: launchers wait for the port, and creating a store on a busy disk is slow, so early
         // clients just wait briefly. An existing store may take much longer to open, so bind afterwards and let clients pick
         // another node.
-        let early = streams::is_new(&options).then(&bind).transpose()?;
+        let early = streams::has_no_existing_store(&options).then(&bind).transpose()?;
         let streams = streams::start(&options, &front, &frontends, cluster.as_ref()).await?;
         let client_only = match &streams {
             Some(_) => None,
@@ -258,7 +258,7 @@ impl Broker {
             let streams = streams.as_ref().map(|running| Arc::clone(&running.streams));
             cluster.run(&options.cluster, &serving.front, streams).await;
         }
-        bridges::set(&bridges, &options).await;
+        bridges::apply_config(&bridges, &options).await;
 
         let mut broker = Self {
             options,
@@ -280,7 +280,7 @@ impl Broker {
             readiness,
         };
         broker.update_fixtures().await;
-        broker.readiness.serve(
+        broker.readiness.mark_serving(
             broker
                 .streams
                 .as_ref()
@@ -295,7 +295,7 @@ impl Broker {
 
     /// Resolves when the process must restart: its store has to be reopened, or damage is detected and peers have copies of the
     /// lost data. A node without peers keeps serving reads instead.
-    fn restart_needed(&self) -> impl Future<Output = StartError> + use<> {
+    fn wait_until_restart_needed(&self) -> impl Future<Output = StartError> + use<> {
         let (current_streams, options) = (self.current_streams.clone(), self.options.clone());
         let is_clustered = self.cluster.is_some();
         async move { damage::wait_for_restart_cause(&current_streams, &options, is_clustered).await }

@@ -25,12 +25,12 @@ impl Broker {
     async fn apply_options(&mut self, mut new: Options, log: &LogHandle) -> Result<(), String> {
         self.open_files.cap_connections(&mut new.nats);
         let needs_restart = revert_restart_only_settings(&self.options, &mut new);
-        if let Some(listener) = new.bypassed_certificates().next() {
+        if let Some(listener) = new.listeners_bypassing_client_certs().next() {
             return Err(format!(
                 "{listener}.tls.plaintext_port stays open until a restart, and would admit anonymous clients"
             ));
         }
-        let cluster_tls = new.cluster.tls.as_ref().map(cluster::tls).transpose();
+        let cluster_tls = new.cluster.tls.as_ref().map(cluster::load_tls).transpose();
         let cluster_tls = cluster_tls.map_err(|error| error.to_string())?;
         let monitoring = monitoring::tls(&new).map_err(|error| error.to_string())?;
         let nats = self.serving.prepare_reload(new.nats.clone());
@@ -70,7 +70,7 @@ impl Broker {
         if let Some(client_only) = &self.client_only {
             client_only.tap_accounts();
         }
-        bridges::set(&self.bridges, &new).await;
+        bridges::apply_config(&self.bridges, &new).await;
         self.write_files(&new);
         if let Err(error) = log.reload(&new.log) {
             tracing::error!("cannot reconfigure logging: {error}");
@@ -122,7 +122,7 @@ impl Broker {
             kafka_external: self.frontends.kafka_external.listening(),
             http: self.frontends.http.each_ref().map(|http| http.listening()),
             monitoring: self.admin.addr,
-            cluster: self.cluster.as_ref().map(|cluster| cluster.bound),
+            cluster: self.cluster.as_ref().map(|cluster| cluster.bound_addr),
         }
     }
 
@@ -145,7 +145,7 @@ impl Broker {
 struct RestartRequired(Vec<&'static str>);
 
 impl RestartRequired {
-    fn keep<T: PartialEq + Clone>(&mut self, setting: &'static str, old: &T, new: &mut T) {
+    fn revert_if_changed<T: PartialEq + Clone>(&mut self, setting: &'static str, old: &T, new: &mut T) {
         if old != new {
             self.0.push(setting);
             new.clone_from(old);
@@ -155,7 +155,7 @@ impl RestartRequired {
 
 /// Reverts changes of plaintext ports. If a `tls` section is added or removed together with its plaintext port, the entire
 /// section waits for the restart.
-fn keep_plaintext_ports(old: &Options, new: &mut Options, pending: &mut RestartRequired) {
+fn revert_plaintext_ports(old: &Options, new: &mut Options, pending: &mut RestartRequired) {
     for (section, new) in new.client_tls_mut() {
         let old = old
             .client_tls()
@@ -174,11 +174,13 @@ fn keep_plaintext_ports(old: &Options, new: &mut Options, pending: &mut RestartR
 fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'static str> {
     let mut pending = RestartRequired::default();
     // These ports are already bound, and known to clients, peers and probes.
-    pending.keep("the client port", &old.nats.listen, &mut new.nats.listen);
-    pending.keep("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
+    pending.revert_if_changed("the client port", &old.nats.listen, &mut new.nats.listen);
+    pending.revert_if_changed("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
     match (&old.nats.websocket, &mut new.nats.websocket) {
-        (Some(old), Some(new)) => pending.keep("the WebSocket port", &old.listen, &mut new.listen),
-        (old, new) => pending.keep("the WebSocket port", old, new),
+        (Some(old), Some(new)) => {
+            pending.revert_if_changed("the WebSocket port", &old.listen, &mut new.listen)
+        }
+        (old, new) => pending.revert_if_changed("the WebSocket port", old, new),
     }
     let mqtt = |options: &Options| {
         let mqtt = &options.mqtt;
@@ -186,7 +188,7 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         (mqtt.enabled, mqtt.host.clone(), mqtt.port, websocket)
     };
     if mqtt(old) != mqtt(new) {
-        pending.keep("the MQTT port", &old.mqtt, &mut new.mqtt);
+        pending.revert_if_changed("the MQTT port", &old.mqtt, &mut new.mqtt);
     }
     let stomp = |options: &Options| {
         let stomp = &options.stomp;
@@ -194,14 +196,14 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         (stomp.enabled, stomp.host.clone(), stomp.port, websocket)
     };
     if stomp(old) != stomp(new) {
-        pending.keep("the STOMP port", &old.stomp, &mut new.stomp);
+        pending.revert_if_changed("the STOMP port", &old.stomp, &mut new.stomp);
     }
     let amqp = |options: &Options| {
         let amqp = &options.amqp;
         (amqp.enabled, amqp.host.clone(), amqp.port)
     };
     if amqp(old) != amqp(new) {
-        pending.keep("the AMQP port", &old.amqp, &mut new.amqp);
+        pending.revert_if_changed("the AMQP port", &old.amqp, &mut new.amqp);
     }
     let kafka = |options: &Options| {
         let kafka = &options.kafka;
@@ -212,57 +214,57 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         (kafka.enabled, kafka.host.clone(), kafka.port, external)
     };
     if kafka(old) != kafka(new) {
-        pending.keep("the Kafka port", &old.kafka, &mut new.kafka);
+        pending.revert_if_changed("the Kafka port", &old.kafka, &mut new.kafka);
     }
     for (old, new) in old.http.iter().zip(&mut new.http) {
         let mut address = (new.enabled, new.host.take(), new.port);
-        pending.keep(
+        pending.revert_if_changed(
             "an HTTP port",
             &(old.enabled, old.host.clone(), old.port),
             &mut address,
         );
         (new.enabled, new.host, new.port) = address;
     }
-    keep_plaintext_ports(old, new, &mut pending);
-    pending.keep("the monitoring port", &old.admin, &mut new.admin);
+    revert_plaintext_ports(old, new, &mut pending);
+    pending.revert_if_changed("the monitoring port", &old.admin, &mut new.admin);
     // Peers know this node by its name, and stream placement depends on its tags.
-    pending.keep("server_name", &old.nats.server_name, &mut new.nats.server_name);
+    pending.revert_if_changed("server_name", &old.nats.server_name, &mut new.nats.server_name);
     let tls = new.cluster.tls.take();
     new.cluster.tls.clone_from(&old.cluster.tls);
-    pending.keep("cluster", &old.cluster, &mut new.cluster);
+    pending.revert_if_changed("cluster", &old.cluster, &mut new.cluster);
     match (&mut new.cluster.tls, tls) {
         (Some(old), Some(new)) => *old = new,
-        (old, mut new) => pending.keep("cluster tls", old, &mut new),
+        (old, mut new) => pending.revert_if_changed("cluster tls", old, &mut new),
     }
     // Connections were assigned to the system account when they authenticated.
-    pending.keep(
+    pending.revert_if_changed(
         "system_account",
         &old.auth.system_account,
         &mut new.auth.system_account,
     );
     // These limits sized the threads and their buffers at startup.
-    pending.keep(
+    pending.revert_if_changed(
         "max_pending and other process limits",
         &old.limits,
         &mut new.limits,
     );
     if old.cluster.listen.is_some() {
         // Peers rely on this node's replicas.
-        pending.keep("streams", &old.streams.enabled, &mut new.streams.enabled);
+        pending.revert_if_changed("streams", &old.streams.enabled, &mut new.streams.enabled);
     }
     if old.streams.enabled && new.streams.enabled {
-        pending.keep("the data directory", &old.data_dir, &mut new.data_dir);
+        pending.revert_if_changed("the data directory", &old.data_dir, &mut new.data_dir);
         // The store's caches and the API's domain are fixed when streams start.
         let (old_api, new_api) = (&old.streams, &mut new.streams);
-        pending.keep("streams.domain", &old_api.domain, &mut new_api.domain);
-        pending.keep("streams.strict", &old_api.strict, &mut new_api.strict);
-        pending.keep(
+        pending.revert_if_changed("streams.domain", &old_api.domain, &mut new_api.domain);
+        pending.revert_if_changed("streams.strict", &old_api.strict, &mut new_api.strict);
+        pending.revert_if_changed(
             "streams.max_ack_pending, streams.max_request_batch, streams.max_batch_* or streams.max_duplicate_window",
             &old_api.limits,
             &mut new_api.limits,
         );
         let streams = old.streams.with_reloadable_from(&new.streams);
-        pending.keep(
+        pending.revert_if_changed(
             "stream cache sizes or streams.min_free",
             &streams,
             &mut new.streams,

@@ -7,7 +7,7 @@ use front_nats::CloseReason;
 use mainstem_config::options::Personality;
 
 use super::config_watcher::ConfigWatcher;
-use super::process::signals::{Signals, Trapped};
+use super::process::signals::{SignalAction, Signals};
 use super::process::systemd;
 use super::{Broker, NOTIFY_TIMEOUT, Reload};
 use crate::logging::LogHandle;
@@ -23,10 +23,10 @@ impl Broker {
         loop {
             let trapped = tokio::select! {
                 trapped = signals.next() => trapped,
-                () = config_watcher.next(&self.options, reload) => Trapped::Reload,
+                () = config_watcher.next_change(&self.options, reload) => SignalAction::Reload,
             };
             match trapped {
-                Trapped::Interrupt | Trapped::Terminate
+                SignalAction::Interrupt | SignalAction::Terminate
                     if self.options.personality == Personality::Mainstem =>
                 {
                     tokio::select! {
@@ -35,23 +35,23 @@ impl Broker {
                     }
                     return ExitCode::SUCCESS;
                 }
-                Trapped::Interrupt => {
+                SignalAction::Interrupt => {
                     tracing::info!("Trapped \"interrupt\" signal");
                     return ExitCode::SUCCESS;
                 }
-                Trapped::Terminate => {
+                SignalAction::Terminate => {
                     tracing::info!("Trapped \"terminated\" signal");
                     return ExitCode::SUCCESS;
                 }
-                Trapped::LameDuck => {
+                SignalAction::LameDuck => {
                     tokio::select! {
                         () = self.lame_duck() => {}
-                        () = interrupted(signals, log) => {}
+                        () = wait_for_interrupt(signals, log) => {}
                     }
                     return ExitCode::SUCCESS;
                 }
-                Trapped::ReopenLog => reopen(log),
-                Trapped::Reload => self.reload(log, reload).await,
+                SignalAction::ReopenLog => reopen_log(log),
+                SignalAction::Reload => self.reload(log, reload).await,
             }
         }
     }
@@ -63,7 +63,7 @@ impl Broker {
         systemd::stopping(timeout);
         self.stop_fixtures().await;
         self.bridges.stop().await;
-        self.leave_groups(timeout / 2).await;
+        self.wait_for_quorum_without_self(timeout / 2).await;
         self.stop_advertising();
         let remaining = timeout.saturating_sub(began.elapsed());
         tracing::info!("draining connections for at most {} ms", remaining.as_millis());
@@ -79,26 +79,26 @@ impl Broker {
         let grace = Duration::from_millis(config.lame_duck_grace_ms);
         self.stop_fixtures().await;
         self.bridges.stop().await;
-        self.leave_groups(duration / 2).await;
+        self.wait_for_quorum_without_self(duration / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         self.stop_advertising();
         let remaining = duration.saturating_sub(began.elapsed());
         tokio::join!(
             self.frontends.drain(remaining),
-            self.serving.lame_duck(remaining, grace)
+            self.serving.run_lame_duck(remaining, grace)
         );
     }
 
     /// Marks the node as not ready, and stops advertising it to the cluster's clients.
     fn stop_advertising(&self) {
-        self.readiness.leave();
+        self.readiness.mark_leaving();
         if let Some(cluster) = &self.cluster {
             cluster.withdraw_urls();
         }
     }
 
     /// Waits until all groups have a quorum without this node.
-    async fn leave_groups(&self, timeout: Duration) {
+    async fn wait_for_quorum_without_self(&self, timeout: Duration) {
         let Some(streams) = &self.streams else { return };
         let left =
             tokio::time::timeout(timeout, streams.streams.controller().wait_until_safe_to_stop()).await;
@@ -118,7 +118,7 @@ impl Broker {
             let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.end_requests()).await;
         }
         self.serving.close_all(&CloseReason::ServerShutdown).await;
-        self.readiness.leave();
+        self.readiness.mark_leaving();
         self.stop_admin.send_replace(true);
         if let Some(streams) = &self.streams {
             streams.stop().await;
@@ -137,21 +137,21 @@ impl Broker {
 }
 
 /// Handles signals during lame duck mode, until SIGINT. SIGTERM is ignored, because launchers send it right after SIGUSR2.
-async fn interrupted(signals: &mut Signals, log: &LogHandle) {
+async fn wait_for_interrupt(signals: &mut Signals, log: &LogHandle) {
     loop {
         match signals.next().await {
-            Trapped::Interrupt => return tracing::info!("Trapped \"interrupt\" signal"),
-            Trapped::Terminate => {
+            SignalAction::Interrupt => return tracing::info!("Trapped \"interrupt\" signal"),
+            SignalAction::Terminate => {
                 tracing::info!("Trapped \"terminated\" signal, ignored in lame duck mode");
             }
-            Trapped::LameDuck => {}
-            Trapped::ReopenLog => reopen(log),
-            Trapped::Reload => tracing::warn!("configuration reload ignored in lame duck mode"),
+            SignalAction::LameDuck => {}
+            SignalAction::ReopenLog => reopen_log(log),
+            SignalAction::Reload => tracing::warn!("configuration reload ignored in lame duck mode"),
         }
     }
 }
 
-fn reopen(log: &LogHandle) {
+fn reopen_log(log: &LogHandle) {
     match log.reopen() {
         Ok(_) => tracing::info!("File log re-opened"),
         Err(error) => tracing::error!("cannot reopen the log file: {error}"),

@@ -12,8 +12,9 @@ use mainstem_record::{Batch, Native};
 use mainstem_routing::{BoxFuture, Republisher, Router};
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{
-    Advisory, Cause, ClusterEvent, ConsumerInput, ConsumerRef, DeadLetters, Delivery, DeliveryCapacity,
-    Error, FrontId, Published, QueuePolicy, Selector, Status, StreamEvents, StreamRef, Target,
+    Advisory, ClusterEvent, ConsumerInput, ConsumerRef, DeadLetterCause, DeadLetters, Delivery,
+    DeliveryCapacity, Error, FrontId, Published, QueuePolicy, Selector, Status, StreamEvents, StreamRef,
+    Target,
 };
 
 /// Routes deliveries to JetStream, except those for MQTT shared subscriptions and for queues. Publish outcomes go to the
@@ -23,7 +24,7 @@ pub(super) struct EventDispatcher {
     pub(super) router: Arc<Router>,
     pub(super) republisher: Arc<Republisher>,
     pub(super) jetstream: Arc<JetStream>,
-    pub(super) mqtt: Arc<mainstem_mqtt_store::outcomes::Tickets>,
+    pub(super) mqtt: Arc<mainstem_mqtt_store::outcomes::TicketDispatcher>,
     pub(super) mqtt_shares: front_mqtt::SharedDeliveries,
     pub(super) kafka: Arc<front_kafka::Front>,
     pub(super) topics: Arc<front_kafka::TopicRoutes>,
@@ -34,18 +35,18 @@ pub(super) struct EventDispatcher {
 
 impl StreamEvents for EventDispatcher {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
-        match front_mqtt::SharedDeliveries::is_share(&to.subject) {
+        match front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
             true => self.mqtt_shares.deliver(to, deliveries),
             false if is_inbox(&to.subject) => self.inboxes.deliver(to, deliveries),
             false => self.jetstream.deliver(to, consumer, deliveries),
         }
     }
 
-    fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
-        match front_mqtt::SharedDeliveries::is_share(&to.subject) {
+    fn send_status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
+        match front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
             true => self.mqtt_shares.status(to, status),
             false if is_inbox(&to.subject) => self.inboxes.status(to, status),
-            false => self.jetstream.status(to, consumer, status),
+            false => self.jetstream.send_status(to, consumer, status),
         }
     }
 
@@ -55,7 +56,7 @@ impl StreamEvents for EventDispatcher {
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
         // A catch-all wildcard subscriber must not count as interest, or it would hide that the client has disconnected.
-        match front_mqtt::SharedDeliveries::is_share(subject) || is_inbox(subject) {
+        match front_mqtt::SharedDeliveries::is_member_inbox(subject) || is_inbox(subject) {
             true => self
                 .node
                 .accounts
@@ -65,8 +66,8 @@ impl StreamEvents for EventDispatcher {
         }
     }
 
-    fn may_fire(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
-        self.jetstream.may_fire(account, owner, headers)
+    fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
+        self.jetstream.may_fire_schedule(account, owner, headers)
     }
 
     fn authorize_push(
@@ -92,7 +93,7 @@ impl StreamEvents for EventDispatcher {
         self.jetstream.access_generation()
     }
 
-    fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    fn on_published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         match front {
             FrontId::ROUTER => self.router.published(account, outcomes),
             FrontId::MQTT => self.mqtt.published(outcomes),
@@ -100,12 +101,12 @@ impl StreamEvents for EventDispatcher {
             FrontId::STOMP => front_stomp::published(&self.node, outcomes),
             FrontId::QUEUES => self.queues.published(outcomes),
             FrontId::KAFKA => self.kafka.published(outcomes),
-            _ => self.jetstream.published(front, account, outcomes),
+            _ => self.jetstream.on_published(front, account, outcomes),
         }
     }
 
-    fn confirmed(&self, account: &str, reply: Bytes) {
-        self.jetstream.confirmed(account, reply);
+    fn on_ack_committed(&self, account: &str, reply: Bytes) {
+        self.jetstream.on_ack_committed(account, reply);
     }
 
     fn forward_to_leader(&self, consumer: &ConsumerRef, message: ConsumerInput) {
@@ -131,8 +132,8 @@ impl StreamEvents for EventDispatcher {
         self.mqtt.stream_changed(stream, config.is_some());
     }
 
-    fn advisory(&self, account: &str, advisory: Advisory) {
-        self.jetstream.advisory(account, advisory);
+    fn publish_advisory(&self, account: &str, advisory: Advisory) {
+        self.jetstream.publish_advisory(account, advisory);
     }
 
     fn cluster_event(&self, event: ClusterEvent<'_>) {
@@ -159,7 +160,7 @@ impl StreamEvents for EventDispatcher {
         mainstem_queues::message_ttl_ns(headers)
     }
 
-    fn on_dead_messages(&self, queue: &ConsumerRef, cause: Cause, count: u64) {
+    fn on_dead_messages(&self, queue: &ConsumerRef, cause: DeadLetterCause, count: u64) {
         self.queues.on_dead_messages(queue.stream(), cause, count);
     }
 
@@ -190,6 +191,6 @@ impl StreamEvents for EventDispatcher {
     }
 
     fn compact_batch(&self, batch: &Batch<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
-        front_kafka::thin(batch, deleted)
+        front_kafka::compact_batch(batch, deleted)
     }
 }

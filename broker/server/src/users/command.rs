@@ -35,13 +35,13 @@ pub struct User {
 enum Verb {
     /// Add a user, or change its password, account or role. Prompts for the password, or reads it from standard input
     Set {
-        #[arg(value_parser = word)]
+        #[arg(value_parser = parse_name)]
         name: String,
         /// Account of the user [default: unchanged; the global account for a new user]
-        #[arg(long, value_name = "name", value_parser = word)]
+        #[arg(long, value_name = "name", value_parser = parse_name)]
         account: Option<String>,
         /// Role from auth.roles [default: unchanged; a new user is unrestricted]
-        #[arg(long, value_name = "name", value_parser = word)]
+        #[arg(long, value_name = "name", value_parser = parse_name)]
         role: Option<String>,
         /// Hash iterations: more make password cracking harder and authentication slower
         #[arg(
@@ -58,7 +58,7 @@ enum Verb {
     Import(ImportArgs),
 }
 
-fn word(text: &str) -> Result<String, &'static str> {
+fn parse_name(text: &str) -> Result<String, &'static str> {
     match is_field(text) && !text.starts_with('#') {
         true => Ok(text.to_owned()),
         false => Err("allowed: a name without whitespace that does not begin with #"),
@@ -82,7 +82,7 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
             role,
             iterations,
         } => {
-            let password = password(name)?;
+            let password = read_password(name)?;
             let salt = rand::random::<[u8; SALT_BYTES]>().to_vec();
             let secret = Verifier::derive(Mechanism::Sha256, &password, salt, *iterations).to_string();
             let line = Line {
@@ -91,10 +91,10 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
                 account: account.as_deref(),
                 role: role.as_deref(),
             };
-            edit(file, |text| Ok(set(&text, line)))
+            edit(file, |text| Ok(set_user(&text, line)))
         }
         Verb::Rm { name } => edit(file, |text| {
-            let rest = without(&text, name);
+            let rest = without_user(&text, name);
             rest.ok_or_else(|| EditError::NoUser(format!("{} has no user {name:?}", file.display())))
         }),
     };
@@ -129,7 +129,7 @@ impl EditError {
 }
 
 /// Prompts for the password twice on a terminal, and otherwise reads it from standard input.
-fn password(name: &str) -> Result<String, Failure> {
+fn read_password(name: &str) -> Result<String, Failure> {
     let failure = |error| Failure::new(Exit::IoError, format!("cannot read the password: {error}"));
     let usage_error = |message: &str| Err(Failure::new(Exit::Usage, message));
     let text = if io::stdin().is_terminal() {
@@ -156,7 +156,7 @@ fn password(name: &str) -> Result<String, Failure> {
 }
 
 /// Returns `text` with the user's line replaced by `new`, or `new` appended. An account or role that `new` omits is kept.
-fn set(text: &str, new: Line<'_>) -> String {
+fn set_user(text: &str, new: Line<'_>) -> String {
     let mut output = String::with_capacity(text.len() + 200);
     let name = new.name;
     let mut new = Some(new);
@@ -179,7 +179,7 @@ fn set(text: &str, new: Line<'_>) -> String {
 }
 
 /// Returns `text` without the user's line; `None` if there is no such user.
-fn without(text: &str, name: &str) -> Option<String> {
+fn without_user(text: &str, name: &str) -> Option<String> {
     let is_other = |line: &&str| name_of(line) != Some(name);
     let rest: Vec<&str> = text.lines().filter(is_other).collect();
     (rest.len() < text.lines().count()).then(|| rest.iter().flat_map(|line| [line, "\n"]).collect())
@@ -202,19 +202,22 @@ mod tests {
     fn set_keeps_the_position_and_omitted_fields() {
         let text = "# devices\na x role=r\n\n b y  account=A role=r\nab z";
         assert_eq!(
-            set(text, line("b", Some("s"))),
+            set_user(text, line("b", Some("s"))),
             "# devices\na x role=r\n\nb new account=A role=s\nab z\n"
         );
-        assert_eq!(set(text, line("c", None)), format!("{text}\nc new\n"));
-        assert_eq!(set("", line("c", None)), "c new\n");
+        assert_eq!(set_user(text, line("c", None)), format!("{text}\nc new\n"));
+        assert_eq!(set_user("", line("c", None)), "c new\n");
         // A malformed line is replaced too.
-        assert_eq!(set("c", line("c", None)), "c new\n");
+        assert_eq!(set_user("c", line("c", None)), "c new\n");
     }
 
     #[test]
     fn removal_affects_only_the_named_user() {
-        assert_eq!(without("# a\na x\nab y\n", "a").as_deref(), Some("# a\nab y\n"));
-        assert_eq!(without("a x\n", "b"), None);
-        assert_eq!(without("# a\n", "#"), None);
+        assert_eq!(
+            without_user("# a\na x\nab y\n", "a").as_deref(),
+            Some("# a\nab y\n")
+        );
+        assert_eq!(without_user("a x\n", "b"), None);
+        assert_eq!(without_user("# a\n", "#"), None);
     }
 }

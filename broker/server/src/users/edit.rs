@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 
 /// Mode of a newly created file, which contains secrets.
-const MODE: u32 = 0o600;
+const NEW_FILE_MODE: u32 = 0o600;
 
 /// Replaces the file's contents with the result of `change`. Concurrent edits are serialized. The file keeps its owner and mode;
 /// a missing file counts as empty, and is created.
@@ -57,7 +57,7 @@ fn write(path: &Path, bytes: &[u8], old: Option<&Metadata>) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
-        .mode(MODE)
+        .mode(NEW_FILE_MODE)
         .open(path)?;
     file.write_all(bytes)?;
     if let Some(old) = old {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::matching::Target;
 use mainstem_streams::error::Error;
-use mainstem_streams::table::Expected;
+use mainstem_streams::table::WriteCondition;
 use tokio::time::Instant;
 use wire_amqp::Table;
 
@@ -54,7 +54,10 @@ impl Topology {
         let max = self.shared.limits().exchanges;
         let user = user.filter(|_| exchange.alternate().is_some());
         let new_owners = |catalog: &Catalog| {
-            catalog.joined_by(RowRef::of_exchange(seq_of(catalog.exchange(name)?.number)?), user)
+            catalog.owners_after_redeclaration(
+                RowRef::of_exchange(seq_of(catalog.exchange(name)?.number)?),
+                user,
+            )
         };
         let has_new_owner = new_owners(&self.catalog()).is_some();
         let records_owner = has_new_owner && self.shared.streams.require_format_4().await?.is_some();
@@ -91,11 +94,11 @@ impl Topology {
             let Some(entry) = catalog.exchange(name) else {
                 return Ok(WritePlan::AlreadyApplied(catalog.last_seq));
             };
-            if if_unused && entry.bindings > 0 {
+            if if_unused && entry.binding_count > 0 {
                 return Err(Refusal::InUse(name.into()));
             }
             let seq = seq_of(entry.number).unwrap_or(0);
-            Ok(removal(catalog, vec![RowRef::of_exchange(seq)], if_unused))
+            Ok(plan_removal(catalog, vec![RowRef::of_exchange(seq)], if_unused))
         })
         .await
     }
@@ -119,7 +122,7 @@ impl Topology {
         self.change(1, |catalog| {
             let (entry, row) = spec.row(catalog)?;
             if let Some(row_ref) = catalog.find(entry.number, &row) {
-                return Ok(match catalog.joined_by(row_ref, user) {
+                return Ok(match catalog.owners_after_redeclaration(row_ref, user) {
                     Some(owners) => WritePlan::Write(row, owners),
                     None => WritePlan::AlreadyApplied(row_ref.seq),
                 });
@@ -190,7 +193,7 @@ impl Topology {
     /// Removes the bindings that `find` selects. Other changes may run concurrently, unless an exchange is auto-deleted too.
     async fn remove(&self, find: impl Fn(&Catalog) -> Option<Vec<RowRef>>) -> Result<(), Refusal> {
         let decide = |catalog: &Catalog| match find(catalog) {
-            Some(row_refs) => Ok(removal(catalog, row_refs, false)),
+            Some(row_refs) => Ok(plan_removal(catalog, row_refs, false)),
             None => Ok(WritePlan::AlreadyApplied(catalog.last_seq)),
         };
         let is_exclusive = matches!(decide(&self.catalog()), Ok(WritePlan::WriteExclusive(_)));
@@ -216,7 +219,10 @@ impl Topology {
         // The error to report on timeout. Once an outcome is unknown, it stays unknown.
         let mut failed = Error::NotAvailable;
         loop {
-            if tokio::time::timeout_at(deadline, self.refreshed()).await.is_err() {
+            if tokio::time::timeout_at(deadline, self.wait_until_current())
+                .await
+                .is_err()
+            {
                 return Err(failed.into());
             }
             let (step, last_seq) = {
@@ -225,8 +231,10 @@ impl Topology {
             };
             let (row, headers, expected) = match step {
                 WritePlan::AlreadyApplied(seq) => return Ok(seq),
-                WritePlan::Write(row, owners) => (row, owners.to_headers(), Expected::Row(last_of_subject)),
-                WritePlan::WriteExclusive(row) => (row, Vec::new(), Expected::Table(last_seq)),
+                WritePlan::Write(row, owners) => {
+                    (row, owners.to_headers(), WriteCondition::Row(last_of_subject))
+                }
+                WritePlan::WriteExclusive(row) => (row, Vec::new(), WriteCondition::Table(last_seq)),
             };
             let key = row::subject(&row).ok_or(Error::BadRequest)?;
             let table = TABLE.table(&self.shared.streams, &self.account);
@@ -235,7 +243,7 @@ impl Topology {
                 Ok(seq) => return Ok(seq),
                 Err(Error::WrongLastSequence { last }) => {
                     // A concurrent write won. Decide again once this node has applied it.
-                    if let Expected::Row(_) = expected {
+                    if let WriteCondition::Row(_) = expected {
                         last_of_subject = last;
                     }
                     self.wait_applied(last).await;
@@ -256,7 +264,7 @@ impl Topology {
 
 /// Plans the write that removes these rows. An auto-delete is valid only if no binding is added concurrently, so it needs an
 /// exclusive write.
-fn removal(catalog: &Catalog, row_refs: Vec<RowRef>, is_exclusive: bool) -> WritePlan {
+fn plan_removal(catalog: &Catalog, row_refs: Vec<RowRef>, is_exclusive: bool) -> WritePlan {
     let count = row_refs.len();
     let all = catalog.with_auto_deletes(row_refs);
     let has_auto_deletes = all.len() > count;

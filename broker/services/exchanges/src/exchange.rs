@@ -53,16 +53,16 @@ pub(crate) const PREDECLARED: [(&str, &str); 5] = [
 
 /// Offset from a row's sequence to the number of the exchange that it declares. Lower numbers are reserved for predeclared
 /// exchanges.
-const FIRST_NUMBER: u64 = 16;
+const FIRST_DECLARED_NUMBER: u64 = 16;
 
 /// The number of the exchange declared by the row at `seq`. It is never reused.
 pub(crate) fn number_of(seq: u64) -> u64 {
-    seq.saturating_add(FIRST_NUMBER)
+    seq.saturating_add(FIRST_DECLARED_NUMBER)
 }
 
 /// The sequence of an exchange's row; `None` for a predeclared exchange.
 pub(crate) fn seq_of(number: u64) -> Option<u64> {
-    number.checked_sub(FIRST_NUMBER)
+    number.checked_sub(FIRST_DECLARED_NUMBER)
 }
 
 pub(crate) fn is_reserved(name: &str) -> bool {

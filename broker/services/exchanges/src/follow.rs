@@ -20,7 +20,7 @@ use crate::view::ViewWriter;
 /// Minimum interval between lease requests to the leader.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a lease request. It is short enough to reach a hung leader's successor before the lease expires.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
+const LEASE_REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The leader's response to a lease request, and when the request was sent.
@@ -60,9 +60,12 @@ async fn reset(topology: &Topology) -> Result<LeaseGrant, Error> {
 
 async fn request_lease(topology: &Topology) -> Result<LeaseGrant, Error> {
     let requested_at = Instant::now();
-    let position = tokio::time::timeout(RESPONSE_TIMEOUT, topology.shared.request_lease(&topology.account))
-        .await
-        .map_err(|_| Error::NotAvailable)??;
+    let position = tokio::time::timeout(
+        LEASE_REQUEST_TIMEOUT,
+        topology.shared.request_lease(&topology.account),
+    )
+    .await
+    .map_err(|_| Error::NotAvailable)??;
     Ok(LeaseGrant {
         requested_at,
         position,
@@ -73,7 +76,7 @@ async fn request_lease_on_demand(topology: Weak<Topology>, delay: Duration) -> R
     tokio::time::sleep(delay).await;
     loop {
         let topology = topology.upgrade().ok_or(Error::NotAvailable)?;
-        let Some(mut wanted) = topology.lease.take_demand() else {
+        let Some(mut wanted) = topology.lease.take_renewal_request() else {
             return request_lease(&topology)
                 .await
                 .inspect_err(|_| topology.lease.request_renewal());

@@ -19,8 +19,8 @@ pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// leases for a second.
 pub(crate) const MAX_LEASE_AGE: Duration = Duration::from_millis(6_500);
 
-const NEVER: u64 = 0;
-const FOREVER: u64 = u64::MAX;
+const NOT_GRANTED: u64 = 0;
+const NEVER_EXPIRES: u64 = u64::MAX;
 
 /// This node's lease.
 pub(crate) struct Lease {
@@ -36,7 +36,7 @@ impl Default for Lease {
     fn default() -> Self {
         Self {
             epoch: Instant::now(),
-            until_ms: AtomicU64::new(NEVER),
+            until_ms: AtomicU64::new(NOT_GRANTED),
             needs_renewal: AtomicBool::new(false),
             renewal_requested: watch::Sender::new(()),
         }
@@ -52,7 +52,7 @@ impl Lease {
     /// Whether the lease remains valid for at least `margin`. Also requests a renewal.
     pub(crate) fn is_valid_for(&self, margin: Duration) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
-        if until_ms == FOREVER {
+        if until_ms == NEVER_EXPIRES {
             return true;
         }
         self.request_renewal();
@@ -61,7 +61,7 @@ impl Lease {
 
     /// Whether the lease was granted since the last full reload.
     pub(crate) fn was_granted(&self) -> bool {
-        self.until_ms.load(Ordering::Acquire) != NEVER
+        self.until_ms.load(Ordering::Acquire) != NOT_GRANTED
     }
 
     pub(crate) fn request_renewal(&self) {
@@ -71,7 +71,7 @@ impl Lease {
     }
 
     /// Clears a pending renewal request and returns `None`. If none is pending, returns a receiver that signals the next one.
-    pub(crate) fn take_demand(&self) -> Option<watch::Receiver<()>> {
+    pub(crate) fn take_renewal_request(&self) -> Option<watch::Receiver<()>> {
         let receiver = self.renewal_requested.subscribe();
         (!self.needs_renewal.swap(false, Ordering::AcqRel)).then_some(receiver)
     }
@@ -84,11 +84,11 @@ impl Lease {
 
     /// Makes the lease permanent, for a standalone node.
     pub(crate) fn extend_forever(&self) {
-        self.until_ms.store(FOREVER, Ordering::Release);
+        self.until_ms.store(NEVER_EXPIRES, Ordering::Release);
     }
 
     pub(crate) fn revoke(&self) {
-        self.until_ms.store(NEVER, Ordering::Release);
+        self.until_ms.store(NOT_GRANTED, Ordering::Release);
     }
 }
 
@@ -97,7 +97,7 @@ impl Lease {
 pub(crate) struct GrantedLeases(Mutex<HashMap<Box<str>, StreamLeases>>);
 
 struct StreamLeases {
-    lead: Leadership,
+    leadership: Leadership,
     /// Time of the first request in this leadership term. Leases from earlier leaders are unknown, so they are assumed to have
     /// been granted at this time.
     since: Instant,
@@ -131,12 +131,12 @@ fn stream_leases<'a>(
     lead: Leadership,
 ) -> &'a mut StreamLeases {
     let new = || StreamLeases {
-        lead,
+        leadership: lead,
         since: Instant::now(),
         nodes: HashMap::default(),
     };
     let known = all.entry(account.into()).or_insert_with(new);
-    if known.lead != lead {
+    if known.leadership != lead {
         *known = new();
     }
     known

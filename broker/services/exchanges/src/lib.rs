@@ -129,7 +129,7 @@ impl Topologies {
             self.shared.stream(account).await?;
         }
         let topology = self.follow(account);
-        let refreshed = tokio::time::timeout(LOAD_TIMEOUT, topology.refreshed()).await;
+        let refreshed = tokio::time::timeout(LOAD_TIMEOUT, topology.wait_until_current()).await;
         refreshed.map_err(|_| Error::NotAvailable)?;
         Ok(topology)
     }

@@ -8,7 +8,7 @@ use mainstem_record::headers::{self, Builder};
 use crate::Destination;
 
 /// Owners are stored in a header, not in the row: older builds identify a binding by a hash of the whole row.
-const HEADER: &str = "Owners";
+const OWNERS_HEADER: &str = "Owners";
 /// Maximum number of owners. Beyond it, the earliest owner is dropped.
 const MAX_OWNERS: usize = 16;
 
@@ -49,7 +49,7 @@ impl Owners {
     }
 
     /// The owners after `user` has repeated the declaration; `None` if they stay the same. A declaration without a user removes them.
-    pub fn joined_by(&self, user: Option<&str>) -> Option<Self> {
+    pub fn after_redeclaration(&self, user: Option<&str>) -> Option<Self> {
         let new = Self::of(user);
         let mut tokens: Vec<&str> = self.0.split_terminator(' ').collect();
         if tokens.is_empty() || tokens.contains(&new.as_str()) {
@@ -78,12 +78,12 @@ impl Owners {
     pub(crate) fn to_headers(&self) -> Vec<u8> {
         match self.is_empty() {
             true => Vec::new(),
-            false => Builder::from(b"").line(HEADER, self.as_str()).finish(),
+            false => Builder::from(b"").line(OWNERS_HEADER, self.as_str()).finish(),
         }
     }
 
     pub(crate) fn from_headers(block: &[u8]) -> Option<Self> {
-        headers::value(block, HEADER).map(Self::decode)
+        headers::value(block, OWNERS_HEADER).map(Self::decode)
     }
 }
 
@@ -128,8 +128,8 @@ mod tests {
             let names: Vec<String> = names.into_iter().collect();
             let mut owners = Owners::of(Some(&names[0]));
             for name in &names[1..] {
-                owners = owners.joined_by(Some(name)).unwrap();
-                prop_assert_eq!(owners.joined_by(Some(name)), None);
+                owners = owners.after_redeclaration(Some(name)).unwrap();
+                prop_assert_eq!(owners.after_redeclaration(Some(name)), None);
             }
             let read: Vec<String> = Owners::from_headers(&owners.to_headers()).unwrap().names().collect();
             prop_assert_eq!(&read[..], &names[names.len().saturating_sub(MAX_OWNERS)..]);
@@ -138,7 +138,10 @@ mod tests {
 
     #[test]
     fn unowned_link_stays_unowned() {
-        assert_eq!(Owners::default().joined_by(Some("a")), None);
-        assert_eq!(Owners::of(Some("a")).joined_by(None), Some(Owners::default()));
+        assert_eq!(Owners::default().after_redeclaration(Some("a")), None);
+        assert_eq!(
+            Owners::of(Some("a")).after_redeclaration(None),
+            Some(Owners::default())
+        );
     }
 }

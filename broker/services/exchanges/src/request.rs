@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 
-use crate::row::text;
+use crate::row::read_str;
 
 /// First byte of each request, which distinguishes it from those of other services.
 const SERVICE_TAG: u8 = mainstem_streams::Service::Topology as u8;
@@ -40,7 +40,7 @@ impl TopologyRequest {
         let (SERVICE_TAG, VERSION, kind) = (reader.u8()?, reader.u8()?, reader.u8()?) else {
             return Err(Truncated);
         };
-        let (account, number) = (text(&mut reader)?, reader.varint()?);
+        let (account, number) = (read_str(&mut reader)?, reader.varint()?);
         let request = match kind {
             0 => Self::WaitApplied { seq: number },
             1 => Self::RenewLease { node: number },

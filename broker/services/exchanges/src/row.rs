@@ -97,10 +97,10 @@ impl BindingTarget<'_> {
 
 /// Hashes a queue's name. Consistent hashing depends on the result, so it must never change.
 pub(crate) fn queue_number(name: &str) -> u64 {
-    (id(name.as_bytes()) >> 64) as u64
+    (sha256_prefix(name.as_bytes()) >> 64) as u64
 }
 
-fn id(bytes: &[u8]) -> BindingId {
+fn sha256_prefix(bytes: &[u8]) -> BindingId {
     let digest = digest(&SHA256, bytes);
     let first = digest.as_ref().first_chunk().copied();
     BindingId::from_be_bytes(first.unwrap_or_default())
@@ -172,8 +172,8 @@ impl<'a> Row<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Truncated> {
         Ok(match reader.u8()? {
             EXCHANGE => {
-                let name = text(reader)?;
-                let kind = text(reader)?.into();
+                let name = read_str(reader)?;
+                let kind = read_str(reader)?.into();
                 let flags = reader.u8()?;
                 let exchange = Exchange {
                     kind,
@@ -187,7 +187,7 @@ impl<'a> Row<'a> {
             BINDING => Self::Binding(BindingRow {
                 source: reader.varint()?,
                 to: match reader.u8()? {
-                    0 => BindingTarget::Queue(text(reader)?),
+                    0 => BindingTarget::Queue(read_str(reader)?),
                     1 => BindingTarget::Exchange(reader.varint()?),
                     _ => return Err(Truncated),
                 },
@@ -211,7 +211,7 @@ impl<'a> Row<'a> {
 /// The subject of an encoded row; `None` if it does not decode.
 pub(crate) fn subject(row: &[u8]) -> Option<String> {
     Some(match Row::decode(row)? {
-        Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", token(name)),
+        Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", escape_token(name)),
         Row::Binding(binding) => format!(
             "{}{:032x}",
             binding_subject_prefix(binding.source),
@@ -223,7 +223,7 @@ pub(crate) fn subject(row: &[u8]) -> Option<String> {
 }
 
 pub(crate) fn binding_id(row: &[u8]) -> BindingId {
-    id(row)
+    sha256_prefix(row)
 }
 
 /// The subject prefix of an exchange's bindings.
@@ -240,7 +240,7 @@ pub(crate) fn binding(row: &[u8]) -> Option<BindingRow<'_>> {
 }
 
 /// Escapes a name as a single subject token, without collisions.
-fn token(name: &str) -> String {
+fn escape_token(name: &str) -> String {
     let mut token = String::with_capacity(name.len());
     for byte in name.bytes() {
         match byte {
@@ -251,7 +251,7 @@ fn token(name: &str) -> String {
     token
 }
 
-pub(crate) fn text<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Truncated> {
+pub(crate) fn read_str<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Truncated> {
     std::str::from_utf8(reader.bytes()?).map_err(|_| Truncated)
 }
 
@@ -299,8 +299,8 @@ mod tests {
 
         #[test]
         fn each_name_is_a_token_of_its_own(one in ".{1,8}", other in ".{1,8}") {
-            prop_assert_eq!(token(&one) == token(&other), one == other);
-            prop_assert!(!token(&one).contains(['.', '*', '>', ' ']));
+            prop_assert_eq!(escape_token(&one) == escape_token(&other), one == other);
+            prop_assert!(!escape_token(&one).contains(['.', '*', '>', ' ']));
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::StoredMessage;
-use mainstem_streams::table::{Page, Remote, Schema};
+use mainstem_streams::table::{Page, RemoteReadCodec, Schema};
 
 use crate::request::TopologyRequest;
 use crate::shared::STREAM;
@@ -15,7 +15,7 @@ pub(crate) const PAGE_ROWS: usize = 1_024;
 pub(crate) const TABLE: Schema = Schema {
     stream: STREAM,
     origin: Origin::AMQP,
-    remote: Some(Remote {
+    remote: Some(RemoteReadCodec {
         request: |account, _, query| TopologyRequest::Read { from: query.from }.encode(account),
         response: decode,
     }),

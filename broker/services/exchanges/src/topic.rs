@@ -7,9 +7,9 @@ use crate::row::{self, BindingTarget};
 use crate::topology::Topology;
 use crate::view::{Change, ViewWriter};
 
-pub(crate) const NAME: &str = "amq.topic";
+pub(crate) const TOPIC_EXCHANGE: &str = "amq.topic";
 /// The number of `amq.topic` among the [predeclared](crate::exchange::PREDECLARED) exchanges.
-pub(crate) const NUMBER: u64 = 3;
+pub(crate) const TOPIC_EXCHANGE_NUMBER: u64 = 3;
 
 /// A change to the bindings of `amq.topic`. A suspended binding counts as unbound.
 pub enum TopicChange {
@@ -30,14 +30,14 @@ pub type TopicObserver = Box<dyn Fn(&str, &[TopicChange]) + Send + Sync>;
 impl TopicChange {
     fn of(change: &Change) -> Option<Self> {
         match change {
-            Change::Bind { exchange, row } if &**exchange == NAME => {
+            Change::Bind { exchange, row } if &**exchange == TOPIC_EXCHANGE => {
                 let binding = row::binding(row)?;
                 Some(Self::Bound {
                     key: binding.key.into(),
                     to_exchange: matches!(binding.to, BindingTarget::Exchange(_)),
                 })
             }
-            Change::Unbind { exchange, row } if &**exchange == NAME => Some(Self::Unbound {
+            Change::Unbind { exchange, row } if &**exchange == TOPIC_EXCHANGE => Some(Self::Unbound {
                 key: row::binding(row)?.key.into(),
             }),
             _ => None,
@@ -58,10 +58,10 @@ impl Topology {
         }
         let topic_changes: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();
         writer.apply(changes).await;
-        self.report(&topic_changes);
+        self.notify_observer(&topic_changes);
     }
 
-    pub(crate) fn report(&self, changes: &[TopicChange]) {
+    pub(crate) fn notify_observer(&self, changes: &[TopicChange]) {
         if let Some(observer) = self.shared.observer.get().filter(|_| !changes.is_empty()) {
             observer(&self.account, changes);
         }

@@ -40,7 +40,7 @@ pub struct Topology {
     /// The last sequence known to be applied on all nodes.
     cluster_applied_seq: AtomicU64,
     /// A time at which the account's stream is known to have existed.
-    created: watch::Sender<Instant>,
+    stream_known_at: watch::Sender<Instant>,
     /// The highest sequence that this node has promised to apply, and when. A lease requested before then may not cover it.
     pub(crate) promised: watch::Sender<(u64, Instant)>,
     /// Limits concurrent changes. An exclusive change takes all permits.
@@ -60,7 +60,7 @@ impl Topology {
             lease: Lease::default(),
             applied_seq: watch::Sender::new(0),
             cluster_applied_seq: AtomicU64::new(0),
-            created: watch::Sender::new(Instant::now()),
+            stream_known_at: watch::Sender::new(Instant::now()),
             promised: watch::Sender::new((0, Instant::now())),
             change_permits: Semaphore::new(MAX_CONCURRENT_CHANGES as usize),
         }
@@ -83,7 +83,7 @@ impl Topology {
         loop {
             tokio::task::yield_now().await;
             let mut writer = self.writer.lock().await;
-            let links = self.catalog().owned(after);
+            let links = self.catalog().owned_links(after);
             let Some(&last) = links.last() else { return };
             after = Bound::Excluded(last);
             let changes = links
@@ -97,8 +97,8 @@ impl Topology {
     /// Resets the state before a full reload.
     pub(crate) fn reset(&self) {
         *self.garbage() = Garbage::default();
-        self.created.send_replace(Instant::now());
-        self.report(&[TopicChange::Reset]);
+        self.stream_known_at.send_replace(Instant::now());
+        self.notify_observer(&[TopicChange::Reset]);
         self.cluster_applied_seq.store(0, Ordering::Release);
         self.applied_seq.send_replace(0);
     }
@@ -181,7 +181,7 @@ impl Topology {
     }
 
     /// Waits until this node has all confirmed changes and a valid lease.
-    pub async fn refreshed(&self) {
+    pub async fn wait_until_current(&self) {
         let mut applied_seq = self.applied_seq.subscribe();
         // The sender lives as long as `self`, so this cannot fail.
         let _ = applied_seq
@@ -254,8 +254,8 @@ impl Topology {
 
         // A node that does not know of the stream yet assumes that there are no bindings, so wait until all nodes know of it.
         if let Ok(stream) = self.shared.streams.find(&self.account, STREAM) {
-            let created = *self.created.borrow();
-            self.shared.streams.enforce(stream.id(), created).await;
+            let stream_known_at = *self.stream_known_at.borrow();
+            self.shared.streams.enforce(stream.id(), stream_known_at).await;
         }
         peers::wait_for_peers(self, seq).await;
         self.cluster_applied_seq.fetch_max(seq, Ordering::Release);

@@ -68,7 +68,7 @@ impl View {
         let numbers = self.exchanges.route_via(
             exchange,
             message,
-            |number| reaches_topic |= number == topic::NUMBER,
+            |number| reaches_topic |= number == topic::TOPIC_EXCHANGE_NUMBER,
             fallback,
         )?;
         for number in numbers {
@@ -113,13 +113,13 @@ impl View {
                     .set_alternate(exchange, declared.and_then(|declared| declared.alternate()));
             }
             Change::Bind { exchange, row } => {
-                if let Some((target, key, arguments)) = parts(row) {
+                if let Some((target, key, arguments)) = decode_binding(row) {
                     // Bindings are validated before they are stored, so only one from a newer version can fail here.
                     let _ = self.exchanges.bind(exchange, target, key, &arguments);
                 }
             }
             Change::Unbind { exchange, row } => {
-                if let Some((target, key, arguments)) = parts(row) {
+                if let Some((target, key, arguments)) = decode_binding(row) {
                     self.exchanges.unbind(exchange, target, key, &arguments);
                 }
             }
@@ -129,7 +129,7 @@ impl View {
     }
 }
 
-fn parts(row: &[u8]) -> Option<(Target, &[u8], Table<'_>)> {
+fn decode_binding(row: &[u8]) -> Option<(Target, &[u8], Table<'_>)> {
     let binding = row::binding(row)?;
     let arguments = Table::new(binding.arguments).unwrap_or_default();
     Some((binding.to.target(), binding.key, arguments))

@@ -155,7 +155,7 @@ pub(crate) fn headers(block: &[u8]) -> impl Iterator<Item = Header<'_>> {
 }
 
 /// Returns the first header called `name` whose tag is trusted, that is, which is not a user header.
-pub(crate) fn trusted<'a>(block: &'a [u8], name: &str) -> Option<Header<'a>> {
+pub(crate) fn find_trusted<'a>(block: &'a [u8], name: &str) -> Option<Header<'a>> {
     lines(block).find(|line| line.is_trusted(name)).map(Line::decode)
 }
 
@@ -173,7 +173,7 @@ impl Writer {
         writer
     }
 
-    fn line(&mut self, name: &[u8], padding: &[u8], value: &[u8]) {
+    fn write_line(&mut self, name: &[u8], padding: &[u8], value: &[u8]) {
         if self.0.is_empty() {
             self.0.reserve(64);
             self.0.extend_from_slice(FIRST_LINE);
@@ -184,40 +184,40 @@ impl Writer {
     }
 
     pub(crate) fn copy(&mut self, line: Line<'_>) {
-        self.line(line.name, b"", line.rest);
+        self.write_line(line.name, b"", line.rest);
     }
 
     /// Adds a broker-generated value that needs neither encoding nor conversion.
-    pub(crate) fn plain(&mut self, name: &str, value: impl AsRef<[u8]>) {
-        self.line(name.as_bytes(), b" ", value.as_ref());
+    pub(crate) fn write_plain(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.write_line(name.as_bytes(), b" ", value.as_ref());
     }
 
-    pub(crate) fn property(&mut self, name: &str, value: impl AsRef<[u8]>) {
+    pub(crate) fn write_property(&mut self, name: &str, value: impl AsRef<[u8]>) {
         let part = if name == MQTT_CORRELATION {
             Part::Binary
         } else {
             Part::Value
         };
-        self.line(name.as_bytes(), b"  ", &escape::encode(value.as_ref(), part));
+        self.write_line(name.as_bytes(), b"  ", &escape::encode(value.as_ref(), part));
     }
 
-    pub(crate) fn user(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn write_user(&mut self, name: &[u8], value: &[u8]) {
         let mut encoded = (
             escape::encode(name, Part::Name),
             escape::encode(value, Part::Value),
         );
         if table::has_reserved_prefix(name) {
             // Earlier releases ignore the tag.
-            encoded.0.to_mut().splice(..1, escape::hex(name[0]));
+            encoded.0.to_mut().splice(..1, escape::percent_escape(name[0]));
         }
         let is_plain = matches!(encoded, (Cow::Borrowed(_), Cow::Borrowed(_))) && !table::is_property(name);
-        self.line(&encoded.0, if is_plain { b" " } else { b"   " }, &encoded.1);
+        self.write_line(&encoded.0, if is_plain { b" " } else { b"   " }, &encoded.1);
     }
 
     /// Adds a printable header as if a NATS client had sent it.
-    pub(crate) fn literal(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn write_literal(&mut self, name: &[u8], value: &[u8]) {
         let is_ambiguous = Line { name, rest: value }.is_ambiguous();
-        self.line(name, if is_ambiguous { b"     " } else { b" " }, value);
+        self.write_line(name, if is_ambiguous { b"     " } else { b" " }, value);
     }
 
     pub(crate) fn finish(mut self) -> Vec<u8> {

@@ -37,7 +37,7 @@ impl Death {
     pub const REJECTED: &'static str = "rejected";
 
     /// Creates the `x-death` entry for a message with these headers that was dead-lettered from `queue`.
-    pub fn of(headers: &[u8], reason: &str, queue: &str, time: u64) -> Self {
+    pub fn new(headers: &[u8], reason: &str, queue: &str, time: u64) -> Self {
         let (exchange, key) = routing::route(headers).unwrap_or_else(|| (String::new(), queue.into()));
         Self {
             count: 1,
@@ -60,8 +60,8 @@ pub struct Deaths(pub Vec<Death>);
 impl Deaths {
     /// Reads the history that the broker recorded. A publisher's own `x-death` header is ignored.
     pub fn read(headers: &[u8]) -> Self {
-        let deaths =
-            block::trusted(headers, DEATHS).and_then(|header| serde_json::from_slice(&header.value).ok());
+        let deaths = block::find_trusted(headers, DEATHS)
+            .and_then(|header| serde_json::from_slice(&header.value).ok());
         Self(deaths.unwrap_or_default())
     }
 
@@ -92,16 +92,16 @@ impl Deaths {
 
     /// Returns the headers for the dead-lettered message: with this history and the new route, and without its expiry.
     pub fn write(&self, headers: &[u8], (exchange, key): (&str, &str)) -> Vec<u8> {
-        let has_first = block::trusted(headers, DEATHS).is_some()
-            && block::trusted(headers, "x-first-death-reason").is_some();
+        let has_first = block::find_trusted(headers, DEATHS).is_some()
+            && block::find_trusted(headers, "x-first-death-reason").is_some();
         let mut writer = Writer::without(headers, |line| {
             let is_replaced =
                 is_history(line.name) && !(has_first && line.name.starts_with(FIRST_DEATH_PREFIX.as_bytes()));
             is_replaced || routing::is_ttl(line) || line.is_trusted(EXCHANGE) || line.is_trusted(ROUTING_KEY)
         });
         if !exchange.is_empty() || routing::cc_keys(headers, true).next().is_some() {
-            writer.property(EXCHANGE, exchange);
-            writer.property(ROUTING_KEY, key);
+            writer.write_property(EXCHANGE, exchange);
+            writer.write_property(ROUTING_KEY, key);
         }
         for (prefix, death) in [
             (FIRST_DEATH_PREFIX, self.0.last().filter(|_| !has_first)),
@@ -114,10 +114,10 @@ impl Deaths {
                 ("exchange", &death.exchange),
             ];
             for (name, value) in lines {
-                writer.property(&format!("{prefix}{name}"), &**value);
+                writer.write_property(&format!("{prefix}{name}"), &**value);
             }
         }
-        writer.property(DEATHS, self.to_json());
+        writer.write_property(DEATHS, self.to_json());
         writer.finish()
     }
 
@@ -137,7 +137,7 @@ mod tests {
     use crate::table::EXPIRATION;
 
     fn death(queue: &str, reason: &str) -> Death {
-        Death::of(b"", reason, queue, 7)
+        Death::new(b"", reason, queue, 7)
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
     fn history_round_trips_through_headers() {
         let block = b"NATS/1.0\r\nkind: a\r\nexpiration: 50\r\n\r\n";
         let mut deaths = Deaths::read(block);
-        deaths.add(Death::of(block, "expired", "a%b", 7));
+        deaths.add(Death::new(block, "expired", "a%b", 7));
         let first = deaths.write(block, ("", "q"));
         assert_eq!(Deaths::read(&first), deaths);
         assert_eq!(deaths.0[0].original_expiration.as_deref(), Some("50"));
@@ -171,11 +171,11 @@ mod tests {
         deaths.add(death("q", Death::REJECTED));
         let second = deaths.write(&first, ("x", "k"));
         assert_eq!(
-            *block::trusted(&second, "x-first-death-queue").unwrap().value,
+            *block::find_trusted(&second, "x-first-death-queue").unwrap().value,
             *b"a%b"
         );
         assert_eq!(value(&second, "x-last-death-queue"), Some(&b"q"[..]));
-        let third = Death::of(&second, "expired", "r", 7);
+        let third = Death::new(&second, "expired", "r", 7);
         assert_eq!((&*third.exchange, &*third.routing_keys[0]), ("x", "k"));
         assert_eq!(
             Deaths::read(b"NATS/1.0\r\nx-death: mine\r\n\r\n"),

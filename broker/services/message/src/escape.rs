@@ -13,7 +13,7 @@ pub(crate) enum Part {
 
 /// Returns a predicate that tells whether the byte at an index must be escaped: it would end the name or the line, be trimmed,
 /// or break a client that expects text.
-fn forbidden(bytes: &[u8], part: Part) -> impl Fn(usize) -> bool {
+fn forbidden_byte_predicate(bytes: &[u8], part: Part) -> impl Fn(usize) -> bool {
     let allows_high = part == Part::Binary || std::str::from_utf8(bytes).is_ok();
     move |at| match bytes[at] {
         b' ' => part == Part::Name || at == 0 || at + 1 == bytes.len(),
@@ -25,11 +25,11 @@ fn forbidden(bytes: &[u8], part: Part) -> impl Fn(usize) -> bool {
 
 /// Whether a header line can hold these bytes as they are.
 pub(crate) fn is_printable(bytes: &[u8], part: Part) -> bool {
-    !(0..bytes.len()).any(forbidden(bytes, part))
+    !(0..bytes.len()).any(forbidden_byte_predicate(bytes, part))
 }
 
 pub(crate) fn encode(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
-    let is_forbidden = forbidden(bytes, part);
+    let is_forbidden = forbidden_byte_predicate(bytes, part);
     let needs_escape = |at| is_forbidden(at) || leading_escape(&bytes[at..]).is_some();
     if !(0..bytes.len()).any(needs_escape) {
         return bytes.into();
@@ -37,20 +37,20 @@ pub(crate) fn encode(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
     let mut out = Vec::with_capacity(bytes.len() + 8);
     for (at, &byte) in bytes.iter().enumerate() {
         match needs_escape(at) {
-            true => out.extend(hex(byte)),
+            true => out.extend(percent_escape(byte)),
             false => out.push(byte),
         }
     }
     out.into()
 }
 
-pub(crate) fn hex(byte: u8) -> [u8; 3] {
+pub(crate) fn percent_escape(byte: u8) -> [u8; 3] {
     let digit = |value: u8| b"0123456789ABCDEF"[usize::from(value)];
     [b'%', digit(byte >> 4), digit(byte & 15)]
 }
 
 /// The bytes themselves if a header line can hold them, otherwise their encoding.
-pub(crate) fn printable(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
+pub(crate) fn to_printable(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
     match is_printable(bytes, part) {
         true => bytes.into(),
         false => encode(bytes, part),
@@ -58,7 +58,7 @@ pub(crate) fn printable(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
 }
 
 /// The bytes themselves if they are UTF-8 without NUL, otherwise their encoding.
-pub(crate) fn text<'a>(bytes: impl Into<Cow<'a, [u8]>>) -> Cow<'a, str> {
+pub(crate) fn to_text<'a>(bytes: impl Into<Cow<'a, [u8]>>) -> Cow<'a, str> {
     match bytes.into() {
         bytes if bytes.contains(&0) || std::str::from_utf8(&bytes).is_err() => {
             String::from_utf8_lossy(&encode(&bytes, Part::Value))

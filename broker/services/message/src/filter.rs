@@ -15,14 +15,14 @@ pub fn subjects_of_filter(filter: &str) -> Option<Vec<String>> {
             }
             "+" => tokens.push("*".to_owned()),
             _ if level.contains(['+', '#']) => return None,
-            _ => tokens.push(escaped(level, address::to_token)),
+            _ => tokens.push(convert_text(level, address::to_token)),
         }
     }
     Some(vec![tokens.join(".")])
 }
 
 /// Applies one of the conversions in [`address`] to a string.
-pub fn escaped(text: &str, escape: fn(&[u8], &mut Vec<u8>)) -> String {
+pub fn convert_text(text: &str, escape: fn(&[u8], &mut Vec<u8>)) -> String {
     let mut bytes = Vec::new();
     escape(text.as_bytes(), &mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()

@@ -38,7 +38,7 @@ mod tests {
     use crate::nats;
 
     #[test]
-    fn a_clients_headers_stay_as_they_are() {
+    fn client_headers_are_preserved() {
         let from_nats = nats::encode(b"NATS/1.0\r\nuser-id: ann\r\nraw: \xff\t%20\r\n\r\n");
         let from_kafka = kafka::encode(
             Some(b"\0key"),
@@ -61,7 +61,7 @@ mod tests {
         ] {
             let forged = format!("NATS/1.0\r\n{name}: 1\r\n\r\n");
             let block = sanitize(forged.as_bytes());
-            assert!(block::trusted(&block, name).is_none(), "{name}");
+            assert!(block::find_trusted(&block, name).is_none(), "{name}");
             assert_eq!(nats::decode(&block), forged.as_bytes());
         }
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::block::{self, Tag, Writer};
 use crate::escape::{self, Part, is_printable};
-use crate::table::{self, CORRELATION, KEY, MQTT_CORRELATION};
+use crate::table::{self, CORRELATION_ID, KAFKA_KEY, MQTT_CORRELATION};
 
 /// Builds the header block for a record's key and headers. Null header values become empty.
 pub fn encode<'a>(
@@ -13,12 +13,12 @@ pub fn encode<'a>(
 ) -> Vec<u8> {
     let mut writer = Writer::default();
     if let Some(key) = key {
-        writer.property(KEY, key);
+        writer.write_property(KAFKA_KEY, key);
     }
     for (name, value) in headers {
         let value = value.unwrap_or_default();
-        if name == CORRELATION.as_bytes() {
-            writer.property(CORRELATION, value);
+        if name == CORRELATION_ID.as_bytes() {
+            writer.write_property(CORRELATION_ID, value);
         } else {
             write_header(&mut writer, name, value);
         }
@@ -29,9 +29,9 @@ pub fn encode<'a>(
 /// Adds a user header, which cannot set a property that the broker acts on, such as `expiration` or `user-id`.
 pub(crate) fn write_header(writer: &mut Writer, name: &[u8], value: &[u8]) {
     if is_printable(name, Part::Name) && is_printable(value, Part::Value) {
-        writer.literal(name, value);
+        writer.write_literal(name, value);
     } else {
-        writer.user(name, value);
+        writer.write_user(name, value);
     }
 }
 
@@ -49,12 +49,12 @@ pub fn decode(block: &[u8]) -> Decoded<'_> {
     let mut decoded = Decoded::default();
     for line in block::lines(block) {
         let mut header = line.decode();
-        if header.is(KEY) && decoded.key.is_none() {
+        if header.is(KAFKA_KEY) && decoded.key.is_none() {
             decoded.key = Some(header.value.clone());
         }
         match line.tag() {
             Tag::Plain | Tag::Literal => decoded.headers.push((line.name.into(), line.raw_value().into())),
-            Tag::Property if header.is(KEY) || header.is_stored_mark() => {}
+            Tag::Property if header.is(KAFKA_KEY) || header.is_stored_mark() => {}
             Tag::Property | Tag::User => {
                 let alias = table::alias(block, &header);
                 if header.is_trusted(MQTT_CORRELATION) {

@@ -6,8 +6,8 @@ use crate::block::{self, Header, Tag, Writer};
 use crate::escape::{self, Part};
 use crate::reply;
 use crate::table::{
-    AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION, EXPIRATION, MQTT_CONTENT_TYPE, MQTT_CORRELATION, MQTT_EXPIRY,
-    MQTT_PAYLOAD_FORMAT, MQTT_PUBLISHER, MQTT_QOS, MQTT_RESPONSE_TOPIC, MQTT_RETAIN,
+    AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION_ID, EXPIRATION, MQTT_CONTENT_TYPE, MQTT_CORRELATION,
+    MQTT_EXPIRY, MQTT_PAYLOAD_FORMAT, MQTT_PUBLISHER, MQTT_QOS, MQTT_RESPONSE_TOPIC, MQTT_RETAIN,
 };
 
 /// The flags with which a message was published.
@@ -24,24 +24,24 @@ pub fn encode<'a>(envelope: Envelope, properties: impl Iterator<Item = Property<
     let mut writer = Writer::default();
     let is_stored = envelope.qos != QoS::AtMostOnce;
     if is_stored {
-        writer.plain(MQTT_QOS, [b'0' + envelope.qos as u8]);
+        writer.write_plain(MQTT_QOS, [b'0' + envelope.qos as u8]);
     }
     if envelope.retain {
-        writer.plain(MQTT_RETAIN, "1");
+        writer.write_plain(MQTT_RETAIN, "1");
     }
     if let Some(publisher) = envelope.publisher.filter(|_| is_stored) {
-        writer.plain(MQTT_PUBLISHER, publisher.to_string());
+        writer.write_plain(MQTT_PUBLISHER, publisher.to_string());
     }
     for property in properties {
         match property {
             Property::PayloadIsText(is_text) => {
-                writer.property(MQTT_PAYLOAD_FORMAT, [b'0' + u8::from(is_text)])
+                writer.write_property(MQTT_PAYLOAD_FORMAT, [b'0' + u8::from(is_text)])
             }
-            Property::ExpiryS(seconds) => writer.property(MQTT_EXPIRY, seconds.to_string()),
-            Property::ContentType(text) => writer.property(MQTT_CONTENT_TYPE, text),
-            Property::ResponseTopic(topic) => writer.property(MQTT_RESPONSE_TOPIC, topic),
-            Property::CorrelationData(data) => writer.property(MQTT_CORRELATION, data),
-            Property::User(name, value) => writer.user(name.as_bytes(), value.as_bytes()),
+            Property::ExpiryS(seconds) => writer.write_property(MQTT_EXPIRY, seconds.to_string()),
+            Property::ContentType(text) => writer.write_property(MQTT_CONTENT_TYPE, text),
+            Property::ResponseTopic(topic) => writer.write_property(MQTT_RESPONSE_TOPIC, topic),
+            Property::CorrelationData(data) => writer.write_property(MQTT_CORRELATION, data),
+            Property::User(name, value) => writer.write_user(name.as_bytes(), value.as_bytes()),
         }
     }
     writer.finish()
@@ -64,7 +64,7 @@ pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
     // Earlier releases did not tag the user properties of the messages that they stored for sessions.
     let mut converts_plain = true;
     for header in block::headers(block) {
-        match decoder.envelope(&header) {
+        match decoder.read_envelope_header(&header) {
             true => converts_plain &= header.tag != Tag::Plain,
             false => rest.push(header),
         }
@@ -72,19 +72,20 @@ pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
     if rest.is_empty() && live_reply.is_empty() {
         return decoder.decoded;
     }
-    let is_native_topic = reply::native(block).is_some_and(|header| header.is(MQTT_RESPONSE_TOPIC));
+    let is_native_topic = reply::native_address(block).is_some_and(|header| header.is(MQTT_RESPONSE_TOPIC));
     if !is_native_topic
         && let Some(topic) = reply::resolve(block, live_reply).and_then(|to| reply::to_topic(&to))
     {
         decoder.put_once(Property::ResponseTopic(&topic));
     }
     for header in &rest {
-        if !decoder.field(header) && !header.is_trusted(AMQP_PROPERTIES) {
-            decoder.user(header);
+        if !decoder.read_mqtt_property(header) && !header.is_trusted(AMQP_PROPERTIES) {
+            decoder.put_user_property(header);
         }
     }
     rest.retain(|header| header.tag != Tag::User && (converts_plain || header.tag != Tag::Plain));
-    rest.iter().for_each(|header| decoder.common(header));
+    rest.iter()
+        .for_each(|header| decoder.read_common_property(header));
     decoder.decoded
 }
 
@@ -97,7 +98,7 @@ struct Decoder {
 
 impl Decoder {
     /// Consumes the header if it is part of the envelope, and returns whether it did.
-    fn envelope(&mut self, header: &Header<'_>) -> bool {
+    fn read_envelope_header(&mut self, header: &Header<'_>) -> bool {
         let envelope = &mut self.decoded.envelope;
         if header.is_trusted(MQTT_QOS) {
             envelope.qos = header.number().and_then(QoS::from_bits).unwrap_or_default();
@@ -112,16 +113,16 @@ impl Decoder {
     }
 
     /// Consumes the header if it is an MQTT property, and returns whether it did.
-    fn field(&mut self, header: &Header<'_>) -> bool {
+    fn read_mqtt_property(&mut self, header: &Header<'_>) -> bool {
         let value = &*header.value;
         match std::str::from_utf8(&header.name) {
             _ if header.tag == Tag::User => return false,
             Ok(MQTT_EXPIRY) => self.decoded.expiry_s = header.number(),
             Ok(MQTT_PAYLOAD_FORMAT) => self.put_once(Property::PayloadIsText(value == b"1")),
-            Ok(MQTT_CONTENT_TYPE) => self.put_once(Property::ContentType(&escape::text(value))),
+            Ok(MQTT_CONTENT_TYPE) => self.put_once(Property::ContentType(&escape::to_text(value))),
             Ok(MQTT_CORRELATION) => self.put_once(Property::CorrelationData(value)),
             Ok(MQTT_RESPONSE_TOPIC) if header.tag.is_trusted() || is_topic(value) => {
-                self.put_once(Property::ResponseTopic(&escape::text(value)));
+                self.put_once(Property::ResponseTopic(&escape::to_text(value)));
             }
             _ => return false,
         }
@@ -130,10 +131,10 @@ impl Decoder {
 
     /// Sets the content type, correlation data or expiry, if still missing, from a header with the cross-protocol name, such as
     /// `content-type`.
-    fn common(&mut self, header: &Header<'_>) {
+    fn read_common_property(&mut self, header: &Header<'_>) {
         if header.is(CONTENT_TYPE) {
-            self.put_once(Property::ContentType(&escape::text(&*header.value)));
-        } else if header.is(CORRELATION) {
+            self.put_once(Property::ContentType(&escape::to_text(&*header.value)));
+        } else if header.is(CORRELATION_ID) {
             self.put_once(Property::CorrelationData(&header.value));
         } else if header.is(EXPIRATION) && header.tag == Tag::Property {
             let seconds = |ttl_ms: u64| u32::try_from(ttl_ms.div_ceil(1000).max(1)).unwrap_or(u32::MAX);
@@ -141,13 +142,13 @@ impl Decoder {
         }
     }
 
-    fn user(&mut self, header: &Header<'_>) {
+    fn put_user_property(&mut self, header: &Header<'_>) {
         let value = match header.tag {
             // Keys and IDs are often binary, and some clients disconnect on control characters.
-            Tag::Property => escape::text(escape::printable(&header.value, Part::Value)),
-            _ => escape::text(&*header.value),
+            Tag::Property => escape::to_text(escape::to_printable(&header.value, Part::Value)),
+            _ => escape::to_text(&*header.value),
         };
-        let name = escape::text(&*header.name);
+        let name = escape::to_text(&*header.name);
         wire_mqtt::encode::property(&mut self.decoded.properties, &Property::User(&name, &value));
     }
 

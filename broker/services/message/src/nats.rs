@@ -30,7 +30,7 @@ pub fn encode_for_queue(headers: &[u8]) -> Vec<u8> {
     for line in block::lines(&encode(headers)) {
         let property = QUEUE_PROPERTIES.iter().find(|(header, _)| line.is(header));
         match property.zip(line.decode().number::<u64>()) {
-            Some(((_, name), value)) => writer.property(name, value.to_string()),
+            Some(((_, name), value)) => writer.write_property(name, value.to_string()),
             None => writer.copy(line),
         }
     }
@@ -84,9 +84,12 @@ fn append_header(out: &mut Vec<u8>, header: &Header<'_>) {
     let value = match header.is_trusted(MQTT_CORRELATION) {
         // Always encoded, so that a client can echo any ID.
         true => escape::encode(&header.value, Part::Value),
-        false => escape::printable(&header.value, Part::Value),
+        false => escape::to_printable(&header.value, Part::Value),
     };
-    append(out, [&escape::printable(&header.name, Part::Name), b": ", &value]);
+    append(
+        out,
+        [&escape::to_printable(&header.name, Part::Name), b": ", &value],
+    );
 }
 
 fn append<const N: usize>(out: &mut Vec<u8>, line: [&[u8]; N]) {

@@ -3,22 +3,22 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::address;
-use mainstem_core::subject::{CORRELATED, is_reserved, is_valid_literal, split_correlated};
+use mainstem_core::subject::{CORRELATED_PREFIX, is_reserved, is_valid_literal, split_correlated};
 
 use crate::block::{self, Header, Tag, Writer};
 use crate::escape;
-use crate::table::{self, CORRELATION, MQTT_CORRELATION, MQTT_RESPONSE_TOPIC, REPLY_TO};
+use crate::table::{self, CORRELATION_ID, MQTT_CORRELATION, MQTT_RESPONSE_TOPIC, REPLY_TO};
 
 /// Prefix of the `reply_to` of an AMQP channel that uses direct reply-to.
-const DIRECT_KEY: &str = "amq.rabbitmq.reply-to.";
+const DIRECT_REPLY_KEY_PREFIX: &str = "amq.rabbitmq.reply-to.";
 /// Prefix of the subject that such a channel subscribes to.
-pub const DIRECT_INBOX: &str = "_INBOX.amqp.";
+pub const DIRECT_REPLY_INBOX_PREFIX: &str = "_INBOX.amqp.";
 /// Prefix of a `reply_to` that holds a subject. No queue has such a name, and AMQP frameworks pass it on unparsed.
-const SUBJECT_KEY: &str = "amq.rabbitmq.reply-to.subject.";
-const QUEUE: &[u8] = b"$QUEUE.";
+const SUBJECT_KEY_PREFIX: &str = "amq.rabbitmq.reply-to.subject.";
+const QUEUE_SUBJECT_PREFIX: &[u8] = b"$QUEUE.";
 
 /// The longest reply subject that every protocol can express.
-const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_STRING_BYTES - SUBJECT_KEY.len();
+const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_STRING_BYTES - SUBJECT_KEY_PREFIX.len();
 /// The longest correlation ID that a reply subject carries.
 const MAX_CORRELATION_BYTES: usize = 256;
 
@@ -31,37 +31,40 @@ pub fn subject(block: &[u8]) -> Option<Vec<u8>> {
 /// subject), or from a user header.
 pub(crate) fn resolve(block: &[u8], live: &[u8]) -> Option<Vec<u8>> {
     let live = split_correlated(live).map_or(live, |(_, subject)| subject);
-    match native(block) {
-        Some(header) => of_header(&header),
+    match native_address(block) {
+        Some(header) => subject_of_header(&header),
         None if is_allowed(live) => Some(live.to_vec()),
-        None => addresses(block).find_map(|header| of_header(&header)),
+        None => address_headers(block).find_map(|header| subject_of_header(&header)),
     }
 }
 
 /// Returns the reply address header, if the publisher set it in its protocol's own reply field instead of a user header.
-pub(crate) fn native(block: &[u8]) -> Option<Header<'_>> {
-    addresses(block).find(|header| header.tag == Tag::Property)
+pub(crate) fn native_address(block: &[u8]) -> Option<Header<'_>> {
+    address_headers(block).find(|header| header.tag == Tag::Property)
 }
 
-fn addresses(block: &[u8]) -> impl Iterator<Item = Header<'_>> {
+fn address_headers(block: &[u8]) -> impl Iterator<Item = Header<'_>> {
     block::lines(block)
         .filter(|line| line.is(REPLY_TO) || line.is(MQTT_RESPONSE_TOPIC))
         .map(block::Line::decode)
 }
 
-fn of_header(header: &Header<'_>) -> Option<Vec<u8>> {
+fn subject_of_header(header: &Header<'_>) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(&header.value)
         .ok()
         .filter(|text| !text.is_empty())?;
     let subject = match header.tag {
         Tag::Plain | Tag::User => return None,
-        _ if header.is(MQTT_RESPONSE_TOPIC) => converted(b"", text, address::to_subject),
+        _ if header.is(MQTT_RESPONSE_TOPIC) => prefixed_subject(b"", text, address::to_subject),
         _ if text.starts_with('/') => of_destination(text)?,
         Tag::Literal => return None,
-        Tag::Property => match (text.strip_prefix(SUBJECT_KEY), text.strip_prefix(DIRECT_KEY)) {
+        Tag::Property => match (
+            text.strip_prefix(SUBJECT_KEY_PREFIX),
+            text.strip_prefix(DIRECT_REPLY_KEY_PREFIX),
+        ) {
             (Some(subject), _) => subject.into(),
-            (_, Some(channel)) => [DIRECT_INBOX, channel].concat().into(),
-            _ => converted(QUEUE, text, address::to_stream_name),
+            (_, Some(channel)) => [DIRECT_REPLY_INBOX_PREFIX, channel].concat().into(),
+            _ => prefixed_subject(QUEUE_SUBJECT_PREFIX, text, address::to_stream_name),
         },
     };
     (subject.len() <= MAX_SUBJECT_BYTES && is_allowed(&subject)).then_some(subject)
@@ -74,17 +77,17 @@ pub(crate) fn of_destination(destination: &str) -> Option<Vec<u8>> {
             .find_map(|prefix| destination.strip_prefix(prefix))
     };
     if let Some(queue) = after(&["/queue/", "/amq/queue/"]) {
-        return Some(converted(
-            QUEUE,
+        return Some(prefixed_subject(
+            QUEUE_SUBJECT_PREFIX,
             &queue.replace("%2F", "/"),
             address::to_stream_name,
         ));
     }
     let topic = after(&["/topic/", "/reply-queue/", "/exchange/amq.topic/"])?;
-    (!topic.is_empty()).then(|| converted(b"", topic, address::dotted_to_subject))
+    (!topic.is_empty()).then(|| prefixed_subject(b"", topic, address::dotted_to_subject))
 }
 
-fn converted(prefix: &[u8], name: &str, convert: fn(&[u8], &mut Vec<u8>)) -> Vec<u8> {
+fn prefixed_subject(prefix: &[u8], name: &str, convert: fn(&[u8], &mut Vec<u8>)) -> Vec<u8> {
     let mut subject = prefix.to_vec();
     convert(name.as_bytes(), &mut subject);
     subject
@@ -100,7 +103,7 @@ fn is_allowed(subject: &[u8]) -> bool {
 
 fn queue_of(subject: &[u8]) -> Option<String> {
     let token = subject
-        .strip_prefix(QUEUE)
+        .strip_prefix(QUEUE_SUBJECT_PREFIX)
         .filter(|token| !token.contains(&b'.'))?;
     String::from_utf8(escape::decode(token).into_owned()).ok()
 }
@@ -108,7 +111,7 @@ fn queue_of(subject: &[u8]) -> Option<String> {
 /// Converts a reply subject to an MQTT Response Topic.
 pub(crate) fn to_topic(subject: &[u8]) -> Option<String> {
     let mut topic = Vec::new();
-    (address::to_topic(subject, &mut topic) && !topic.is_empty()).then(|| escape::text(topic).into_owned())
+    (address::to_topic(subject, &mut topic) && !topic.is_empty()).then(|| escape::to_text(topic).into_owned())
 }
 
 /// Converts a reply subject to a STOMP `reply-to` destination.
@@ -118,19 +121,22 @@ pub fn to_destination(subject: &[u8]) -> String {
     }
     let mut destination = b"/reply-queue/".to_vec();
     address::subject_to_dotted(subject, &mut destination);
-    escape::text(destination).into_owned()
+    escape::to_text(destination).into_owned()
 }
 
 /// Converts a reply subject to an AMQP `reply_to`: a routing key for the default exchange.
 pub(crate) fn to_routing_key(subject: &[u8]) -> Vec<u8> {
-    queue_of(subject).map_or_else(|| [SUBJECT_KEY.as_bytes(), subject].concat(), String::into_bytes)
+    queue_of(subject).map_or_else(
+        || [SUBJECT_KEY_PREFIX.as_bytes(), subject].concat(),
+        String::into_bytes,
+    )
 }
 
 /// Converts a default-exchange routing key that wraps a subject (see [`to_routing_key`]) to that subject's `amq.topic` routing
 /// key. Returns `None` for other keys.
 pub fn topic_key(routing_key: &[u8]) -> Option<Vec<u8>> {
     let mut key = Vec::new();
-    address::subject_to_dotted(routing_key.strip_prefix(SUBJECT_KEY.as_bytes())?, &mut key);
+    address::subject_to_dotted(routing_key.strip_prefix(SUBJECT_KEY_PREFIX.as_bytes())?, &mut key);
     Some(key)
 }
 
@@ -138,19 +144,26 @@ pub fn topic_key(routing_key: &[u8]) -> Option<Vec<u8>> {
 /// `None` if there is no such ID, or `reply` is something else, such as the acknowledgement subject of a delivery.
 pub fn correlate(block: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
     let id = table::native_correlation(block)?.value;
-    ((1..=MAX_CORRELATION_BYTES).contains(&id.len()) && subject(block)? == reply)
-        .then(|| [CORRELATED, URL_SAFE_NO_PAD.encode(id).as_bytes(), b".", reply].concat())
+    ((1..=MAX_CORRELATION_BYTES).contains(&id.len()) && subject(block)? == reply).then(|| {
+        [
+            CORRELATED_PREFIX,
+            URL_SAFE_NO_PAD.encode(id).as_bytes(),
+            b".",
+            reply,
+        ]
+        .concat()
+    })
 }
 
 /// The target of a response that was sent to a subject from [`correlate`]. Permissions apply to the real subject.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Correlated {
+pub struct CorrelatedReply {
     pub subject: Vec<u8>,
     id: Vec<u8>,
 }
 
-impl Correlated {
-    pub fn of_subject(subject: &[u8]) -> Option<Self> {
+impl CorrelatedReply {
+    pub fn from_subject(subject: &[u8]) -> Option<Self> {
         let (id, subject) = split_correlated(subject).filter(|(_, subject)| is_allowed(subject))?;
         Some(Self {
             subject: subject.to_vec(),
@@ -158,15 +171,15 @@ impl Correlated {
         })
     }
 
-    pub fn of_destination(destination: &str) -> Option<Self> {
+    pub fn from_destination(destination: &str) -> Option<Self> {
         let name = destination.strip_prefix("/reply-queue/")?;
-        Self::of_subject(&converted(b"", name, address::dotted_to_subject))
+        Self::from_subject(&prefixed_subject(b"", name, address::dotted_to_subject))
     }
 
     /// Sets the correlation ID in the response's block.
     pub fn apply(&self, block: &[u8]) -> Vec<u8> {
-        let mut writer = Writer::without(block, |line| line.is(CORRELATION) || line.is(MQTT_CORRELATION));
-        writer.property(MQTT_CORRELATION, &self.id);
+        let mut writer = Writer::without(block, |line| line.is(CORRELATION_ID) || line.is(MQTT_CORRELATION));
+        writer.write_property(MQTT_CORRELATION, &self.id);
         writer.finish()
     }
 }

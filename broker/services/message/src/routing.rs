@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use crate::block::{self, Tag, Writer};
 use crate::reply;
 use crate::table::{
-    BCC, CC, DELAY, DUE, EXCHANGE, EXPIRATION, KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO,
+    BCC, CC, DELAY, DUE, EXCHANGE, EXPIRATION, KAFKA_KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO,
     ROUTING_KEY, VIA,
 };
 
 /// Marks a message that MQTT sessions receive from their stream, at QoS 1 or 2.
 pub fn with_qos(block: &[u8], qos: u8) -> Vec<u8> {
     let mut writer = Writer::default();
-    writer.property(MQTT_QOS, [b'0' + qos]);
+    writer.write_property(MQTT_QOS, [b'0' + qos]);
     block::lines(block)
         .filter(|line| !line.is_trusted(MQTT_QOS))
         .for_each(|line| writer.copy(line));
@@ -20,7 +20,7 @@ pub fn with_qos(block: &[u8], qos: u8) -> Vec<u8> {
 }
 
 /// Whether MQTT sessions receive the message from their stream, and so skip its live copy.
-pub fn is_stored(block: &[u8]) -> bool {
+pub fn is_stored_for_sessions(block: &[u8]) -> bool {
     matches!(
         block.strip_prefix(b"NATS/1.0\r\nMQTT-QoS: "),
         Some([b'1' | b'2', b'\r', b'\n', ..] | [b' ', b'1' | b'2', b'\r', b'\n', ..])
@@ -32,8 +32,8 @@ pub fn with_route(block: &[u8], exchange: &str, key: &[u8]) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| {
         line.is_trusted(EXCHANGE) || line.is_trusted(ROUTING_KEY)
     });
-    writer.property(EXCHANGE, exchange);
-    writer.property(ROUTING_KEY, key);
+    writer.write_property(EXCHANGE, exchange);
+    writer.write_property(ROUTING_KEY, key);
     writer.finish()
 }
 
@@ -57,7 +57,7 @@ pub fn route(block: &[u8]) -> Option<(String, Vec<u8>)> {
 pub fn with_cc_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is_trusted(CC) || line.is_trusted(BCC));
     for (name, keys) in [(CC, cc), (BCC, bcc)] {
-        keys.iter().for_each(|key| writer.property(name, key));
+        keys.iter().for_each(|key| writer.write_property(name, key));
     }
     writer.finish()
 }
@@ -71,14 +71,14 @@ pub fn cc_keys(block: &[u8], with_bcc: bool) -> impl Iterator<Item = Box<str>> {
 
 /// Records the reply subject of a core NATS request, for a copy that is stored.
 pub fn with_reply<'a>(block: &'a [u8], reply: &[u8]) -> Cow<'a, [u8]> {
-    if reply.is_empty() || reply::native(block).is_some() {
+    if reply.is_empty() || reply::native_address(block).is_some() {
         return block.into();
     }
     let Some(subject) = reply::resolve(b"", reply) else {
         return block.into();
     };
     let mut writer = Writer::without(block, |_| false);
-    writer.property(REPLY_TO, reply::to_destination(&subject));
+    writer.write_property(REPLY_TO, reply::to_destination(&subject));
     writer.finish().into()
 }
 
@@ -90,15 +90,15 @@ pub fn with_user_headers(block: &[u8], headers: &[(&str, &str)]) -> Vec<u8> {
             .any(|(name, _)| line.name.eq_ignore_ascii_case(name.as_bytes()))
     });
     for (name, value) in headers {
-        writer.user(name.as_bytes(), value.as_bytes());
+        writer.write_user(name.as_bytes(), value.as_bytes());
     }
     writer.finish()
 }
 
 /// Sets the Kafka record key.
 pub fn with_key(block: &[u8], key: &[u8]) -> Vec<u8> {
-    let mut writer = Writer::without(block, |line| line.is(KEY));
-    writer.property(KEY, key);
+    let mut writer = Writer::without(block, |line| line.is(KAFKA_KEY));
+    writer.write_property(KAFKA_KEY, key);
     writer.finish()
 }
 
@@ -109,26 +109,26 @@ pub fn with_via(block: &[u8], topic: u64) -> Option<Vec<u8>> {
         return None;
     }
     let mut writer = Writer::without(block, |_| false);
-    writer.property(VIA, topic.to_string());
+    writer.write_property(VIA, topic.to_string());
     Some(writer.finish())
 }
 
 /// Sets `x-stream-offset`, the message's position in a stream queue.
 pub fn with_offset(block: &[u8], offset: u64) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is(OFFSET));
-    writer.plain(OFFSET, offset.to_string());
+    writer.write_plain(OFFSET, offset.to_string());
     writer.finish()
 }
 
 /// Sets the time at which a delayed message is due, in milliseconds since the Unix epoch.
 pub fn with_due(block: &[u8], due_ms: u64) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is_trusted(DUE));
-    writer.plain(DUE, due_ms.to_string());
+    writer.write_plain(DUE, due_ms.to_string());
     writer.finish()
 }
 
 pub fn due_ms(block: &[u8]) -> Option<u64> {
-    block::trusted(block, DUE)?.number()
+    block::find_trusted(block, DUE)?.number()
 }
 
 /// Removes the due time and negates `x-delay`, as RabbitMQ does, so that no exchange delays the message again.
@@ -136,7 +136,7 @@ pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     for line in block::lines(block).filter(|line| !line.is_trusted(DUE)) {
         match line.is_trusted(DELAY) && !line.raw_value().starts_with(b"-") {
-            true => writer.plain(DELAY, [b"-", line.raw_value()].concat()),
+            true => writer.write_plain(DELAY, [b"-", line.raw_value()].concat()),
             false => writer.copy(line),
         }
     }
@@ -145,7 +145,7 @@ pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
 
 /// The priority in a queue; 0 by default.
 pub fn priority(block: &[u8]) -> u8 {
-    block::trusted(block, PRIORITY)
+    block::find_trusted(block, PRIORITY)
         .and_then(|header| header.number())
         .unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use crate::block::Writer;
 use crate::escape::{self, Part};
 use crate::reply;
 use crate::table::{
-    self, CONTENT_TYPE, CORRELATION, EXPIRATION, MESSAGE_ID, PRIORITY, REPLY_TO, STOMP_MESSAGE_ID, USER_ID,
+    self, CONTENT_TYPE, CORRELATION_ID, EXPIRATION, MESSAGE_ID, PRIORITY, REPLY_TO, STOMP_MESSAGE_ID, USER_ID,
 };
 
 /// A name and a value.
@@ -17,18 +17,18 @@ pub fn encode<'a>(headers: impl Iterator<Item = Header<'a>>, user: &str) -> Vec<
     let mut writer = Writer::default();
     for (name, value) in headers {
         let is_property = match &*name {
-            CONTENT_TYPE | CORRELATION | PRIORITY => true,
+            CONTENT_TYPE | CORRELATION_ID | PRIORITY => true,
             EXPIRATION => value.trim().parse::<u64>().is_ok(),
             REPLY_TO => value.starts_with('/'),
             USER_ID => value == user,
             _ => false,
         };
         match is_property {
-            true => writer.property(&name, &*value),
-            false => writer.user(name.as_bytes(), value.as_bytes()),
+            true => writer.write_property(&name, &*value),
+            false => writer.write_user(name.as_bytes(), value.as_bytes()),
         }
         if name == STOMP_MESSAGE_ID {
-            writer.property(MESSAGE_ID, &*value);
+            writer.write_property(MESSAGE_ID, &*value);
         }
     }
     writer.finish()
@@ -39,12 +39,12 @@ pub fn decode<'a>(block: &'a [u8], live_reply: &[u8]) -> Vec<Header<'a>> {
     if block.is_empty() && live_reply.is_empty() {
         return Vec::new();
     }
-    let common = table::common(block);
+    let common = table::common_headers(block);
     let id = table::message_id(&common).filter(|_| !common.iter().any(|header| header.is(STOMP_MESSAGE_ID)));
-    let id = id.map(|id| (STOMP_MESSAGE_ID.into(), escape::text(id.value.clone())));
+    let id = id.map(|id| (STOMP_MESSAGE_ID.into(), escape::to_text(id.value.clone())));
     let texts = common
         .into_iter()
-        .map(|header| (escape::text(header.name), escape::text(header.value)));
+        .map(|header| (escape::to_text(header.name), escape::to_text(header.value)));
     let mut headers: Vec<Header<'a>> = texts.chain(id).collect();
     if let Some(destination) = reply_to(block, live_reply) {
         headers.retain(|(name, _)| name != REPLY_TO);
@@ -64,6 +64,6 @@ fn reply_to(block: &[u8], live_reply: &[u8]) -> Option<String> {
     let written = crate::block::headers(block)
         .filter(|header| header.is(REPLY_TO))
         .min_by_key(|header| header.precedence());
-    let written = written.and_then(|header| reply::of_destination(&escape::text(header.value)));
+    let written = written.and_then(|header| reply::of_destination(&escape::to_text(header.value)));
     (written.as_ref() != Some(&subject)).then(|| reply::to_destination(&subject))
 }

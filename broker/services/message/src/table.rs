@@ -5,14 +5,14 @@
 use crate::block::{self, Header, Tag};
 
 pub(crate) const CONTENT_TYPE: &str = "content-type";
-pub(crate) const CORRELATION: &str = "correlation-id";
+pub(crate) const CORRELATION_ID: &str = "correlation-id";
 pub(crate) const REPLY_TO: &str = "reply-to";
 /// In milliseconds.
 pub(crate) const EXPIRATION: &str = "expiration";
 pub(crate) const MESSAGE_ID: &str = "message-id";
 pub(crate) const PRIORITY: &str = "priority";
 pub(crate) const USER_ID: &str = "user-id";
-pub(crate) const KEY: &str = "Kafka-Key";
+pub(crate) const KAFKA_KEY: &str = "Kafka-Key";
 /// The ID of a topic that has forwarded the message; one line for each.
 pub(crate) const VIA: &str = "Mainstem-Via";
 
@@ -45,15 +45,15 @@ pub(crate) const STOMP_MESSAGE_ID: &str = "amqp-message-id";
 const NATS_MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// Properties that the broker acts on or vouches for. A user header never sets them.
-const PROTECTED: [&str; 5] = [EXPIRATION, PRIORITY, USER_ID, DEATHS, VIA];
+const PROTECTED_PROPERTIES: [&str; 5] = [EXPIRATION, PRIORITY, USER_ID, DEATHS, VIA];
 
 /// Properties that only describe a message. A user header of the same name is the fallback for a missing native field.
-const DESCRIPTIVE: [&str; 11] = [
+const DESCRIPTIVE_PROPERTIES: [&str; 11] = [
     CONTENT_TYPE,
-    CORRELATION,
+    CORRELATION_ID,
     REPLY_TO,
     MESSAGE_ID,
-    KEY,
+    KAFKA_KEY,
     "content-encoding",
     "type",
     "app-id",
@@ -72,17 +72,17 @@ pub(crate) fn has_reserved_prefix(name: &[u8]) -> bool {
 
 /// Whether the meaning of this name depends on the line's tag.
 pub(crate) fn is_reserved(name: &[u8]) -> bool {
-    has_reserved_prefix(name) || is_among(&PROTECTED, name) || name == REPLY_TO.as_bytes()
+    has_reserved_prefix(name) || is_among(&PROTECTED_PROPERTIES, name) || name == REPLY_TO.as_bytes()
 }
 
 pub(crate) fn is_property(name: &[u8]) -> bool {
-    is_reserved(name) || is_among(&DESCRIPTIVE, name)
+    is_reserved(name) || is_among(&DESCRIPTIVE_PROPERTIES, name)
 }
 
 impl Header<'_> {
     /// Whether the header may fill the AMQP property of the same name.
     pub(crate) fn may_set_property(&self) -> bool {
-        self.tag.is_trusted() || is_among(&DESCRIPTIVE, &self.name)
+        self.tag.is_trusted() || is_among(&DESCRIPTIVE_PROPERTIES, &self.name)
     }
 
     /// Ranks headers that set the same property. The lowest rank wins: native fields, then `MQTT-*` headers, then common names.
@@ -100,7 +100,7 @@ impl Header<'_> {
         let (name, value) = match self.tag {
             Tag::User => return None,
             _ if self.is(MQTT_CONTENT_TYPE) => (CONTENT_TYPE, self.value.clone()),
-            _ if self.is(MQTT_CORRELATION) => (CORRELATION, self.value.clone()),
+            _ if self.is(MQTT_CORRELATION) => (CORRELATION_ID, self.value.clone()),
             Tag::Property if self.is(MQTT_EXPIRY) => {
                 let ttl_ms = u64::from(self.number::<u32>()?) * 1000;
                 (EXPIRATION, ttl_ms.to_string().into_bytes().into())
@@ -121,7 +121,7 @@ impl Header<'_> {
 }
 
 /// The headers for AMQP and STOMP readers: under common names, and in order of precedence.
-pub(crate) fn common(block: &[u8]) -> Vec<Header<'_>> {
+pub(crate) fn common_headers(block: &[u8]) -> Vec<Header<'_>> {
     let mut headers: Vec<_> = block::headers(block).collect();
     headers.sort_by_key(Header::precedence);
     headers.retain_mut(|header| {
@@ -145,7 +145,7 @@ pub(crate) fn native_correlation(block: &[u8]) -> Option<Header<'_>> {
     let mut properties = block::lines(block).filter(|line| line.tag() == Tag::Property);
     Some(
         properties
-            .find(|line| line.is(CORRELATION) || line.is(MQTT_CORRELATION))?
+            .find(|line| line.is(CORRELATION_ID) || line.is(MQTT_CORRELATION))?
             .decode(),
     )
 }

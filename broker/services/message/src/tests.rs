@@ -7,13 +7,13 @@ use proptest::test_runner::RngSeed;
 use wire_amqp::{Properties, ShortBytes, Table, Value};
 use wire_mqtt::{Property, QoS};
 
-use crate::amqp::Stored;
+use crate::amqp::DecodedMessage;
 use crate::deaths::{Death, Deaths};
 use crate::mqtt::Envelope;
-use crate::reply::Correlated;
+use crate::reply::CorrelatedReply;
 use crate::*;
 
-const FORGED: [(&str, &str); 11] = [
+const RESERVED_HEADERS: [(&str, &str); 11] = [
     ("MQTT-QoS", "1"),
     ("MQTT-Retain", "1"),
     ("MQTT-Publisher", "7"),
@@ -53,7 +53,7 @@ fn from_stomp(headers: &[(&str, &str)]) -> Vec<u8> {
 }
 
 /// Returns one header block for each protocol that can send `name` and `value` as a user header.
-fn from_all(name: &str, value: &str) -> Vec<Vec<u8>> {
+fn blocks_from_all_protocols(name: &str, value: &str) -> Vec<Vec<u8>> {
     let mut buffer = Vec::new();
     let headers = Some(Table::build(&mut buffer, [(name, Value::Text(value.as_bytes()))]));
     let mut blocks = vec![
@@ -107,10 +107,10 @@ fn stomp_header(block: &[u8], name: &str) -> Option<String> {
     )
 }
 
-fn assert_inert(block: &[u8]) {
-    let (mqtt, amqp) = (mqtt::decode(block, b""), Stored::read(block, "q"));
+fn assert_sets_no_protected_property(block: &[u8]) {
+    let (mqtt, amqp) = (mqtt::decode(block, b""), DecodedMessage::read(block, "q"));
     let properties = Properties::parse(&amqp.properties).unwrap();
-    assert!(!is_stored(block));
+    assert!(!is_stored_for_sessions(block));
     assert_eq!((mqtt.envelope, mqtt.expiry_s), (Envelope::default(), None));
     assert_eq!(
         (priority(block), ttl_ms(block), due_ms(block), route(block)),
@@ -124,8 +124,8 @@ fn assert_inert(block: &[u8]) {
 }
 
 fn assert_unchanged(name: &str, value: &str) {
-    for block in from_all(name, value) {
-        assert_inert(&block);
+    for block in blocks_from_all_protocols(name, value) {
+        assert_sets_no_protected_property(&block);
         assert_eq!(
             mqtt::decode(&block, b"").properties,
             mqtt_bytes(&[Property::User(name, value)])
@@ -133,7 +133,7 @@ fn assert_unchanged(name: &str, value: &str) {
         assert_eq!(stomp::decode(&block, b""), [(name.into(), value.into())]);
         assert!(kafka_has(&block, name, value.as_bytes()));
         assert_eq!(nats_has(&block, name, value), fits_nats(name, value));
-        let stored = Stored::read(&with_route(&block, "x", b"k"), "q");
+        let stored = DecodedMessage::read(&with_route(&block, "x", b"k"), "q");
         let table = Properties::parse(&stored.properties).unwrap().headers.unwrap();
         assert!(
             table
@@ -145,7 +145,7 @@ fn assert_unchanged(name: &str, value: &str) {
 
 #[test]
 fn reserved_names_are_data_in_user_headers() {
-    FORGED
+    RESERVED_HEADERS
         .iter()
         .for_each(|(name, value)| assert_unchanged(name, value));
 }
@@ -193,7 +193,7 @@ fn reply_addresses_are_converted() {
         assert_eq!(reply::subject(&block).unwrap(), subject.as_bytes());
         assert!(mqtt_has(&block, Property::ResponseTopic(topic)), "{topic}");
         assert_eq!(stomp_header(&block, "reply-to").unwrap(), destination);
-        let stored = Stored::read(&block, "q");
+        let stored = DecodedMessage::read(&block, "q");
         assert_eq!(
             Properties::parse(&stored.properties).unwrap().reply_to,
             Some(ShortBytes(key.as_bytes()))
@@ -217,7 +217,7 @@ fn system_subjects_are_not_reply_addresses() {
         );
         assert!(mqtt::decode(b"", subject.as_bytes()).properties.is_empty());
         assert_eq!(
-            Correlated::of_subject(format!("_CORRELATED.YQ.{subject}").as_bytes()),
+            CorrelatedReply::from_subject(format!("_CORRELATED.YQ.{subject}").as_bytes()),
             None
         );
     }
@@ -239,10 +239,13 @@ fn expiry_is_converted_and_ends_with_dead_lettering() {
             (ttl_ms(&block), mqtt::decode(&block, b"").expiry_s),
             (Some(5000), Some(5))
         );
-        assert_eq!(Properties::parse(&Stored::read(&block, "q").properties), Ok(amqp));
+        assert_eq!(
+            Properties::parse(&DecodedMessage::read(&block, "q").properties),
+            Ok(amqp)
+        );
         assert!(nats_has(&block, "expiration", "5000") && kafka_has(&block, "expiration", b"5000"));
         assert_eq!(ttl_ms(&nats::encode(&nats::decode(&block))), None);
-        let dead = Deaths(vec![Death::of(&block, "expired", "q", 1)]).write(&block, ("", "q"));
+        let dead = Deaths(vec![Death::new(&block, "expired", "q", 1)]).write(&block, ("", "q"));
         assert_eq!((ttl_ms(&dead), mqtt::decode(&dead, b"").expiry_s), (None, None));
     }
 }
@@ -254,7 +257,7 @@ fn message_ids_are_converted() {
         from_nats("message-id", "m"),
         from_stomp(&[("amqp-message-id", "m")]),
     ] {
-        let stored = Stored::read(&block, "q");
+        let stored = DecodedMessage::read(&block, "q");
         assert_eq!(
             Properties::parse(&stored.properties).unwrap().message_id,
             Some(ShortBytes(b"m"))
@@ -280,7 +283,7 @@ fn only_mqtt_sessions_see_the_stored_mark() {
         from_nats("content-type", "a"),
     ] {
         let marked = with_qos(&block, 1);
-        assert!(is_stored(&marked) && marked.starts_with(b"NATS/1.0\r\nMQTT-QoS: "));
+        assert!(is_stored_for_sessions(&marked) && marked.starts_with(b"NATS/1.0\r\nMQTT-QoS: "));
         assert_eq!(mqtt::decode(&marked, b"").envelope.qos, QoS::AtLeastOnce);
         assert_eq!(
             mqtt::decode(&marked, b"").properties,
@@ -328,7 +331,7 @@ fn untagged_queue_messages_read_as_before() {
         ..Properties::default()
     };
     assert_eq!(
-        Properties::parse(&Stored::read(block, "q").properties),
+        Properties::parse(&DecodedMessage::read(block, "q").properties),
         Ok(expected)
     );
     assert_eq!(
@@ -360,7 +363,7 @@ proptest! {
     #[test]
     fn any_nats_block_round_trips_and_is_inert(
         first in select(&["NATS/1.0\r\n", "NATS/1.0 503\r\n", "\r\n", ""][..]),
-        lines in vec((select(&FORGED[..]), "( |%20|\r\n)?", ":? {0,6}", "(\r\n|\r|\n){0,2}"), 0..4),
+        lines in vec((select(&RESERVED_HEADERS[..]), "( |%20|\r\n)?", ":? {0,6}", "(\r\n|\r|\n){0,2}"), 0..4),
     ) {
         let mut sent = first.to_owned();
         for ((name, value), before, colon, end) in &lines {
@@ -369,9 +372,9 @@ proptest! {
         let block = nats::encode(sent.as_bytes());
         prop_assert_eq!(nats::needs_encoding(sent.as_bytes()), block != sent.as_bytes());
         prop_assert_eq!(&*nats::decode(&block), sent.as_bytes());
-        assert_inert(&block);
-        assert_inert(&with_offset(&block, 1));
-        assert_inert(&mainstem_record::headers::without_status(&block).unwrap_or_default());
+        assert_sets_no_protected_property(&block);
+        assert_sets_no_protected_property(&with_offset(&block, 1));
+        assert_sets_no_protected_property(&mainstem_record::headers::without_status(&block).unwrap_or_default());
     }
 
     #[test]
@@ -384,7 +387,7 @@ proptest! {
         let mqtt = [Property::ContentType(&kind), Property::CorrelationData(&id)];
         let kafka = [(&b"content-type"[..], Some(kind.as_bytes())), (b"correlation-id", Some(&id[..]))];
         for block in [from_amqp(amqp), from_mqtt(&mqtt), kafka::encode(None, kafka.into_iter())] {
-            let stored = Stored::read(&block, "q");
+            let stored = DecodedMessage::read(&block, "q");
             prop_assert_eq!(Properties::parse(&stored.properties), Ok(amqp));
             prop_assert!(mqtt.iter().all(|property| mqtt_has(&block, *property)));
             prop_assert!(kafka_has(&block, "correlation-id", &id) && nats_has(&block, "content-type", &kind));
@@ -398,10 +401,10 @@ proptest! {
     fn text_protocols_return_any_correlation_id(id in vec(select(&b"%20F a\0\n\xff"[..]), 1..8)) {
         let request = from_mqtt(&[Property::ResponseTopic("a.b/c"), Property::CorrelationData(&id)]);
         let copied = nats::encode(&nats::decode(&request));
-        let target = Correlated::of_subject(&reply::correlate(&request, b"a%2Eb.c").unwrap()).unwrap();
+        let target = CorrelatedReply::from_subject(&reply::correlate(&request, b"a%2Eb.c").unwrap()).unwrap();
         prop_assert_eq!(&target.subject, b"a%2Eb.c");
         let mut echoed = from_stomp(&[("correlation-id", &stomp_header(&request, "correlation-id").unwrap())]);
-        if let Some(of_stomp) = Correlated::of_destination(&stomp_header(&request, "reply-to").unwrap()) {
+        if let Some(of_stomp) = CorrelatedReply::from_destination(&stomp_header(&request, "reply-to").unwrap()) {
             prop_assert_eq!(&of_stomp, &target);
             echoed = of_stomp.apply(&echoed);
         }

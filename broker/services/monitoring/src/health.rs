@@ -87,10 +87,13 @@ struct Detail<'a> {
 
 pub(crate) fn endpoint(checks: Vec<(&'static str, HealthCheck)>) -> Handler {
     let checks = Arc::new(checks);
-    handler(move |request| report(Arc::clone(&checks), request))
+    handler(move |request| run_checks(Arc::clone(&checks), request))
 }
 
-async fn report(checks: Arc<Vec<(&'static str, HealthCheck)>>, request: Request) -> Result<Reply, BadQuery> {
+async fn run_checks(
+    checks: Arc<Vec<(&'static str, HealthCheck)>>,
+    request: Request,
+) -> Result<Reply, BadQuery> {
     let details = request.query.bool("details")?;
     let mut failures = Vec::new();
     for (name, check) in checks.iter() {
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_process() {
+    fn healthy_process_reports_ok() {
         assert_eq!(response(&[], false), (200, r#"{"status":"ok"}"#.into()));
         assert_eq!(response(&[], true), (200, r#"{"status":"ok"}"#.into()));
     }
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn details_name_each_part() {
+    fn details_name_each_failed_check() {
         let failures = [(
             "BAD_REQUEST",
             Unhealthy::bad_request(r#""account" must not be empty"#),

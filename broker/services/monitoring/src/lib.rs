@@ -26,7 +26,7 @@ use std::pin::Pin;
 
 pub use error::AdminError;
 pub use health::{HealthCheck, Unhealthy};
-pub use listener::{Serving, serve};
+pub use listener::{MonitoringServer, serve};
 pub use registry::{Handler, Registry, RequestCounts, handler};
 pub use reply::Reply;
 pub use request::{BadQuery, Query, Request};

@@ -11,7 +11,7 @@ pub const MAX_CONNECTIONS: usize = 128;
 const OPEN_FILES_DIVISOR: u64 = 32;
 
 /// Returns the connection limit, scaled so that monitoring cannot exhaust the broker's file descriptors.
-pub(crate) fn connections() -> usize {
+pub(crate) fn max_connections() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let share = usize::try_from(files / OPEN_FILES_DIVISOR).unwrap_or(MAX_CONNECTIONS);
     share.clamp(2, MAX_CONNECTIONS)
@@ -33,7 +33,7 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Age at which a connection is closed, after any response in progress.
-pub const CONNECTION_AGE: Duration = Duration::from_secs(60);
+pub const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
 /// Time allowed for the response in progress when a connection is closing.
 pub const LINGER: Duration = Duration::from_secs(10);

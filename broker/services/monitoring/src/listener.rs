@@ -24,7 +24,7 @@ use tower_service::Service as _;
 
 use crate::config::AdminConfig;
 use crate::error::AdminError;
-use crate::limits::{self, CONNECTION_AGE, HEAD_TIMEOUT, LINGER, MAX_HEAD_BYTES, TLS_HANDSHAKE_TIMEOUT};
+use crate::limits::{self, HEAD_TIMEOUT, LINGER, MAX_CONNECTION_AGE, MAX_HEAD_BYTES, TLS_HANDSHAKE_TIMEOUT};
 use crate::registry::Registry;
 use crate::site;
 
@@ -35,7 +35,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A running monitoring server.
 #[derive(Debug)]
-pub struct Serving {
+pub struct MonitoringServer {
     /// The monitoring listener's address; `None` if it is off.
     pub addr: Option<SocketAddr>,
     /// The address of the separate metrics listener, if any.
@@ -43,7 +43,7 @@ pub struct Serving {
     tasks: JoinSet<()>,
 }
 
-impl Serving {
+impl MonitoringServer {
     /// Waits until all listeners and connections have closed, after the `shutdown` future of [`serve`] has completed.
     pub async fn stopped(mut self) {
         while self.tasks.join_next().await.is_some() {}
@@ -60,7 +60,7 @@ pub async fn serve<S>(
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
     registry: Registry,
     shutdown: S,
-) -> Result<Serving, AdminError>
+) -> Result<MonitoringServer, AdminError>
 where
     S: Future<Output = ()> + Send + 'static,
 {
@@ -75,16 +75,16 @@ where
     let metrics_addr = metrics.as_ref().map(|bound| bound.addr);
 
     let sites = [
-        (monitoring, site::monitoring(&registry, &config.base_path)),
-        (metrics, site::metrics(&registry)),
+        (monitoring, site::monitoring_router(&registry, &config.base_path)),
+        (metrics, site::metrics_router(&registry)),
     ];
     let (stop, stopping) = watch::channel(());
     let mut tasks = JoinSet::new();
     for (bound, site) in sites {
-        if let Some(Bound { listener, .. }) = bound {
+        if let Some(BoundListener { listener, .. }) = bound {
             let state = ListenerState {
                 tls: tls.clone(),
-                site,
+                router: site,
                 stopping: stopping.clone(),
             };
             tasks.spawn(accept(listener, state));
@@ -94,27 +94,27 @@ where
         shutdown.await;
         drop(stop);
     });
-    Ok(Serving {
+    Ok(MonitoringServer {
         addr,
         metrics_addr,
         tasks,
     })
 }
 
-struct Bound {
+struct BoundListener {
     listener: TcpListener,
     /// The address as configured: a wildcard IPv4 address, although the socket also accepts IPv6.
     addr: SocketAddr,
 }
 
-fn bind(host: &str, port: Option<u16>) -> Result<Option<Bound>, AdminError> {
+fn bind(host: &str, port: Option<u16>) -> Result<Option<BoundListener>, AdminError> {
     let Some(port) = port else { return Ok(None) };
     let wanted = ListenAddr {
         host: host.to_owned(),
         port,
     };
     let bound = Listener::bind(&wanted).and_then(|listener| {
-        Ok(Bound {
+        Ok(BoundListener {
             addr: listener.local_addr(),
             listener: TcpListener::from_std(listener.into_socket())?,
         })
@@ -129,13 +129,13 @@ fn bind(host: &str, port: Option<u16>) -> Result<Option<Bound>, AdminError> {
 #[derive(Clone)]
 struct ListenerState {
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
-    site: Router,
+    router: Router,
     /// Closed to signal shutdown.
     stopping: watch::Receiver<()>,
 }
 
 async fn accept(listener: TcpListener, state: ListenerState) {
-    let permits = Arc::new(Semaphore::new(limits::connections()));
+    let permits = Arc::new(Semaphore::new(limits::max_connections()));
     let mut connections = JoinSet::new();
     let mut stopping = state.stopping.clone();
     let mut last_warning: Option<Instant> = None;
@@ -180,9 +180,9 @@ async fn handle_connection(stream: TcpStream, mut state: ListenerState) {
         .as_ref()
         .map(|tls| TlsAcceptor::from(Arc::clone(&tls.borrow())));
     let ended = match acceptor {
-        None => serve_http(stream, state.site, &mut state.stopping).await,
+        None => serve_http(stream, state.router, &mut state.stopping).await,
         Some(tls) => match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve_http(stream, state.site, &mut state.stopping).await,
+            Ok(Ok(stream)) => serve_http(stream, state.router, &mut state.stopping).await,
             Ok(Err(problem)) => Err(problem.into()),
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
         },
@@ -214,7 +214,7 @@ where
     tokio::select! {
         ended = connection.as_mut() => return Ok(ended?),
         () = stopped(stopping) => {}
-        () = sleep(CONNECTION_AGE) => {}
+        () = sleep(MAX_CONNECTION_AGE) => {}
     }
     connection.as_mut().graceful_shutdown();
     timeout(LINGER, connection).await??;

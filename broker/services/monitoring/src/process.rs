@@ -39,14 +39,14 @@ pub fn usage() -> Option<Usage> {
     let stat = Stat::parse(&read("stat")?)?;
     let limits = read("limits").unwrap_or_default();
     Some(Usage {
-        resident_bytes: kib(&status, "VmRSS:")? * 1024,
-        virtual_bytes: kib(&status, "VmSize:")? * 1024,
+        resident_bytes: parse_kib_field(&status, "VmRSS:")? * 1024,
+        virtual_bytes: parse_kib_field(&status, "VmSize:")? * 1024,
         cpu_seconds: stat.cpu_ticks / TICKS_PER_SECOND,
         open_fds: open_files(),
         max_fds: line_after(&limits, "Max open files")
             .and_then(|line| line.split_whitespace().next()?.parse().ok()),
         threads: line_after(&status, "Threads:")?.trim().parse().ok()?,
-        start_time_seconds: *BOOT_SECONDS + stat.start_ticks / TICKS_PER_SECOND,
+        start_time_seconds: *BOOT_TIME_SECONDS + stat.start_ticks / TICKS_PER_SECOND,
     })
 }
 
@@ -61,7 +61,7 @@ fn open_files() -> u64 {
 
 /// The machine's boot time in seconds since the Unix epoch, from which process start times are measured. Computed once, because
 /// monitoring treats any change of the start time as a restart.
-static BOOT_SECONDS: LazyLock<f64> = LazyLock::new(|| {
+static BOOT_TIME_SECONDS: LazyLock<f64> = LazyLock::new(|| {
     let since_boot = clock_gettime(ClockId::Boottime);
     let since_boot = since_boot.tv_sec as f64 + since_boot.tv_nsec as f64 / 1e9;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
@@ -91,7 +91,7 @@ fn line_after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(prefix))
 }
 
-fn kib(status: &str, name: &str) -> Option<u64> {
+fn parse_kib_field(status: &str, name: &str) -> Option<u64> {
     line_after(status, name)?.split_whitespace().next()?.parse().ok()
 }
 
@@ -143,10 +143,10 @@ impl MetricSource for BuildInfo {
 
 /// CPU use in percent of one core, over the time between two readings at least a second apart.
 #[derive(Debug)]
-pub struct CpuPercent(Mutex<Reading>);
+pub struct CpuPercent(Mutex<CpuReading>);
 
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct CpuReading {
     at: Instant,
     cpu_seconds: f64,
     percent: f64,
@@ -157,7 +157,7 @@ impl CpuPercent {
     #[must_use]
     pub fn start() -> Self {
         let cpu_seconds = usage().map_or(0.0, |usage| usage.cpu_seconds);
-        Self(Mutex::new(Reading {
+        Self(Mutex::new(CpuReading {
             at: Instant::now(),
             cpu_seconds,
             percent: 0.0,
@@ -174,7 +174,7 @@ impl CpuPercent {
     }
 }
 
-impl Reading {
+impl CpuReading {
     fn next(self, now: Instant, cpu_seconds: f64) -> Self {
         let elapsed = now.saturating_duration_since(self.at).as_secs_f64();
         if elapsed < 1.0 {
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn percent_between_readings() {
         let at = Instant::now();
-        let first = Reading {
+        let first = CpuReading {
             at,
             cpu_seconds: 10.0,
             percent: 7.0,

@@ -56,12 +56,12 @@ impl Registry {
     }
 
     /// Adds a source to `/metrics`.
-    pub fn metrics(&mut self, source: Arc<dyn MetricSource>) {
+    pub fn add_metric_source(&mut self, source: Arc<dyn MetricSource>) {
         self.metrics.push(source);
     }
 
     /// Adds a check to `/healthz`. `name` is the `type` of its errors there (`CONNECTION`).
-    pub fn health(&mut self, name: &'static str, check: HealthCheck) {
+    pub fn add_health_check(&mut self, name: &'static str, check: HealthCheck) {
         self.health.push((name, check));
     }
 

@@ -54,22 +54,22 @@ impl Query {
                 function: "ParseBool",
                 name: name.into(),
                 value: other.into(),
-                problem: INVALID,
+                problem: INVALID_SYNTAX,
             }),
         }
     }
 
     /// Parses a signed integer; 0 when absent.
     pub fn int(&self, name: &str) -> Result<i64, BadQuery> {
-        self.number(name, "int", "Atoi", true)
+        self.parse_number(name, "int", "Atoi", true)
     }
 
     /// Parses an unsigned integer; 0 when absent.
     pub fn uint(&self, name: &str) -> Result<u64, BadQuery> {
-        self.number(name, "uint64", "ParseUint", false)
+        self.parse_number(name, "uint64", "ParseUint", false)
     }
 
-    fn number<N: FromStr + Default>(
+    fn parse_number<N: FromStr + Default>(
         &self,
         name: &str,
         kind: &'static str,
@@ -88,7 +88,7 @@ impl Query {
         let problem = if well_formed {
             "value out of range"
         } else {
-            INVALID
+            INVALID_SYNTAX
         };
         let bad = || BadQuery {
             kind,
@@ -105,7 +105,7 @@ impl Query {
     }
 }
 
-const INVALID: &str = "invalid syntax";
+const INVALID_SYNTAX: &str = "invalid syntax";
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

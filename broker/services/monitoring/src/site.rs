@@ -25,7 +25,7 @@ const HEALTHZ: &str = "/healthz";
 const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
 /// Liveness and readiness probe paths. Each has its own concurrency limit, so it never waits behind requests for other paths.
-const PROBES: [&str; 2] = ["/livez", "/readyz"];
+const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
 /// Handlers by path, each with the path under which it is counted.
 type Routes = BTreeMap<&'static str, (&'static str, Handler)>;
@@ -40,9 +40,9 @@ struct Endpoint {
 }
 
 /// Builds the monitoring port's router: all endpoints, under `base_path`.
-pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Router {
-    let base_path = normalized(base_path);
-    let mut routes = builtin(registry);
+pub(crate) fn monitoring_router(registry: &Registry, base_path: &str) -> Router {
+    let base_path = normalize_base_path(base_path);
+    let mut routes = builtin_routes(registry);
     routes.extend(
         registry
             .routes
@@ -61,11 +61,11 @@ pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Router {
 }
 
 /// Builds the metrics port's router: only metrics and health.
-pub(crate) fn metrics(registry: &Registry) -> Router {
-    router(registry, "", builtin(registry))
+pub(crate) fn metrics_router(registry: &Registry) -> Router {
+    router(registry, "", builtin_routes(registry))
 }
 
-fn builtin(registry: &Registry) -> Routes {
+fn builtin_routes(registry: &Registry) -> Routes {
     Routes::from([
         (HEALTHZ, (HEALTHZ, registry.health_handler())),
         (METRICS, (METRICS, registry.metrics_handler())),
@@ -82,7 +82,7 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
             path,
             handler,
             counts: registry.request_counts(),
-            permits: match PROBES.contains(&path) {
+            permits: match PROBE_PATHS.contains(&path) {
                 true => Arc::new(Semaphore::new(MAX_REQUESTS)),
                 false => Arc::clone(&permits),
             },
@@ -125,7 +125,7 @@ async fn refuse(method: Method) -> Response<ChunkedBody> {
 }
 
 /// Normalizes both `/base/` and `base` to `/base`.
-fn normalized(base_path: &str) -> String {
+fn normalize_base_path(base_path: &str) -> String {
     match base_path.trim_matches('/') {
         "" => String::new(),
         inner => format!("/{inner}"),

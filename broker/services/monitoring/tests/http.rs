@@ -10,7 +10,7 @@ use mainstem_monitoring::config::AdminConfig;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::process::BuildInfo;
 use mainstem_monitoring::{
-    AdminError, BoxFuture, Registry, Reply, Serving, Unhealthy, handler, limits, serve,
+    AdminError, BoxFuture, MonitoringServer, Registry, Reply, Unhealthy, handler, limits, serve,
 };
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -47,22 +47,22 @@ fn registry() -> Registry {
         }),
     );
     registry.alias("/subscriptionsz", "/subsz");
-    registry.metrics(Arc::new(Connections));
-    registry.metrics(Arc::new(BuildInfo {
+    registry.add_metric_source(Arc::new(Connections));
+    registry.add_metric_source(Arc::new(BuildInfo {
         version: "1.2.3".into(),
         revision: "abc".into(),
     }));
     registry
 }
 
-fn any_port() -> AdminConfig {
+fn ephemeral_port_config() -> AdminConfig {
     AdminConfig {
         port: Some(0),
         ..AdminConfig::default()
     }
 }
 
-async fn start(config: AdminConfig, registry: Registry) -> (Serving, SocketAddr) {
+async fn start(config: AdminConfig, registry: Registry) -> (MonitoringServer, SocketAddr) {
     let serving = serve(&config, None, registry, pending()).await.unwrap();
     let addr = serving.addr.unwrap();
     (serving, addr)
@@ -79,17 +79,17 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, request: &st
 async fn get(addr: SocketAddr, path: &str) -> (String, String) {
     let stream = TcpStream::connect(addr).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    split(&exchange(stream, &request).await)
+    split_response(&exchange(stream, &request).await)
 }
 
-fn split(response: &str) -> (String, String) {
+fn split_response(response: &str) -> (String, String) {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_lowercase(), body.to_owned())
 }
 
 #[tokio::test]
 async fn json_responses_match_nats_server() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let (head, body) = get(addr, "/subsz?limit=7").await;
     assert!(head.starts_with("http/1.1 200 ok"), "{head}");
     assert!(head.contains("content-type: application/json"), "{head}");
@@ -103,7 +103,7 @@ async fn json_responses_match_nats_server() {
 
 #[tokio::test]
 async fn a_bad_query_gets_a_plain_text_400() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let (head, body) = get(addr, "/subsz?limit=x").await;
     assert!(head.starts_with("http/1.1 400"), "{head}");
     assert!(head.contains("content-type: text/plain; charset=utf-8"), "{head}");
@@ -115,7 +115,7 @@ async fn a_bad_query_gets_a_plain_text_400() {
 
 #[tokio::test]
 async fn unknown_paths_and_methods() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     for path in ["/nope", "/varz/", "//varz", "/varzz"] {
         let (head, body) = get(addr, path).await;
         assert!(head.starts_with("http/1.1 404"), "{path}: {head}");
@@ -132,14 +132,14 @@ async fn unknown_paths_and_methods() {
 
 #[tokio::test]
 async fn head_has_the_length_and_no_body() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let stream = TcpStream::connect(addr).await.unwrap();
     let response = exchange(
         stream,
         "HEAD /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
     )
     .await;
-    let (head, body) = split(&response);
+    let (head, body) = split_response(&response);
     assert!(head.contains("content-length: 15"), "{head}");
     assert_eq!(body, "");
 }
@@ -148,7 +148,7 @@ async fn head_has_the_length_and_no_body() {
 async fn the_index_lists_endpoints_below_the_base_path() {
     let config = AdminConfig {
         base_path: "/nats/".into(),
-        ..any_port()
+        ..ephemeral_port_config()
     };
     let (_serving, addr) = start(config, registry()).await;
     let (head, page) = get(addr, "/nats").await;
@@ -166,7 +166,7 @@ async fn the_index_lists_endpoints_below_the_base_path() {
 
 #[tokio::test]
 async fn requests_are_counted_by_endpoint() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     for path in ["/", "/subsz", "/subscriptionsz", "/nope"] {
         get(addr, path).await;
     }
@@ -178,8 +178,8 @@ async fn requests_are_counted_by_endpoint() {
 #[tokio::test]
 async fn healthz_reports_the_first_failing_check() {
     let mut registry = registry();
-    registry.health("CONNECTION", Arc::new(|_| Box::pin(async { Ok(()) })));
-    registry.health(
+    registry.add_health_check("CONNECTION", Arc::new(|_| Box::pin(async { Ok(()) })));
+    registry.add_health_check(
         "JETSTREAM",
         Arc::new(|request| {
             Box::pin(async move {
@@ -190,7 +190,7 @@ async fn healthz_reports_the_first_failing_check() {
             })
         }),
     );
-    let (_serving, addr) = start(any_port(), registry).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry).await;
     let (head, body) = get(addr, "/healthz").await;
     assert!(head.starts_with("http/1.1 503"), "{head}");
     assert_eq!(
@@ -206,7 +206,7 @@ async fn healthz_reports_the_first_failing_check() {
 async fn metrics_port_serves_only_metrics_and_health() {
     let config = AdminConfig {
         metrics_port: Some(0),
-        ..any_port()
+        ..ephemeral_port_config()
     };
     let (serving, addr) = start(config, registry()).await;
     let own = serving.metrics_addr.unwrap();
@@ -237,7 +237,7 @@ async fn metrics_port_serves_only_metrics_and_health() {
 
 #[tokio::test]
 async fn a_connection_serves_several_requests() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let stream = TcpStream::connect(addr).await.unwrap();
     let twice = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\nGET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     assert_eq!(
@@ -251,7 +251,7 @@ async fn a_connection_serves_several_requests() {
 
 #[tokio::test]
 async fn an_oversized_request_head_is_refused() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let stream = TcpStream::connect(addr).await.unwrap();
     let request = format!(
         "GET /varz?{} HTTP/1.1\r\n\r\n",
@@ -273,7 +273,7 @@ async fn an_oversized_request_head_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_request_head_times_out() {
-    let (_serving, addr) = start(any_port(), registry()).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry()).await;
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(b"GET /varz HTTP/1.1\r\nHos").await.unwrap();
     assert_closed(stream).await;
@@ -283,7 +283,7 @@ async fn an_incomplete_request_head_times_out() {
 async fn a_hanging_endpoint_times_out() {
     let mut registry = registry();
     registry.route("/hang", handler(|_| pending::<Reply>()));
-    let (_serving, addr) = start(any_port(), registry).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry).await;
     let (head, body) = get(addr, "/hang").await;
     assert!(head.starts_with("http/1.1 503"), "{head}");
     assert_eq!(body, "request timed out\n");
@@ -306,7 +306,7 @@ async fn a_slow_reader_is_disconnected_and_frees_its_permit() {
             }
         }),
     );
-    let (_serving, addr) = start(any_port(), registry).await;
+    let (_serving, addr) = start(ephemeral_port_config(), registry).await;
     let mut readers = Vec::new();
     for _ in 0..limits::MAX_REQUESTS {
         let mut stream = TcpStream::connect(addr).await.unwrap();
@@ -320,7 +320,7 @@ async fn a_slow_reader_is_disconnected_and_frees_its_permit() {
     let (head, body) = get(addr, "/healthz").await;
     assert!(head.starts_with("http/1.1 503"), "{head}");
     assert_eq!(body, "too many concurrent requests\n");
-    tokio::time::sleep(limits::CONNECTION_AGE + limits::LINGER).await;
+    tokio::time::sleep(limits::MAX_CONNECTION_AGE + limits::LINGER).await;
     assert!(get(addr, "/healthz").await.0.starts_with("http/1.1 200"));
 }
 
@@ -337,7 +337,9 @@ async fn shutdown_ends_idle_connections_and_frees_the_port() {
     let shutdown = async move {
         let _ = stopping.await;
     };
-    let serving = serve(&any_port(), None, registry(), shutdown).await.unwrap();
+    let serving = serve(&ephemeral_port_config(), None, registry(), shutdown)
+        .await
+        .unwrap();
     let addr = serving.addr.unwrap();
     let idle = TcpStream::connect(addr).await.unwrap();
     assert!(get(addr, "/healthz").await.0.starts_with("http/1.1 200"));
@@ -366,7 +368,7 @@ async fn a_taken_port_is_an_error_with_its_address() {
 async fn wildcard_host_accepts_ipv4_and_ipv6() {
     let config = AdminConfig {
         host: "0.0.0.0".into(),
-        ..any_port()
+        ..ephemeral_port_config()
     };
     let (_serving, addr) = start(config, registry()).await;
     assert_eq!(addr.ip().to_string(), "0.0.0.0");
@@ -406,7 +408,7 @@ mod tls {
             .unwrap();
         let config = AdminConfig {
             tls: true,
-            ..any_port()
+            ..ephemeral_port_config()
         };
         let serving = serve(
             &config,
@@ -442,7 +444,7 @@ mod tls {
     async fn tls_needs_a_certificate() {
         let config = AdminConfig {
             tls: true,
-            ..any_port()
+            ..ephemeral_port_config()
         };
         let error = serve(&config, None, registry(), pending()).await.unwrap_err();
         assert!(matches!(error, AdminError::NoCertificate));
@@ -458,7 +460,7 @@ mod tls {
             .with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
         let config = AdminConfig {
             tls: true,
-            ..any_port()
+            ..ephemeral_port_config()
         };
         let serving = serve(
             &config,
@@ -475,5 +477,5 @@ mod tls {
 #[test]
 fn the_serve_future_is_send() {
     fn assert_send<T: Send>(_: T) {}
-    assert_send(serve(&any_port(), None, registry(), pending()));
+    assert_send(serve(&ephemeral_port_config(), None, registry(), pending()));
 }

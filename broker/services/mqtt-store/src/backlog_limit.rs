@@ -21,7 +21,7 @@ impl Store {
         let lost = self.skip_excess_messages(account, record, end).await?
             + self.skip_excess_bytes(account, record).await?;
         if lost > 0 {
-            let before = self.overflowed.fetch_add(lost, Ordering::Relaxed);
+            let before = self.dropped_messages.fetch_add(lost, Ordering::Relaxed);
             // Log only when the total doubles, since many sessions may stay full for a long time.
             if before.checked_ilog2() < (before + lost).checked_ilog2() {
                 tracing::warn!(
@@ -48,7 +48,7 @@ impl Store {
         );
         let (cursor, lost) = self
             .streams
-            .surplus(account, MESSAGES.name, &filters, record.cursor, max)
+            .find_skip_position(account, MESSAGES.name, &filters, record.cursor, max)
             .await?;
         record.cursor = cursor;
         Ok(lost)
@@ -103,7 +103,7 @@ impl Store {
             && self.limit_backlog(account, &mut record, end).await?
         {
             match self
-                .rewrite(account_streams, (&stored.subject, seq), &record)
+                .rewrite_record(account_streams, (&stored.subject, seq), &record)
                 .await
             {
                 // A client that has reconnected meanwhile keeps its record.

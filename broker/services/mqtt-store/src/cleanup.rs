@@ -24,7 +24,7 @@ struct Cursor {
     next_seq: u64,
     /// Sequence of the oldest connection [`fence`] row that was too recent to remove, and the Unix time in milliseconds at which
     /// to revisit it.
-    fence: Option<(u64, u64)>,
+    skipped_fence: Option<(u64, u64)>,
 }
 
 /// Runs until the store is dropped.
@@ -88,7 +88,7 @@ impl Store {
     /// may be more.
     async fn remove_tombstones(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
         let (now_ms, lifetime_ms) = (now_ms(), fence::LIFETIME.as_millis() as u64);
-        if let Some((seq, _)) = cursor.fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
+        if let Some((seq, _)) = cursor.skipped_fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
             cursor.next_seq = seq;
         }
         let get = GetBatch {
@@ -107,7 +107,7 @@ impl Store {
             if stored.subject.starts_with(fence::PREFIX.as_bytes())
                 && stored.timestamp_ns / 1_000_000 + lifetime_ms > now_ms
             {
-                cursor.fence.get_or_insert((seq, now_ms + lifetime_ms));
+                cursor.skipped_fence.get_or_insert((seq, now_ms + lifetime_ms));
                 continue;
             }
             let (store, account) = (Arc::clone(self), account.to_owned());

@@ -15,14 +15,14 @@ use tokio::task::JoinSet;
 
 use crate::fence::Fence;
 use crate::index::Index;
-use crate::maintenance::{CONCURRENCY, join};
+use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
 use crate::message::now_ms;
 use crate::record::Record;
 use crate::store::{AccountStreams, Store};
 use crate::will::Will;
 
 /// Maximum number of stored wills being published at once. The others wait for the next pass.
-const MAX_WILLS: usize = 4_096;
+const MAX_CONCURRENT_WILLS: usize = 4_096;
 /// Subject prefix of heartbeats. It is under the sessions' prefix, but has one more token than any session's subject.
 const HEARTBEAT_PREFIX: &str = "$MQTT.sess.node.";
 
@@ -48,7 +48,7 @@ pub(crate) async fn send_heartbeats(store: Weak<Store>, account_streams: Weak<Ac
 impl Store {
     /// Publishes the due wills of, and expires, the sessions whose deadline has passed or whose process has failed. `index` must
     /// have been refreshed before this call, because the process of a later record may not have a heartbeat yet.
-    pub(super) async fn review_due(
+    pub(super) async fn process_due_sessions(
         self: &Arc<Self>,
         account_streams: &Arc<AccountStreams>,
         index: &Index,
@@ -61,9 +61,9 @@ impl Store {
         let mut due = living
             .as_ref()
             .map_or_else(Vec::new, |living| index.orphans(living));
-        due.extend(index.due(now_ms()));
+        due.extend(index.due_sessions(now_ms()));
         let mut result = Ok(());
-        for seqs in due.chunks(CONCURRENCY) {
+        for seqs in due.chunks(MAX_CONCURRENT_WRITES) {
             let mut reviews = JoinSet::new();
             for &seq in seqs {
                 let (store, account_streams, living) =
@@ -73,13 +73,18 @@ impl Store {
                         store.session_at(&account_streams.account.name, seq).await?
                     {
                         store
-                            .review(&account_streams, &stored, record, living.as_deref())
+                            .process_disconnected_session(
+                                &account_streams,
+                                &stored,
+                                record,
+                                living.as_deref(),
+                            )
                             .await;
                     }
                     Ok(())
                 });
             }
-            result = result.and(join(reviews).await);
+            result = result.and(join_tasks(reviews).await);
         }
         result
     }
@@ -136,7 +141,7 @@ impl Store {
 
     /// Publishes the will of a disconnected session, or expires it, if that is due. `living` comes from
     /// [`Store::live_processes`].
-    async fn review(
+    async fn process_disconnected_session(
         self: &Arc<Self>,
         account_streams: &Arc<AccountStreams>,
         stored: &StoredMessage,
@@ -153,7 +158,7 @@ impl Store {
         if is_orphan && record.conn != 0 {
             // The connection's node may only be paused, and the next connection will no longer find this one in the record.
             let (fence, store, account_streams) = (
-                Fence::of(self, (record.attached_process, record.conn)),
+                Fence::new(self, (record.attached_process, record.conn)),
                 Arc::clone(self),
                 Arc::clone(account_streams),
             );
@@ -176,7 +181,7 @@ impl Store {
         }
         let Some(original) = original else {
             return self
-                .finish_review(account_streams, stored, &record, is_expired)
+                .delete_or_update_session(account_streams, stored, &record, is_expired)
                 .await;
         };
         if !has_due_will {
@@ -187,12 +192,12 @@ impl Store {
                 Err(_) => return,
             }
             return self
-                .finish_review(account_streams, stored, &record, is_expired)
+                .delete_or_update_session(account_streams, stored, &record, is_expired)
                 .await;
         }
         let key = (account_streams.sessions.id(), stored.seq);
-        let mut wills = self.wills.lock();
-        if wills.len() < MAX_WILLS && wills.insert(key) {
+        let mut wills = self.wills_in_flight.lock();
+        if wills.len() < MAX_CONCURRENT_WILLS && wills.insert(key) {
             // Publish in a separate task, so that an unavailable destination does not hold up other sessions.
             let (store, account_streams, stored) =
                 (Arc::clone(self), Arc::clone(account_streams), stored.clone());
@@ -202,16 +207,16 @@ impl Store {
                     .await
                 {
                     store
-                        .finish_review(&account_streams, &stored, &record, is_expired)
+                        .delete_or_update_session(&account_streams, &stored, &record, is_expired)
                         .await;
                 }
-                store.wills.lock().remove(&key);
+                store.wills_in_flight.lock().remove(&key);
             });
         }
     }
 
     /// Deletes a disconnected session if it has expired, and otherwise stores its updated record.
-    async fn finish_review(
+    async fn delete_or_update_session(
         &self,
         account_streams: &AccountStreams,
         stored: &StoredMessage,
@@ -220,11 +225,11 @@ impl Store {
     ) {
         let account = &*account_streams.account.name;
         if is_expired {
-            self.expired.fetch_add(1, Ordering::Relaxed);
+            self.expired_sessions.fetch_add(1, Ordering::Relaxed);
             return self.delete_session_row(account, stored.seq).await;
         }
         if let Err(error) = self
-            .rewrite(account_streams, (&stored.subject, stored.seq), record)
+            .rewrite_record(account_streams, (&stored.subject, stored.seq), record)
             .await
         {
             tracing::debug!(account, "failed to update a session record: {error}");
@@ -232,7 +237,7 @@ impl Store {
     }
 
     /// Overwrites a session's record, unless it has changed since it was read.
-    pub async fn rewrite(
+    pub async fn rewrite_record(
         &self,
         account_streams: &AccountStreams,
         (subject, seq): (&[u8], u64),
@@ -254,7 +259,7 @@ impl Store {
     }
 
     /// Waits for `after`, then publishes the will of one offline session or expires it, if that is due.
-    pub async fn review_after(
+    pub async fn process_session_after(
         self: Arc<Self>,
         account_streams: Arc<AccountStreams>,
         subject: Vec<u8>,
@@ -268,7 +273,7 @@ impl Store {
                 continue;
             };
             if record.attached_process == 0 {
-                self.review(&account_streams, &stored, record, Some(&HashSet::new()))
+                self.process_disconnected_session(&account_streams, &stored, record, Some(&HashSet::new()))
                     .await;
             }
         }

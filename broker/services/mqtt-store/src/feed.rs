@@ -57,6 +57,6 @@ async fn broadcast(
     next: u64,
 ) {
     let account = account_streams.account.id;
-    let deliver = move |_: &_| connections.hand_out(account, &messages, next);
+    let deliver = move |_: &_| connections.dispatch_messages(account, &messages, next);
     node.query_workers(deliver).await;
 }

@@ -18,7 +18,7 @@ pub(crate) const LIFETIME: Duration = Duration::from_secs(3_600);
 pub struct Fence(Option<String>);
 
 impl Fence {
-    pub fn of(store: &Store, (process, conn): (u64, u64)) -> Self {
+    pub fn new(store: &Store, (process, conn): (u64, u64)) -> Self {
         Self(
             store
                 .streams

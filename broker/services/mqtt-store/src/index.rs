@@ -15,7 +15,7 @@ use wire_mqtt::QoS;
 
 use crate::journal;
 use crate::message::{RETAINED_FLAG, SHARED_FLAG, now_ms};
-use crate::needs::{Need, Needs};
+use crate::needs::{RetentionNeed, RetentionNeeds};
 use crate::record::Record;
 use crate::store::{MESSAGES, SESSIONS, Store};
 
@@ -25,16 +25,16 @@ const REMOVAL_BATCH_SIZE: usize = 1_024;
 const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
 
 /// A keyed 128-bit hash of a row's subject.
-type Key = [u64; 2];
+type SubjectHash = [u64; 2];
 
 #[derive(Default)]
 struct Row {
-    key: Key,
+    key: SubjectHash,
     /// As [`Record::attached_process`].
     process: u64,
     /// When an offline session's will or expiry is due.
     due_ms: u64,
-    needs: Box<[Need]>,
+    needs: Box<[RetentionNeed]>,
     /// Shared subscriptions, and whether each excludes the `a` of `a/#`.
     groups: Box<[(Box<str>, bool)]>,
 }
@@ -49,11 +49,11 @@ pub(crate) struct Index {
     pub(super) version: u64,
     /// Whether the stream has rows that could not be read.
     pub(super) has_gaps: bool,
-    pub(super) needs: Needs,
+    pub(super) needs: RetentionNeeds,
     /// All rows by sequence, including those that are not sessions, so that the count can be compared with the stream's. Boxed
     /// because B-tree nodes stay half empty.
     rows: BTreeMap<u64, Box<Row>>,
-    by_key: HashMap<Key, u64>,
+    by_key: HashMap<SubjectHash, u64>,
     /// The deadline and row of each offline session.
     deadlines: BTreeSet<(u64, u64)>,
     /// The process and row of each attached session.
@@ -85,11 +85,11 @@ impl Index {
                 ..Self::default()
             };
         }
-        self.read(table).await?;
+        self.read_new_rows(table).await?;
         if sees_removals && self.drop_removed(store, account).await? {
             self.journals.forget_removed(|seq| self.rows.contains_key(&seq));
             // Some missing rows were replaced since the read, rather than removed.
-            self.read(table).await?;
+            self.read_new_rows(table).await?;
         }
         match streams.find(account, SESSIONS.name)?.id() == stream {
             true => Ok(()),
@@ -97,7 +97,7 @@ impl Index {
         }
     }
 
-    async fn read(&mut self, table: Table<'_>) -> Result<(), Error> {
+    async fn read_new_rows(&mut self, table: Table<'_>) -> Result<(), Error> {
         let mut is_fresh = true;
         loop {
             let page = table
@@ -132,7 +132,7 @@ impl Index {
     /// index, checks the due ones and then the newest. Returns whether it dropped any.
     async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
         let (before, mut below) = (self.rows.len(), self.position);
-        let mut seqs: Vec<u64> = self.due(now_ms()).take(REMOVAL_BATCH_SIZE).collect();
+        let mut seqs: Vec<u64> = self.due_sessions(now_ms()).take(REMOVAL_BATCH_SIZE).collect();
         loop {
             let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
             removed.into_iter().for_each(|seq| self.remove(seq));
@@ -154,7 +154,7 @@ impl Index {
         Ok(self.rows.len() < before)
     }
 
-    fn insert(&mut self, seq: u64, key: Key, record: Option<Record>) {
+    fn insert(&mut self, seq: u64, key: SubjectHash, record: Option<Record>) {
         if let Some(&replaced) = self.by_key.get(&key) {
             self.remove(replaced);
         }
@@ -167,7 +167,7 @@ impl Index {
             0 => self.deadlines.insert((row.due_ms, seq)),
             process => self.attached.insert((process, seq)),
         };
-        row.needs = Need::for_session(&record).as_slice().into();
+        row.needs = RetentionNeed::for_session(&record).as_slice().into();
         self.needs.insert(seq, &row.needs);
         let shared = record.subscriptions.into_iter().filter(|(filter, options)| {
             options.qos != QoS::AtMostOnce
@@ -237,7 +237,7 @@ impl Index {
             let needs: Vec<_> = floors
                 .iter()
                 .map(|(subject, seq)| {
-                    Need::new(subject.get(MESSAGES.prefix.len()..).unwrap_or_default(), *seq)
+                    RetentionNeed::new(subject.get(MESSAGES.prefix.len()..).unwrap_or_default(), *seq)
                 })
                 .collect();
             if let Some(row) = self.rows.get_mut(owner) {
@@ -271,7 +271,7 @@ impl Index {
         self.rows.range(seq..).map(|(seq, _)| *seq)
     }
 
-    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = u64> {
+    pub(super) fn due_sessions(&self, now_ms: u64) -> impl Iterator<Item = u64> {
         self.deadlines.range(..=(now_ms, u64::MAX)).map(|(_, seq)| *seq)
     }
 
@@ -289,7 +289,7 @@ impl Index {
 
     /// Returns whether all members of a shared subscription exclude the parent topic (the `a` of `a/#`), or `None` if it has no
     /// members.
-    pub(crate) fn members(&self, filter: &str) -> Option<bool> {
+    pub(crate) fn members_exclude_parent(&self, filter: &str) -> Option<bool> {
         let (found, excludes_parent, _) = self
             .members
             .range((Box::<str>::from(filter), false, 0_u64)..)
@@ -367,16 +367,19 @@ mod tests {
         index.insert(2, [1, 1], Some(session(0, 20)));
         assert!(index.orphans(&[8].into()).is_empty());
         assert_eq!(
-            (index.due(1_999).next(), index.due(2_000).next()),
+            (index.due_sessions(1_999).next(), index.due_sessions(2_000).next()),
             (None, Some(2))
         );
         assert_eq!((index.offline_count(), index.needs.floor(b"a")), (1, 20));
         assert_eq!(
-            (index.members("$share/f/b"), index.members("$share/g/b")),
+            (
+                index.members_exclude_parent("$share/f/b"),
+                index.members_exclude_parent("$share/g/b")
+            ),
             (None, Some(false))
         );
         index.remove(2);
-        assert_eq!((index.offline_count(), index.needs.lowest()), (0, u64::MAX));
+        assert_eq!((index.offline_count(), index.needs.lowest_floor()), (0, u64::MAX));
         assert!(index.members.is_empty() && index.by_key.is_empty());
     }
 

@@ -14,7 +14,7 @@ use mainstem_streams::table::{Query, Table};
 use mainstem_streams::{Error, StoredMessage};
 use wire_mqtt::QoS;
 
-use crate::record::{Record, number, text};
+use crate::record::{Record, read_number, read_text};
 use crate::store::{SESSIONS, session_subject};
 use crate::subscription::Options;
 
@@ -24,7 +24,7 @@ const PREFIX: &str = "$MQTT.sess.journal.";
 const HEAD: u8 = 2;
 const SEGMENT: u8 = 3;
 /// A journal starts when the subscriptions reach this size.
-const START_BYTES: usize = 4 << 10;
+const JOURNAL_THRESHOLD_BYTES: usize = 4 << 10;
 /// The head's changes move to a segment when they reach this size.
 const SEGMENT_BYTES: usize = 1 << 10;
 /// Approximate size of a change without its filter.
@@ -34,7 +34,7 @@ const CHANGE_BYTES: usize = 4;
 type Change = (Box<str>, Option<Options>);
 
 #[derive(Clone, Copy, Default)]
-struct Link {
+struct SegmentLink {
     /// The journal's ID: the sequence of the complete record that its first segment repeats.
     id: u64,
     /// The sequence of a segment, or 0 if there is none.
@@ -43,7 +43,7 @@ struct Link {
 
 /// A journal row: either the head (the session's own row) or a segment of older subscription changes.
 struct Entry<'a> {
-    link: Link,
+    link: SegmentLink,
     changes: Vec<Change>,
     /// The encoded session record without its subscriptions. Empty in a segment.
     record: &'a [u8],
@@ -72,16 +72,16 @@ impl<'a> Entry<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Truncated> {
-        let link = Link {
+        let link = SegmentLink {
             id: reader.varint()?,
             seq: reader.varint()?,
         };
         let mut changes = Vec::new();
         for _ in 0..reader.varint()? {
-            let filter = text(reader)?;
+            let filter = read_text(reader)?;
             let options = match reader.u8()? {
                 0 => None,
-                _ => Some(Options::from_bits(reader.u8()?, number(reader)?)),
+                _ => Some(Options::from_bits(reader.u8()?, read_number(reader)?)),
             };
             changes.push((filter, options));
         }
@@ -96,7 +96,7 @@ impl<'a> Entry<'a> {
 /// The writing connection's journal state. Dropping it is safe: the next row is then a complete record.
 #[derive(Default)]
 pub struct Journal {
-    last: Link,
+    last: SegmentLink,
     /// The size of all segments.
     bytes: usize,
     /// Filters that have changed since the last segment, including a pending one.
@@ -171,7 +171,7 @@ pub fn encode_row(
             .map(|(filter, options)| (filter.clone(), *options))
             .collect();
         let row = record.encode();
-        if has_format_5 && size(&record.subscriptions) >= START_BYTES {
+        if has_format_5 && estimated_bytes(&record.subscriptions) >= JOURNAL_THRESHOLD_BYTES {
             let changes = record
                 .subscriptions
                 .into_iter()
@@ -195,13 +195,13 @@ pub fn encode_row(
         record: &record.encode(),
     };
     let row = head.encode(HEAD);
-    if size(&head.changes) >= SEGMENT_BYTES {
+    if estimated_bytes(&head.changes) >= SEGMENT_BYTES {
         (journal.pending, journal.changed) = (Some(head.changes), HashSet::new());
     }
     row
 }
 
-fn size<T>(filters: &[(Box<str>, T)]) -> usize {
+fn estimated_bytes<T>(filters: &[(Box<str>, T)]) -> usize {
     filters
         .iter()
         .map(|(filter, _)| filter.len() + CHANGE_BYTES)
@@ -241,7 +241,7 @@ pub(crate) async fn resolve(
                 SESSIONS.name
             );
         }
-        record.subscriptions = subscribed(changes);
+        record.subscriptions = active_subscriptions(changes);
         row.payload = record.encode().into();
     }
     Ok(Some(row))
@@ -251,7 +251,7 @@ pub(crate) async fn resolve(
 /// false if a segment is missing.
 async fn read_chain(
     sessions: Table<'_>,
-    mut link: Link,
+    mut link: SegmentLink,
     changes: &mut BTreeMap<Box<str>, Option<Options>>,
 ) -> Result<bool, Error> {
     let mut is_fresh = false;
@@ -281,7 +281,7 @@ async fn read_chain(
     Ok(true)
 }
 
-fn subscribed(changes: impl IntoIterator<Item = Change>) -> Vec<(Box<str>, Options)> {
+fn active_subscriptions(changes: impl IntoIterator<Item = Change>) -> Vec<(Box<str>, Options)> {
     changes
         .into_iter()
         .filter_map(|(filter, options)| Some((filter, options?)))
@@ -291,7 +291,7 @@ fn subscribed(changes: impl IntoIterator<Item = Change>) -> Vec<(Box<str>, Optio
 /// The subscriptions that a row itself holds, for readers that follow all rows.
 pub(crate) fn subscriptions_in(payload: &[u8]) -> Vec<(Box<str>, Options)> {
     match Entry::decode(HEAD, payload).or_else(|| Entry::decode(SEGMENT, payload)) {
-        Some(entry) => subscribed(entry.changes),
+        Some(entry) => active_subscriptions(entry.changes),
         None => Record::decode(payload).unwrap_or_default().subscriptions,
     }
 }
@@ -311,10 +311,10 @@ pub(crate) fn session_of(row: &StoredMessage) -> String {
 /// Garbage collector that finds the journals no session uses any more. It must be given all session rows in order.
 #[derive(Default)]
 pub(crate) struct Collector {
-    journals: HashMap<u64, Collected>,
+    journals: HashMap<u64, TrackedJournal>,
 }
 
-struct Collected {
+struct TrackedJournal {
     session: String,
     /// The session's last row that is known to use the journal.
     row_seq: u64,
@@ -326,7 +326,7 @@ impl Collector {
         if let Some(segment) = Entry::decode(SEGMENT, &row.payload) {
             self.journals
                 .entry(segment.link.id)
-                .or_insert_with(|| Collected {
+                .or_insert_with(|| TrackedJournal {
                     session: session_of(row),
                     row_seq: segment.link.id,
                     segment_seq: 0,

@@ -42,15 +42,15 @@ use crate::outcomes::TicketOutcome;
 /// The frontend's live connections. Each method is called on a worker, and concerns only that worker's connections.
 pub trait Connections: Sync {
     /// Offers newly stored messages to their subscribers. `next` is the sequence at which the feed continues.
-    fn hand_out(&self, account: AccountId, messages: &[Arc<Message>], next: u64);
+    fn dispatch_messages(&self, account: AccountId, messages: &[Arc<Message>], next: u64);
 
     /// Reports the outcomes of the connections' writes.
     fn on_outcomes(&self, outcomes: &[TicketOutcome]);
 
     /// Closes a connection whose session another connection is taking over.
-    fn hand_over(&self, conn: u64);
+    fn close_for_takeover(&self, conn: u64);
 
     /// Refreshes this worker's members of shared subscriptions. With `reset_requests`, their outstanding pull requests may have
     /// been lost.
-    fn tend(&self, is_new: bool);
+    fn refresh_shared_members(&self, reset_requests: bool);
 }

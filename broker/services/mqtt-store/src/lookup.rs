@@ -12,7 +12,7 @@ use wire_mqtt::QoS;
 use crate::journal;
 use crate::message::{Message, RETAINED_FLAG, SHARED_FLAG};
 use crate::record::{InFlightDelivery, Record};
-use crate::remote::{MqttPeerRequest, index_of};
+use crate::remote::{MqttPeerRequest, internal_stream_index};
 use crate::store::{
     AccountStreams, InternalStream, MESSAGES, RETAINED, SESSIONS, Store, StoredSession, session_subject,
 };
@@ -55,15 +55,15 @@ impl Store {
             // After PUBREC, only the packet ID is needed.
             let message = match delivery.is_released {
                 true => None,
-                false => self.message(account, delivery.seq).await?,
+                false => self.read_message(account, delivery.seq).await?,
             };
             let copy = || {
                 let (seq, bytes) = record
                     .extension
-                    .copies
+                    .retained_copies
                     .iter()
                     .find(|(seq, _)| *seq == delivery.seq && !delivery.is_released)?;
-                Message::from_copy(*seq, bytes).ok()
+                Message::decode_retained(*seq, bytes).ok()
             };
             let message = message.or_else(copy).filter(|message| !message.is_expired());
             // Without a PUBREL, the client would take the next message with this packet ID for a duplicate.
@@ -84,7 +84,7 @@ impl Store {
         }))
     }
 
-    pub async fn message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
+    pub async fn read_message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
         let is_retained = seq & RETAINED_FLAG != 0;
         let stream = if is_retained { &RETAINED } else { &MESSAGES };
         // A missing message may not have reached this replica yet, since the session's record is in another group. Retry with a
@@ -109,7 +109,7 @@ impl Store {
 
     /// Reads a page of the matching retained messages, including all that were acknowledged before this call. Continues after
     /// `previous_page` if given.
-    pub async fn retained(
+    pub async fn read_retained(
         &self,
         account_streams: &AccountStreams,
         filters: &[Vec<u8>],
@@ -122,7 +122,7 @@ impl Store {
         }
         let query = Query {
             mode: Mode::Last,
-            subjects: subjects(&RETAINED, filters),
+            subjects: prefixed_subjects(&RETAINED, filters),
             from: previous_page.map_or(0, |page| page.next),
             up_to: previous_page.map_or(0, |page| page.last_seq),
             is_fresh: true,
@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
-    pub async fn messages(
+    pub async fn read_messages(
         &self,
         account_streams: &AccountStreams,
         filters: &[Vec<u8>],
@@ -149,7 +149,7 @@ impl Store {
         max: usize,
     ) -> Result<(Vec<Message>, u64), Error> {
         let query = Query {
-            subjects: subjects(&MESSAGES, filters),
+            subjects: prefixed_subjects(&MESSAGES, filters),
             from,
             limit: max,
             ..Query::default()
@@ -164,12 +164,12 @@ impl Store {
     }
 
     /// Scans the whole session stream: records, and empty rows such as heartbeats.
-    pub(crate) fn sessions<'a>(&'a self, account: &'a str) -> Scan<'a> {
+    pub(crate) fn scan_sessions<'a>(&'a self, account: &'a str) -> Scan<'a> {
         self.table(account, &SESSIONS).scan(None)
     }
 
     pub(crate) async fn has_sessions(&self, account: &str) -> Result<bool, Error> {
-        let mut rows = self.sessions(account);
+        let mut rows = self.scan_sessions(account);
         while let Some(row) = rows.next().await? {
             if !row.payload.is_empty() {
                 return Ok(true);
@@ -207,7 +207,7 @@ impl Store {
     pub async fn try_remove(&self, account: &str, stream: &InternalStream, seq: u64) -> Result<(), Error> {
         let request = MqttPeerRequest::Remove {
             account: account.into(),
-            stream_index: index_of(stream.name),
+            stream_index: internal_stream_index(stream.name),
             seq,
         };
         match self.streams.has_replica(account, stream.name) {
@@ -217,7 +217,7 @@ impl Store {
     }
 }
 
-fn subjects(stream: &InternalStream, filters: &[Vec<u8>]) -> Vec<Box<str>> {
+fn prefixed_subjects(stream: &InternalStream, filters: &[Vec<u8>]) -> Vec<Box<str>> {
     let subject = |filter: &Vec<u8>| format!("{}{}", stream.prefix, String::from_utf8_lossy(filter)).into();
     filters.iter().map(subject).collect()
 }

@@ -13,10 +13,10 @@ use crate::index::Index;
 use crate::retention::Retention;
 use crate::store::{AccountStreams, MESSAGES, SESSIONS, Store};
 
-const FIRST_TICK: Duration = Duration::from_secs(1);
-const MAX_TICK: Duration = Duration::from_secs(5);
+const FIRST_TICK_DELAY: Duration = Duration::from_secs(1);
+const MAX_TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent writes.
-pub(super) const CONCURRENCY: usize = 128;
+pub(super) const MAX_CONCURRENT_WRITES: usize = 128;
 
 #[derive(Default)]
 struct Maintenance {
@@ -29,7 +29,7 @@ struct Maintenance {
 
 /// Runs until the account's streams are reopened or the store is dropped.
 pub(super) async fn run(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
-    let (mut maintenance, mut delay) = (Maintenance::default(), FIRST_TICK);
+    let (mut maintenance, mut delay) = (Maintenance::default(), FIRST_TICK_DELAY);
     loop {
         tokio::time::sleep(delay).await;
         let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {
@@ -57,7 +57,7 @@ fn log_failure(account: &str, result: Result<(), Error>) {
 }
 
 /// Waits for all tasks, and returns the first error.
-pub(super) async fn join(mut tasks: JoinSet<Result<(), Error>>) -> Result<(), Error> {
+pub(super) async fn join_tasks(mut tasks: JoinSet<Result<(), Error>>) -> Result<(), Error> {
     let mut result = Ok(());
     while let Some(joined) = tasks.join_next().await {
         result = result.and(joined.unwrap_or(Err(Error::NotAvailable)));
@@ -68,7 +68,7 @@ pub(super) async fn join(mut tasks: JoinSet<Result<(), Error>>) -> Result<(), Er
 impl Store {
     /// The interval of heartbeats and maintenance. At least three fit into `mqtt.return_grace`.
     pub(super) fn tick_interval(&self) -> Duration {
-        MAX_TICK.min(Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3))
+        MAX_TICK_INTERVAL.min(Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3))
     }
 }
 
@@ -107,7 +107,7 @@ impl Maintenance {
             .offline_sessions
             .store(self.index.offline_count() as u64, Ordering::Relaxed);
         store
-            .review_due(account_streams, &self.index, &mut self.writable_since_ms)
+            .process_due_sessions(account_streams, &self.index, &mut self.writable_since_ms)
             .await?;
         self.index.purge_journals(store.table(account, &SESSIONS)).await
     }
@@ -121,7 +121,7 @@ impl Maintenance {
         let end = store.last_seq_of(account, &MESSAGES).await?;
         // Read the shared subscription groups before the sessions: a delivery enters a session's record before it leaves its
         // group, so none is missed.
-        let groups = store.groups(account).await?;
+        let groups = store.list_groups(account).await?;
         self.index.refresh(store, account).await?;
         // In a cluster, another replica may still have an unreadable session.
         if self.index.has_gaps && store.streams.is_clustered() {

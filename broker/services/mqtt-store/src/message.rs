@@ -77,7 +77,7 @@ impl Message {
     }
 
     /// Encodes what is needed to resend a retained message.
-    pub fn to_copy(&self) -> Vec<u8> {
+    pub fn encode_retained(&self) -> Vec<u8> {
         let mut out = vec![self.qos as u8];
         out.put_bytes(&self.subject);
         out.put_bytes(&self.topic);
@@ -88,7 +88,7 @@ impl Message {
         out
     }
 
-    pub(crate) fn from_copy(seq: u64, copy: &[u8]) -> Result<Self, Truncated> {
+    pub(crate) fn decode_retained(seq: u64, copy: &[u8]) -> Result<Self, Truncated> {
         let mut reader = Reader::new(copy);
         Ok(Self {
             seq,
@@ -117,7 +117,11 @@ impl Message {
 
     /// Whether the message can be sent to `principal`, as a member of `group` if there is one.
     #[inline]
-    pub fn check(&self, principal: &Principal, group: Option<&[u8]>) -> Result<(), Undeliverable> {
+    pub fn check_deliverable(
+        &self,
+        principal: &Principal,
+        group: Option<&[u8]>,
+    ) -> Result<(), Undeliverable> {
         if self.topic.is_empty() {
             return Err(Undeliverable::NoTopic);
         }

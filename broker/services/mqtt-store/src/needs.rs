@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::subscription::Subjects;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Shape {
+struct FilterShape {
     /// Bitmask of the token positions that hold `*`. Tokens beyond the 32nd are treated as `>`.
     wildcards: u32,
     /// Number of tokens before any `>`.
@@ -25,7 +25,7 @@ struct Shape {
     skips_system: bool,
 }
 
-impl Shape {
+impl FilterShape {
     fn pattern(self, subject: &[u8]) -> Pattern {
         let mut hasher = DefaultHasher::new();
         for (position, token) in subject::tokens(subject).take(self.len.into()).enumerate() {
@@ -43,20 +43,20 @@ impl Shape {
 /// A hashed subject filter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pattern {
-    shape: Shape,
+    shape: FilterShape,
     hash: u64,
 }
 
 /// A requirement to keep the matching messages from `floor` on.
 #[derive(Clone, Copy)]
-pub(super) struct Need {
+pub(super) struct RetentionNeed {
     pattern: Pattern,
     floor: u64,
 }
 
-impl Need {
+impl RetentionNeed {
     pub(super) fn new(filter: &[u8], floor: u64) -> Self {
-        let mut shape = Shape::default();
+        let mut shape = FilterShape::default();
         for token in subject::tokens(filter) {
             if token == b">" || u32::from(shape.len) == u32::BITS {
                 shape.has_tail = true;
@@ -116,16 +116,16 @@ impl Need {
 }
 
 #[derive(Default)]
-pub(super) struct Needs {
+pub(super) struct RetentionNeeds {
     /// The hash, floor and owner of each need.
-    by_shape: BTreeMap<Shape, BTreeSet<(u64, u64, u64)>>,
+    by_shape: BTreeMap<FilterShape, BTreeSet<(u64, u64, u64)>>,
     /// The number of needs with each floor.
     floors: BTreeMap<u64, usize>,
 }
 
-impl Needs {
-    pub(super) fn insert(&mut self, owner: u64, needs: &[Need]) {
-        for &Need { pattern, floor } in needs {
+impl RetentionNeeds {
+    pub(super) fn insert(&mut self, owner: u64, needs: &[RetentionNeed]) {
+        for &RetentionNeed { pattern, floor } in needs {
             if self
                 .by_shape
                 .entry(pattern.shape)
@@ -137,8 +137,8 @@ impl Needs {
         }
     }
 
-    pub(super) fn remove(&mut self, owner: u64, needs: &[Need]) {
-        for &Need { pattern, floor } in needs {
+    pub(super) fn remove(&mut self, owner: u64, needs: &[RetentionNeed]) {
+        for &RetentionNeed { pattern, floor } in needs {
             if let Some(same_shape) = self.by_shape.get_mut(&pattern.shape)
                 && same_shape.remove(&(pattern.hash, floor, owner))
                 && let Some(count) = self.floors.get_mut(&floor)
@@ -155,7 +155,7 @@ impl Needs {
     }
 
     /// Returns the lowest sequence that any session or group needs, or `u64::MAX` if there is none.
-    pub(super) fn lowest(&self) -> u64 {
+    pub(super) fn lowest_floor(&self) -> u64 {
         self.floors.keys().next().copied().unwrap_or(u64::MAX)
     }
 
@@ -198,14 +198,14 @@ mod tests {
     use crate::record::InFlightDelivery;
     use crate::subscription::{Options, starts_with_wildcard};
 
-    fn session(filter: &str, cursor: u64, seq: u64) -> Vec<Need> {
+    fn session(filter: &str, cursor: u64, seq: u64) -> Vec<RetentionNeed> {
         let qos = QoS::AtLeastOnce;
         let options = Options {
             qos,
             starts_with_wildcard: starts_with_wildcard(filter),
             ..Options::default()
         };
-        Need::for_session(&Record {
+        RetentionNeed::for_session(&Record {
             cursor,
             subscriptions: vec![(filter.into(), options)],
             in_flight: vec![InFlightDelivery {
@@ -220,14 +220,14 @@ mod tests {
 
     #[test]
     fn a_message_is_needed_only_by_matching_filters() {
-        let mut needs = Needs::default();
-        assert_eq!(needs.lowest(), u64::MAX);
+        let mut needs = RetentionNeeds::default();
+        assert_eq!(needs.lowest_floor(), u64::MAX);
         needs.insert(1, &session("quiet/#", 10, 7));
         needs.insert(2, &session("+/loud", 50, RETAINED_FLAG | 3));
-        assert_eq!(needs.lowest(), 7);
+        assert_eq!(needs.lowest_floor(), 7);
         needs.insert(3, &session("$share/g/jobs", 1, SHARED_FLAG | 40));
         needs.insert(4, &session("$share/g/tasks", 1, SHARED_FLAG | 40));
-        needs.insert(5, &Need::for_group("$share/g/tasks", 20, false));
+        needs.insert(5, &RetentionNeed::for_group("$share/g/tasks", 20, false));
         let subjects = ["quiet.loud", "quiet", "x.loud", "x.y", "jobs", "tasks", "$x.loud"];
         assert_eq!(
             subjects.map(|subject| needs.floor(subject.as_bytes()).min(100)),
@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn long_filters_match() {
         for len in 30..36 {
-            let (mut needs, subject) = (Needs::default(), vec!["a"; len].join("."));
-            needs.insert(1, &[Need::new(subject.as_bytes(), 5)]);
+            let (mut needs, subject) = (RetentionNeeds::default(), vec!["a"; len].join("."));
+            needs.insert(1, &[RetentionNeed::new(subject.as_bytes(), 5)]);
             assert_eq!(needs.floor(subject.as_bytes()), 5);
         }
     }
@@ -250,9 +250,9 @@ mod tests {
             filters in prop::collection::vec(("([ab*][.]){0,3}[ab*>]", 0..9_u64, any::<bool>()), 0..20),
             subject in "([ab][.]){0,4}[ab]",
         ) {
-            let (mut needs, mut lowest, mut expected) = (Needs::default(), u64::MAX, u64::MAX);
+            let (mut needs, mut lowest, mut expected) = (RetentionNeeds::default(), u64::MAX, u64::MAX);
             for (owner, (filter, floor, is_removed)) in (0..).zip(filters) {
-                let repeated = [Need::new(filter.as_bytes(), floor); 2];
+                let repeated = [RetentionNeed::new(filter.as_bytes(), floor); 2];
                 needs.insert(owner, &repeated);
                 if is_removed {
                     needs.remove(owner, &repeated);
@@ -263,7 +263,7 @@ mod tests {
                     expected = expected.min(floor);
                 }
             }
-            prop_assert_eq!((needs.lowest(), needs.floor(subject.as_bytes())), (lowest, expected));
+            prop_assert_eq!((needs.lowest_floor(), needs.floor(subject.as_bytes())), (lowest, expected));
         }
     }
 }

@@ -72,7 +72,7 @@ impl Ticket {
 pub type TicketOutcome = (Ticket, Result<u64, Error>);
 
 /// Dispatches publish outcomes by ticket, and other stream events of this frontend.
-pub struct Tickets {
+pub struct TicketDispatcher {
     pub(crate) node: Arc<Node>,
     tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
     next_number: AtomicU64,
@@ -81,7 +81,7 @@ pub struct Tickets {
     store: OnceLock<Weak<Store>>,
 }
 
-impl Tickets {
+impl TicketDispatcher {
     pub fn new(node: &Arc<Node>, router: &Arc<Router>, connections: &'static dyn Connections) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
@@ -94,7 +94,7 @@ impl Tickets {
     }
 
     /// Connects the dispatcher to its store.
-    pub(crate) fn serve(&self, store: &Arc<Store>) {
+    pub(crate) fn attach_store(&self, store: &Arc<Store>) {
         // Each start of the stream service creates a new dispatcher, so this is set only once.
         let _ = self.store.set(Arc::downgrade(store));
         self.routes.open(store);

@@ -42,23 +42,26 @@ pub async fn quarantine(
 }
 
 /// Splits a header block in front of the value of [`RETAIN_HEADER`].
-fn split(headers: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_at_retain_value(headers: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = headers
         .windows(RETAIN_HEADER.len())
         .position(|window| window == RETAIN_HEADER)?;
     Some(headers.split_at(at + RETAIN_HEADER.len()))
 }
 
-pub fn with_writer(headers: &[u8], process: u64) -> Vec<u8> {
-    match split(headers) {
+pub fn with_writer_process(headers: &[u8], process: u64) -> Vec<u8> {
+    match split_at_retain_value(headers) {
         Some((before, [b'1', after @ ..])) => [before, process.to_string().as_bytes(), after].concat(),
         _ => headers.to_vec(),
     }
 }
 
 /// Returns the ID of the process that stored this retained message, if its headers record one.
-pub(crate) fn writer(headers: &[u8]) -> Option<u64> {
-    let value = split(headers)?.1.split(|byte| *byte == b'\r').next()?;
+pub(crate) fn writer_process(headers: &[u8]) -> Option<u64> {
+    let value = split_at_retain_value(headers)?
+        .1
+        .split(|byte| *byte == b'\r')
+        .next()?;
     std::str::from_utf8(value)
         .ok()?
         .parse()
@@ -80,8 +83,11 @@ mod tests {
             ..Envelope::default()
         };
         let plain = encode(envelope, [Property::User("MQTT-Retain", "7")].into_iter());
-        let marked = with_writer(&plain, u64::MAX);
-        assert_eq!((writer(&plain), writer(&marked)), (None, Some(u64::MAX)));
+        let marked = with_writer_process(&plain, u64::MAX);
+        assert_eq!(
+            (writer_process(&plain), writer_process(&marked)),
+            (None, Some(u64::MAX))
+        );
         assert_eq!(decode(&marked, b""), decode(&plain, b""));
     }
 }

@@ -34,7 +34,7 @@ pub struct Record {
     pub cursor: u64,
     pub subscriptions: Vec<(Box<str>, Options)>,
     pub in_flight: Vec<InFlightDelivery>,
-    pub received: Vec<(u16, u32)>,
+    pub received_qos2: Vec<(u16, u32)>,
     pub will: Option<Will>,
     pub extension: Extension,
 }
@@ -48,10 +48,10 @@ pub struct Extension {
     pub claims: Vec<(u16, Box<str>)>,
     /// Unfinished replays of retained messages to new subscriptions: the subject filter, and the first and last sequence still
     /// to send.
-    pub replays: Vec<(Vec<u8>, u64, u64)>,
+    pub retained_replays: Vec<(Vec<u8>, u64, u64)>,
     /// Sequences and encoded copies of unacknowledged retained messages, kept here because a newer value would remove them from
     /// their stream.
-    pub copies: Vec<(u64, Vec<u8>)>,
+    pub retained_copies: Vec<(u64, Vec<u8>)>,
     /// Publishes that a destination refused and the client is expected to resend. Empty until format 6 is active.
     pub resends: Resends,
     /// The session has ended, and the record remains only for `resends`.
@@ -66,14 +66,14 @@ impl Extension {
             out.put_varint(u64::from(*id));
             out.put_bytes(consumer.as_bytes());
         }
-        out.put_varint(self.replays.len() as u64);
-        for (filter, first, last) in &self.replays {
+        out.put_varint(self.retained_replays.len() as u64);
+        for (filter, first, last) in &self.retained_replays {
             out.put_bytes(filter);
             out.put_varint(*first);
             out.put_varint(*last);
         }
-        out.put_varint(self.copies.len() as u64);
-        for (seq, copy) in &self.copies {
+        out.put_varint(self.retained_copies.len() as u64);
+        for (seq, copy) in &self.retained_copies {
             out.put_u64(*seq);
             out.put_bytes(copy);
         }
@@ -85,19 +85,21 @@ impl Extension {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
         let mut extension = Self {
-            client_id: Some(text(reader)?).filter(|id| !id.is_empty()),
+            client_id: Some(read_text(reader)?).filter(|id| !id.is_empty()),
             ..Self::default()
         };
         for _ in 0..reader.varint()? {
-            extension.claims.push((number(reader)?, text(reader)?));
+            extension.claims.push((read_number(reader)?, read_text(reader)?));
         }
         for _ in 0..reader.varint()? {
             extension
-                .replays
+                .retained_replays
                 .push((reader.bytes()?.into(), reader.varint()?, reader.varint()?));
         }
         for _ in 0..reader.varint()? {
-            extension.copies.push((reader.u64()?, reader.bytes()?.into()));
+            extension
+                .retained_copies
+                .push((reader.u64()?, reader.bytes()?.into()));
         }
         if !reader.is_empty() {
             extension.has_ended = reader.u8()? != 0;
@@ -139,8 +141,8 @@ impl Record {
             out.put_u64(in_flight.seq);
             out.put_u8(in_flight.qos as u8 | u8::from(in_flight.is_released) << 2);
         }
-        out.put_varint(self.received.len() as u64);
-        for (id, number) in &self.received {
+        out.put_varint(self.received_qos2.len() as u64);
+        for (id, number) in &self.received_qos2 {
             out.put_varint(u64::from(*id));
             out.put_u32(*number);
         }
@@ -165,8 +167,8 @@ impl Record {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
         let mut record = Self {
-            user: text(reader)?,
-            expiry_s: number(reader)?,
+            user: read_text(reader)?,
+            expiry_s: read_number(reader)?,
             attached_process: reader.u64()?,
             conn: reader.varint()?,
             detached_ms: reader.varint()?,
@@ -174,13 +176,13 @@ impl Record {
             ..Self::default()
         };
         for _ in 0..reader.varint()? {
-            let filter = text(reader)?;
+            let filter = read_text(reader)?;
             let bits = reader.u8()?;
-            let options = Options::from_bits(bits, number(reader)?);
+            let options = Options::from_bits(bits, read_number(reader)?);
             record.subscriptions.push((filter, options));
         }
         for _ in 0..reader.varint()? {
-            let (id, seq, bits) = (number(reader)?, reader.u64()?, reader.u8()?);
+            let (id, seq, bits) = (read_number(reader)?, reader.u64()?, reader.u8()?);
             record.in_flight.push(InFlightDelivery {
                 id,
                 seq,
@@ -189,7 +191,7 @@ impl Record {
             });
         }
         for _ in 0..reader.varint()? {
-            record.received.push((number(reader)?, reader.u32()?));
+            record.received_qos2.push((read_number(reader)?, reader.u32()?));
         }
         if reader.u8()? != 0 {
             record.will = Some(Will::decode(reader)?);
@@ -201,13 +203,13 @@ impl Record {
     }
 }
 
-pub(crate) fn text(reader: &mut Reader<'_>) -> Result<Box<str>, Truncated> {
+pub(crate) fn read_text(reader: &mut Reader<'_>) -> Result<Box<str>, Truncated> {
     std::str::from_utf8(reader.bytes()?)
         .map(Into::into)
         .map_err(|_| Truncated)
 }
 
-pub(crate) fn number<T: TryFrom<u64>>(reader: &mut Reader<'_>) -> Result<T, Truncated> {
+pub(crate) fn read_number<T: TryFrom<u64>>(reader: &mut Reader<'_>) -> Result<T, Truncated> {
     T::try_from(reader.varint()?).map_err(|_| Truncated)
 }
 
@@ -219,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_come_back(
+        fn records_round_trip(
             user in ".{0,8}",
             numbers: (u32, u64, u64, u64),
             filters in prop::collection::vec((".{0,8}", 0..32_u8, any::<u32>()), 0..4),
@@ -249,12 +251,12 @@ mod tests {
                         is_released,
                     })
                     .collect(),
-                received,
+                received_qos2: received,
                 extension: extension.map_or_else(Extension::default, |(client_id, (id, name, bytes, first, last))| Extension {
                     client_id: client_id.map(Into::into),
                     claims: vec![(id, name.into())],
-                    replays: vec![(bytes.clone(), first, last)],
-                    copies: vec![(last, bytes)],
+                    retained_replays: vec![(bytes.clone(), first, last)],
+                    retained_copies: vec![(last, bytes)],
                     ..Extension::default()
                 }),
                 will: will.map(|(topic, payload, delay_s, retain)| Will {

@@ -7,7 +7,7 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::table::Query;
 use mainstem_streams::{Error, Service};
 
-use crate::record::text;
+use crate::record::read_text;
 use crate::shared_groups;
 use crate::store::{INTERNAL_STREAMS, SESSIONS, Store};
 use crate::tables::{decode_query, encode_page, encode_query};
@@ -90,7 +90,7 @@ impl MqttPeerRequest {
             return Err(Truncated);
         };
         let kind = reader.u8()?;
-        let account = text(&mut reader)?;
+        let account = read_text(&mut reader)?;
         Ok(match kind {
             0 => Self::Read {
                 account,
@@ -104,7 +104,7 @@ impl MqttPeerRequest {
             },
             2 => Self::EnsureShareConsumer {
                 account,
-                filter: text(&mut reader)?,
+                filter: read_text(&mut reader)?,
             },
             3 => Self::ListGroups { account },
             4 => Self::FindRemoved {
@@ -126,7 +126,7 @@ fn read_seqs(reader: &mut Reader<'_>) -> Result<Vec<u64>, Truncated> {
     (0..reader.varint()?).map(|_| reader.varint()).collect()
 }
 
-pub(crate) fn index_of(stream: &str) -> u8 {
+pub(crate) fn internal_stream_index(stream: &str) -> u8 {
     INTERNAL_STREAMS
         .iter()
         .position(|known| known.name == stream)

@@ -11,7 +11,7 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_routing::Committed;
 use mainstem_streams::command::StreamId;
 
-use crate::record::number;
+use crate::record::read_number;
 
 /// How long after the disconnect a resend is recognized. A temporary session's record is kept for that long.
 pub const RESEND_WINDOW_S: u32 = 300;
@@ -110,7 +110,7 @@ impl Resends {
                 }
             };
             for _ in 0..reader.varint()? {
-                let packet_id = number(&mut reader)?;
+                let packet_id = read_number(&mut reader)?;
                 let attempt = Attempt {
                     fingerprint: reader.u64()?,
                     committed: committed.clone(),

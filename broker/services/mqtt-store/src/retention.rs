@@ -13,9 +13,9 @@ use mainstem_streams::{Error, PurgeOptions};
 use tokio::task::JoinSet;
 
 use crate::index::Index;
-use crate::maintenance::{CONCURRENCY, join};
-use crate::needs::{Need, Needs, Pattern};
-use crate::shared_groups::Group;
+use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
+use crate::needs::{Pattern, RetentionNeed, RetentionNeeds};
+use crate::shared_groups::SharedGroup;
 use crate::store::{AccountStreams, MESSAGES, Store};
 
 /// Messages stay for at least this many ticks, for clients whose sessions are not stored.
@@ -25,12 +25,12 @@ const BACKOFF_PER_SUBJECT: Duration = Duration::from_micros(100);
 
 /// Everything that a sweep's result depends on.
 #[derive(Default, PartialEq)]
-struct Inputs {
+struct SweepInputs {
     /// Messages from here on are too recent to be removed.
     horizon: u64,
     last_seq: u64,
     index_version: u64,
-    groups: Vec<Group>,
+    groups: Vec<SharedGroup>,
     /// The backlog limits in messages and in bytes. 0 means unlimited.
     limits: [u64; 2],
 }
@@ -40,7 +40,7 @@ pub(super) struct Retention {
     /// The `horizon` for the next sweep, and the number of ticks since it was recorded.
     next_horizon: Option<(u64, usize)>,
     /// The inputs of the last sweep.
-    inputs: Inputs,
+    inputs: SweepInputs,
     /// The index's position at the start of the last sweep.
     position: u64,
     backoff_until: Option<Instant>,
@@ -55,9 +55,9 @@ struct Sweep {
     /// The backlog limits have already been applied up to this message sequence. `None` if there are no limits.
     limited_through: Option<u64>,
     /// Filters that match messages after `limited_through`.
-    grown: BTreeSet<Pattern>,
+    grown_filters: BTreeSet<Pattern>,
     /// Sessions that may exceed the limits.
-    to_limit: BTreeSet<u64>,
+    sessions_to_limit: BTreeSet<u64>,
     backoff: Duration,
     has_failures: bool,
 }
@@ -70,7 +70,7 @@ impl Retention {
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
         index: &mut Index,
-        groups: Vec<Group>,
+        groups: Vec<SharedGroup>,
         last_seq: u64,
     ) -> Result<(), Error> {
         self.next_horizon.get_or_insert((last_seq + 1, 0)).1 += 1;
@@ -80,9 +80,9 @@ impl Retention {
         {
             let limits = [&store.max_backlog_messages, &store.max_backlog_bytes]
                 .map(|limit| limit.load(Ordering::Relaxed));
-            self.start(
+            self.start_sweep_if_changed(
                 index,
-                Inputs {
+                SweepInputs {
                     horizon,
                     last_seq,
                     index_version: index.version,
@@ -98,17 +98,21 @@ impl Retention {
         index
             .pin_deliveries(store, &account_streams.account.name, horizon)
             .await?;
-        let mut others = Needs::default();
-        others.insert(0, &[Need::new(b">", horizon)]);
+        let mut others = RetentionNeeds::default();
+        others.insert(0, &[RetentionNeed::new(b">", horizon)]);
         for group in groups {
-            let skips_parent = index.members(&group.filter) == Some(true);
+            let skips_parent = index.members_exclude_parent(&group.filter) == Some(true);
             others.insert(
                 0,
-                &Need::for_group(&group.filter, group.ack_floor + 1, skips_parent),
+                &RetentionNeed::for_group(&group.filter, group.ack_floor + 1, skips_parent),
             );
         }
         store
-            .purge_below(account_streams, None, index.needs.lowest().min(others.lowest()))
+            .purge_below(
+                account_streams,
+                None,
+                index.needs.lowest_floor().min(others.lowest_floor()),
+            )
             .await?;
         let deadline = Instant::now() + store.tick_interval();
         while Instant::now() < deadline {
@@ -126,17 +130,17 @@ impl Retention {
                     .await?;
                 sweep.is_last_page = sweep.cursor.is_none();
                 continue;
-            } else if !sweep.grown.is_empty() || !sweep.to_limit.is_empty() {
+            } else if !sweep.grown_filters.is_empty() || !sweep.sessions_to_limit.is_empty() {
                 sweep.limit_backlogs(store, account_streams, index, last_seq)
             } else {
                 if sweep.has_failures {
-                    self.inputs = Inputs::default();
+                    self.inputs = SweepInputs::default();
                 }
                 self.backoff_until = Some(Instant::now() + sweep.backoff);
                 self.sweep = None;
                 break;
             };
-            if let Err(error) = join(tasks).await {
+            if let Err(error) = join_tasks(tasks).await {
                 tracing::debug!(
                     account = account_streams.account.name,
                     "MQTT message cleanup failed; will retry: {error}"
@@ -148,7 +152,7 @@ impl Retention {
         Ok(())
     }
 
-    fn start(&mut self, index: &Index, inputs: Inputs) {
+    fn start_sweep_if_changed(&mut self, index: &Index, inputs: SweepInputs) {
         if inputs == self.inputs {
             return;
         }
@@ -157,7 +161,7 @@ impl Retention {
             sweep.limited_through = None;
         } else if inputs.limits == self.inputs.limits {
             sweep.limited_through = Some(self.inputs.last_seq);
-            sweep.to_limit = index.rows_from(self.position).collect();
+            sweep.sessions_to_limit = index.rows_from(self.position).collect();
         } else {
             sweep.limited_through = Some(0);
         }
@@ -171,14 +175,17 @@ impl Sweep {
         &mut self,
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
-        sessions: &Needs,
-        others: &Needs,
+        sessions: &RetentionNeeds,
+        others: &RetentionNeeds,
     ) -> JoinSet<Result<(), Error>> {
         let mut tasks = JoinSet::new();
-        for (stored, seqs) in self.page.drain(self.page.len().saturating_sub(CONCURRENCY)..) {
+        for (stored, seqs) in self
+            .page
+            .drain(self.page.len().saturating_sub(MAX_CONCURRENT_WRITES)..)
+        {
             let topic = stored.get(MESSAGES.prefix.len()..).unwrap_or_default();
             if self.limited_through.is_some_and(|seq| seq < *seqs.end()) {
-                self.grown
+                self.grown_filters
                     .extend(sessions.matching(topic).map(|(pattern, _)| pattern));
             }
             let floor = sessions.floor(topic).min(others.floor(topic));
@@ -210,11 +217,11 @@ impl Sweep {
         last_seq: u64,
     ) -> JoinSet<Result<(), Error>> {
         let mut tasks = JoinSet::new();
-        for _ in 0..CONCURRENCY {
-            if let Some(pattern) = self.grown.pop_first() {
-                self.to_limit
+        for _ in 0..MAX_CONCURRENT_WRITES {
+            if let Some(pattern) = self.grown_filters.pop_first() {
+                self.sessions_to_limit
                     .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
-            } else if let Some(seq) = self.to_limit.pop_first()
+            } else if let Some(seq) = self.sessions_to_limit.pop_first()
                 && index.has_limitable_backlog(seq)
             {
                 let (store, account_streams) = (Arc::clone(store), Arc::clone(account_streams));

@@ -13,7 +13,7 @@ use mainstem_streams::{Action, LeaderLocation};
 use tokio::time::Instant;
 
 use crate::index::Index;
-use crate::record::text;
+use crate::record::read_text;
 use crate::remote::MqttPeerRequest;
 use crate::store::{MESSAGES, Store};
 use crate::subscription::Subjects;
@@ -27,12 +27,12 @@ const POLLS_PER_PROGRESS_ACK: u32 = 10;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of waiting pull requests per consumer.
-const MAX_WAITING: i64 = 65_536;
-const PREFIX: &str = "mqtt-share-";
+const MAX_WAITING_PULLS: i64 = 65_536;
+const CONSUMER_NAME_PREFIX: &str = "mqtt-share-";
 
 /// A group's consumer and its ack floor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Group {
+pub(crate) struct SharedGroup {
     name: Box<str>,
     pub(crate) filter: Box<str>,
     pub(crate) ack_floor: u64,
@@ -57,17 +57,19 @@ pub(crate) async fn run(store: Weak<Store>) {
         }
         let connections = store.tickets.connections;
         for worker in 0..store.node.worker_count() {
-            store.node.call(worker, move |_| connections.tend(reset_requests));
+            store.node.call(worker, move |_| {
+                connections.refresh_shared_members(reset_requests)
+            });
         }
     }
 }
 
 impl Store {
     /// The name of a shared subscription's consumer, derived from a hash of its filter.
-    pub fn share_name(filter: &str) -> String {
+    pub fn share_consumer_name(filter: &str) -> String {
         let digest = digest(&SHA256, filter.as_bytes());
         let digits = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}"));
-        PREFIX.to_owned() + &digits.collect::<String>()
+        CONSUMER_NAME_PREFIX.to_owned() + &digits.collect::<String>()
     }
 
     /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader.
@@ -104,14 +106,14 @@ impl Store {
         let with_prefix =
             |subject: &Vec<u8>| format!("{}{}", MESSAGES.prefix, String::from_utf8_lossy(subject)).into();
         let config = ConsumerConfig {
-            durable: Self::share_name(filter).into(),
+            durable: Self::share_consumer_name(filter).into(),
             description: filter.into(),
             deliver_policy: DeliverPolicy::New,
             ack_policy: AckPolicy::Explicit,
             ack_wait_ns: ACK_WAIT_NS,
             max_deliver: -1,
             filter_subjects: subjects.iter().flatten().map(with_prefix).collect(),
-            max_waiting: MAX_WAITING,
+            max_waiting: MAX_WAITING_PULLS,
             max_ack_pending: -1,
             ..ConsumerConfig::default()
         };
@@ -123,7 +125,7 @@ impl Store {
     }
 
     /// Lists an account's groups, asking the stream's leader if necessary.
-    pub(crate) async fn groups(&self, account: &str) -> Result<Vec<Group>, Error> {
+    pub(crate) async fn list_groups(&self, account: &str) -> Result<Vec<SharedGroup>, Error> {
         let request = MqttPeerRequest::ListGroups {
             account: account.into(),
         };
@@ -137,13 +139,13 @@ impl Store {
     pub(crate) async fn remove_empty_groups(
         &self,
         account: &str,
-        groups: &[Group],
+        groups: &[SharedGroup],
         index: &Index,
         empty: &mut HashSet<Box<str>>,
     ) -> Result<(), Error> {
         let was_empty = std::mem::take(empty);
         for group in groups {
-            if index.members(&group.filter).is_some() {
+            if index.members_exclude_parent(&group.filter).is_some() {
                 continue;
             }
             if was_empty.contains(&group.name) {
@@ -158,7 +160,7 @@ impl Store {
     }
 
     /// Lists an account's groups. This node must lead the message stream.
-    pub(crate) async fn local_groups(&self, account: &str) -> Result<Vec<Group>, Error> {
+    pub(crate) async fn local_groups(&self, account: &str) -> Result<Vec<SharedGroup>, Error> {
         let page = self
             .streams
             .local_consumer_list(account, MESSAGES.name, 0, usize::MAX)
@@ -166,8 +168,8 @@ impl Store {
         let groups = page
             .items
             .into_iter()
-            .filter(|info| info.name.starts_with(PREFIX));
-        let group = |info: mainstem_streams::ConsumerInfo| Group {
+            .filter(|info| info.name.starts_with(CONSUMER_NAME_PREFIX));
+        let group = |info: mainstem_streams::ConsumerInfo| SharedGroup {
             name: (&*info.name).into(),
             filter: info.config.description,
             ack_floor: info.ack_floor.stream,
@@ -176,7 +178,7 @@ impl Store {
     }
 }
 
-pub(crate) fn encode(groups: &[Group]) -> Bytes {
+pub(crate) fn encode(groups: &[SharedGroup]) -> Bytes {
     let mut out = Vec::new();
     out.put_varint(groups.len() as u64);
     for group in groups {
@@ -187,13 +189,13 @@ pub(crate) fn encode(groups: &[Group]) -> Bytes {
     out.into()
 }
 
-fn decode(response: &[u8]) -> Result<Vec<Group>, Truncated> {
+fn decode(response: &[u8]) -> Result<Vec<SharedGroup>, Truncated> {
     let mut reader = Reader::new(response);
     let count = reader.varint()?;
     let mut next = || {
-        Ok(Group {
-            name: text(&mut reader)?,
-            filter: text(&mut reader)?,
+        Ok(SharedGroup {
+            name: read_text(&mut reader)?,
+            filter: read_text(&mut reader)?,
             ack_floor: reader.varint()?,
         })
     };
@@ -207,8 +209,8 @@ mod tests {
     #[test]
     fn groups_round_trip() {
         let groups = vec![
-            Group {
-                name: Store::share_name("$share/g/a").into(),
+            SharedGroup {
+                name: Store::share_consumer_name("$share/g/a").into(),
                 filter: "$share/g/a".into(),
                 ack_floor: 1 << 40,
             };
@@ -219,13 +221,13 @@ mod tests {
 
     #[test]
     fn consumer_names_are_distinct_subject_tokens() {
-        let name = Store::share_name("$share/g/a b/+/#");
+        let name = Store::share_consumer_name("$share/g/a b/+/#");
         assert!(
             name.len() < 40
                 && name
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         );
-        assert_ne!(name, Store::share_name("$share/h/a b/+/#"));
+        assert_ne!(name, Store::share_consumer_name("$share/h/a b/+/#"));
     }
 }

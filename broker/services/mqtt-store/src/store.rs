@@ -16,12 +16,12 @@ use mainstem_routing::Routes;
 use mainstem_streams::command::{Conditions, Publish, StreamId};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
-use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
+use mainstem_streams::{FrontId, PublishBatch, Stored, StreamPublisher, StreamRef, Streams};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::message::{Message, now_ms};
-use crate::outcomes::Tickets;
+use crate::outcomes::TicketDispatcher;
 use crate::record::{InFlightDelivery, Record};
 use crate::route::SessionRoute;
 use crate::takeover::{self, TakeoverTap};
@@ -68,7 +68,7 @@ pub(crate) const DIGEST_PREFIX: &[u8] = b"%SHA256-";
 /// Time within which a retransmitted QoS 2 message is deduplicated.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
 /// Session updates up to this size are accepted even when storage is full.
-const MAX_PROGRESS_BYTES: usize = 64 << 10;
+const MAX_PRIVILEGED_UPDATE_BYTES: usize = 64 << 10;
 /// Time limit for a new internal stream to become readable.
 const STREAM_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -116,7 +116,7 @@ pub struct Store {
     pub(crate) access: Arc<Access>,
     pub streams: Arc<Streams>,
     pub runtime: Handle,
-    pub tickets: Arc<Tickets>,
+    pub tickets: Arc<TicketDispatcher>,
     /// Random ID of this process, new with each start. Never 0.
     pub process_id: u64,
     pub(crate) started_ms: u64,
@@ -126,16 +126,16 @@ pub struct Store {
     pub(crate) max_backlog_messages: AtomicU64,
     pub(crate) max_backlog_bytes: AtomicU64,
     /// Number of sessions that expired.
-    pub expired: AtomicU64,
+    pub expired_sessions: AtomicU64,
     /// Number of messages dropped by backlog limits.
-    pub overflowed: AtomicU64,
+    pub dropped_messages: AtomicU64,
     /// The session records whose wills are being published.
-    pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
+    pub(crate) wills_in_flight: Mutex<HashSet<(StreamId, u64)>>,
     accounts: Mutex<HashMap<Box<str>, Arc<AccountStreams>>>,
     /// The closed connections whose last writes are in progress, by the stream and subject of their sessions.
     departing: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
     /// Per-account locks, so that an account's streams are opened once without blocking other accounts.
-    opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
+    open_locks: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Starts a publish to an internal stream. Updates of existing sessions, fences and claims are accepted even when storage is
@@ -147,9 +147,9 @@ pub fn begin_publish<'a>(
     subject: &[u8],
     bytes: usize,
     conditions: &Conditions<'_>,
-) -> Result<Publishing<'a>, Error> {
+) -> Result<StreamPublisher<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
-    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_PROGRESS_BYTES;
+    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_PRIVILEGED_UPDATE_BYTES;
     // Fences are accepted too: without its fence, a taken-over connection could write once space is freed.
     let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
     match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
@@ -169,7 +169,7 @@ impl Store {
     pub fn new(
         access: Arc<Access>,
         streams: Arc<Streams>,
-        tickets: Arc<Tickets>,
+        tickets: Arc<TicketDispatcher>,
         runtime: Handle,
     ) -> Arc<Self> {
         let store = Arc::new(Self {
@@ -183,14 +183,14 @@ impl Store {
             grace_ms: AtomicU64::new(DEFAULT_RETURN_GRACE_MS),
             max_backlog_messages: AtomicU64::new(0),
             max_backlog_bytes: AtomicU64::new(0),
-            expired: AtomicU64::new(0),
-            overflowed: AtomicU64::new(0),
-            wills: Mutex::default(),
+            expired_sessions: AtomicU64::new(0),
+            dropped_messages: AtomicU64::new(0),
+            wills_in_flight: Mutex::default(),
             accounts: Mutex::default(),
             departing: Mutex::default(),
-            opening: Mutex::default(),
+            open_locks: Mutex::default(),
         });
-        store.tickets.serve(&store);
+        store.tickets.attach_store(&store);
         store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
         store.runtime.spawn(cleanup::run(Arc::downgrade(&store)));
         store
@@ -234,8 +234,8 @@ impl Store {
             return Ok(account_streams);
         }
         let open_lock = {
-            let mut opening = self.opening.lock();
-            Arc::clone(opening.entry(account.name.as_str().into()).or_default())
+            let mut open_locks = self.open_locks.lock();
+            Arc::clone(open_locks.entry(account.name.as_str().into()).or_default())
         };
         let _guard = open_lock.lock().await;
         if let Some(account_streams) = self.cached_account_streams(&account.name) {
@@ -328,7 +328,7 @@ impl Store {
             let mut batch = PublishBatch::for_front(FrontId::MQTT);
             let bytes = subject.len() + headers.len() + payload.len();
             let mut publishing = begin_publish(&mut batch, stream, subject, bytes, &conditions)?;
-            let message = message(subject, headers, payload, conditions);
+            let message = native_publish(subject, headers, payload, conditions);
             let (ticket, outcome) = self.tickets.issue();
             publishing.push(&message, &ticket.encode());
             batch.send();
@@ -339,7 +339,7 @@ impl Store {
 }
 
 #[inline]
-pub fn message<'a>(
+pub fn native_publish<'a>(
     subject: &'a [u8],
     headers: &'a [u8],
     payload: &'a [u8],

@@ -2,7 +2,7 @@
 
 use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::{address, subject};
-use wire_mqtt::{QoS, shared};
+use wire_mqtt::{QoS, split_shared_filter};
 
 /// The options of a subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,7 +115,7 @@ pub struct Subjects {
 impl Subjects {
     /// Converts a topic filter. Returns `None` if it has too many levels.
     pub fn parse(filter: &str, max_levels: usize) -> Option<Self> {
-        let (group, filter) = match shared(filter) {
+        let (group, filter) = match split_shared_filter(filter) {
             Some((group, filter)) => (Some(group), filter),
             None => (None, filter),
         };
@@ -150,7 +150,7 @@ impl Subjects {
 }
 
 pub fn starts_with_wildcard(filter: &str) -> bool {
-    let filter = shared(filter).map_or(filter, |(_, filter)| filter);
+    let filter = split_shared_filter(filter).map_or(filter, |(_, filter)| filter);
     filter.starts_with(['+', '#'])
 }
 

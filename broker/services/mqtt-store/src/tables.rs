@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
-use mainstem_streams::table::{Mode, Page, Query, Remote, Schema, Table};
+use mainstem_streams::table::{Mode, Page, Query, RemoteReadCodec, Schema, Table};
 use mainstem_streams::{Error, StoredMessage};
 
-use crate::record::text;
-use crate::remote::{MqttPeerRequest, index_of};
+use crate::record::read_text;
+use crate::remote::{MqttPeerRequest, internal_stream_index};
 use crate::store::{InternalStream, Store};
 
-const REMOTE: Remote = Remote {
+const REMOTE_READ_CODEC: RemoteReadCodec = RemoteReadCodec {
     request: |account, stream, query| {
         MqttPeerRequest::Read {
             account: account.into(),
-            stream_index: index_of(stream),
+            stream_index: internal_stream_index(stream),
             query: query.clone(),
         }
         .encode()
@@ -26,7 +26,7 @@ impl InternalStream {
         Schema {
             stream: self.name,
             origin: Origin::MQTT,
-            remote: Some(REMOTE),
+            remote: Some(REMOTE_READ_CODEC),
         }
     }
 }
@@ -81,7 +81,7 @@ pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> 
     };
     let mut subjects = Vec::new();
     for _ in 0..reader.varint()? {
-        subjects.push(text(reader)?);
+        subjects.push(read_text(reader)?);
     }
     Ok(Query {
         mode,
@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_another_node_reads_comes_back(
+        fn pages_round_trip(
             numbers: (u64, u64, bool),
             messages in prop::collection::vec((any::<u64>(), any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4),
         ) {

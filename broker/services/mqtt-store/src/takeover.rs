@@ -41,7 +41,8 @@ impl Tap for TakeoverTap {
             }
             let connections = self.connections;
             for worker in 0..self.node.worker_count() {
-                self.node.call(worker, move |_| connections.hand_over(conn));
+                self.node
+                    .call(worker, move |_| connections.close_for_takeover(conn));
             }
         }
     }
@@ -53,7 +54,7 @@ impl Tap for TakeoverTap {
 
 impl Store {
     /// Opens the account's streams and takes over the client's stored session, if any.
-    pub async fn open(
+    pub async fn open_session(
         self: &Arc<Self>,
         account: &Arc<Account>,
         client_id: &str,
@@ -102,7 +103,7 @@ impl Store {
         }
         // The lookup has already waited for this node's old connection.
         if attachment.0 == self.process_id && started.elapsed() >= HANDOVER_TIMEOUT {
-            return Fence::of(self, attachment)
+            return Fence::new(self, attachment)
                 .raise(self, account_streams)
                 .await
                 .map(|()| stored);
@@ -110,7 +111,7 @@ impl Store {
         let mut payload = Vec::new();
         payload.put_u64(attachment.0);
         payload.put_u64(attachment.1);
-        let mut injection = Injection::new(&account_streams.account).captured();
+        let mut injection = Injection::new(&account_streams.account).deliver_to_taps();
         injection.push(SUBJECT, SUBJECT, b"", b"", &payload);
         self.node.inject(injection);
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
@@ -124,7 +125,7 @@ impl Store {
                 return Ok(stored);
             }
             if Instant::now() >= deadline {
-                return Fence::of(self, attachment)
+                return Fence::new(self, attachment)
                     .raise(self, account_streams)
                     .await
                     .map(|()| stored);

@@ -13,7 +13,7 @@ use mainstem_routing::Message;
 use wire_mqtt::QoS;
 
 use crate::publish::{API_PREFIX, is_reserved};
-use crate::record::{number, text};
+use crate::record::{read_number, read_text};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Will {
@@ -27,9 +27,9 @@ pub struct Will {
 }
 
 /// A will that its owner may publish now.
-pub struct Authorized(Will);
+pub struct AuthorizedWill(Will);
 
-impl Authorized {
+impl AuthorizedWill {
     pub fn will(&self) -> &Will {
         &self.0
     }
@@ -110,10 +110,10 @@ impl Will {
         account: &Arc<Account>,
         user: &str,
         client_id: Option<&str>,
-    ) -> Option<Authorized> {
-        let owner = access.owner(user, account, client_id);
+    ) -> Option<AuthorizedWill> {
+        let owner = access.owner_principal(user, account, client_id);
         if owner.is_some_and(|owner| self.is_permitted(&owner)) {
-            return Some(Authorized(self));
+            return Some(AuthorizedWill(self));
         }
         tracing::info!(
             "MQTT will to {:?} discarded: user {user:?} may no longer publish it",
@@ -131,7 +131,7 @@ impl Will {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
-        let (topic, payload, headers) = (text(reader)?, reader.bytes()?.into(), reader.bytes()?.into());
+        let (topic, payload, headers) = (read_text(reader)?, reader.bytes()?.into(), reader.bytes()?.into());
         let bits = reader.u8()?;
         Ok(Self {
             topic,
@@ -139,7 +139,7 @@ impl Will {
             headers,
             qos: QoS::from_bits(bits & 3).ok_or(Truncated)?,
             retain: bits & 4 != 0,
-            delay_s: number(reader)?,
+            delay_s: read_number(reader)?,
         })
     }
 }

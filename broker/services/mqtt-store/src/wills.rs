@@ -11,7 +11,7 @@ use wire_mqtt::QoS;
 use crate::publish;
 use crate::record::Record;
 use crate::store::{AccountStreams, RETAINED, SESSIONS, Store, session_client_id};
-use crate::will::{Authorized, Will};
+use crate::will::{AuthorizedWill, Will};
 
 /// Time limit for retrying a full or unavailable destination. It is within the other destinations' default duplicate window.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl Store {
                 Ok(None) => return true,
                 Err(_) => return false,
             };
-            if self.is_replaced(account_streams, record_ref).await != Ok(false) {
+            if self.is_record_replaced(account_streams, record_ref).await != Ok(false) {
                 return false;
             }
             let conditions = Conditions {
@@ -96,7 +96,8 @@ impl Store {
             .copied();
         // A value written through the failed process predates the failure, whatever its timestamp.
         let is_newer = value.timestamp_ns > session.timestamp_ns.max(last_heartbeat_ns.unwrap_or(0))
-            && publish::writer(&value.headers).is_some_and(|process| process != record.attached_process);
+            && publish::writer_process(&value.headers)
+                .is_some_and(|process| process != record.attached_process);
         if was_delayed && is_newer {
             tracing::info!(
                 "MQTT will to {:?} discarded: a newer value is retained",
@@ -107,7 +108,7 @@ impl Store {
         Ok(Some(value.seq))
     }
 
-    async fn is_replaced(
+    async fn is_record_replaced(
         &self,
         account_streams: &AccountStreams,
         (subject, seq): RecordRef<'_>,
@@ -126,7 +127,7 @@ impl Store {
     pub async fn publish_will(
         &self,
         account_streams: &AccountStreams,
-        authorized: &Authorized,
+        authorized: &AuthorizedWill,
         record_ref: RecordRef<'_>,
         conditions: Conditions<'_>,
     ) -> Result<(), Error> {
@@ -151,7 +152,7 @@ impl Store {
         publication.publish_live();
         while stored.as_ref().is_err_and(|error| !is_permanent(error)) && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
-            match self.is_replaced(account_streams, record_ref).await {
+            match self.is_record_replaced(account_streams, record_ref).await {
                 Ok(false) => stored = account_streams.routes.send(&message).stored().await,
                 // The client has reconnected, and the will would now follow its newer messages.
                 Ok(true) => break,

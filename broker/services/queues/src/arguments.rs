@@ -179,7 +179,7 @@ const INVALID_FOR_STREAMS: [&str; 9] = [
     "x-dead-letter-strategy",
 ];
 
-fn known(name: &str) -> Option<&'static (&'static str, ArgumentType)> {
+fn find_known_argument(name: &str) -> Option<&'static (&'static str, ArgumentType)> {
     let at = KNOWN_ARGUMENTS
         .binary_search_by_key(&name, |(name, ..)| name)
         .ok()?;
@@ -225,7 +225,7 @@ pub struct Arguments(BTreeMap<&'static str, Value>);
 impl Arguments {
     /// Whether the broker recognizes this argument name. Clients may send other arguments too, which have no effect.
     pub fn is_known(name: &str) -> bool {
-        known(name).is_some()
+        find_known_argument(name).is_some()
     }
 
     /// Validates typed arguments and their combination.
@@ -233,7 +233,7 @@ impl Arguments {
     /// # Errors
     /// An argument is unknown or invalid.
     pub fn new<N: AsRef<str>>(given: impl IntoIterator<Item = (N, Value)>) -> Result<Self, ArgumentError> {
-        let arguments = Self::partial(given)?;
+        let arguments = Self::new_partial(given)?;
         let has = |name| arguments.0.contains_key(name);
         if has(DEAD_LETTER_ROUTING_KEY) && !has(DEAD_LETTER_EXCHANGE) {
             let (name, needed) = (DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_EXCHANGE);
@@ -265,13 +265,13 @@ impl Arguments {
     }
 
     /// Checks each argument, but not their combination.
-    pub(crate) fn partial<N: AsRef<str>>(
+    pub(crate) fn new_partial<N: AsRef<str>>(
         given: impl IntoIterator<Item = (N, Value)>,
     ) -> Result<Self, ArgumentError> {
         let mut arguments = Self::default();
         for (name, value) in given {
             let unknown = || ArgumentError::Unknown(name.as_ref().into());
-            let &(name, kind) = known(name.as_ref()).ok_or_else(unknown)?;
+            let &(name, kind) = find_known_argument(name.as_ref()).ok_or_else(unknown)?;
             if !kind.accepts(&value) {
                 let (received, wanted) = (value, kind.expectation());
                 return Err(ArgumentError::Invalid {
@@ -303,7 +303,7 @@ impl Arguments {
         headers: impl IntoIterator<Item = (N, V)>,
     ) -> Result<Option<Self>, ArgumentError> {
         let arguments = headers.into_iter().filter_map(|(name, text)| {
-            let (name, kind) = known(name.as_ref())?;
+            let (name, kind) = find_known_argument(name.as_ref())?;
             Some((*name, kind.parse(text.as_ref())))
         });
         let arguments = Self::new(arguments)?;
@@ -328,7 +328,7 @@ impl Arguments {
     }
 
     /// Whether RabbitMQ applies a policy with this key to a queue of this type.
-    pub(crate) fn supports(&self, key: &str) -> bool {
+    pub(crate) fn supports_policy_key(&self, key: &str) -> bool {
         let kind = self.text(QUEUE_TYPE).unwrap_or_default();
         match key {
             "max-age" | "stream-max-segment-size-bytes" | "initial-cluster-size" => &*kind == STREAM,
@@ -375,7 +375,7 @@ impl Arguments {
 
     pub(crate) fn from_strings<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let texts = texts.into_iter().filter_map(|(name, text)| {
-            let (name, kind) = known(name)?;
+            let (name, kind) = find_known_argument(name)?;
             // Users can edit stream metadata, so ignore invalid values.
             Some((*name, kind.parse(text))).filter(|(_, value)| kind.accepts(value))
         });

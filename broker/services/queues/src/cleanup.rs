@@ -37,7 +37,7 @@ pub(crate) fn clock_us() -> u64 {
 
 impl Backend {
     /// Deletes an auto-delete queue if the consumer that has just left was its last.
-    pub fn consumer_left(&self, queue: &StreamRef) {
+    pub fn on_consumer_left(&self, queue: &StreamRef) {
         if !self.queues.lifetime_of(queue).is_auto_delete {
             return;
         }
@@ -86,8 +86,8 @@ impl Backend {
     }
 
     /// Deletes the queue with this name if it is exclusive to `owner`, whose connection has closed.
-    pub fn owner_left(&self, account: &str, name: &str, owner: &str) {
-        let Ok(queue) = self.streams.find(account, &names::stream_of(name)) else {
+    pub fn on_owner_disconnected(&self, account: &str, name: &str, owner: &str) {
+        let Ok(queue) = self.streams.find(account, &names::stream_name_of(name)) else {
             return;
         };
         if self.queues.lifetime_of(&queue).owner.as_deref() != Some(owner) {
@@ -109,7 +109,7 @@ impl Backend {
 impl Queues {
     /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
     pub(crate) fn declaration_times(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
-        self.declared.lock()
+        self.declared_at_us.lock()
     }
 
     /// When an auto-delete queue was last declared, under this leader or an earlier one.
@@ -121,13 +121,13 @@ impl Queues {
 
     /// Deletes an existing exclusive queue of the declared name if its owner's connection was lost with its node, so that the
     /// name can be reused.
-    pub(crate) async fn reclaim(
+    pub(crate) async fn reclaim_orphaned_queue(
         &self,
         account: &Account,
         declaration: &QueueDeclaration,
     ) -> Result<(), Error> {
         let streams = self.streams()?;
-        let Ok(queue) = streams.find(&account.name, &names::stream_of(&declaration.name)) else {
+        let Ok(queue) = streams.find(&account.name, &names::stream_name_of(&declaration.name)) else {
             return Ok(());
         };
         let Some(owner) = self

@@ -33,7 +33,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn of(info: &ConsumerInfo) -> Self {
+    pub fn from_consumer_info(info: &ConsumerInfo) -> Self {
         let readers: HashSet<&Bytes> = info
             .readers
             .iter()
@@ -99,7 +99,7 @@ impl Queues {
         let (account, name) = (stream.account(), stream.name());
         let consumers = self.streams()?.local_consumer_list(account, name, 0, 1).await?;
         let consumer = consumers.items.first();
-        Ok(consumer.map_or_else(Counts::default, Counts::of))
+        Ok(consumer.map_or_else(Counts::default, Counts::from_consumer_info))
     }
 
     /// Removes all ready messages and returns their number.
@@ -123,7 +123,7 @@ impl Queues {
     /// The name of the queue's policy, from this node's metadata.
     pub fn policy_of(&self, stream: &StreamRef) -> Option<Box<str>> {
         let metadata = self.streams().ok()?.metadata(stream.account(), stream.name())?;
-        policies::applied(&metadata)
+        policies::applied_policy_name(&metadata)
     }
 
     /// The queue's arguments, from this node's metadata.
@@ -150,7 +150,7 @@ impl Queues {
         let info = self.streams()?.consumer_info(account, stream, CONSUMER).await?;
         let counts = Counts {
             leader: self.streams()?.node_id(),
-            ..Counts::of(&info)
+            ..Counts::from_consumer_info(&info)
         };
         Ok(counts.encode())
     }
@@ -158,7 +158,7 @@ impl Queues {
     pub(crate) async fn purge_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
         let streams = self.streams()?;
         let info = streams.consumer_info(account, stream, CONSUMER).await?;
-        let counts = Counts::of(&info);
+        let counts = Counts::from_consumer_info(&info);
         // With no readers and nothing unacknowledged, the whole stream can be purged at once.
         if info.readers.is_empty() && info.num_ack_pending == info.num_returned {
             streams.purge(account, stream, PurgeOptions::default()).await?;

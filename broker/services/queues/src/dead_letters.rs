@@ -11,14 +11,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_exchanges::Refusal;
-use mainstem_message::amqp::Stored;
+use mainstem_message::amqp::DecodedMessage;
 use mainstem_message::deaths::{Death, Deaths};
 use mainstem_message::{cc_keys, with_cc_keys};
 use mainstem_routing::Message;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 use mainstem_streams::{
-    Cause, DeadLetter, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
+    DeadLetter, DeadLetterCause, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -35,14 +35,14 @@ use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 #[derive(Debug, Default)]
 pub(crate) struct DeathCounts([AtomicU64; CAUSES.len()]);
 
-const CAUSES: [(Cause, &str); 4] = [
-    (Cause::Rejected, Death::REJECTED),
-    (Cause::Expired, "expired"),
-    (Cause::MaxLength, "maxlen"),
-    (Cause::DeliveryLimit, "delivery_limit"),
+const CAUSES: [(DeadLetterCause, &str); 4] = [
+    (DeadLetterCause::Rejected, Death::REJECTED),
+    (DeadLetterCause::Expired, "expired"),
+    (DeadLetterCause::MaxLength, "maxlen"),
+    (DeadLetterCause::DeliveryLimit, "delivery_limit"),
 ];
 
-fn cause_index(cause: Cause) -> usize {
+fn cause_index(cause: DeadLetterCause) -> usize {
     CAUSES
         .iter()
         .position(|(known, _)| *known == cause)
@@ -52,14 +52,14 @@ fn cause_index(cause: Cause) -> usize {
 /// Dead-letter publishes that await their outcome.
 #[derive(Debug, Default)]
 pub(crate) struct InFlightPublishes {
-    last: AtomicU64,
+    next_ticket: AtomicU64,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Result<(), Error>>>>,
 }
 
 impl InFlightPublishes {
     /// Returns a new ticket and the receiver for its outcome.
     pub(crate) fn register(&self) -> (u64, oneshot::Receiver<Result<(), Error>>) {
-        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, outcome) = oneshot::channel();
         self.lock().insert(number, sender);
         (number, outcome)
@@ -104,7 +104,7 @@ struct QueueCopy {
 
 /// The destinations of a dead letter.
 #[derive(Default)]
-struct Routed {
+struct DeadLetterDestinations {
     copies: Vec<QueueCopy>,
     /// The subjects and headers with which the dead letter is published, if it reaches `amq.topic`.
     subjects: Subjects,
@@ -113,7 +113,7 @@ struct Routed {
     exclude: Vec<StreamId>,
 }
 
-impl Routed {
+impl DeadLetterDestinations {
     fn new(copies: Vec<QueueCopy>, subjects: Subjects, headers: &[u8]) -> Self {
         Self {
             exclude: copies.iter().map(|copy| copy.to.id()).collect(),
@@ -153,7 +153,7 @@ impl Queues {
 
     /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
     /// service.
-    pub fn on_dead_messages(&self, queue: &StreamRef, cause: Cause, count: u64) {
+    pub fn on_dead_messages(&self, queue: &StreamRef, cause: DeadLetterCause, count: u64) {
         // Expiry from a delay queue is not a death.
         if !delays::is_delay_queue(queue) {
             self.death_counts.0[cause_index(cause)].fetch_add(count, Ordering::Relaxed);
@@ -234,7 +234,7 @@ impl Queues {
             let outcomes = routed
                 .copies
                 .iter()
-                .map(|copy| self.publish(&mut batch, (letter, copy), &id));
+                .map(|copy| self.publish_copy(&mut batch, (letter, copy), &id));
             stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publications, is_done));
         }
         batch.send();
@@ -265,10 +265,10 @@ impl Queues {
         route: &DeadLetterRoute,
         letter: &DeadLetter,
         cache: &mut QueueCache,
-    ) -> Option<Routed> {
+    ) -> Option<DeadLetterDestinations> {
         let (_, reason) = CAUSES[cause_index(letter.cause)];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let death = Death::of(&letter.headers, reason, &route.queue, now.as_secs());
+        let death = Death::new(&letter.headers, reason, &route.queue, now.as_secs());
         let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &route.key {
             Some(key) => (vec![key.clone()], with_cc_keys(&letter.headers, &[], &[]).into()),
             None => (
@@ -281,7 +281,7 @@ impl Queues {
                 "dropping a dead letter of queue {:?}: its owner is denied {keys:?}",
                 route.queue
             );
-            return Some(Routed::default());
+            return Some(DeadLetterDestinations::default());
         }
         keys.extend(cc_keys(&headers, true).filter(|key| route.permits(key)));
         let mut deaths = Deaths::read(&letter.headers);
@@ -290,18 +290,21 @@ impl Queues {
         let (mut names, subjects) = self
             .route_through_exchange(&route.account, &route.exchange, &keys, &letter.headers)
             .await?;
-        let is_cycle = |name: &str| letter.cause != Cause::Rejected && deaths.is_cycle(name);
+        let is_cycle = |name: &str| letter.cause != DeadLetterCause::Rejected && deaths.is_cycle(name);
         names.retain(|name| !is_cycle(name));
         names.sort_unstable();
         names.dedup();
-        let copies = copies_to(streams, &route.account, names, &headers, cache).await?;
-        let mut routed = Routed::new(copies, subjects, &headers);
+        let copies = build_queue_copies(streams, &route.account, names, &headers, cache).await?;
+        let mut routed = DeadLetterDestinations::new(copies, subjects, &headers);
         let cycles = deaths
             .0
             .iter()
             .filter(|death| routed.subjects.count() > 0 && is_cycle(&death.queue));
-        let cycles =
-            cycles.filter_map(|death| streams.find(&route.account, &names::stream_of(&death.queue)).ok());
+        let cycles = cycles.filter_map(|death| {
+            streams
+                .find(&route.account, &names::stream_name_of(&death.queue))
+                .ok()
+        });
         routed.exclude.extend(cycles.map(|queue| queue.id()));
         let mut is_sent = !route.keeps_unrouted || !routed.copies.is_empty();
         for message in routed.messages(letter) {
@@ -323,7 +326,7 @@ impl Queues {
             return Some((keys.to_vec(), Subjects::default()));
         }
         let topology = self.topologies().ok()?.load(account).await.ok()?;
-        let stored = Stored::read(headers, "");
+        let stored = DecodedMessage::read(headers, "");
         let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
         let message = mainstem_exchanges::Message {
             keys: &keys,
@@ -334,7 +337,7 @@ impl Queues {
         let mut copies = Vec::new();
         if keys.len() > 1 && matches!(routed, Ok(true)) {
             let owned: Vec<Box<[u8]>> = keys.iter().map(|&key| key.into()).collect();
-            copies = self.route_copies(account, &owned, &mut queues).await.ok()?;
+            copies = self.route_cc_keys(account, &owned, &mut queues).await.ok()?;
             queues.sort_unstable();
             queues.dedup();
         }
@@ -356,9 +359,9 @@ impl Queues {
         route: &DeadLetterRoute,
         letter: &DeadLetter,
         cache: &mut QueueCache,
-    ) -> Option<Routed> {
-        let left = delays::remaining(&letter.headers);
-        if let Some(left_ms) = delays::next_ms(&route.queue, &letter.headers, left) {
+    ) -> Option<DeadLetterDestinations> {
+        let left = delays::remaining_delay(&letter.headers);
+        if let Some(left_ms) = delays::next_delay_ms(&route.queue, &letter.headers, left) {
             let to = match self.find_delay_queue(&route.account, left_ms) {
                 Some(known) => known,
                 None => self
@@ -371,9 +374,9 @@ impl Queues {
                 to,
                 headers: letter.headers.to_vec(),
             }];
-            return Some(Routed {
+            return Some(DeadLetterDestinations {
                 copies,
-                ..Routed::default()
+                ..DeadLetterDestinations::default()
             });
         }
         tokio::time::sleep(left).await;
@@ -384,11 +387,11 @@ impl Queues {
         let (names, subjects) = self
             .route_through_exchange(&route.account, &exchange, &keys, &headers)
             .await?;
-        let copies = copies_to(streams, &route.account, names, &headers, cache).await?;
-        Some(Routed::new(copies, subjects, &headers))
+        let copies = build_queue_copies(streams, &route.account, names, &headers, cache).await?;
+        Some(DeadLetterDestinations::new(copies, subjects, &headers))
     }
 
-    fn publish(
+    fn publish_copy(
         &self,
         batch: &mut PublishBatch,
         (letter, copy): (&DeadLetter, &QueueCopy),
@@ -396,7 +399,7 @@ impl Queues {
     ) -> oneshot::Receiver<Result<(), Error>> {
         let (number, outcome) = self.in_flight.register();
         let bytes = copy.subject.len() + copy.headers.len() + letter.payload.len();
-        let mut message = crate::record(
+        let mut message = crate::build_publish(
             self.streams().ok().as_ref(),
             letter.origin,
             copy.subject.as_bytes(),
@@ -414,7 +417,7 @@ impl Queues {
 }
 
 /// Builds a copy for each named queue that exists. Returns `None` if a lookup fails.
-async fn copies_to(
+async fn build_queue_copies(
     streams: &Streams,
     account: &str,
     names: Vec<Box<str>>,
@@ -427,7 +430,7 @@ async fn copies_to(
         .filter(|name| !delays::is_delay_queue_name(name))
     {
         if !cache.contains_key(&name) {
-            let stream = match streams.look_up(account, &names::stream_of(&name)).await {
+            let stream = match streams.look_up(account, &names::stream_name_of(&name)).await {
                 Ok(stream) => Some(stream),
                 Err(Error::StreamNotFound) => None,
                 Err(_) => return None,
@@ -447,7 +450,7 @@ impl DeadLetterRoute {
     /// Reads a queue's dead-letter settings. Returns `None` if the queue was deleted, or its dead-lettering was removed or is
     /// suspended.
     fn new(queues: &Queues, streams: &Streams, stream: &StreamRef) -> Option<Self> {
-        if queues.review_dead_letters(stream) {
+        if queues.reauthorize_dead_lettering(stream) {
             return None;
         }
         let metadata = streams.metadata(stream.account(), stream.name())?;

@@ -17,7 +17,7 @@ use crate::queues::{QueueDeclaration, QueueError, Queues};
 impl Queues {
     /// Finds or creates a queue. A declaration without arguments may find an existing queue even without permission to create
     /// it.
-    pub async fn queue(
+    pub async fn resolve_queue(
         &self,
         principal: &Principal,
         declaration: &QueueDeclaration,
@@ -35,7 +35,8 @@ impl Queues {
             && denied.is_none()
             && (declaration.arguments.is_some() || declaration.lifetime.owner.is_some())
         {
-            self.reclaim(principal.account(), declaration).await?;
+            self.reclaim_orphaned_queue(principal.account(), declaration)
+                .await?;
         }
         self.pending_deletions
             .wait(account, Some(&declaration.name))
@@ -81,7 +82,7 @@ impl Queues {
             return Err(Error::StreamNameInUse.into());
         }
         self.check_consume(principal, declaration)?;
-        if let Some(link) = link_of(declaration).filter(|_| !declaration.is_implicit) {
+        if let Some(link) = binding_link(declaration).filter(|_| !declaration.is_implicit) {
             permissions::bind(principal, link)?;
         }
         Ok(())
@@ -90,7 +91,10 @@ impl Queues {
     pub fn check_consume(&self, principal: &Principal, declaration: &QueueDeclaration) -> Result<(), Denied> {
         let streams = self.streams().ok().filter(|_| principal.is_restricted());
         let config = streams.and_then(|streams| {
-            streams.config(&principal.account().name, &names::stream_of(&declaration.name))
+            streams.config(
+                &principal.account().name,
+                &names::stream_name_of(&declaration.name),
+            )
         });
         permissions::consume(
             principal,
@@ -208,7 +212,7 @@ impl Queues {
         declaration: &QueueDeclaration,
     ) -> Result<(), QueueError> {
         self.check_subscription(principal, declaration)?;
-        let Some(link) = link_of(declaration) else {
+        let Some(link) = binding_link(declaration) else {
             return Ok(());
         };
         // An exclusive queue needs no owner: losing the permission closes its connection.
@@ -247,7 +251,7 @@ impl Queues {
     }
 }
 
-fn link_of(declaration: &QueueDeclaration) -> Option<Link<'_>> {
+fn binding_link(declaration: &QueueDeclaration) -> Option<Link<'_>> {
     let (source, key) = declaration.binding.as_ref()?;
     Some(Link {
         source,

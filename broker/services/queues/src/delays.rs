@@ -35,7 +35,7 @@ fn step_ms(left_ms: u64) -> u64 {
 }
 
 /// The name of the first delay queue for a remaining delay.
-fn name_of(left_ms: u64) -> String {
+fn delay_queue_name(left_ms: u64) -> String {
     format!("{NAME_PREFIX}{}", step_ms(left_ms.max(1)))
 }
 
@@ -48,32 +48,32 @@ pub(crate) fn is_delay_queue_name(queue: &str) -> bool {
 }
 
 /// Adds the due time to the headers of a message delayed by `delay_ms`.
-pub fn delayed(block: &[u8], delay_ms: u64) -> Vec<u8> {
+pub fn with_delay(block: &[u8], delay_ms: u64) -> Vec<u8> {
     with_due(block, now_ms().saturating_add(delay_ms))
 }
 
-fn number(block: &[u8], name: &str) -> Option<u64> {
+fn numeric_header(block: &[u8], name: &str) -> Option<u64> {
     std::str::from_utf8(value(block, name)?).ok()?.parse().ok()
 }
 
 /// The time remaining until the message is due.
-pub(crate) fn remaining(block: &[u8]) -> Duration {
+pub(crate) fn remaining_delay(block: &[u8]) -> Duration {
     Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
 }
 
 /// Returns the remaining delay that selects the next delay queue for a message leaving `queue`; `None` if it needs no further
 /// queue.
-pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
+pub(crate) fn next_delay_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
     let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let waited_ms = queue.strip_prefix(NAME_PREFIX).and_then(|step| step.parse().ok());
-    let planned = number(block, DELAY).zip(waited_ms);
-    let planned = planned.map(|(delay_ms, waited_ms)| planned_ms(delay_ms, waited_ms));
+    let planned = numeric_header(block, DELAY).zip(waited_ms);
+    let planned = planned.map(|(delay_ms, waited_ms)| planned_remaining_ms(delay_ms, waited_ms));
     let in_time = planned.filter(|planned| (left_ms..=left_ms.saturating_add(MAX_LATE_MS)).contains(planned));
     Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > MAX_SLEEP_MS)
 }
 
 /// The delay that remains after the queue with TTL `waited_ms`, assuming that no time is lost between queues.
-fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
+fn planned_remaining_ms(delay_ms: u64, waited_ms: u64) -> u64 {
     let mut left_ms = delay_ms;
     while left_ms > 0 && step_ms(left_ms) >= waited_ms {
         left_ms -= step_ms(left_ms);
@@ -85,7 +85,9 @@ impl Queues {
     /// The first delay queue for `left_ms`, if this node knows of it.
     pub fn find_delay_queue(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
         let streams = self.streams().ok()?;
-        streams.find(account, &names::stream_of(&name_of(left_ms))).ok()
+        streams
+            .find(account, &names::stream_name_of(&delay_queue_name(left_ms)))
+            .ok()
     }
 
     /// Finds or creates the first delay queue for `left_ms`.
@@ -103,7 +105,7 @@ impl Queues {
             (DEAD_LETTER_EXCHANGE, Value::Text("".into())),
         ]);
         let declaration = QueueDeclaration {
-            name: name_of(left_ms).into(),
+            name: delay_queue_name(left_ms).into(),
             create_if_missing: true,
             arguments: arguments.ok(),
             ..QueueDeclaration::default()
@@ -134,7 +136,11 @@ mod tests {
     fn messages_of_one_delay_take_the_same_queues_unless_they_are_far_behind() {
         let next = |waited_ms, delay_ms: u64, left_ms| {
             let block = Builder::from(b"").number(DELAY, delay_ms).finish();
-            next_ms(&name_of(waited_ms), &block, Duration::from_millis(left_ms))
+            next_delay_ms(
+                &delay_queue_name(waited_ms),
+                &block,
+                Duration::from_millis(left_ms),
+            )
         };
         for left_ms in [220, 191, 16, 0] {
             assert_eq!(next(1280, 1500, left_ms), Some(220));
@@ -150,8 +156,8 @@ mod tests {
 
     #[test]
     fn elapsed_delay_is_negated_in_the_header() {
-        let block = delayed(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
-        assert!(remaining(&block) > Duration::from_secs(4));
+        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
+        assert!(remaining_delay(&block) > Duration::from_secs(4));
         assert_eq!(
             mainstem_message::with_delay_elapsed(&block),
             b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"

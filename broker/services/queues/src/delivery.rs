@@ -13,9 +13,9 @@ const LEGACY_PREFIX: &str = "$JS.ACK.";
 pub struct DeliveryId {
     pub seq: u64,
     pub consumer_seq: u64,
-    pub delivered: u64,
+    pub delivery_count: u64,
     /// The Raft group and term of the leader that made the delivery. Left at its default if the leader runs an older version.
-    pub lead: Leadership,
+    pub leadership: Leadership,
 }
 
 impl DeliveryId {
@@ -26,7 +26,7 @@ impl DeliveryId {
             kind,
             stream_seq: self.seq,
             consumer_seq: self.consumer_seq,
-            delivered: self.delivered,
+            delivered: self.delivery_count,
             reply,
             requester: Bytes::new(),
         };
@@ -61,11 +61,11 @@ impl InboxNotice {
             Self::RequestEnded => return out.extend_from_slice(b"again"),
             Self::NoConsumer => return out.extend_from_slice(b"gone"),
         };
-        let (group, term) = (delivery_id.lead.group.into(), delivery_id.lead.term);
+        let (group, term) = (delivery_id.leadership.group.into(), delivery_id.leadership.term);
         let numbers = [
             delivery_id.seq,
             delivery_id.consumer_seq,
-            delivery_id.delivered,
+            delivery_id.delivery_count,
             timestamp_ns,
             remaining,
             group,
@@ -94,8 +94,8 @@ impl InboxNotice {
             let delivery_id = DeliveryId {
                 seq,
                 consumer_seq,
-                delivered,
-                lead: Leadership::default(),
+                delivery_count: delivered,
+                leadership: Leadership::default(),
             };
             return Some(Self::Message {
                 delivery_id,
@@ -103,7 +103,7 @@ impl InboxNotice {
                 remaining,
             });
         }
-        let mut numbers = reply.split(|&byte| byte == b'.').map(number);
+        let mut numbers = reply.split(|&byte| byte == b'.').map(parse_decimal);
         let mut next = || numbers.next()?;
         let (seq, consumer_seq, delivered, timestamp_ns) = (next()?, next()?, next()?, next()?);
         // Older nodes omit these fields.
@@ -115,8 +115,8 @@ impl InboxNotice {
         let delivery_id = DeliveryId {
             seq,
             consumer_seq,
-            delivered,
-            lead,
+            delivery_count: delivered,
+            leadership: lead,
         };
         Some(Self::Message {
             delivery_id,
@@ -126,7 +126,7 @@ impl InboxNotice {
     }
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+fn parse_decimal(digits: &[u8]) -> Option<u64> {
     let add = |number: u64, &byte: &u8| match byte {
         b'0'..=b'9' => number.checked_mul(10)?.checked_add((byte - b'0').into()),
         _ => None,
@@ -143,13 +143,16 @@ mod tests {
         let delivery_id = DeliveryId {
             seq: 7,
             consumer_seq: u64::MAX,
-            delivered: 1,
-            lead: Leadership::default(),
+            delivery_count: 1,
+            leadership: Leadership::default(),
         };
         let lead = Leadership { group: 16, term: 5 };
         for notice in [
             InboxNotice::Message {
-                delivery_id: DeliveryId { lead, ..delivery_id },
+                delivery_id: DeliveryId {
+                    leadership: lead,
+                    ..delivery_id
+                },
                 timestamp_ns: 9,
                 remaining: 3,
             },

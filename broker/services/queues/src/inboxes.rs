@@ -51,7 +51,7 @@ pub fn inbox_of(
 }
 
 /// The last token of an inbox: the reader's number, selector and priority.
-fn reader_of(inbox: &[u8]) -> Option<&str> {
+fn reader_token(inbox: &[u8]) -> Option<&str> {
     let reader = inbox
         .rsplit(|&byte| byte == b'.')
         .next()
@@ -62,13 +62,14 @@ fn reader_of(inbox: &[u8]) -> Option<&str> {
 /// Implements [`StreamEvents::reader_priority`](mainstem_streams::StreamEvents::reader_priority): readers of a higher priority
 /// get messages first.
 pub fn reader_priority(inbox: &[u8]) -> i64 {
-    let priority = reader_of(inbox).and_then(|reader| reader.split_once(PRIORITY_SEPARATOR)?.1.parse().ok());
+    let priority =
+        reader_token(inbox).and_then(|reader| reader.split_once(PRIORITY_SEPARATOR)?.1.parse().ok());
     priority.unwrap_or_default()
 }
 
 /// Decodes the selector from an inbox, if it has one.
 pub fn selector_of(inbox: &[u8]) -> Option<String> {
-    let digits = reader_of(inbox)?
+    let digits = reader_token(inbox)?
         .split_once(SELECTOR_SEPARATOR)?
         .1
         .split(PRIORITY_SEPARATOR)
@@ -135,15 +136,15 @@ impl Inboxes {
     /// service.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
-        let mut injection = Injection::new(&account).gated(&self.gate);
+        let mut injection = Injection::new(&account).with_gate(&self.gate);
         let mut reply = Vec::new();
         for delivery in deliveries {
             let notice = InboxNotice::Message {
                 delivery_id: DeliveryId {
                     seq: delivery.stream_seq,
                     consumer_seq: delivery.consumer_seq,
-                    delivered: delivery.delivered,
-                    lead: delivery.lead,
+                    delivery_count: delivery.delivered,
+                    leadership: delivery.lead,
                 },
                 timestamp_ns: delivery.timestamp_ns,
                 remaining: delivery.pending,
@@ -158,7 +159,7 @@ impl Inboxes {
                 delivery.payload,
             );
         }
-        match self.node.inject(injection).full || !self.gate.is_open() {
+        match self.node.inject(injection).is_queue_full || !self.gate.is_open() {
             true => DeliveryCapacity::Full,
             false => DeliveryCapacity::Available,
         }

@@ -38,23 +38,23 @@ use async_recursion::async_recursion as boxed;
 pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
 pub use cleanup::keepalive_subject;
 pub use counts::Counts;
-pub use delays::delayed;
+pub use delays::with_delay;
 pub use delivery::{DeliveryId, InboxNotice};
 pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, ReaderKind, is_inbox, reader_priority, selector_of};
 pub use lifetime::{Lifetime, owner_subject};
 pub use limits::{message_ttl_ns, policy_of};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
-    TOPIC_INFIX, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
-    topic_prefix_of,
+    TOPIC_INFIX, is_queue, name_of, queue_of, stream_name_of, subject_of, subject_of_exchange,
+    subject_of_stream, topic_prefix_of,
 };
 pub use overflow::MAX_COPIED_BYTES;
 pub use pattern::Pattern;
 pub use pending_deletions::{PendingDeletion, PendingDeletions};
-pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_timeout};
+pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy, consumer_timeout};
 pub use priorities::{priority_subjects, subject_by_priority};
 pub use queues::{Backend, CONSUMER, QueueDeclaration, QueueError, Queues};
-pub use records::{MAX_SHORT_BLOCK_BYTES, record};
+pub use records::{MAX_SHORT_BLOCK_BYTES, build_publish};
 pub use routes::Presence;
 pub use stream_queues::{Offset, StreamCursor, StreamFilter, is_stream_queue};
 pub use tickets::{Outcome, Ticket, notify_workers};

@@ -2,9 +2,9 @@
 
 use mainstem_streams::config::{Metadata, Storage};
 
-const TRANSIENT: &str = "mainstem.queue.transient";
-const AUTO_DELETE: &str = "mainstem.queue.auto_delete";
-const OWNER: &str = "mainstem.queue.owner";
+const TRANSIENT_KEY: &str = "mainstem.queue.transient";
+const AUTO_DELETE_KEY: &str = "mainstem.queue.auto_delete";
+const OWNER_KEY: &str = "mainstem.queue.owner";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Lifetime {
@@ -24,17 +24,20 @@ pub fn owner_subject(owner: &str) -> String {
 
 impl Lifetime {
     pub(crate) fn add_to(&self, metadata: &mut Metadata) {
-        let flags = [(TRANSIENT, self.is_transient), (AUTO_DELETE, self.is_auto_delete)];
+        let flags = [
+            (TRANSIENT_KEY, self.is_transient),
+            (AUTO_DELETE_KEY, self.is_auto_delete),
+        ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set);
         metadata.extend(set.map(|(key, _)| (key.into(), "true".into())));
-        metadata.extend(self.owner.iter().map(|owner| (OWNER.into(), owner.clone())));
+        metadata.extend(self.owner.iter().map(|owner| (OWNER_KEY.into(), owner.clone())));
     }
 
     pub fn from_metadata(metadata: &Metadata) -> Self {
         Self {
-            is_transient: metadata.contains_key(TRANSIENT),
-            is_auto_delete: metadata.contains_key(AUTO_DELETE),
-            owner: metadata.get(OWNER).cloned(),
+            is_transient: metadata.contains_key(TRANSIENT_KEY),
+            is_auto_delete: metadata.contains_key(AUTO_DELETE_KEY),
+            owner: metadata.get(OWNER_KEY).cloned(),
         }
     }
 

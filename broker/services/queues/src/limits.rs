@@ -11,7 +11,7 @@ use crate::names;
 use crate::priorities::MAX_PRIORITY;
 use crate::stream_queues::{self, interval_ns};
 
-const MS: Duration = Duration::from_millis(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
 
 impl Arguments {
     fn number(&self, name: &str) -> Option<u64> {
@@ -48,7 +48,7 @@ impl Arguments {
             config.retention = Retention::Limits;
             config.max_age_ns = narrow(max_age_ns).unwrap_or_default();
             config.max_bytes = narrow(self.number(MAX_LENGTH_BYTES)).unwrap_or_default();
-            stream_queues::mark(&mut config.metadata);
+            stream_queues::mark_as_stream_queue(&mut config.metadata);
             return;
         }
         config
@@ -71,7 +71,7 @@ impl Arguments {
     fn policy(&self) -> QueuePolicy {
         let limit = |name| self.number(name).filter(|_| !self.refuses_new());
         QueuePolicy {
-            max_age_ns: self.number("x-message-ttl").map(ns),
+            max_age_ns: self.number("x-message-ttl").map(ms_to_ns),
             max_msgs: limit(MAX_LENGTH),
             max_bytes: limit(MAX_LENGTH_BYTES),
             // The argument limits redeliveries, so add one for the first delivery.
@@ -79,7 +79,7 @@ impl Arguments {
                 .number("x-delivery-limit")
                 .map(|limit| limit.saturating_add(1)),
             has_dead_letter_target: self.text(DEAD_LETTER_EXCHANGE).is_some(),
-            unused_ns: self.number("x-expires").map(ns),
+            unused_ns: self.number("x-expires").map(ms_to_ns),
             is_single_active: self.get("x-single-active-consumer") == Some(Value::Boolean(true)),
         }
     }
@@ -91,8 +91,9 @@ const MAX_LENGTH_BYTES: &str = "x-max-length-bytes";
 /// Cap on durations (over a century), so that adding a timestamp cannot overflow.
 const MAX_DURATION_NS: u64 = u64::MAX / 4;
 
-fn ns(ms: u64) -> u64 {
-    ms.saturating_mul(MS.as_nanos() as u64).min(MAX_DURATION_NS)
+fn ms_to_ns(ms: u64) -> u64 {
+    ms.saturating_mul(MILLISECOND.as_nanos() as u64)
+        .min(MAX_DURATION_NS)
 }
 
 /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
@@ -107,7 +108,7 @@ pub fn message_ttl_ns(block: &[u8]) -> Option<u64> {
     if block.is_empty() {
         return None;
     }
-    mainstem_message::ttl_ms(block).map(ns)
+    mainstem_message::ttl_ms(block).map(ms_to_ns)
 }
 
 /// Makes a queue's length limits count only ready messages, and its byte limit count only message bodies from `next_seq` on.

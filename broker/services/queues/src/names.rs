@@ -13,8 +13,8 @@ const SUBJECT_PREFIX: &str = "$QUEUE.";
 pub const TOPIC_INFIX: &str = ".topic.";
 
 /// The stream name for a queue name.
-pub fn stream_of(name: &str) -> String {
-    token(STREAM_PREFIX, name)
+pub fn stream_name_of(name: &str) -> String {
+    prefixed_token(STREAM_PREFIX, name)
 }
 
 /// The queue name for a stream.
@@ -29,21 +29,21 @@ pub fn queue_of(stream: &str) -> Option<String> {
 
 /// The subject for publishing to a queue.
 pub fn subject_of(name: &str) -> String {
-    token(SUBJECT_PREFIX, name)
+    prefixed_token(SUBJECT_PREFIX, name)
 }
 
 /// The subject that represents an exchange in permissions: publish means write access, subscribe means read access. Nothing is
 /// published to it.
 pub fn subject_of_exchange(name: &str) -> String {
-    token("$EXCHANGE.", name)
+    prefixed_token("$EXCHANGE.", name)
 }
 
 /// The subject for publishing to the queue that this stream holds.
 pub fn subject_of_stream(stream: &StreamRef) -> String {
-    subject_of_name(stream.name())
+    subject_of_stream_name(stream.name())
 }
 
-pub(crate) fn subject_of_name(stream: &str) -> String {
+pub(crate) fn subject_of_stream_name(stream: &str) -> String {
     let name = stream.strip_prefix(STREAM_PREFIX).unwrap_or_default();
     [SUBJECT_PREFIX, name].concat()
 }
@@ -55,7 +55,7 @@ pub fn topic_prefix_of(stream: &StreamRef) -> String {
 
 /// The topic filters of a durable subscription's queue.
 pub(crate) fn collected_topics(config: &StreamConfig) -> Vec<Vec<u8>> {
-    let prefix = subject_of_name(&config.name) + TOPIC_INFIX;
+    let prefix = subject_of_stream_name(&config.name) + TOPIC_INFIX;
     config
         .subjects
         .iter()
@@ -72,7 +72,7 @@ pub(crate) fn is_queue_name(stream: &str) -> bool {
 }
 
 /// Escapes `name` as a single token and prepends `prefix`. This is on the per-message path.
-fn token(prefix: &str, name: &str) -> String {
+fn prefixed_token(prefix: &str, name: &str) -> String {
     let mut token = Vec::with_capacity(prefix.len() + name.len());
     token.extend_from_slice(prefix.as_bytes());
     address::to_stream_name(name.as_bytes(), &mut token);
@@ -88,6 +88,6 @@ mod tests {
     fn names_of_any_text_are_one_token() {
         let name = "orders.new/a b%20é";
         assert_eq!(subject_of(name), "$QUEUE.orders%2Enew%2Fa%20b%2520é");
-        assert_eq!(unescape(&token("", name)), name);
+        assert_eq!(unescape(&prefixed_token("", name)), name);
     }
 }

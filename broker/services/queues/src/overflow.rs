@@ -8,7 +8,7 @@ use mainstem_record::Record;
 use mainstem_routing::{BoxFuture, Overflow};
 use mainstem_streams::command::Publish;
 use mainstem_streams::error::Error;
-use mainstem_streams::{Cause, DeadLetter, FrontId, PublishBatch, Published, Stored, StreamRef};
+use mainstem_streams::{DeadLetter, DeadLetterCause, FrontId, PublishBatch, Published, Stored, StreamRef};
 use tokio::runtime::Handle;
 
 use crate::arguments::Arguments;
@@ -43,7 +43,7 @@ impl Queues {
         let (number, outcome) = self.in_flight.register();
         let letter = DeadLetter {
             seq: number,
-            cause: Cause::MaxLength,
+            cause: DeadLetterCause::MaxLength,
             origin: native.origin,
             subject: Bytes::copy_from_slice(native.subject),
             headers: Bytes::copy_from_slice(native.headers),
@@ -78,7 +78,7 @@ impl Queues {
 }
 
 impl Overflow for Queues {
-    fn is_wanted(&self, queue: &StreamRef) -> bool {
+    fn dead_letters_refusals(&self, queue: &StreamRef) -> bool {
         self.dead_letters_rejected(queue)
     }
 
@@ -87,7 +87,7 @@ impl Overflow for Queues {
         // A rejected message has no sequence. Use a random one, so that its ID differs from those of other nodes.
         letter.seq = RandomState::new().hash_one(letter.seq);
         Box::pin(async move {
-            self.on_dead_messages(&queue, Cause::MaxLength, 1);
+            self.on_dead_messages(&queue, DeadLetterCause::MaxLength, 1);
             self.publish_dead_letters(&queue, &[letter], "refused").await;
         })
     }

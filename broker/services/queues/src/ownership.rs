@@ -8,7 +8,7 @@ use mainstem_core::account::Account;
 use mainstem_streams::LeaderLocation;
 
 use crate::lifetime::owner_subject;
-use crate::names::stream_of;
+use crate::names::stream_name_of;
 use crate::queues::Backend;
 
 /// Interval between sweeps for exclusive queues whose owners have disconnected.
@@ -20,7 +20,7 @@ impl Backend {
     /// Starts the removal of orphaned exclusive queues, which runs until the result is dropped.
     pub fn start(self) -> Arc<Self> {
         let store = Arc::new(self);
-        store.runtime.spawn(sweep(Arc::downgrade(&store)));
+        store.runtime.spawn(sweep_orphaned_queues(Arc::downgrade(&store)));
         store
     }
 }
@@ -46,7 +46,7 @@ async fn remove_orphaned_bindings(store: &Backend) {
             after = Some(*last);
             let queue_bindings = page.into_iter().filter(|(_, binding)| !binding.leads_to_exchange);
             let queues = queue_bindings.map(|(_, binding)| binding.destination);
-            lost.extend(queues.filter(|queue| store.streams.find(&account, &stream_of(queue)).is_err()));
+            lost.extend(queues.filter(|queue| store.streams.find(&account, &stream_name_of(queue)).is_err()));
         }
         for queue in lost {
             if let Err(error) = topology.unbind_queue(&queue).await {
@@ -57,7 +57,7 @@ async fn remove_orphaned_bindings(store: &Backend) {
 }
 
 /// Periodically deletes exclusive queues whose owners were lost with their nodes.
-async fn sweep(store: Weak<Backend>) {
+async fn sweep_orphaned_queues(store: Weak<Backend>) {
     let standalone = store.upgrade().filter(|store| !store.streams.is_clustered());
     if let Some(store) = standalone {
         remove_orphaned_bindings(&store).await;

@@ -16,23 +16,23 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Account, queue and sequence number. Each deletion has two keys: one with its queue, and one without for account-wide waits.
-type Key = (Box<str>, Option<Box<str>>, u64);
+type DeletionKey = (Box<str>, Option<Box<str>>, u64);
 
 #[derive(Default)]
 pub struct PendingDeletions {
-    next: AtomicU64,
-    pending: Mutex<BTreeSet<Key>>,
+    next_number: AtomicU64,
+    pending: Mutex<BTreeSet<DeletionKey>>,
 }
 
 /// Marks a deletion as pending until dropped.
 pub struct PendingDeletion {
     deletions: Arc<PendingDeletions>,
-    keys: [Key; 2],
+    keys: [DeletionKey; 2],
 }
 
 impl PendingDeletions {
     pub fn begin(self: &Arc<Self>, account: &str, queue: &str) -> PendingDeletion {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let keys = [Some(queue.into()), None].map(|queue| (account.into(), queue, number));
         self.lock().extend(keys.clone());
         PendingDeletion {
@@ -43,15 +43,15 @@ impl PendingDeletions {
 
     /// Waits for the deletions already pending for `queue`, or for the whole account if `None`.
     pub async fn wait(&self, account: &str, queue: Option<&str>) {
-        let key = |number| -> Key { (account.into(), queue.map(Into::into), number) };
-        let begun = key(0)..key(self.next.load(Ordering::Relaxed));
+        let key = |number| -> DeletionKey { (account.into(), queue.map(Into::into), number) };
+        let begun = key(0)..key(self.next_number.load(Ordering::Relaxed));
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.lock().range(begun.clone()).next().is_some() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<DeletionKey>> {
         self.pending.lock()
     }
 }

@@ -30,7 +30,7 @@ use crate::{delays, names};
 /// The stream whose metadata holds an account's policies.
 pub(crate) const POLICY_STREAM: &str = reserved::POLICIES;
 /// Queue metadata: the key for the applied policy's name, and the key prefix for its arguments.
-const APPLIED_KEY: &str = "mainstem.policy";
+const APPLIED_POLICY_KEY: &str = "mainstem.policy";
 const ARGUMENT_KEY_PREFIX: &str = "mainstem.policy.";
 /// Queue metadata key for the user who set the applied policy.
 const OWNER_KEY: &str = "mainstem.policy_owner";
@@ -38,10 +38,10 @@ const OWNER_KEY: &str = "mainstem.policy_owner";
 /// lack the key.
 pub(crate) const DEFAULT_DELIVERY_LIMIT: (&str, &str) = ("mainstem.queue.default_delivery_limit", "20");
 const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-const ALTERNATE: &str = "alternate-exchange";
+const ALTERNATE_EXCHANGE_KEY: &str = "alternate-exchange";
 /// Policy definition keys that correspond to no queue argument.
-const OTHER_KEYS: [&str; 4] = [
-    ALTERNATE,
+const NON_ARGUMENT_KEYS: [&str; 4] = [
+    ALTERNATE_EXCHANGE_KEY,
     "federation-upstream",
     "federation-upstream-set",
     "target-group-size",
@@ -55,7 +55,7 @@ pub struct Policy {
     pub name: Box<str>,
     /// A regular expression that selects queues by name.
     pub pattern: Box<str>,
-    #[serde(rename = "apply-to", default = "all")]
+    #[serde(rename = "apply-to", default = "default_apply_to")]
     pub apply_to: Box<str>,
     /// Queue arguments, without their `x-` prefix.
     pub definition: BTreeMap<String, Json>,
@@ -67,7 +67,7 @@ pub struct Policy {
     owner: Option<Box<str>>,
 }
 
-fn all() -> Box<str> {
+fn default_apply_to() -> Box<str> {
     "all".into()
 }
 
@@ -96,7 +96,7 @@ pub enum PolicyError {
 }
 
 /// A validated policy with its compiled pattern.
-struct Rule {
+struct CompiledPolicy {
     pattern: Pattern,
     /// Restricts the policy to queues of this type.
     queue_type: Option<&'static str>,
@@ -108,7 +108,7 @@ pub(crate) struct ExchangePolicies(Vec<(Pattern, Policy)>);
 
 impl ExchangePolicies {
     /// Returns `None` if no policy sets an alternate exchange.
-    pub(crate) fn of(metadata: &Metadata) -> Option<Self> {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Option<Self> {
         let policies =
             parse_policies(metadata).filter(|policy| matches!(&*policy.apply_to, "exchanges" | "all"));
         let mut all: Vec<_> = policies
@@ -116,14 +116,14 @@ impl ExchangePolicies {
             .collect();
         all.sort_by_key(|(_, policy)| policy.priority);
         all.iter()
-            .any(|(_, policy)| policy.definition.contains_key(ALTERNATE))
+            .any(|(_, policy)| policy.definition.contains_key(ALTERNATE_EXCHANGE_KEY))
             .then_some(Self(all))
     }
 
     pub(crate) fn alternate(&self, exchange: &str) -> Option<(&str, Owners)> {
         let (_, policy) = self.0.iter().rfind(|(pattern, _)| pattern.is_match(exchange))?;
         Some((
-            policy.definition.get(ALTERNATE)?.as_str()?,
+            policy.definition.get(ALTERNATE_EXCHANGE_KEY)?.as_str()?,
             Owners::of(policy.owner.as_deref()),
         ))
     }
@@ -131,14 +131,16 @@ impl ExchangePolicies {
 
 impl Policy {
     /// Whether the policy uses a feature that makes nodes older than format 5 ignore it.
-    fn needs_format_5(&self, rule: &Rule) -> bool {
+    fn needs_format_5(&self, rule: &CompiledPolicy) -> bool {
         rule.pattern.has_assertions()
             || rule.arguments.get(CONSUMER_TIMEOUT).is_some()
-            || OTHER_KEYS.iter().any(|key| self.definition.contains_key(*key))
+            || NON_ARGUMENT_KEYS
+                .iter()
+                .any(|key| self.definition.contains_key(*key))
             || Arguments::new(rule.arguments.iter().map(|(name, value)| (name, value.clone()))).is_err()
     }
 
-    fn validate(&self) -> Result<Rule, PolicyError> {
+    fn validate(&self) -> Result<CompiledPolicy, PolicyError> {
         if self.name.is_empty() {
             return Err(PolicyError::MissingName);
         }
@@ -153,7 +155,7 @@ impl Policy {
         };
         if self
             .definition
-            .get(ALTERNATE)
+            .get(ALTERNATE_EXCHANGE_KEY)
             .is_some_and(|name| !name.is_string())
         {
             return Err(PolicyError::Alternate);
@@ -162,16 +164,16 @@ impl Policy {
         let queue_keys = self
             .definition
             .iter()
-            .filter(|(name, _)| !name.starts_with("ha-") && !OTHER_KEYS.contains(&name.as_str()));
+            .filter(|(name, _)| !name.starts_with("ha-") && !NON_ARGUMENT_KEYS.contains(&name.as_str()));
         let given = queue_keys.map(|(name, value)| (format!("x-{name}"), Value::from(value)));
-        let arguments = Arguments::partial(given)?;
+        let arguments = Arguments::new_partial(given)?;
         if let Some((name, _)) = arguments
             .iter()
             .find(|(name, _)| IMMUTABLE_ARGUMENTS.contains(name))
         {
             return Err(PolicyError::Fixed(name));
         }
-        Ok(Rule {
+        Ok(CompiledPolicy {
             pattern,
             queue_type,
             arguments,
@@ -188,7 +190,7 @@ fn parse_policies(metadata: &Metadata) -> impl Iterator<Item = Policy> {
 }
 
 /// The valid policies with their compiled rules.
-fn compile(policies: &[Policy]) -> Vec<(&Policy, Rule)> {
+fn compile(policies: &[Policy]) -> Vec<(&Policy, CompiledPolicy)> {
     policies
         .iter()
         .filter_map(|policy| Some((policy, policy.validate().ok()?)))
@@ -200,7 +202,7 @@ fn apply_policy(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> 
     apply_rules(&compile(policies), queue, config)
 }
 
-fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig) -> bool {
+fn apply_rules(rules: &[(&Policy, CompiledPolicy)], queue: &str, config: &mut StreamConfig) -> bool {
     let Some(own) = Arguments::from_metadata(&config.metadata) else {
         return false;
     };
@@ -208,7 +210,7 @@ fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig
     let is_applicable = |policy: &Policy| {
         !delays::is_delay_queue_name(queue)
             && &*policy.apply_to != "exchanges"
-            && policy.definition.keys().all(|key| own.supports(key))
+            && policy.definition.keys().all(|key| own.supports_policy_key(key))
     };
     let matching = rules.iter().filter(|(policy, rule)| {
         let is_of_type = rule.queue_type.is_none() || rule.queue_type == queue_type.as_deref();
@@ -217,10 +219,10 @@ fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig
     let chosen = matching.max_by_key(|(policy, _)| policy.priority);
     let mut metadata = config.metadata.clone();
     metadata.retain(|name, _| {
-        ![APPLIED_KEY, OWNER_KEY].contains(&&**name) && !name.starts_with(ARGUMENT_KEY_PREFIX)
+        ![APPLIED_POLICY_KEY, OWNER_KEY].contains(&&**name) && !name.starts_with(ARGUMENT_KEY_PREFIX)
     });
     if let Some((policy, rule)) = chosen {
-        metadata.insert(APPLIED_KEY.into(), policy.name.clone());
+        metadata.insert(APPLIED_POLICY_KEY.into(), policy.name.clone());
         metadata.extend(policy.owner.clone().map(|owner| (OWNER_KEY.into(), owner)));
         let policy_arguments = rule.arguments.iter();
         metadata.extend(policy_arguments.map(|(name, value)| {
@@ -251,8 +253,8 @@ impl Arguments {
             .iter()
             .filter_map(|(name, text)| Some((name.strip_prefix(ARGUMENT_KEY_PREFIX)?, text)));
         // Earlier releases applied policies regardless of the queue's type.
-        let policy_arguments =
-            policy_arguments.filter(|(name, _)| *name != DELIVERY_LIMIT || own.supports("delivery-limit"));
+        let policy_arguments = policy_arguments
+            .filter(|(name, _)| *name != DELIVERY_LIMIT || own.supports_policy_key("delivery-limit"));
         let from_policy = Self::from_strings(policy_arguments.map(|(name, text)| (name, &**text)));
         let all = own.merge_policy(from_policy);
         let default = metadata
@@ -276,8 +278,8 @@ pub fn consumer_timeout(metadata: &Metadata) -> Duration {
 }
 
 /// The name of the policy applied to a queue.
-pub fn applied(metadata: &Metadata) -> Option<Box<str>> {
-    metadata.get(APPLIED_KEY).cloned()
+pub fn applied_policy_name(metadata: &Metadata) -> Option<Box<str>> {
+    metadata.get(APPLIED_POLICY_KEY).cloned()
 }
 
 /// The owner of the policy applied to a queue.
@@ -481,7 +483,7 @@ mod tests {
         assert!(apply_policy(&policies, "orders.new", &mut config));
         assert_eq!(value(&config, "x-max-length"), Some(Value::Integer(7)));
         assert_eq!(value(&config, "x-message-ttl"), None);
-        assert_eq!(applied(&config.metadata).as_deref(), Some("orders"));
+        assert_eq!(applied_policy_name(&config.metadata).as_deref(), Some("orders"));
         assert!(
             !apply_policy(&policies, "orders.new", &mut config),
             "it has it already"

@@ -30,7 +30,7 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
 pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
     let arguments = Arguments::from_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     let highest = arguments.map_or(0, |arguments| arguments.max_priority());
-    let subject = names::subject_of_name(&config.name);
+    let subject = names::subject_of_stream_name(&config.name);
     (1..=highest)
         .rev()
         .map(|priority| format!("{subject}{PRIORITY_INFIX}{priority}").into())

@@ -37,7 +37,7 @@ pub const CONSUMER: &str = "queue";
 /// A message is redelivered if its reader neither acknowledges it nor reports progress for this long.
 const ACK_WAIT_NS: i64 = 1_800_000_000_000;
 /// Maximum pending pull requests per queue.
-const MAX_WAITING: i64 = 65_536;
+const MAX_WAITING_PULLS: i64 = 65_536;
 /// Timeout for finding or creating a queue, and the delay between attempts.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -92,7 +92,7 @@ pub enum QueueError {
 }
 
 /// The subjects that the declared queue's stream captures.
-fn subjects(declaration: &QueueDeclaration) -> Vec<Box<str>> {
+fn stream_subjects(declaration: &QueueDeclaration) -> Vec<Box<str>> {
     let own = names::subject_of(&declaration.name);
     let copied = |filter: &Vec<u8>| format!("{own}{TOPIC_INFIX}{}", String::from_utf8_lossy(filter)).into();
     let copied = declaration.topics.iter().map(copied);
@@ -111,7 +111,7 @@ pub struct Backend {
 
 impl Backend {
     /// Starts a message that is written once for several queues. With an `id`, that requires format 4.
-    pub fn share(&self, batch: &mut PublishBatch, format: Format2, id: &[u8]) -> Sharing {
+    pub fn begin_shared_message(&self, batch: &mut PublishBatch, format: Format2, id: &[u8]) -> Sharing {
         match (!id.is_empty()).then(|| self.streams.try_format_4()).flatten() {
             Some(format) => batch.share_conditional(format),
             None => batch.share(format),
@@ -128,7 +128,7 @@ pub struct Queues {
     pub(crate) in_flight: InFlightPublishes,
     pub(crate) death_counts: DeathCounts,
     pub pending_deletions: Arc<PendingDeletions>,
-    pub(crate) declared: Mutex<HashMap<StreamId, u64>>,
+    pub(crate) declared_at_us: Mutex<HashMap<StreamId, u64>>,
     /// Serializes read-modify-write updates of stream configurations.
     pub(crate) config_update_lock: tokio::sync::Mutex<()>,
 }
@@ -143,7 +143,7 @@ impl Queues {
             in_flight: InFlightPublishes::default(),
             death_counts: DeathCounts::default(),
             pending_deletions: Arc::default(),
-            declared: Mutex::default(),
+            declared_at_us: Mutex::default(),
             config_update_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -156,11 +156,11 @@ impl Queues {
         let queues = Arc::downgrade(self);
         topologies.observe_topic(Box::new(move |account, changes| {
             if let Some(queues) = queues.upgrade() {
-                queues.topic_changed(account, changes);
+                queues.on_topic_bindings_changed(account, changes);
             }
         }));
         let _ = self.topologies.set(Arc::downgrade(topologies));
-        self.review_queues();
+        self.reauthorize_queues();
         self.load_bindings();
         self.routes.router.set_overflow(Arc::<Self>::downgrade(self));
     }
@@ -194,7 +194,7 @@ impl Queues {
         user: Option<&str>,
     ) -> Result<StreamRef, QueueError> {
         let deadline = Instant::now() + DECLARE_TIMEOUT;
-        let stream = names::stream_of(&declaration.name);
+        let stream = names::stream_name_of(&declaration.name);
         loop {
             match self.try_get_or_create(account, &stream, declaration, user).await {
                 // A new leader should be elected shortly.
@@ -255,9 +255,9 @@ impl Queues {
     pub(crate) fn has_other_topics(&self, account: &str, declaration: &QueueDeclaration) -> bool {
         let streams = self.streams().ok().filter(|_| !declaration.topics.is_empty());
         let have =
-            streams.and_then(|streams| streams.subjects(account, &names::stream_of(&declaration.name)));
+            streams.and_then(|streams| streams.subjects(account, &names::stream_name_of(&declaration.name)));
         have.is_some_and(|have| {
-            let want = subjects(declaration);
+            let want = stream_subjects(declaration);
             have.len() != want.len() || !want.iter().all(|subject| have.contains(subject))
         })
     }
@@ -309,7 +309,7 @@ impl Queues {
         let mut config = StreamConfig {
             name: stream.into(),
             description: declaration.name.clone(),
-            subjects: subjects(declaration),
+            subjects: stream_subjects(declaration),
             retention: Retention::WorkQueue,
             storage: declaration.lifetime.storage(),
             metadata,
@@ -429,7 +429,7 @@ impl Queues {
             ack_policy: AckPolicy::Explicit,
             ack_wait_ns: ACK_WAIT_NS,
             max_deliver: -1,
-            max_waiting: MAX_WAITING,
+            max_waiting: MAX_WAITING_PULLS,
             max_ack_pending: -1,
             metadata: [(OWNED_KEY.into(), "true".into())].into(),
             ..ConsumerConfig::default()

@@ -9,7 +9,7 @@ use mainstem_streams::command::{Conditions, Publish};
 /// Longer header blocks need format 4.
 pub const MAX_SHORT_BLOCK_BYTES: usize = u16::MAX as usize;
 
-pub fn record<'a>(
+pub fn build_publish<'a>(
     streams: Option<&Arc<Streams>>,
     origin: Origin,
     subject: &'a [u8],

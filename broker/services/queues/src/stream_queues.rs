@@ -97,7 +97,7 @@ pub fn is_stream_queue(metadata: &Metadata) -> bool {
     metadata.contains_key(STREAM_QUEUE_KEY)
 }
 
-pub(crate) fn mark(metadata: &mut Metadata) {
+pub(crate) fn mark_as_stream_queue(metadata: &mut Metadata) {
     metadata.insert(STREAM_QUEUE_KEY.into(), "true".into());
 }
 
@@ -213,7 +213,7 @@ impl CursorTask {
     async fn run(self, offset: Offset) {
         let mut next_seq = None;
         while let Some(streams) = self.streams.upgrade() {
-            let mut begun = self.tail(&streams, offset, next_seq).await;
+            let mut begun = self.open_tail(&streams, offset, next_seq).await;
             drop(streams);
             let ended = match &mut begun {
                 Ok(tail) => {
@@ -231,7 +231,12 @@ impl CursorTask {
         }
     }
 
-    async fn tail(&self, streams: &Streams, offset: Offset, next_seq: Option<u64>) -> Result<Tail, Error> {
+    async fn open_tail(
+        &self,
+        streams: &Streams,
+        offset: Offset,
+        next_seq: Option<u64>,
+    ) -> Result<Tail, Error> {
         let (account, name) = (self.stream.account(), self.stream.name());
         if streams.look_up(account, name).await?.id() != self.stream.id() {
             return Err(Error::StreamNotFound);
@@ -292,7 +297,7 @@ impl CursorTask {
             let notice = InboxNotice::Message {
                 delivery_id: DeliveryId {
                     seq: message.seq,
-                    delivered: 1,
+                    delivery_count: 1,
                     ..DeliveryId::default()
                 },
                 timestamp_ns: message.timestamp_ns,

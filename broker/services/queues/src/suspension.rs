@@ -41,20 +41,20 @@ pub(crate) struct Suspensions {
     pub(crate) access: Arc<Access>,
     /// Cache by account and user, cleared on reload. It exists because permissions with `%u` are compiled on each lookup.
     principals: Mutex<HashMap<(String, String), Option<Principal>>>,
-    subscriptions: Suspended,
-    dead_letters: Suspended,
+    subscriptions: SuspendedQueues,
+    dead_letters: SuspendedQueues,
     /// Each account's policies that set alternate exchanges.
     exchange_policies: ArcSwap<HashMap<Arc<str>, Arc<ExchangePolicies>>>,
 }
 
 /// The queues for which one kind of forwarding is suspended.
 #[derive(Default)]
-struct Suspended {
+struct SuspendedQueues {
     queues: ArcSwap<HashSet<StreamId>>,
     writer: Mutex<()>,
 }
 
-impl Suspended {
+impl SuspendedQueues {
     fn count(&self) -> usize {
         self.queues.load().len()
     }
@@ -85,8 +85,8 @@ impl Suspensions {
             node: Arc::clone(node),
             access,
             principals: Mutex::default(),
-            subscriptions: Suspended::default(),
-            dead_letters: Suspended::default(),
+            subscriptions: SuspendedQueues::default(),
+            dead_letters: SuspendedQueues::default(),
             exchange_policies: ArcSwap::default(),
         }
     }
@@ -96,7 +96,7 @@ impl Suspensions {
         let mut cache = self.principals.lock();
         let look_up = |(_, user): &(String, String)| {
             self.access
-                .owner(user, &self.node.accounts.get_or_create(account), None)
+                .owner_principal(user, &self.node.accounts.get_or_create(account), None)
         };
         owners
             .names()
@@ -153,7 +153,7 @@ impl Queues {
     pub fn stream_changed(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
         if &**stream.name() == policies::POLICY_STREAM {
             let policies = config
-                .and_then(|config| ExchangePolicies::of(&config.metadata))
+                .and_then(|config| ExchangePolicies::from_metadata(&config.metadata))
                 .map(Arc::new);
             self.suspensions.exchange_policies.rcu(|all| {
                 let mut all = HashMap::clone(all);
@@ -171,7 +171,7 @@ impl Queues {
             self.suspensions.subscriptions.update(stream.id(), |_| false);
             self.suspensions.dead_letters.update(stream.id(), |_| false);
         } else if names::is_queue(stream) {
-            self.review_queue(stream);
+            self.reauthorize_queue(stream);
         }
         self.update_routes(stream, config);
     }
@@ -179,13 +179,13 @@ impl Queues {
     /// Re-checks all owned queues, bindings and alternate exchanges after a reload.
     pub async fn reauthorize(&self) {
         self.suspensions.principals.lock().clear();
-        self.review_queues();
+        self.reauthorize_queues();
         if let Ok(topologies) = self.topologies() {
             topologies.reauthorize().await;
         }
     }
 
-    pub(crate) fn review_queues(&self) {
+    pub(crate) fn reauthorize_queues(&self) {
         let Ok(streams) = self.streams() else { return };
         for account in streams.accounts() {
             for name in streams
@@ -193,24 +193,24 @@ impl Queues {
                 .items
             {
                 if let Ok(queue) = streams.find(&account, &name) {
-                    self.review_queue(&queue);
+                    self.reauthorize_queue(&queue);
                 }
             }
         }
     }
 
-    fn review_queue(&self, queue: &StreamRef) {
-        self.review_dead_letters(queue);
-        self.review(
+    fn reauthorize_queue(&self, queue: &StreamRef) {
+        self.reauthorize_dead_lettering(queue);
+        self.update_suspension(
             &self.suspensions.subscriptions,
             "durable subscription",
             queue,
             |config| {
                 let topics = names::collected_topics(config);
-                self.revoked(queue, owners_of(&config.metadata), |owner| {
+                self.unauthorized_owners(queue, owners_of(&config.metadata), |owner| {
                     topics
                         .iter()
-                        .all(|filter| permissions::collect(owner, filter).is_ok())
+                        .all(|filter| permissions::collect_topics(owner, filter).is_ok())
                 })
             },
         );
@@ -218,13 +218,13 @@ impl Queues {
 
     /// Re-checks dead-lettering and returns whether it is suspended. The queue's owners must be permitted its declared target,
     /// and the policy's owner any target that the policy sets or completes.
-    pub(crate) fn review_dead_letters(&self, queue: &StreamRef) -> bool {
+    pub(crate) fn reauthorize_dead_lettering(&self, queue: &StreamRef) -> bool {
         let revoked = |owners, arguments: &Arguments| {
-            self.revoked(queue, owners, |owner| {
+            self.unauthorized_owners(queue, owners, |owner| {
                 permissions::dead_letter(owner, &names::name_of(queue), arguments).is_ok()
             })
         };
-        self.review(
+        self.update_suspension(
             &self.suspensions.dead_letters,
             "dead-lettering of queue",
             queue,
@@ -242,7 +242,7 @@ impl Queues {
     }
 
     /// Returns the owners if there are any, and none of them has the permission.
-    fn revoked(
+    fn unauthorized_owners(
         &self,
         queue: &StreamRef,
         owners: Owners,
@@ -257,9 +257,9 @@ impl Queues {
         (!owners.is_empty() && !principals.iter().any(permits)).then_some(owners)
     }
 
-    fn review(
+    fn update_suspension(
         &self,
-        suspended: &Suspended,
+        suspended: &SuspendedQueues,
         label: &str,
         queue: &StreamRef,
         revoked: impl FnOnce(&StreamConfig) -> Option<Owners>,
@@ -292,11 +292,13 @@ impl Queues {
         let metadata = streams
             .metadata(queue.account(), queue.name())
             .unwrap_or_default();
-        if owners_of(&metadata).joined_by(user).is_some() && streams.require_format_4().await?.is_some() {
+        if owners_of(&metadata).after_redeclaration(user).is_some()
+            && streams.require_format_4().await?.is_some()
+        {
             self.call_with(queue, QueueCommand::AddOwner, user.map(str::as_bytes).as_slice())
                 .await?;
             streams.refresh().await?;
-            self.review_queue(queue);
+            self.reauthorize_queue(queue);
         }
         Ok(())
     }
@@ -311,7 +313,7 @@ impl Queues {
         let streams = self.streams()?;
         streams.refresh().await?;
         let mut config = (*streams.config(account, stream).ok_or(Error::StreamNotFound)?).clone();
-        if let Some(owners) = owners_of(&config.metadata).joined_by(user) {
+        if let Some(owners) = owners_of(&config.metadata).after_redeclaration(user) {
             set_owners(&mut config.metadata, &owners);
             streams.update_stream(account, config, false).await?;
         }

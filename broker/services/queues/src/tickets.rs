@@ -36,7 +36,11 @@ impl Ticket {
 }
 
 /// Groups publish outcomes by the worker in their tickets, and calls `on_outcomes` on each worker with its share.
-pub fn notify_workers(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>, on_outcomes: fn(Vec<Outcome>)) {
+pub fn notify_workers(
+    node: &Node,
+    outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    on_outcomes: fn(Vec<Outcome>),
+) {
     let mut by_worker: Vec<Vec<Outcome>> = Vec::new();
     by_worker.resize_with(node.worker_count(), Vec::new);
     for Published { ticket, result, .. } in outcomes {

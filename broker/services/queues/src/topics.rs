@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_as_filters() {
+    fn binding_keys_map_to_subject_filters() {
         for (key, expected) in [
             ("a.b", "a.b"),
             ("a.*.c", "a.*.c"),

@@ -26,7 +26,7 @@ impl Queues {
     /// Creates a virtual host. Does nothing on a broker that requires authentication, where the configuration defines the
     /// accounts.
     pub async fn create_vhost(&self, name: &str) -> Result<(), VhostError> {
-        if self.suspensions.access.users().is_required() || self.enter_vhost(name).is_some() {
+        if self.suspensions.access.users().is_required() || self.vhost_principal(name).is_some() {
             return Ok(());
         }
         if !(1..=wire_amqp::MAX_SHORT_STRING_BYTES).contains(&name.len())
@@ -51,7 +51,7 @@ impl Queues {
     }
 
     /// An anonymous client's principal in a virtual host; `None` if the host does not exist or authentication is required.
-    pub fn enter_vhost(&self, name: &str) -> Option<Principal> {
+    pub fn vhost_principal(&self, name: &str) -> Option<Principal> {
         self.streams().ok()?.config(name, VHOST_STREAM)?;
         self.suspensions
             .access

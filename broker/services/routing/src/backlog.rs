@@ -16,12 +16,12 @@ use crate::{Message, Routes};
 /// Per-account buffered bytes at which publishers are paused, and at which messages are refused.
 const PAUSE_BYTES: usize = 16 << 20;
 const REFUSE_BYTES: usize = 64 << 20;
-const OVERHEAD_BYTES: usize = 256;
+const PER_MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// Messages dispatched before yielding to other tasks.
 const DISPATCH_BATCH: usize = 1024;
 
 /// A message that counts against its account's buffer.
-pub(crate) struct Buffered {
+pub(crate) struct BufferedMessage {
     pub(crate) routes: Arc<Routes>,
     pub(crate) message: OwnedMessage,
     client: Option<LocalClient>,
@@ -29,7 +29,7 @@ pub(crate) struct Buffered {
     is_early: bool,
 }
 
-impl Drop for Buffered {
+impl Drop for BufferedMessage {
     fn drop(&mut self) {
         self.routes
             .buffered_bytes
@@ -42,7 +42,7 @@ impl Drop for Buffered {
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    queue: Mutex<VecDeque<(Buffered, Waiter<'static>)>>,
+    queue: Mutex<VecDeque<(BufferedMessage, Waiter<'static>)>>,
     /// A task is draining the queue. Changes only under its lock.
     is_active: AtomicBool,
 }
@@ -55,10 +55,10 @@ impl Backlog {
 
 type BacklogSelector = fn(&Routes) -> &Backlog;
 
-impl Buffered {
+impl BufferedMessage {
     /// Replaces a duplicate with the message that its stream stored, since their contents may differ. Returns `None` if this
     /// node cannot read it.
-    async fn use_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
+    async fn replace_with_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
         let (streams, account, name) = (self.routes.shared.streams()?, stream.account(), stream.name());
         if streams.bounds(account, name).ok()?.last_seq < seq {
             streams.catch_up(account, name).await.ok()?;
@@ -71,7 +71,7 @@ impl Buffered {
             subject: &stored.subject,
             headers: &stored.headers,
             payload: &stored.payload,
-            ..self.message.get()
+            ..self.message.as_message()
         };
         *self = self.routes.buffer(&original, self.client, self.is_early).ok()?;
         Some(())
@@ -96,14 +96,14 @@ impl Routes {
         message: &Message<'_>,
         client: Option<LocalClient>,
         is_early: bool,
-    ) -> Result<Buffered, Error> {
+    ) -> Result<BufferedMessage, Error> {
         if self.buffered_bytes.load(Ordering::Relaxed) >= REFUSE_BYTES {
             return Err(Error::TooManyRequests);
         }
-        let bytes = message.bytes() + OVERHEAD_BYTES;
+        let bytes = message.bytes() + PER_MESSAGE_OVERHEAD_BYTES;
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.early_publishes.fetch_add(is_early.into(), Ordering::Relaxed);
-        Ok(Buffered {
+        Ok(BufferedMessage {
             routes: Arc::clone(self),
             message: OwnedMessage::new(message),
             client,
@@ -132,7 +132,7 @@ impl Routes {
                 if let Waiter::PubAck { stream, stored, .. } = waiter
                     && stored.duplicate
                 {
-                    buffered.use_original(stream, stored.seq).await;
+                    buffered.replace_with_original(stream, stored.seq).await;
                 }
             }
             let ready = match taken.iter().any(|(_, waiter)| waiter.is_some()) {
@@ -144,11 +144,14 @@ impl Routes {
                 for (buffered, waiter) in taken.drain(..taken.len().min(DISPATCH_BATCH)) {
                     match &ready {
                         Err(error) if waiter.is_some() => {
-                            self.refuse(&buffered.message.get(), waiter, error.clone())
+                            self.refuse(&buffered.message.as_message(), waiter, error.clone())
                         }
-                        _ => {
-                            self.dispatch_or_complete(&buffered.message.get(), waiter, buffered.client, None)
-                        }
+                        _ => self.dispatch_or_complete(
+                            &buffered.message.as_message(),
+                            waiter,
+                            buffered.client,
+                            None,
+                        ),
                     }
                 }
                 flush();

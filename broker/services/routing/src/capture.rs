@@ -7,8 +7,8 @@ use mainstem_core::{Collector, Entry, Run, Source, Tap};
 use mainstem_record::headers::without_status;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish, Rollup};
-use mainstem_streams::timed::Prepared;
-use mainstem_streams::{Error, Publishing, StreamRef};
+use mainstem_streams::timed::PreparedHeaders;
+use mainstem_streams::{Error, StreamPublisher, StreamRef};
 
 use crate::dispatch::{collector, with_batch};
 use crate::outcomes::{Staged, Waiter};
@@ -27,7 +27,7 @@ pub trait Admission: Send + Sync + 'static {
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool;
 }
 
-fn message<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
+fn message_of_entry<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
     let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
     Message {
         subject: run.subject,
@@ -41,7 +41,7 @@ fn message<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
 pub(crate) fn publish_command<'a>(
     message: &Message<'a>,
     mut conditions: Conditions<'a>,
-    prepared: Option<&'a Prepared>,
+    prepared: Option<&'a PreparedHeaders>,
 ) -> Publish<'a> {
     let Message {
         subject,
@@ -74,7 +74,7 @@ fn has_replies(run: &Run<'_>) -> bool {
 
 /// Stores what a stream captures. A message with a reply subject is a JetStream publish.
 pub(crate) struct StreamTap {
-    to: Ingest,
+    ingest: Ingest,
     /// Whether the last run's messages were buffered for other destinations or for a batch, so that the account's backpressure
     /// applies.
     is_staging: AtomicBool,
@@ -94,7 +94,7 @@ pub(crate) enum AckPath {
 impl StreamTap {
     pub(crate) fn new(routes: &Arc<Routes>, stream: &StreamRef) -> Self {
         Self {
-            to: Ingest {
+            ingest: Ingest {
                 user: None,
                 routes: Arc::clone(routes),
                 stream: stream.clone(),
@@ -122,7 +122,7 @@ impl Ingest {
 
     fn push(
         &self,
-        publishing: &mut Result<Publishing<'_>, Error>,
+        publishing: &mut Result<StreamPublisher<'_>, Error>,
         message: &Message<'_>,
         reply: &[u8],
         path: AckPath,
@@ -145,7 +145,7 @@ impl Ingest {
         }
         let staged = Staged {
             reply: reply.to_vec(),
-            ..self.staged(message, &conditions, path, LocalClient::of(source))?
+            ..self.stage_message(message, &conditions, path, LocalClient::from_source(source))?
         };
         publishing.push(&publish, &self.routes.shared.stage(staged));
         Ok(())
@@ -153,7 +153,7 @@ impl Ingest {
 
     /// Buffers a message until its capturing stream has stored it, for delivery to its other destinations. The caller sets the
     /// reply subject.
-    pub(crate) fn staged(
+    pub(crate) fn stage_message(
         &self,
         message: &Message<'_>,
         conditions: &Conditions<'_>,
@@ -182,7 +182,7 @@ impl Ingest {
                 run.body_bytes() as usize + count * run.subject.len(),
             );
             for entry in run.entries {
-                let (message, reply) = (message(run, entry), run.reply(entry));
+                let (message, reply) = (message_of_entry(run, entry), run.reply(entry));
                 let stripped = without_status(message.headers);
                 let message = Message {
                     headers: stripped.as_deref().unwrap_or(message.headers),
@@ -192,7 +192,7 @@ impl Ingest {
                     && !reply.is_empty()
                     && !self.stream.is_no_ack()
                 {
-                    self.routes.fail(reply, self.stream.name(), error);
+                    self.routes.fail_copy(reply, self.stream.name(), error);
                 }
             }
         });
@@ -205,17 +205,17 @@ impl Tap for StreamTap {
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
-        let allows_batches = self.to.stream.allows_atomic() || self.to.stream.allows_batched();
-        let is_timed = self.to.stream.is_timed()
+        let allows_batches = self.ingest.stream.allows_atomic() || self.ingest.stream.allows_batched();
+        let is_timed = self.ingest.stream.is_timed()
             && (allows_batches || run.entries.iter().any(|entry| entry.header_len > 0));
         let needs_user = is_timed && source.conn != 0;
         let attributed = needs_user.then(|| Ingest {
-            user: Some(self.to.routes.shared.admission.user(source)),
-            ..self.to.clone()
+            user: Some(self.ingest.routes.shared.admission.user(source)),
+            ..self.ingest.clone()
         });
-        let to = attributed.as_ref().unwrap_or(&self.to);
+        let ingest = attributed.as_ref().unwrap_or(&self.ingest);
         let path = if has_replies(run) {
-            to.ack_path(run.subject)
+            ingest.ack_path(run.subject)
         } else {
             AckPath::Plain
         };
@@ -225,22 +225,22 @@ impl Tap for StreamTap {
             self.is_staging.store(is_staging, Ordering::Relaxed);
         }
         if !allows_batches {
-            return to.append(source, run, path);
+            return ingest.append(source, run, path);
         }
         for entry in run.entries {
-            let message = message(run, entry);
+            let message = message_of_entry(run, entry);
             let stripped = without_status(message.headers);
             let message = Message {
                 headers: stripped.as_deref().unwrap_or(message.headers),
                 ..message
             };
-            if !to
+            if !ingest
                 .routes
                 .shared
                 .admission
-                .take_batched(to, &message, run.reply(entry))
+                .take_batched(ingest, &message, run.reply(entry))
             {
-                to.append(
+                ingest.append(
                     source,
                     &Run {
                         entries: std::slice::from_ref(entry),
@@ -257,7 +257,7 @@ impl Tap for StreamTap {
     }
 
     fn name(&self) -> Option<&str> {
-        Some(self.to.stream.name())
+        Some(self.ingest.stream.name())
     }
 
     fn stores(&self) -> bool {
@@ -265,7 +265,8 @@ impl Tap for StreamTap {
     }
 
     fn is_full(&self) -> bool {
-        self.to.stream.is_full() || (self.is_staging.load(Ordering::Relaxed) && self.to.routes.is_congested())
+        self.ingest.stream.is_full()
+            || (self.is_staging.load(Ordering::Relaxed) && self.ingest.routes.is_congested())
     }
 }
 
@@ -276,7 +277,7 @@ impl Tap for RouteTap {
     fn take(&self, source: Source, run: &Run<'_>) {
         let is_captured = has_replies(run) && self.0.is_captured(run.subject);
         for entry in run.entries {
-            let message = message(run, entry);
+            let message = message_of_entry(run, entry);
             let headers = match run.reply(entry) {
                 [] if self.0.is_batched(run.subject, message.headers) => continue,
                 [] => message.headers.into(),
@@ -290,7 +291,7 @@ impl Tap for RouteTap {
                     ..message
                 },
                 Waiter::None,
-                LocalClient::of(source),
+                LocalClient::from_source(source),
             );
         }
     }
@@ -304,7 +305,7 @@ impl Tap for RouteTap {
             .iter()
             .filter(|entry| !entry.reply.is_empty())
             .any(|entry| {
-                let (table, request) = (self.0.table.load(), message(run, entry));
+                let (table, request) = (self.0.table.load(), message_of_entry(run, entry));
                 table
                     .destinations(run.subject)
                     .iter()

@@ -57,7 +57,7 @@ pub trait RouteSource: Send + Sync + 'static {
 
 /// Dead-letters the copies that full queues refuse.
 pub trait Overflow: Send + Sync + 'static {
-    fn is_wanted(&self, queue: &StreamRef) -> bool;
+    fn dead_letters_refusals(&self, queue: &StreamRef) -> bool;
 
     fn dead_letter(self: Arc<Self>, queue: StreamRef, letter: DeadLetter) -> BoxFuture<'static, ()>;
 }

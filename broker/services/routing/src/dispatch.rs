@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::Collector;
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
-use mainstem_streams::{Cause, DeadLetter, Error, FrontId, PublishBatch, Published};
+use mainstem_streams::{DeadLetter, DeadLetterCause, Error, FrontId, PublishBatch, Published};
 
 use crate::forward::Chains;
 use crate::outcomes::{SUCCESS, Waiter, copy_ticket};
@@ -32,9 +32,9 @@ pub(crate) fn flush() {
     with_batch(PublishBatch::send);
 }
 
-struct Flush;
+struct BatchFlusher;
 
-impl Collector for Flush {
+impl Collector for BatchFlusher {
     fn flush(&self) {
         flush();
     }
@@ -42,7 +42,7 @@ impl Collector for Flush {
 
 /// Flushes a worker's batch at the end of a read.
 pub(crate) fn collector() -> &'static Arc<dyn Collector> {
-    static COLLECTOR: LazyLock<Arc<dyn Collector>> = LazyLock::new(|| Arc::new(Flush));
+    static COLLECTOR: LazyLock<Arc<dyn Collector>> = LazyLock::new(|| Arc::new(BatchFlusher));
     &COLLECTOR
 }
 
@@ -147,7 +147,7 @@ impl Routes {
             message.copies,
         );
         if let Some(error) = refusal {
-            self.fail(&ticket, "", error);
+            self.fail_copy(&ticket, "", error);
         }
         with_batch(|batch| {
             for group in groups() {
@@ -156,12 +156,12 @@ impl Routes {
                     None => format_2.map(|format| batch.share(format)),
                 };
                 for target in group {
-                    let native = self.record(message, target);
+                    let native = self.build_record(message, target);
                     if message.may_quarantine
                         && target.stream.refuses_new()
                         && self.exceeds_capacity(target, &native)
                     {
-                        self.fail(&ticket, target.stream.name(), Error::MessageTooLarge);
+                        self.fail_copy(&ticket, target.stream.name(), Error::MessageTooLarge);
                         continue;
                     }
                     let per_copy_ticket = message
@@ -192,7 +192,7 @@ impl Routes {
                         native.subject.len() + native.headers.len() + native.payload.len(),
                     ) {
                         Ok(mut publishing) => publishing.push_shared(sharing, &publish, ticket),
-                        Err(error) => self.fail(ticket, target.stream.name(), error),
+                        Err(error) => self.fail_copy(ticket, target.stream.name(), error),
                     }
                 }
             }
@@ -220,10 +220,10 @@ impl Routes {
     ) -> Option<Vec<u8>> {
         self.shared
             .overflow()
-            .filter(|overflow| overflow.is_wanted(&target.stream))?;
+            .filter(|overflow| overflow.dead_letters_refusals(&target.stream))?;
         let letter = DeadLetter {
             seq: 0,
-            cause: Cause::MaxLength,
+            cause: DeadLetterCause::MaxLength,
             origin: copy.origin,
             subject: Bytes::copy_from_slice(copy.subject),
             headers: Bytes::copy_from_slice(copy.headers),
@@ -236,7 +236,7 @@ impl Routes {
     }
 
     /// Reports a copy that was not submitted as if its stream had refused it.
-    pub(crate) fn fail(&self, ticket: &[u8], stream: &str, error: Error) {
+    pub(crate) fn fail_copy(&self, ticket: &[u8], stream: &str, error: Error) {
         let outcome = Published {
             ticket,
             stream,
@@ -247,7 +247,7 @@ impl Routes {
             .published(&self.account.name, &mut std::iter::once(outcome));
     }
 
-    fn record<'a>(&self, message: &Message<'a>, target: &'a Target) -> Native<'a> {
+    fn build_record<'a>(&self, message: &Message<'a>, target: &'a Target) -> Native<'a> {
         let headers = target.headers.as_deref().unwrap_or(message.headers);
         let has_long_headers = headers.len() > usize::from(u16::MAX)
             && message.origin == Origin::AMQP

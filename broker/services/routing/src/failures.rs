@@ -21,7 +21,7 @@ pub(crate) enum FailureReason {
 }
 
 impl FailureReason {
-    pub(crate) fn of(error: &Error) -> Self {
+    pub(crate) fn from_error(error: &Error) -> Self {
         match error {
             Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests => {
                 Self::Unavailable
@@ -39,7 +39,7 @@ impl FailureReason {
 
 /// Whether the destination would refuse the same message again, regardless of its free capacity.
 pub fn is_permanent(error: &Error) -> bool {
-    FailureReason::of(error) == FailureReason::TooLarge
+    FailureReason::from_error(error) == FailureReason::TooLarge
         || matches!(
             error,
             Error::SchemaViolation | Error::StreamSealed | Error::Counter(_) | Error::Api { status: 400, .. }
@@ -48,7 +48,7 @@ pub fn is_permanent(error: &Error) -> bool {
 
 /// Whether the destination is unavailable or overloaded. It may have stored the message.
 pub fn is_transient(error: &Error) -> bool {
-    FailureReason::of(error) == FailureReason::Unavailable
+    FailureReason::from_error(error) == FailureReason::Unavailable
 }
 
 /// For each reason, the count and the time of the last log line.
@@ -59,7 +59,7 @@ impl Failures {
     /// Counts a failure to store a routed message, and logs it at most once per [`LOG_INTERVAL`] for each reason. `stream` is
     /// `None` if the message failed before it had destinations.
     pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
-        let (total, logged) = &mut self.0.lock()[FailureReason::of(error) as usize];
+        let (total, logged) = &mut self.0.lock()[FailureReason::from_error(error) as usize];
         *total += 1;
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());

@@ -9,7 +9,7 @@ use mainstem_core::auth::Principal;
 use mainstem_core::subject::collide;
 use mainstem_core::{BackpressureGate, Injection};
 use mainstem_record::Origin;
-use mainstem_streams::command::{Conditions, Cycle, Link, SourceSeq, StreamId};
+use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, SourceSeq, StreamId};
 use mainstem_streams::{Error, Format4, Format6, StreamRef, Streams};
 use tokio::sync::oneshot;
 
@@ -18,11 +18,11 @@ use crate::outcomes::{Outcome, Waiter};
 use crate::{Message, Routes, is_permanent, sources};
 
 /// The pause before a batch when live subscribers are behind. It is bounded, as for any publisher.
-const BACKPRESSURE: Duration = Duration::from_millis(10);
+const BACKPRESSURE_DELAY: Duration = Duration::from_millis(10);
 
 /// A message of the source stream.
 #[derive(Clone, Debug)]
-pub struct Forwarded {
+pub struct ForwardedMessage {
     pub seq: SourceSeq,
     pub origin: Origin,
     pub subject: Bytes,
@@ -30,7 +30,7 @@ pub struct Forwarded {
     pub payload: Bytes,
 }
 
-impl Forwarded {
+impl ForwardedMessage {
     fn message<'a>(&'a self, source: &'a StreamId) -> Message<'a> {
         Message {
             origin: self.origin,
@@ -66,10 +66,10 @@ pub(crate) struct Chains {
 }
 
 impl Chains {
-    fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<Link> {
+    fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<ForwardingLink> {
         let (source, seq) = message.forwarded?;
         let previous = self.last.insert(destination.id(), seq).unwrap_or_default();
-        Some(Link {
+        Some(ForwardingLink {
             source,
             previous,
             seq,
@@ -126,7 +126,7 @@ impl Submitted {
     /// # Errors
     /// A destination is full or unavailable. If a message can never fit a destination, that copy is skipped, counted and logged
     /// instead.
-    pub(crate) async fn stored(self) -> Result<(), Error> {
+    pub(crate) async fn wait_until_stored(self) -> Result<(), Error> {
         for outcome in self.outcomes {
             if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
                 && !(self.skips_refusals && is_permanent(&error))
@@ -178,12 +178,16 @@ impl Forwarder {
     ///
     /// # Errors
     /// The owner lacks a permission, or a destination may lack a message.
-    pub async fn forward(&mut self, owner: &Principal, messages: &[Forwarded]) -> Result<(), ForwardError> {
+    pub async fn forward(
+        &mut self,
+        owner: &Principal,
+        messages: &[ForwardedMessage],
+    ) -> Result<(), ForwardError> {
         if !messages.iter().all(|message| owner.may_publish(&message.subject)) {
             return Err(ForwardError::Forbidden);
         }
         self.reset();
-        self.submit(messages).await?.stored().await?;
+        self.submit(messages).await?.wait_until_stored().await?;
         self.publish_live(messages).await;
         Ok(())
     }
@@ -199,7 +203,7 @@ impl Forwarder {
     ///
     /// # Errors
     /// A message's destinations could not be resolved. All further batches fail until the next reset.
-    pub(crate) async fn submit(&mut self, messages: &[Forwarded]) -> Result<Submitted, Error> {
+    pub(crate) async fn submit(&mut self, messages: &[ForwardedMessage]) -> Result<Submitted, Error> {
         let mut submitted = Submitted {
             outcomes: Vec::new(),
             skips_refusals: self.chains.republishing.is_some(),
@@ -231,15 +235,15 @@ impl Forwarder {
     }
 
     /// Publishes a batch to live subscribers. The caller checks permissions.
-    pub(crate) async fn publish_live(&self, messages: &[Forwarded]) {
+    pub(crate) async fn publish_live(&self, messages: &[ForwardedMessage]) {
         if messages.is_empty() {
             return;
         }
         let node = &self.routes.shared.node;
         if node.is_full() || !self.gate.is_open() {
-            tokio::time::sleep(BACKPRESSURE).await;
+            tokio::time::sleep(BACKPRESSURE_DELAY).await;
         }
-        let mut live = Injection::new(&self.routes.account).gated(&self.gate);
+        let mut live = Injection::new(&self.routes.account).with_gate(&self.gate);
         for forwarded in messages {
             self.routes.push_live(&mut live, &forwarded.message(&self.source));
         }

@@ -5,11 +5,11 @@ use std::time::UNIX_EPOCH;
 
 use mainstem_core::account::Account;
 use mainstem_record::headers;
-use mainstem_streams::command::{Conditions, Group};
-use mainstem_streams::timed::{self, Prepared};
+use mainstem_streams::command::{Conditions, PublishGroup};
+use mainstem_streams::timed::{self, PreparedHeaders};
 use mainstem_streams::{Error, Stored, StreamRef};
 
-use crate::backlog::Buffered;
+use crate::backlog::BufferedMessage;
 use crate::capture::{AckPath, publish_command};
 use crate::dispatch::with_batch;
 use crate::outcomes::member_ticket;
@@ -44,11 +44,11 @@ pub(crate) struct ReceiptCollector {
 }
 
 /// An owned copy of a message, kept until its batch is complete. Publishers pause while their account holds too many.
-pub struct HeldMessage(Buffered);
+pub struct HeldMessage(BufferedMessage);
 
 impl HeldMessage {
     pub fn message(&self) -> Message<'_> {
-        self.0.message.get()
+        self.0.message.as_message()
     }
 }
 
@@ -78,7 +78,7 @@ impl Ingest {
     /// # Errors
     /// See [`timed::prepare`].
     #[inline]
-    pub fn prepare(&self, message: &Message<'_>) -> Result<Option<Prepared>, Error> {
+    pub fn prepare(&self, message: &Message<'_>) -> Result<Option<PreparedHeaders>, Error> {
         let Some(config) = (!message.headers.is_empty())
             .then(|| self.stream.timed_config())
             .flatten()
@@ -117,7 +117,7 @@ impl Ingest {
         let staged = match paths.find(|path| *path != AckPath::Plain) {
             Some(path) => messages
                 .iter()
-                .map(|(message, conditions)| self.staged(message, conditions, path, None))
+                .map(|(message, conditions)| self.stage_message(message, conditions, path, None))
                 .collect::<Result<_, _>>()?,
             None => Vec::new(),
         };
@@ -136,7 +136,7 @@ impl Ingest {
             });
             if on_refusal != OnRefusal::Continue {
                 publishing.push(
-                    &Group {
+                    &PublishGroup {
                         count: count as u32,
                         is_atomic: on_refusal == OnRefusal::Abort,
                     },

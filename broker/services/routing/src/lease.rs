@@ -25,7 +25,7 @@ pub(crate) struct Lease {
     /// Milliseconds since `epoch`.
     expiry_ms: AtomicU64,
     is_renewing: AtomicBool,
-    attempted: Notify,
+    renewal_attempted: Notify,
 }
 
 impl Lease {
@@ -34,7 +34,7 @@ impl Lease {
             epoch: Instant::now(),
             expiry_ms: AtomicU64::new(0),
             is_renewing: AtomicBool::new(false),
-            attempted: Notify::new(),
+            renewal_attempted: Notify::new(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Routes {
     pub async fn ready(self: &Arc<Self>) -> Result<(), Error> {
         let current = async {
             loop {
-                let attempted = self.lease.attempted.notified();
+                let attempted = self.lease.renewal_attempted.notified();
                 if self.is_current() {
                     return;
                 }
@@ -122,7 +122,7 @@ impl Routes {
             _ => sleep(RETRY_DELAY).await,
         }
         self.lease.is_renewing.store(false, Ordering::Release);
-        self.lease.attempted.notify_waiters();
+        self.lease.renewal_attempted.notify_waiters();
     }
 
     async fn catch_up(&self) -> Result<(), Error> {

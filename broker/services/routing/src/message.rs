@@ -84,7 +84,7 @@ impl OwnedMessage {
         }
     }
 
-    pub(crate) fn get(&self) -> Message<'_> {
+    pub(crate) fn as_message(&self) -> Message<'_> {
         Message {
             subject: &self.subject,
             headers: &self.headers,

@@ -8,7 +8,7 @@ use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef}
 use tokio::sync::oneshot;
 
 use crate::Copies;
-use crate::backlog::Buffered;
+use crate::backlog::BufferedMessage;
 use crate::failures::{FailureReason, is_permanent};
 use crate::ingest::{Receipt, ReceiptCollector};
 use crate::router::Shared;
@@ -67,7 +67,7 @@ impl Waiter<'_> {
 
 /// First byte of every routing ticket. The ticket of a plain JetStream publish is its reply subject, which cannot contain this
 /// byte.
-const ESCAPE: u8 = b' ';
+const TICKET_MARKER: u8 = b' ';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ticket<'a> {
@@ -86,21 +86,26 @@ enum Ticket<'a> {
 impl<'a> Ticket<'a> {
     fn encode(self) -> Vec<u8> {
         match self {
-            Self::Overflowing(id, ticket) => [&[ESCAPE, 4][..], &id.to_le_bytes(), ticket].concat(),
-            Self::BatchMember(id, at) => [&[ESCAPE, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat(),
-            Self::Unawaited => vec![ESCAPE, 0],
-            Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
-            Self::Joined(id, None) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
-            Self::Joined(id, Some(stream)) => {
-                [&[ESCAPE, 2][..], &id.to_le_bytes(), &stream.0.to_le_bytes()].concat()
+            Self::Overflowing(id, ticket) => [&[TICKET_MARKER, 4][..], &id.to_le_bytes(), ticket].concat(),
+            Self::BatchMember(id, at) => {
+                [&[TICKET_MARKER, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat()
             }
-            Self::Staged(id) => [&[ESCAPE, 3][..], &id.to_le_bytes()].concat(),
+            Self::Unawaited => vec![TICKET_MARKER, 0],
+            Self::Single(front, ticket) => [&[TICKET_MARKER, 1, front.0][..], ticket].concat(),
+            Self::Joined(id, None) => [&[TICKET_MARKER, 2][..], &id.to_le_bytes()].concat(),
+            Self::Joined(id, Some(stream)) => [
+                &[TICKET_MARKER, 2][..],
+                &id.to_le_bytes(),
+                &stream.0.to_le_bytes(),
+            ]
+            .concat(),
+            Self::Staged(id) => [&[TICKET_MARKER, 3][..], &id.to_le_bytes()].concat(),
         }
     }
 
     /// Returns `None` for a plain reply subject.
     fn decode(bytes: &'a [u8]) -> Option<Self> {
-        Some(match bytes.strip_prefix(&[ESCAPE])? {
+        Some(match bytes.strip_prefix(&[TICKET_MARKER])? {
             [1, front, ticket @ ..] => Self::Single(FrontId(*front), ticket),
             [2, rest @ ..] => {
                 let (id, stream) = rest.split_first_chunk()?;
@@ -137,13 +142,13 @@ pub(crate) fn copy_ticket(ticket: &[u8], stream: StreamId) -> Option<Vec<u8>> {
 #[derive(Default)]
 pub(crate) struct InFlight {
     last_id: u64,
-    joined: HashMap<u64, Join>,
+    joined: HashMap<u64, JoinedOutcome>,
     staged: HashMap<u64, Staged>,
     collectors: HashMap<u64, ReceiptCollector>,
     overflowing: HashMap<u64, (StreamRef, DeadLetter)>,
 }
 
-struct Join {
+struct JoinedOutcome {
     waiter: Waiter<'static>,
     remaining: usize,
     outcome: Outcome,
@@ -152,7 +157,7 @@ struct Join {
 
 /// A JetStream publish that waits for its own stream before it goes anywhere else.
 pub(crate) struct Staged {
-    pub(crate) buffered: Buffered,
+    pub(crate) buffered: BufferedMessage,
     pub(crate) stream: StreamRef,
     pub(crate) reply: Vec<u8>,
     /// The publish has a message ID, so a retry gets the same sequence.
@@ -167,7 +172,7 @@ impl InFlight {
     }
 
     /// Records one receipt. Returns the collector once it has all of them.
-    fn receive(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<ReceiptCollector> {
+    fn record_receipt(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<ReceiptCollector> {
         let collector = self.collectors.get_mut(&id)?;
         *collector.receipts.get_mut(at as usize)? = receipt;
         collector.remaining -= 1;
@@ -185,7 +190,7 @@ impl InFlight {
         });
         self.joined.insert(
             self.last_id,
-            Join {
+            JoinedOutcome {
                 waiter,
                 remaining: count,
                 outcome,
@@ -197,14 +202,19 @@ impl InFlight {
 
     /// Records one copy's outcome, and returns the join after the last. Its outcome is the first error, or a duplicate if all
     /// copies were duplicates.
-    fn complete_copy(&mut self, id: u64, stream: Option<StreamId>, outcome: Outcome) -> Option<Join> {
+    fn complete_copy(
+        &mut self,
+        id: u64,
+        stream: Option<StreamId>,
+        outcome: Outcome,
+    ) -> Option<JoinedOutcome> {
         let join = self.joined.get_mut(&id)?;
         if let (Some(copies), Some(stream), Ok(_)) = (&join.copies, stream, &outcome) {
             copies.add(stream);
         }
         let outcome = match (&join.waiter, outcome) {
             (Waiter::Task(_), Err(error))
-                if FailureReason::of(&error) == FailureReason::TooLarge
+                if FailureReason::from_error(&error) == FailureReason::TooLarge
                     || matches!(error, Error::Counter(_)) =>
             {
                 Ok(SUCCESS)
@@ -271,7 +281,7 @@ impl Shared {
 
     pub(crate) fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut outcomes = outcomes.peekable();
-        let is_plain = |published: &Published<'_>| published.ticket.first() != Some(&ESCAPE);
+        let is_plain = |published: &Published<'_>| published.ticket.first() != Some(&TICKET_MARKER);
         while let Some(next) = outcomes.peek() {
             if is_plain(next) {
                 let plain = std::iter::from_fn(|| outcomes.next_if(is_plain));
@@ -279,7 +289,7 @@ impl Shared {
                 let mut known =
                     plain.filter(|published| !matches!(published.result, Err(Error::OutcomeUnknown)));
                 match self.events() {
-                    Some(events) => events.published(FrontId::NATS, account, &mut known),
+                    Some(events) => events.on_published(FrontId::NATS, account, &mut known),
                     None => known.for_each(drop),
                 }
             } else {
@@ -330,7 +340,7 @@ impl Shared {
                 self.intercept_batch_member(staged.resume(result, total.into())?)
             }
             Ticket::BatchMember(id, at) => {
-                self.receive(id, at, result);
+                self.deliver_receipt(id, at, result);
                 None
             }
         }
@@ -343,12 +353,12 @@ impl Shared {
         else {
             return Some(response);
         };
-        self.receive(id, at, response.outcome);
+        self.deliver_receipt(id, at, response.outcome);
         None
     }
 
-    fn receive(&self, id: u64, at: u32, receipt: Receipt) {
-        let complete = self.in_flight.lock().receive(id, at, receipt);
+    fn deliver_receipt(&self, id: u64, at: u32, receipt: Receipt) {
+        let complete = self.in_flight.lock().record_receipt(id, at, receipt);
         if let Some(ReceiptCollector { receipts, done, .. }) = complete {
             done(receipts);
         }
@@ -379,7 +389,7 @@ impl Shared {
                 result: response.outcome.clone(),
                 total: &response.total,
             });
-            events.published(responses[0].front, account, &mut published);
+            events.on_published(responses[0].front, account, &mut published);
         }
     }
 }
@@ -401,7 +411,7 @@ impl Staged {
                 && !routes
                     .table
                     .load()
-                    .has_other_destinations(buffered.message.get().subject)
+                    .has_other_destinations(buffered.message.as_message().subject)
         };
         match outcome {
             Ok(stored) if !is_done() => {
@@ -458,7 +468,7 @@ fn notify_waiter(waiter: Waiter<'_>, outcome: Outcome) -> Option<FrontResponse<'
             total,
         } => {
             // A plain refusal would wrongly promise that nothing was stored, although the capturing stream has the message.
-            let partial = |error| match FailureReason::of(&error) {
+            let partial = |error| match FailureReason::from_error(&error) {
                 FailureReason::Unavailable => Error::OutcomeUnknown,
                 _ => Error::StoreBroken(
                     format!(
@@ -480,7 +490,7 @@ fn pub_ack(
     total: Box<str>,
 ) -> Option<FrontResponse<'static>> {
     let needs_response =
-        reply.starts_with(&[ESCAPE]) || (!stream.is_no_ack() && outcome != Err(Error::OutcomeUnknown));
+        reply.starts_with(&[TICKET_MARKER]) || (!stream.is_no_ack() && outcome != Err(Error::OutcomeUnknown));
     needs_response.then(|| FrontResponse {
         front: FrontId::NATS,
         ticket: reply.into(),

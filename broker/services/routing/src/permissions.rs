@@ -29,7 +29,8 @@ pub fn may_read(
     };
     match stream() {
         Some(stream) => {
-            stream.origins().all(is_source_clear) && subjects(&stream).iter().all(|subject| is_clear(subject))
+            stream.origins().all(is_source_clear)
+                && stored_subjects(&stream).iter().all(|subject| is_clear(subject))
         }
         // The stream may exist on another node, so assume that it holds every subject that a stream can capture.
         None => is_all_clear(),
@@ -37,7 +38,7 @@ pub fn may_read(
 }
 
 /// The subject filters of a stream's messages. A Kafka partition such as `a=b:3` uses its topic's subject.
-pub fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
+pub fn stored_subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
     let mut subjects: Vec<Vec<u8>> = stream
         .subjects
         .iter()

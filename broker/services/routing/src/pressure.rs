@@ -13,7 +13,7 @@ pub(crate) struct LocalClient {
 }
 
 impl LocalClient {
-    pub(crate) fn of(source: Source) -> Option<Self> {
+    pub(crate) fn from_source(source: Source) -> Option<Self> {
         (source.node == 0 && source.conn != 0).then_some(Self {
             worker: source.worker,
             conn: source.conn,

@@ -50,7 +50,7 @@ pub struct Ack<'a> {
 }
 
 /// Proof that a client may publish a message.
-pub struct Authorized {
+pub struct AuthorizedPublish {
     /// The message must be stored for MQTT sessions: subscribers treat its live copy as a JetStream publish, and expect it from
     /// their stream.
     is_for_sessions: bool,
@@ -64,11 +64,11 @@ pub fn publish(sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) 
     Ok(publish_live(sender, message)?.store(sender, message, ack))
 }
 
-/// The first half of [`publish`], for a caller that must persist something before it [stores](Authorized::store) the message.
+/// The first half of [`publish`], for a caller that must persist something before it [stores](AuthorizedPublish::store) the message.
 ///
 /// # Errors
 /// The client may not publish to the subject.
-pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authorized, Forbidden> {
+pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<AuthorizedPublish, Forbidden> {
     let live = LiveCopy::new(sender.routes, message);
     let headers = live.headers.as_deref().unwrap_or(message.headers);
     let joined;
@@ -83,12 +83,12 @@ pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authori
         .skip_storing_taps()
         .delegated(sender.is_delegated);
     publisher.publish(message.subject, reply, headers.len(), body)?;
-    Ok(Authorized {
+    Ok(AuthorizedPublish {
         is_for_sessions: live.is_captured_request,
     })
 }
 
-impl Authorized {
+impl AuthorizedPublish {
     /// Authorizes a retransmission without publishing it, since live subscribers have already received it.
     ///
     /// # Errors
@@ -161,7 +161,7 @@ impl LiveCopy {
             is_captured_request: false,
         };
         if (message.at_least_once || !live.reply.is_empty())
-            && !mainstem_message::is_stored(headers)
+            && !mainstem_message::is_stored_for_sessions(headers)
             && let Some(table) = routes.map(|routes| routes.table.load())
             && table.sessions_may_match(subject)
         {
@@ -187,7 +187,7 @@ impl LiveCopy {
 
 /// Publishes a broker-generated message on a node without streams.
 pub fn inject(node: &Node, account: &Arc<Account>, message: &Message<'_>) {
-    let mut injection = Injection::new(account).captured();
+    let mut injection = Injection::new(account).deliver_to_taps();
     LiveCopy::new(None, message).push(&mut injection, message);
     node.inject(injection);
 }

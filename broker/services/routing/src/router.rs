@@ -108,7 +108,7 @@ impl Router {
     /// Updates the subjects that a stream captures, after it was created, changed or deleted (`config` is `None`).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.routes(stream.account())
-            .capture(stream, config.map(|config| &config.subjects[..]));
+            .set_captured_subjects(stream, config.map(|config| &config.subjects[..]));
     }
 
     /// Returns a future that waits until the routes stored in `stream`, if any, apply on this node.

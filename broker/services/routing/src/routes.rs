@@ -174,18 +174,18 @@ impl Routes {
 
     /// Routes `filters` to a destination, atomically replacing what was set under `key`.
     pub fn set(self: &Arc<Self>, key: &str, filters: Vec<Vec<u8>>, destination: Arc<dyn Destination>) {
-        self.change(|registry, table| {
-            self.link(registry, table, &filters, &destination);
+        self.update_table(|registry, table| {
+            self.add_filters(registry, table, &filters, &destination);
             if let Some((filters, destination)) = registry.named.insert(key.into(), (filters, destination)) {
-                self.unlink(registry, table, &filters, &destination);
+                self.remove_filters(registry, table, &filters, &destination);
             }
         });
     }
 
     pub fn unset(&self, key: &str) {
-        self.change(|registry, table| {
+        self.update_table(|registry, table| {
             if let Some((filters, destination)) = registry.named.remove(key) {
-                self.unlink(registry, table, &filters, &destination);
+                self.remove_filters(registry, table, &filters, &destination);
             }
         });
     }
@@ -197,27 +197,27 @@ impl Routes {
         added: &[Vec<u8>],
         removed: &[Vec<u8>],
     ) {
-        self.change(|registry, table| {
-            self.link(registry, table, added, destination);
-            self.unlink(registry, table, removed, destination);
+        self.update_table(|registry, table| {
+            self.add_filters(registry, table, added, destination);
+            self.remove_filters(registry, table, removed, destination);
         });
     }
 
     pub fn set_sessions(&self, sessions: Arc<dyn Sessions>) {
-        self.change(|_, table| table.sessions = Some(sessions));
+        self.update_table(|_, table| table.sessions = Some(sessions));
     }
 
     /// Makes acknowledgements depend on the routes in `stream`, until it is deleted.
     pub fn set_source(&self, stream: &StreamRef, source: Arc<dyn RouteSource>) {
-        self.change(|_, table| {
+        self.update_table(|_, table| {
             table.sources.retain(|(id, _)| *id != stream.id());
             table.sources.push((stream.id(), source));
         });
     }
 
     /// Sets the subjects that a stream captures; `None` if it was deleted.
-    pub(crate) fn capture(self: &Arc<Self>, stream: &StreamRef, subjects: Option<&[Box<str>]>) {
-        self.change(|registry, table| {
+    pub(crate) fn set_captured_subjects(self: &Arc<Self>, stream: &StreamRef, subjects: Option<&[Box<str>]>) {
+        self.update_table(|registry, table| {
             table
                 .sources
                 .retain(|(id, _)| subjects.is_some() || *id != stream.id());
@@ -250,7 +250,7 @@ impl Routes {
 
     /// Removes all routes permanently, which releases the stream handles.
     pub(crate) fn close(&self) {
-        self.change(|registry, table| {
+        self.update_table(|registry, table| {
             let captures = registry
                 .captures
                 .values()
@@ -264,7 +264,7 @@ impl Routes {
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Registry, &mut Table)) {
+    fn update_table(&self, change: impl FnOnce(&mut Registry, &mut Table)) {
         let mut registry = self.registry.lock();
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut table = Table::clone(&self.table.load());
@@ -273,7 +273,7 @@ impl Routes {
         }
     }
 
-    fn link(
+    fn add_filters(
         self: &Arc<Self>,
         registry: &mut Registry,
         table: &mut Table,
@@ -292,7 +292,7 @@ impl Routes {
         }
     }
 
-    fn unlink(
+    fn remove_filters(
         &self,
         registry: &mut Registry,
         table: &mut Table,

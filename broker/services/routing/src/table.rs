@@ -157,23 +157,26 @@ impl Table {
 /// Adds the header that tells live MQTT subscribers to expect the message from their stream. Returns `None` if it is already
 /// present.
 pub(crate) fn mark_stored(headers: &[u8]) -> Option<Vec<u8>> {
-    (!mainstem_message::is_stored(headers)).then(|| mainstem_message::with_qos(headers, 1))
+    (!mainstem_message::is_stored_for_sessions(headers)).then(|| mainstem_message::with_qos(headers, 1))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    struct Refusing;
+    struct RefusingDestination;
 
-    impl Destination for Refusing {
+    impl Destination for RefusingDestination {
         fn resolve(&self, _: &Message<'_>, _: &mut Vec<Target>) -> Result<(), Error> {
             Err(Error::BadRequest)
         }
     }
 
     fn table(filters: &[&str]) -> (Table, Arc<dyn Destination>) {
-        let (mut table, destination) = (Table::default(), Arc::new(Refusing) as Arc<dyn Destination>);
+        let (mut table, destination) = (
+            Table::default(),
+            Arc::new(RefusingDestination) as Arc<dyn Destination>,
+        );
         filters
             .iter()
             .for_each(|filter| table.add(filter.as_bytes(), &destination));

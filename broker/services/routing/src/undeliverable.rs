@@ -20,7 +20,7 @@ pub const UNDELIVERABLE_STREAM: &str = reserved::UNDELIVERABLE;
 const SUBJECT: &str = "$MAINSTEM.undeliverable";
 /// Candidate `max_bytes` values for the quarantine stream, which gets the first that the account can reserve. When it is full,
 /// its oldest messages are dropped.
-const SIZES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];
+const STREAM_SIZE_CANDIDATES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];
 /// Maximum distinct causes remembered for log deduplication.
 const MAX_CAUSES: usize = 1_024;
 
@@ -176,7 +176,7 @@ impl Routes {
 }
 
 async fn get_or_create_stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
-    for max_bytes in SIZES {
+    for max_bytes in STREAM_SIZE_CANDIDATES {
         let config = StreamConfig {
             name: UNDELIVERABLE_STREAM.into(),
             subjects: vec![format!("{SUBJECT}.*").into()],

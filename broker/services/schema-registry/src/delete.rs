@@ -80,9 +80,9 @@ impl Scope {
 }
 
 fn delete_subject(state: &State, name: &str, permanent: bool) -> Plan<Vec<u32>> {
-    let subject = state.existing(name, true)?;
+    let subject = state.existing_subject(name, true)?;
     state.check_writable(name)?;
-    match (permanent, subject.live().next()) {
+    match (permanent, subject.live_versions().next()) {
         (true, Some(_)) => Err(Code::SubjectNotSoftDeleted.with_message(format!(
             "Subject '{name}' was not deleted first before being permanently deleted"
         ))),

@@ -121,7 +121,7 @@ impl Compatibility {
     }
 
     /// Number of most recent versions that a new schema is checked against.
-    pub(crate) fn versions(self) -> usize {
+    pub(crate) fn versions_to_check(self) -> usize {
         match self {
             Self::None => 0,
             Self::Backward | Self::Forward | Self::Full => 1,

@@ -78,7 +78,7 @@ impl State {
         definition: &Definition,
     ) -> Result<Arc<Schema>, Error> {
         let mut dependencies = Dependencies::default();
-        self.collect(principal, subject, definition, &mut dependencies)?;
+        self.collect_dependencies(principal, subject, definition, &mut dependencies)?;
         let texts = dependencies
             .ordered
             .iter()
@@ -110,7 +110,7 @@ impl State {
         })
     }
 
-    fn collect(
+    fn collect_dependencies(
         &self,
         principal: &Principal,
         subject: &str,
@@ -134,7 +134,7 @@ impl State {
                 if found.seen.len() > MAX_REFERENCES || found.bytes > MAX_DEPENDENCY_BYTES {
                     return Err(too_many_references());
                 }
-                self.collect(principal, &target.subject, &target.definition, found)?;
+                self.collect_dependencies(principal, &target.subject, &target.definition, found)?;
                 found.ordered.push(Dependency {
                     name: reference.name.clone(),
                     text: target.definition.schema.clone(),

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::access::Right;
 use crate::model::{MAX_NUMBER, split_context};
 use crate::parse::{MAX_REFERENCES, fingerprint, too_many_references};
-use crate::row::{Entry, Row};
+use crate::row::{Row, VersionEntry};
 use crate::state::State;
 use crate::store::Plan;
 use crate::{Code, Definition, Error, Format, Guid, Mode, Schema, SchemaId, Version, VersionId};
@@ -94,7 +94,7 @@ impl<'a> Candidate<'a> {
             reference.version = state.resolve(subject, reference)?.version as i32;
         }
         let mut schema = state.parse(principal, subject, &definition)?;
-        let submitted_guid = guid(state, subject, &definition, &schema)?;
+        let submitted_guid = compute_guid(state, subject, &definition, &schema)?;
         if submission.normalize || state.config(subject).normalize == Some(true) {
             definition.schema = schema.normalized()?;
             definition.references.sort();
@@ -110,7 +110,7 @@ impl<'a> Candidate<'a> {
             state,
             principal,
             subject,
-            guid: guid(state, subject, &definition, &schema)?,
+            guid: compute_guid(state, subject, &definition, &schema)?,
             submitted_guid,
             definition,
             schema,
@@ -151,7 +151,7 @@ impl<'a> Candidate<'a> {
         let mut conflicts = Vec::new();
         for Version {
             version, definition, ..
-        } in previous.take(level.versions())
+        } in previous.take(level.versions_to_check())
         {
             if started.elapsed() > CHECK_TIMEOUT {
                 return Err(Code::Timeout.with_message(
@@ -194,7 +194,7 @@ impl<'a> Candidate<'a> {
         if name.is_empty() {
             return Err(Code::InvalidSubject.with_message("The subject is empty"));
         }
-        self.admit(id.is_some())?;
+        self.check_registrable(id.is_some())?;
         let (version, id) = (self.assign_version(version, id)?, self.assign_id(id)?);
         let prefixes = self
             .schema
@@ -223,7 +223,7 @@ impl<'a> Candidate<'a> {
                         && old.id == id
                         && state.referrers(subject, Some(old.version)).is_empty())
             });
-            changed.versions.push(Entry {
+            changed.versions.push(VersionEntry {
                 version,
                 id,
                 deleted: false,
@@ -244,7 +244,7 @@ impl<'a> Candidate<'a> {
         ))
     }
 
-    fn admit(&self, is_import: bool) -> Result<(), Error> {
+    fn check_registrable(&self, is_import: bool) -> Result<(), Error> {
         let Self { state, subject, .. } = *self;
         state.check_writable(subject)?;
         state.check_space()?;
@@ -314,7 +314,12 @@ impl<'a> Candidate<'a> {
 }
 
 /// Computes a definition's GUID. GUIDs are stored, so the derivation must not change.
-fn guid(state: &State, subject: &str, definition: &Definition, schema: &Schema) -> Result<Guid, Error> {
+fn compute_guid(
+    state: &State,
+    subject: &str,
+    definition: &Definition,
+    schema: &Schema,
+) -> Result<Guid, Error> {
     let text = if definition.format == Format::Json {
         schema.normalized()?
     } else {

@@ -26,13 +26,13 @@ pub enum Row {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
     /// In ascending order.
-    pub versions: Vec<Entry>,
+    pub versions: Vec<VersionEntry>,
     pub config: Config,
     pub mode: Option<Mode>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct VersionEntry {
     pub version: u32,
     pub id: u32,
     pub deleted: bool,
@@ -42,11 +42,11 @@ pub struct Entry {
 }
 
 impl Subject {
-    pub fn live(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub fn live_versions(&self) -> impl DoubleEndedIterator<Item = &VersionEntry> {
         self.versions.iter().filter(|entry| !entry.deleted)
     }
 
-    pub fn get(&self, version: u32) -> Option<&Entry> {
+    pub fn get(&self, version: u32) -> Option<&VersionEntry> {
         self.versions.get(
             self.versions
                 .binary_search_by_key(&version, |entry| entry.version)
@@ -106,7 +106,7 @@ mod tests {
         #[test]
         fn rows_round_trip(name: String, id: u32, guid: Guid, deleted: bool, record_at: Option<u16>) {
             let definition = (!deleted).then(|| Definition::new(Format::Avro, &name));
-            let subject = Subject { versions: vec![Entry { version: id, id, deleted, record_at }], ..Subject::default() };
+            let subject = Subject { versions: vec![VersionEntry { version: id, id, deleted, record_at }], ..Subject::default() };
             for row in [Row::Schema { context: name.clone(), id, guid, definition }, Row::Subject(name, subject)] {
                 prop_assert_eq!(row.key().split(['.', ' ']).count(), 3);
                 prop_assert_eq!(Row::decode(&row.encode().unwrap()), Ok(row));

@@ -46,7 +46,7 @@ impl Scope {
                     .subjects
                     .iter()
                     .filter(|(other, _)| [&***other, split_context(other).0].contains(&name));
-                if affected.any(|(_, subject)| subject.live().next().is_some()) {
+                if affected.any(|(_, subject)| subject.live_versions().next().is_some()) {
                     return Err(Code::NotPermitted
                         .with_message("Cannot import while subjects exist, unless force=true"));
                 }

@@ -6,14 +6,14 @@ use std::sync::{Arc, LazyLock};
 use mainstem_streams::command::StreamId;
 
 use crate::model::split_context;
-use crate::row::{Entry, Row, Subject};
+use crate::row::{Row, Subject, VersionEntry};
 use crate::{Code, Config, Definition, Error, Guid, Mode, SchemaId, Version, VersionId};
 
-const MAX_BYTES: usize = 128 << 20;
+const MAX_REGISTRY_BYTES: usize = 128 << 20;
 /// Bytes charged for each ID and subject in addition to its content. This bounds their number, and so the cost of copying the
 /// state.
-const ROW_BYTES: usize = 1024;
-const VERSION_BYTES: usize = 256;
+const ROW_OVERHEAD_BYTES: usize = 1024;
+const VERSION_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Clone, Default)]
 pub struct State {
@@ -59,18 +59,18 @@ impl State {
             Row::Subject(name, subject) => {
                 let name = Arc::from(name);
                 if let Some(old) = self.subjects.remove(&name) {
-                    self.index(&name, &old, false);
+                    self.update_subject_index(&name, &old, false);
                 }
                 if subject != Subject::default() {
-                    self.index(&name, &subject, true);
+                    self.update_subject_index(&name, &subject, true);
                     self.subjects.insert(name, Arc::new(subject));
                 }
             }
         }
     }
 
-    fn index(&mut self, name: &Arc<str>, subject: &Subject, is_added: bool) {
-        let bytes = ROW_BYTES + VERSION_BYTES * subject.versions.len();
+    fn update_subject_index(&mut self, name: &Arc<str>, subject: &Subject, is_added: bool) {
+        let bytes = ROW_OVERHEAD_BYTES + VERSION_OVERHEAD_BYTES * subject.versions.len();
         self.bytes = if is_added {
             self.bytes + bytes
         } else {
@@ -93,17 +93,17 @@ impl State {
             .schemas
             .entry(id)
             .or_insert_with(|| {
-                self.bytes += ROW_BYTES;
+                self.bytes += ROW_OVERHEAD_BYTES;
                 StoredSchema::default()
             })
     }
 
     pub fn check_space(&self) -> Result<(), Error> {
-        if self.bytes < MAX_BYTES {
+        if self.bytes < MAX_REGISTRY_BYTES {
             return Ok(());
         }
         Err(Code::NotPermitted.with_message(format!(
-            "The registry is full ({MAX_BYTES} bytes): delete subjects permanently"
+            "The registry is full ({MAX_REGISTRY_BYTES} bytes): delete subjects permanently"
         )))
     }
 
@@ -114,7 +114,7 @@ impl State {
     }
 
     /// Returns a subject, or fails if it has no versions.
-    pub fn existing(&self, name: &str, with_deleted: bool) -> Result<&Subject, Error> {
+    pub fn existing_subject(&self, name: &str, with_deleted: bool) -> Result<&Subject, Error> {
         let subject = Some(self.subject(name)).filter(|subject| {
             subject
                 .versions
@@ -133,7 +133,7 @@ impl State {
         Some((id, context.schemas.get(&id)?))
     }
 
-    pub fn expand(&self, subject: &str, entry: &Entry) -> Option<Version> {
+    pub fn expand_version(&self, subject: &str, entry: &VersionEntry) -> Option<Version> {
         let (id, stored) = self.schema(split_context(subject).0, SchemaId::Id(entry.id))?;
         Some(Version {
             subject: subject.to_owned(),
@@ -150,14 +150,14 @@ impl State {
         self.subject(subject)
             .versions
             .iter()
-            .filter_map(move |entry| self.expand(subject, entry))
+            .filter_map(move |entry| self.expand_version(subject, entry))
     }
 
     pub fn version(&self, name: &str, version: VersionId, with_deleted: bool) -> Result<Version, Error> {
-        let subject = self.existing(name, with_deleted)?;
+        let subject = self.existing_subject(name, with_deleted)?;
         let entry = match version {
             VersionId::Latest => subject
-                .live()
+                .live_versions()
                 .next_back()
                 .or(subject.versions.last())
                 .ok_or_else(|| Error::no_subject(name)),
@@ -166,7 +166,7 @@ impl State {
                 .filter(|entry| with_deleted || !entry.deleted)
                 .ok_or_else(|| Error::no_version(number)),
         };
-        self.expand(name, entry?).ok_or_else(Error::no_schema)
+        self.expand_version(name, entry?).ok_or_else(Error::no_schema)
     }
 
     /// Iterates over the subject versions that use a schema.
@@ -174,7 +174,7 @@ impl State {
         &'a self,
         id: u32,
         stored: &'a StoredSchema,
-    ) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+    ) -> impl Iterator<Item = (&'a str, &'a VersionEntry)> {
         stored.subjects.iter().flat_map(move |name| {
             self.subject(name)
                 .versions
@@ -185,7 +185,7 @@ impl State {
     }
 
     /// Returns the versions that reference `version` of a subject or, if `None`, any of its versions.
-    pub fn referrers(&self, subject: &str, version: Option<u32>) -> Vec<(&str, &Entry)> {
+    pub fn referrers(&self, subject: &str, version: Option<u32>) -> Vec<(&str, &VersionEntry)> {
         let (mut found, simple) = (Vec::new(), split_context(subject).1);
         for (name, context) in &self.contexts {
             for (id, stored) in &context.schemas {
@@ -207,13 +207,13 @@ impl State {
     }
 
     /// The chain of inherited settings: the subject, its context, and the global settings.
-    fn lineage(&self, subject: &str) -> [&Subject; 3] {
+    fn settings_chain(&self, subject: &str) -> [&Subject; 3] {
         [subject, split_context(subject).0, ""].map(|name| self.subject(name))
     }
 
     pub fn config(&self, subject: &str) -> Config {
         let mut config = self
-            .lineage(subject)
+            .settings_chain(subject)
             .iter()
             .fold(Config::default(), |config, level| config.or(&level.config));
         config.compatibility.get_or_insert_default();
@@ -221,7 +221,10 @@ impl State {
     }
 
     pub fn mode(&self, subject: &str) -> Mode {
-        let modes = self.lineage(subject).into_iter().filter_map(|level| level.mode);
+        let modes = self
+            .settings_chain(subject)
+            .into_iter()
+            .filter_map(|level| level.mode);
         modes
             .min_by_key(|mode| *mode != Mode::ReadOnlyOverride)
             .unwrap_or_default()

@@ -11,7 +11,7 @@ use mainstem_rpc::registry::{ReadRequest, ReadResponse};
 use mainstem_rpc::{Call, Message};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::table::{Expected, Page, Query, Remote, Schema};
+use mainstem_streams::table::{Page, Query, RemoteReadCodec, Schema, WriteCondition};
 use mainstem_streams::{CAPTURES_KEY, Error as StreamError, StoredMessage, Streams};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +31,7 @@ const MAX_STALENESS: Duration = Duration::from_secs(1);
 const TABLE: Schema = Schema {
     stream: STREAM,
     origin: Origin::KAFKA,
-    remote: Some(Remote {
+    remote: Some(RemoteReadCodec {
         request: |account, _, query| {
             let request = ReadRequest {
                 account: account.to_owned(),
@@ -58,7 +58,7 @@ const TABLE: Schema = Schema {
     }),
 };
 
-fn query(from: u64) -> Query {
+fn fresh_query(from: u64) -> Query {
     Query {
         from,
         is_fresh: true,
@@ -66,10 +66,10 @@ fn query(from: u64) -> Query {
     }
 }
 
-pub async fn serve(streams: Arc<Streams>, request: ReadRequest) -> Option<ReadResponse> {
+pub async fn serve_read_request(streams: Arc<Streams>, request: ReadRequest) -> Option<ReadResponse> {
     let page = TABLE
         .table(&streams, &request.account)
-        .read_local(&query(request.first_sequence))
+        .read_local(&fresh_query(request.first_sequence))
         .await
         .ok()?;
     Some(ReadResponse {
@@ -183,7 +183,7 @@ impl Store {
         while has_more {
             let page = TABLE
                 .table(&streams, &self.account)
-                .read(&query(state.last_seq + 1))
+                .read(&fresh_query(state.last_seq + 1))
                 .await?;
             for row in page.messages {
                 Arc::make_mut(state).apply(Row::decode(&row.payload)?);
@@ -261,7 +261,7 @@ impl Store {
             match streams
                 .store(
                     &stream,
-                    &TABLE.row(&row.key(), &row.encode()?, Expected::Table(last_seq)),
+                    &TABLE.row(&row.key(), &row.encode()?, WriteCondition::Table(last_seq)),
                 )
                 .await
             {

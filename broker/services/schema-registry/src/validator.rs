@@ -48,7 +48,11 @@ impl Validator {
     pub fn accepts(&self, expected: &ExpectedSubject, id: SchemaId) -> bool {
         let state = self.0.state.load();
         state.schema("", id).is_some_and(|(id, stored)| match expected {
-            ExpectedSubject::Subject(name) => state.subject(name).live().rev().any(|entry| entry.id == id),
+            ExpectedSubject::Subject(name) => state
+                .subject(name)
+                .live_versions()
+                .rev()
+                .any(|entry| entry.id == id),
             ExpectedSubject::RecordAfter(prefix) => state.uses(id, stored).any(|(name, entry)| {
                 !entry.deleted && entry.record_at == Some(prefix.len() as u16) && name.starts_with(prefix)
             }),

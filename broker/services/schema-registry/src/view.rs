@@ -33,7 +33,7 @@ pub struct View {
 }
 
 impl View {
-    fn readable<'a>(&self, subject: &'a str) -> Result<&'a str, Error> {
+    fn check_readable<'a>(&self, subject: &'a str) -> Result<&'a str, Error> {
         Right::Read.check(&self.principal, subject)
     }
 
@@ -53,7 +53,7 @@ impl View {
             };
             is_match
                 && !subject.versions.is_empty()
-                && deleted.admits(subject.live().next().is_none())
+                && deleted.admits(subject.live_versions().next().is_none())
                 && self.may_read(name)
         });
         selected.map(|(name, _)| &**name)
@@ -68,8 +68,9 @@ impl View {
     }
 
     pub fn versions(&self, subject: &str, deleted: Deleted) -> Result<Vec<Version>, Error> {
-        let subject = self.readable(subject)?;
-        self.state.existing(subject, deleted != Deleted::Exclude)?;
+        let subject = self.check_readable(subject)?;
+        self.state
+            .existing_subject(subject, deleted != Deleted::Exclude)?;
         Ok(self
             .state
             .versions(subject)
@@ -78,22 +79,27 @@ impl View {
     }
 
     pub fn version(&self, subject: &str, version: VersionId, with_deleted: bool) -> Result<Version, Error> {
-        self.state.version(self.readable(subject)?, version, with_deleted)
+        self.state
+            .version(self.check_readable(subject)?, version, with_deleted)
     }
 
     /// The versions with this schema in the context of `subject`, including soft-deleted ones.
-    pub fn uses<'a>(&'a self, id: SchemaId, subject: &str) -> impl Iterator<Item = Version> + use<'a> {
+    pub fn versions_with_schema<'a>(
+        &'a self,
+        id: SchemaId,
+        subject: &str,
+    ) -> impl Iterator<Item = Version> + use<'a> {
         let found = self.state.schema(split_context(subject).0, id);
         let uses = found
             .into_iter()
             .flat_map(|(id, stored)| self.state.uses(id, stored));
         uses.filter(|(name, _)| self.may_read(name))
-            .filter_map(|(name, entry)| self.state.expand(name, entry))
+            .filter_map(|(name, entry)| self.state.expand_version(name, entry))
     }
 
     /// Finds a version with this schema in the context of `subject`, and under that subject if it names one.
     pub(crate) fn find_in_context(&self, id: SchemaId, subject: &str) -> Option<Version> {
-        self.uses(id, subject)
+        self.versions_with_schema(id, subject)
             .find(|version| version.subject == subject || split_context(subject).1.is_empty())
     }
 
@@ -104,14 +110,14 @@ impl View {
         let subject = canonical_name(subject)?;
         let mut contexts = self.state.contexts.keys().filter(|_| searches_all_contexts);
         let named = contexts.find_map(|context| self.find_in_context(id, &format!("{context}{subject}")));
-        named.or_else(|| self.uses(id, subject).next()).ok_or_else(|| {
-            match self.state.schema(split_context(subject).0, id) {
+        named
+            .or_else(|| self.versions_with_schema(id, subject).next())
+            .ok_or_else(|| match self.state.schema(split_context(subject).0, id) {
                 Some((id, stored)) if !stored.subjects.is_empty() => {
                     Code::Forbidden.with_message(format!("Not permitted to read schema {id}"))
                 }
                 _ => Error::no_schema(),
-            }
-        })
+            })
     }
 
     /// The IDs of the schemas that refer to a version.
@@ -137,8 +143,8 @@ impl View {
         submission: &Submission,
         with_deleted: bool,
     ) -> Result<Version, Error> {
-        let subject = self.readable(subject)?;
-        self.state.existing(subject, with_deleted)?;
+        let subject = self.check_readable(subject)?;
+        self.state.existing_subject(subject, with_deleted)?;
         let candidate = Candidate::new(&self.state, &self.principal, subject, submission)?;
         candidate
             .matches(with_deleted)
@@ -153,7 +159,7 @@ impl View {
         version: Option<VersionId>,
         submission: &Submission,
     ) -> Result<Vec<String>, Error> {
-        let subject = self.readable(subject)?;
+        let subject = self.check_readable(subject)?;
         let found = version.and_then(|version| self.state.version(subject, version, false).ok());
         if let (Some(VersionId::Number(number)), None) = (version, &found) {
             return Err(Error::no_version(number));
@@ -164,7 +170,7 @@ impl View {
 
     /// Returns a subject's configuration, with inherited fields if `inherits` is set. The empty subject has the global settings.
     pub fn config(&self, subject: &str, inherits: bool) -> Result<Config, Error> {
-        let subject = self.readable(subject)?;
+        let subject = self.check_readable(subject)?;
         match &self.state.subject(subject).config {
             _ if inherits || subject.is_empty() => Ok(self.state.config(subject)),
             own if *own != Config::default() => Ok(own.clone()),
@@ -175,7 +181,7 @@ impl View {
     }
 
     pub fn mode(&self, subject: &str, inherits: bool) -> Result<Mode, Error> {
-        let subject = self.readable(subject)?;
+        let subject = self.check_readable(subject)?;
         if inherits || subject.is_empty() || self.state.subject(subject).mode.is_some() {
             return Ok(self.state.mode(subject));
         }

@@ -82,10 +82,10 @@ impl Scope<'_> {
         };
         authorize(self.may_see(&topic))?;
         // After a failure or a timeout, the client sees a partition without a leader and retries.
-        if topic.is_own() && self.may_create(name) {
+        if topic.is_created_as_topic() && self.may_create(name) {
             let _ = timeout(LEADER_TIMEOUT, self.finish_creation(&topic)).await;
         }
-        if let Some(stream) = self.stream(&topic, 0) {
+        if let Some(stream) = self.partition_stream(&topic, 0) {
             let _ = timeout(LEADER_TIMEOUT, self.store.streams.await_leader_location(&stream)).await;
         }
         Ok(topic)
@@ -105,14 +105,14 @@ impl Scope<'_> {
                 // A client that retries an interrupted creation treats this error as success, so finish the creation first.
                 if rules::is_routed(&topic.config) && !validate_only {
                     self.finish_creation(&topic).await?;
-                    self.enforce(&topic, &topic.config).await;
+                    self.await_config_on_all_nodes(&topic, &topic.config).await;
                 }
                 return Err((ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists".into()));
             }
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {}
             Err(refused) => return Err(refused),
         }
-        let planned = self.plan(spec)?;
+        let planned = self.plan_topic(spec)?;
         let mut change = ConfigChange {
             settings: spec.settings.clone(),
             ..ConfigChange::default()
@@ -153,7 +153,7 @@ impl Scope<'_> {
             self.roll_back(&topic, 0, refused.0).await;
             return Err(refused);
         }
-        self.enforce(&topic, &topic.config).await;
+        self.await_config_on_all_nodes(&topic, &topic.config).await;
         Ok((partitions, (*topic.config).clone()))
     }
 
@@ -191,22 +191,22 @@ impl Scope<'_> {
         let command = PartitionCommand::ConfigChange(change);
         // Clients see the settings of partition 0, so update it last.
         for partition in (0..topic.partitions).rev() {
-            if let Some(stream) = self.stream(&topic, partition) {
+            if let Some(stream) = self.partition_stream(&topic, partition) {
                 command.send(self.store, &stream, topic.mark()).await?;
             }
         }
-        self.enforce(&topic, &config).await;
+        self.await_config_on_all_nodes(&topic, &config).await;
         Ok(())
     }
 
     /// Raises the partition count. The new partitions exist before the count includes them.
     pub async fn grow_topic(&self, name: &str, count: i32, validate_only: bool) -> Result<(), Refused> {
         let topic = self.look_up_for_admin(name, Operation::Update).await?;
-        if !topic.is_own() {
+        if !topic.is_created_as_topic() {
             let reason = "cannot add partitions: the topic is a stream that was not created through Kafka";
             return Err((ErrorCode::INVALID_PARTITIONS, reason.into()));
         }
-        let partitions = check_count(count)?;
+        let partitions = check_partition_count(count)?;
         let change = ConfigChange {
             partitions,
             ..ConfigChange::default()
@@ -225,7 +225,7 @@ impl Scope<'_> {
                 .map_err(refused);
         }
         let first = self
-            .stream(&topic, 0)
+            .partition_stream(&topic, 0)
             .ok_or_else(|| refused(Error::StreamNotFound))?;
         if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
             // A concurrent request may have raised the count.
@@ -239,7 +239,7 @@ impl Scope<'_> {
         PartitionCommand::ConfigChange(change)
             .send(self.store, &first, topic.mark())
             .await?;
-        self.enforce(&topic, &topic.config).await;
+        self.await_config_on_all_nodes(&topic, &topic.config).await;
         self.store.streams.refresh().await.map_err(refused)
     }
 
@@ -254,7 +254,7 @@ impl Scope<'_> {
     }
 
     /// Waits until all nodes route and validate by a topic's new configuration.
-    async fn enforce(&self, before: &Topic, after: &StreamConfig) {
+    async fn await_config_on_all_nodes(&self, before: &Topic, after: &StreamConfig) {
         if rules::is_routed(&before.config)
             || rules::is_routed(after)
             || settings::schema_strategies(&before.config) != settings::schema_strategies(after)
@@ -266,7 +266,7 @@ impl Scope<'_> {
         }
     }
 
-    fn stream(&self, topic: &Topic, partition: u32) -> Option<StreamRef> {
+    fn partition_stream(&self, topic: &Topic, partition: u32) -> Option<StreamRef> {
         topic.partition(&self.store.streams, self.account(), partition as i32)
     }
 
@@ -289,8 +289,8 @@ impl Scope<'_> {
     }
 
     /// A new topic with default settings and no ID yet.
-    fn plan(&self, spec: &TopicSpec<'_>) -> Result<Topic, Refused> {
-        let partitions = check_count(
+    fn plan_topic(&self, spec: &TopicSpec<'_>) -> Result<Topic, Refused> {
+        let partitions = check_partition_count(
             spec.partitions
                 .unwrap_or(self.store.options.load().partitions as i32),
         )?;
@@ -350,7 +350,7 @@ impl Scope<'_> {
         self.create_partitions(topic, 1..topic.partitions).await?;
         if topic.config.metadata.contains_key(rules::INCOMPLETE) {
             let first = self
-                .stream(topic, 0)
+                .partition_stream(topic, 0)
                 .ok_or_else(|| refused(Error::StreamNotFound))?;
             let change = ConfigChange {
                 settings: vec![(rules::INCOMPLETE.into(), None)],
@@ -366,7 +366,7 @@ impl Scope<'_> {
     /// Creates the missing partitions in the range.
     async fn create_partitions(&self, topic: &Topic, partitions: Range<u32>) -> Result<(), Refused> {
         let missing: Vec<u32> = partitions
-            .filter(|partition| self.stream(topic, *partition).is_none())
+            .filter(|partition| self.partition_stream(topic, *partition).is_none())
             .collect();
         for chunk in missing.chunks(MAX_CONCURRENT_PARTITIONS) {
             // Wait for every creation, even after one fails, so that a rollback finds all the new streams.
@@ -487,7 +487,7 @@ fn check_name(name: &str) -> Result<(), Refused> {
         .ok_or_else(|| (ErrorCode::INVALID_TOPIC_EXCEPTION, reason.into()))
 }
 
-fn check_count(count: i32) -> Result<u32, Refused> {
+fn check_partition_count(count: i32) -> Result<u32, Refused> {
     let count = u32::try_from(count)
         .ok()
         .filter(|count| (1..=MAX_PARTITIONS).contains(count));

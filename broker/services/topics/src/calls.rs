@@ -14,22 +14,22 @@ const SERVICE_TAG: u8 = Service::Kafka as u8;
 const VERSION: u8 = 1;
 
 /// Requests the node's advertised listeners.
-const ADDRESS: u8 = 0;
+const ADDRESS_REQUEST: u8 = 0;
 /// Runs a command on a stream that the node leads.
-const COMMAND: u8 = 1;
+const COMMAND_REQUEST: u8 = 1;
 /// Adds partitions to a transaction that the node coordinates.
-const ENLISTMENT: u8 = 2;
+const ENLISTMENT_REQUEST: u8 = 2;
 
 /// The listeners and rack that a node advertises to Kafka clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Advertised {
+pub struct AdvertisedListeners {
     /// Host and port of the internal listener, its plaintext port, the external listener and its plaintext port.
     /// The host is empty for all interfaces.
     pub listeners: [Option<(String, u16)>; 4],
     pub rack: Option<String>,
 }
 
-impl Advertised {
+impl AdvertisedListeners {
     /// Before format 5, nodes write and read only the first listener. Port 0 means no listener.
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
@@ -46,17 +46,17 @@ impl Advertised {
     pub fn decode(response: &[u8]) -> Self {
         let mut reader = Reader::new(response);
         let listeners = std::array::from_fn(|_| {
-            let host = text(&mut reader).ok()?;
+            let host = read_text(&mut reader).ok()?;
             let port = u16::try_from(reader.varint().ok()?).ok()?;
             (port != 0).then_some((host, port))
         });
-        let rack = text(&mut reader).ok().filter(|rack| !rack.is_empty());
+        let rack = read_text(&mut reader).ok().filter(|rack| !rack.is_empty());
         Self { listeners, rack }
     }
 }
 
 pub fn address_request() -> Bytes {
-    Bytes::from_static(&[SERVICE_TAG, VERSION, ADDRESS])
+    Bytes::from_static(&[SERVICE_TAG, VERSION, ADDRESS_REQUEST])
 }
 
 pub(crate) fn command_request(
@@ -65,7 +65,7 @@ pub(crate) fn command_request(
     mark: Option<&str>,
     command: &PartitionCommand,
 ) -> Bytes {
-    let mut out = vec![SERVICE_TAG, VERSION, COMMAND];
+    let mut out = vec![SERVICE_TAG, VERSION, COMMAND_REQUEST];
     for text in [account, stream, mark.unwrap_or_default()] {
         out.put_bytes(text.as_bytes());
     }
@@ -74,7 +74,7 @@ pub(crate) fn command_request(
 }
 
 pub(crate) fn enlistment_request(enlistment: &Enlistment) -> Bytes {
-    let mut out = vec![SERVICE_TAG, VERSION, ENLISTMENT];
+    let mut out = vec![SERVICE_TAG, VERSION, ENLISTMENT_REQUEST];
     enlistment.encode(&mut out);
     out.into()
 }
@@ -82,7 +82,7 @@ pub(crate) fn enlistment_request(enlistment: &Enlistment) -> Bytes {
 /// Handles a request from another node. `None` means that it had no effect here.
 pub async fn handle_peer_request(
     store: Option<&Topics>,
-    advertised: &Advertised,
+    advertised: &AdvertisedListeners,
     request: &[u8],
 ) -> Option<Bytes> {
     let mut reader = Reader::new(request);
@@ -91,13 +91,13 @@ pub async fn handle_peer_request(
         return None;
     };
     match reader.u8().ok()? {
-        ADDRESS => advertised
+        ADDRESS_REQUEST => advertised
             .listeners
             .iter()
             .any(Option::is_some)
             .then(|| advertised.encode()),
-        COMMAND => {
-            let mut next = || text(&mut reader).ok();
+        COMMAND_REQUEST => {
+            let mut next = || read_text(&mut reader).ok();
             let (account, stream, mark) = (next()?, next()?, next()?);
             let command = PartitionCommand::decode(&mut reader).ok()?;
 
@@ -105,7 +105,7 @@ pub async fn handle_peer_request(
             let result = command.execute(store?, (&account, &stream), mark).await;
             encode_outcome(result)
         }
-        ENLISTMENT => {
+        ENLISTMENT_REQUEST => {
             let result = Enlistment::decode(&mut reader).ok()?.execute(store?).await;
             encode_outcome(result.map_err(|error| (error, String::new())))
         }
@@ -128,7 +128,7 @@ fn encode_outcome(result: Result<(), Refused>) -> Option<Bytes> {
 /// Decodes a command's result.
 pub(crate) fn decode_outcome(response: &[u8]) -> Result<(), Refused> {
     let mut reader = Reader::new(response);
-    let read = |reader: &mut Reader<'_>| Ok::<_, Truncated>((reader.signed()?, text(reader)?));
+    let read = |reader: &mut Reader<'_>| Ok::<_, Truncated>((reader.signed()?, read_text(reader)?));
     match read(&mut reader) {
         Ok((0, _)) => Ok(()),
         Ok((code, reason)) => Err((ErrorCode(code as i16), reason)),
@@ -136,7 +136,7 @@ pub(crate) fn decode_outcome(response: &[u8]) -> Result<(), Refused> {
     }
 }
 
-pub(crate) fn text(reader: &mut Reader<'_>) -> Result<String, Truncated> {
+pub(crate) fn read_text(reader: &mut Reader<'_>) -> Result<String, Truncated> {
     let text = std::str::from_utf8(reader.bytes()?);
     text.map(str::to_owned).map_err(|_| Truncated)
 }
@@ -148,12 +148,12 @@ mod tests {
     #[test]
     fn the_address_response_extends_that_of_older_nodes() {
         let old = b"\x02in\x07";
-        let mut advertised = Advertised::default();
+        let mut advertised = AdvertisedListeners::default();
         advertised.listeners[0] = Some(("in".into(), 7));
-        assert_eq!(Advertised::decode(old), advertised);
+        assert_eq!(AdvertisedListeners::decode(old), advertised);
         advertised.listeners[2] = Some((String::new(), 9094));
         advertised.rack = Some("a".into());
         assert!(advertised.encode().starts_with(old));
-        assert_eq!(Advertised::decode(&advertised.encode()), advertised);
+        assert_eq!(AdvertisedListeners::decode(&advertised.encode()), advertised);
     }
 }

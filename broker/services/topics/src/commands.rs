@@ -9,7 +9,7 @@ use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::Mutex;
 use wire_kafka::ErrorCode;
 
-use crate::calls::{self, text};
+use crate::calls::{self, read_text};
 use crate::error::{Refused, refused};
 use crate::service::Topics;
 use crate::settings;
@@ -48,8 +48,8 @@ impl StripedLock {
     }
 }
 
-const DELETE: u8 = 0;
-const CHANGE: u8 = 1;
+const DELETE_TAG: u8 = 0;
+const CONFIG_CHANGE_TAG: u8 = 1;
 
 impl PartitionCommand {
     /// Runs the command on the stream's leader. The stream must belong to the topic incarnation `mark`.
@@ -102,10 +102,10 @@ impl PartitionCommand {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let Self::ConfigChange(change) = self else {
-            out.push(DELETE);
+            out.push(DELETE_TAG);
             return;
         };
-        out.push(CHANGE);
+        out.push(CONFIG_CHANGE_TAG);
         out.push(change.replaces_all.into());
         out.put_varint(change.partitions.into());
         out.put_varint(change.settings.len() as u64);
@@ -118,8 +118,8 @@ impl PartitionCommand {
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
         match reader.u8()? {
-            DELETE => return Ok(Self::Delete),
-            CHANGE => {}
+            DELETE_TAG => return Ok(Self::Delete),
+            CONFIG_CHANGE_TAG => {}
             _ => return Err(Truncated),
         }
         let mut change = ConfigChange {
@@ -128,8 +128,8 @@ impl PartitionCommand {
             settings: Vec::new(),
         };
         for _ in 0..reader.varint()? {
-            let (name, has_value) = (text(reader)?, reader.u8()? != 0);
-            let value = text(reader)?;
+            let (name, has_value) = (read_text(reader)?, reader.u8()? != 0);
+            let value = read_text(reader)?;
             change.settings.push((name, has_value.then_some(value)));
         }
         Ok(Self::ConfigChange(change))

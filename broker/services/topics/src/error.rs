@@ -21,11 +21,11 @@ pub fn describe((code, reason): Refused) -> String {
 }
 
 pub(crate) fn refused(error: Error) -> Refused {
-    (code(&error), error.to_string())
+    (kafka_code(&error), error.to_string())
 }
 
 /// Maps the error of a read or write to a Kafka code. Clients retry if the code is retriable.
-pub(crate) fn code(error: &Error) -> ErrorCode {
+pub(crate) fn kafka_code(error: &Error) -> ErrorCode {
     match error {
         Error::StreamNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         Error::NotAvailable | Error::Moving | Error::NodeGone | Error::NodeRolledBack => {
@@ -64,6 +64,6 @@ pub(crate) fn coordinator_code(error: &Error) -> ErrorCode {
             ErrorCode::NOT_COORDINATOR
         }
         Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::COORDINATOR_NOT_AVAILABLE,
-        error => code(error),
+        error => kafka_code(error),
     }
 }

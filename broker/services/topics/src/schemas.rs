@@ -24,13 +24,13 @@ const ID_HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
 
 /// The expected schemas of the key and of the value.
 #[derive(Clone)]
-struct Rules([Option<ExpectedSubject>; 2]);
+struct SchemaRules([Option<ExpectedSubject>; 2]);
 
 /// The schema IDs of a key and a value. The outer `None` means null or not validated; the inner one, no valid ID.
-type Ids = [Option<Option<SchemaId>>; 2];
+type RecordSchemaIds = [Option<Option<SchemaId>>; 2];
 
-impl Rules {
-    fn of(topic: &Topic) -> Option<Self> {
+impl SchemaRules {
+    fn for_topic(topic: &Topic) -> Option<Self> {
         let [key, value] = settings::schema_strategies(&topic.config)?;
         Some(Self([(key, "key"), (value, "value")].map(|(strategy, part)| {
             Some(ExpectedSubject::new(strategy?, &topic.name, part))
@@ -43,7 +43,7 @@ impl Rules {
         &self,
         mut parts: [Option<&'a [u8]>; 2],
         headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    ) -> Ids {
+    ) -> RecordSchemaIds {
         for (name, value) in headers {
             if let Some(part) = ID_HEADERS.iter().position(|header| *header == name) {
                 parts[part] = parts[part].and(Some(value));
@@ -57,7 +57,7 @@ impl Rules {
         })
     }
 
-    fn accept(&self, validator: &Validator, ids: Ids) -> bool {
+    fn accept(&self, validator: &Validator, ids: RecordSchemaIds) -> bool {
         let mut checked = self
             .0
             .iter()
@@ -69,12 +69,12 @@ impl Rules {
 
 /// Refuses a produced batch if any of its records is invalid.
 pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) -> Result<(), Refusal> {
-    let Some(rules) = Rules::of(topic) else {
+    let Some(rules) = SchemaRules::for_topic(topic) else {
         return Ok(());
     };
     let reading = rules.clone();
-    let by_ids = decode::bounded(&scope.store.streams, batch, move |data, limit| {
-        let mut by_ids: HashMap<Ids, Vec<i32>> = HashMap::default();
+    let by_ids = decode::decode_bounded(&scope.store.streams, batch, move |data, limit| {
+        let mut by_ids: HashMap<RecordSchemaIds, Vec<i32>> = HashMap::default();
         decode::read(data, limit, &mut |number, seen| {
             let ids = match seen {
                 NextRecord::Record(record) => {
@@ -90,7 +90,10 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
         })?;
         Ok(by_ids)
     });
-    let (mut invalid, validator) = (by_ids.await??, scope.store.registry().validator(scope.account()));
+    let (mut invalid, validator) = (
+        by_ids.await??,
+        scope.store.schema_registry().validator(scope.account()),
+    );
     // Producers retry after `NOT_ENOUGH_REPLICAS`.
     let unavailable =
         |error: mainstem_schema_registry::Error| Refusal::new(ErrorCode::NOT_ENOUGH_REPLICAS, error.message);
@@ -115,7 +118,7 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
 
 /// Validates the messages that `mainstem.from` captures. It cannot wait, so it relies on the routing table's lease.
 pub(crate) struct CaptureCheck {
-    rules: Rules,
+    rules: SchemaRules,
     follower: Follower,
     routes: Weak<Routes>,
     runtime: Handle,
@@ -125,7 +128,7 @@ pub(crate) struct CaptureCheck {
 impl CaptureCheck {
     pub(crate) fn new(router: &Router, account: &str, validator: Validator, topic: &Topic) -> Option<Self> {
         let check = Self {
-            rules: Rules::of(topic)?,
+            rules: SchemaRules::for_topic(topic)?,
             follower: validator.follow(),
             routes: Arc::downgrade(&router.routes(account)),
             runtime: router.runtime().clone(),

@@ -4,7 +4,7 @@ use mainstem_core::auth::Principal;
 use mainstem_streams::{LeaderLocation, StreamBounds, StreamRef};
 use wire_kafka::ErrorCode;
 
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::service::Topics;
 use crate::topic::{self, Topic, TopicId};
 
@@ -62,12 +62,12 @@ impl Scope<'_> {
         found.filter(|topic| self.may_see(topic)).collect()
     }
 
-    pub fn may(&self, topic: &Topic, check: PermissionCheck) -> bool {
+    pub fn is_permitted(&self, topic: &Topic, check: PermissionCheck) -> bool {
         self.is_enabled && check(topic, self.principal)
     }
 
     pub fn may_see(&self, topic: &Topic) -> bool {
-        self.may(topic, Topic::may_see)
+        self.is_permitted(topic, Topic::may_see)
     }
 
     /// The stream of a partition, after checking a permission.
@@ -78,7 +78,7 @@ impl Scope<'_> {
         check: PermissionCheck,
     ) -> Result<StreamRef, ErrorCode> {
         let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        if !self.may(topic, check) {
+        if !self.is_permitted(topic, check) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         }
         let stream = topic.partition(&self.store.streams, self.account(), partition);
@@ -97,11 +97,11 @@ impl Scope<'_> {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let ends = self.store.streams.bounds(stream.account(), stream.name());
-        Ok((stream, ends.map_err(|error| code(&error))?))
+        Ok((stream, ends.map_err(|error| kafka_code(&error))?))
     }
 
     /// Like [`led_partition`](Self::led_partition), after catching up with everything that any earlier leader acknowledged.
-    pub(crate) async fn caught_up(
+    pub(crate) async fn caught_up_partition(
         &self,
         topic: Option<&Topic>,
         partition: i32,
@@ -112,7 +112,7 @@ impl Scope<'_> {
             .streams
             .catch_up(stream.account(), stream.name())
             .await
-            .map_err(|error| code(&error))?;
+            .map_err(|error| kafka_code(&error))?;
         self.led_partition(topic, partition)
     }
 }

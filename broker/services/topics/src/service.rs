@@ -137,7 +137,7 @@ impl Topics {
                 start_unless_running(&mut jobs[2], groups::expiry::maintain(Arc::clone(&other)));
             }
         });
-        self.streams.serve_call(self, position::serve);
+        self.streams.serve_call(self, position::serve_position);
         self.streams.serve_call(self, reader::serve_read);
         self.streams.serve_call(self, reader::serve_offset);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
@@ -168,7 +168,7 @@ impl Topics {
     }
 
     /// The node's schema registry.
-    pub fn registry(&self) -> &Registry {
+    pub fn schema_registry(&self) -> &Registry {
         &self.routes.registry
     }
 

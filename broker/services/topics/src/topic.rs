@@ -78,7 +78,7 @@ pub struct Topic {
 
 impl Topic {
     /// The topic whose partition 0 is `stream`.
-    pub(crate) fn of(stream: &StreamRef, config: &Arc<StreamConfig>) -> Option<Self> {
+    pub(crate) fn from_stream(stream: &StreamRef, config: &Arc<StreamConfig>) -> Option<Self> {
         Some(Self {
             name: topic_of(stream.name())?,
             id: id_of(stream.id()),
@@ -123,7 +123,7 @@ impl Topic {
     }
 
     /// Whether it was created as a topic rather than as a plain stream.
-    pub fn is_own(&self) -> bool {
+    pub fn is_created_as_topic(&self) -> bool {
         self.config.metadata.contains_key(CAPTURES_KEY)
     }
 
@@ -153,7 +153,7 @@ impl Topic {
     /// same records.
     pub fn may_read(&self, principal: &Principal) -> bool {
         let subjects = &self.config.subjects;
-        let has_own_subject = self.is_own() || subjects.is_empty();
+        let has_own_subject = self.is_created_as_topic() || subjects.is_empty();
         !principal.is_restricted()
             || (subjects
                 .iter()
@@ -206,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_come_back(topic in "[a-zA-Z0-9._-]{1,20}", partition in 0..9_u32) {
+        fn stream_names_round_trip(topic in "[a-zA-Z0-9._-]{1,20}", partition in 0..9_u32) {
             if is_valid(&topic) {
                 let stream = stream_of(&topic, partition);
                 prop_assert_eq!(partition_of(&stream), Some((topic.clone(), partition as i32)));

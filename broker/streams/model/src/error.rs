@@ -321,7 +321,7 @@ impl Error {
 
     /// Whether a forwarded message with this refusal can never be stored, so that the destination's forwarding mark advances
     /// past it.
-    pub fn is_skipped_by_links(&self) -> bool {
+    pub fn is_skipped_when_forwarding(&self) -> bool {
         matches!(
             self,
             Self::MessageTooLarge | Self::HeaderTooLarge | Self::Counter(_)

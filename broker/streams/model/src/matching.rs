@@ -9,7 +9,7 @@ use mainstem_core::subject::is_insertable;
 pub use mainstem_core::subject::{collide, is_literal, is_subset, is_valid_filter, is_valid_literal, tokens};
 
 /// Sets with more filters than this are indexed in a trie.
-const MAX_LINEAR: usize = 16;
+const MAX_UNINDEXED_FILTERS: usize = 16;
 
 /// A set of filters, any of which may match. An empty set, or one with `>`, matches everything.
 #[derive(Clone, Default)]
@@ -61,7 +61,8 @@ impl Filters {
         if filters.iter().any(|filter| &filter[..] == b">") {
             return Self::all();
         }
-        let is_indexed = filters.len() > MAX_LINEAR && filters.iter().all(|filter| is_insertable(filter));
+        let is_indexed =
+            filters.len() > MAX_UNINDEXED_FILTERS && filters.iter().all(|filter| is_insertable(filter));
         let index = is_indexed.then(|| {
             let mut index = Trie::<Present>::default();
             for filter in &filters {

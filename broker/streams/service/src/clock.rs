@@ -24,14 +24,14 @@ pub trait Clock: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
-    alarms: alarms::Alarms,
+    alarms: alarms::TimerPool,
 }
 
 impl SystemClock {
     pub fn new() -> Self {
         Self {
             start: Instant::now(),
-            alarms: alarms::Alarms::default(),
+            alarms: alarms::TimerPool::default(),
         }
     }
 }
@@ -92,9 +92,9 @@ mod alarms {
     type Timer = AsyncFd<OwnedFd>;
 
     #[derive(Clone, Debug, Default)]
-    pub struct Alarms(Arc<Mutex<Vec<Timer>>>);
+    pub struct TimerPool(Arc<Mutex<Vec<Timer>>>);
 
-    impl Alarms {
+    impl TimerPool {
         /// Returns a future that completes after `delay`, or `None` if no timer can be created or armed.
         pub fn after(&self, delay: Duration) -> Option<Sleep> {
             let pooled = self.0.lock().pop();
@@ -140,7 +140,7 @@ mod alarms {
     struct ArmedTimer {
         timer: Option<Timer>,
         has_fired: bool,
-        alarms: Alarms,
+        alarms: TimerPool,
     }
 
     impl ArmedTimer {
@@ -180,9 +180,9 @@ mod alarms {
     use super::Sleep;
 
     #[derive(Clone, Debug, Default)]
-    pub struct Alarms;
+    pub struct TimerPool;
 
-    impl Alarms {
+    impl TimerPool {
         pub fn after(&self, _: Duration) -> Option<Sleep> {
             None
         }

@@ -29,7 +29,7 @@ pub struct QueuePolicy {
 
 /// The reason that a message is dead-lettered or dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Cause {
+pub enum DeadLetterCause {
     /// A client rejected the message.
     Rejected,
     Expired,
@@ -43,7 +43,7 @@ pub enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
     pub seq: u64,
-    pub cause: Cause,
+    pub cause: DeadLetterCause,
     pub origin: Origin,
     pub subject: Bytes,
     pub headers: Bytes,

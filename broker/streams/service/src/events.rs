@@ -10,7 +10,7 @@ use mainstem_record::{Batch, Native};
 
 use crate::Leadership;
 use crate::config::{ConsumerConfig, StreamConfig};
-use crate::dead_letters::{Cause, DeadLetters, QueuePolicy};
+use crate::dead_letters::{DeadLetterCause, DeadLetters, QueuePolicy};
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::types::{ClusterInfo, ConsumerInput, PinnedClient};
@@ -43,7 +43,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity;
 
     /// Sends a status message to a pull request or push consumer.
-    fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status);
+    fn send_status(&self, to: &Target, consumer: &ConsumerRef, send_status: &Status);
 
     /// Bytes that the frontend adds to a delivery. They count toward a request's byte limit.
     fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize;
@@ -52,7 +52,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
     /// Whether the user who published a schedule may still use the target and the source in its headers.
-    fn may_fire(&self, _account: &str, _owner: &str, _headers: &[u8]) -> bool {
+    fn may_fire_schedule(&self, _account: &str, _owner: &str, _headers: &[u8]) -> bool {
         true
     }
 
@@ -90,10 +90,10 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// Reports the outcomes of one frontend's publishes in an account, in log order and once per ticket. Unknown outcomes are
     /// reported as [`Error::OutcomeUnknown`], except to [`FrontId::NATS`]. Publishes without a ticket are not reported. This may
     /// run inside the call that submits publishes, so further publishing must be left to another task.
-    fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>);
+    fn on_published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>);
 
     /// Confirms to `reply` that an acknowledgement is committed.
-    fn confirmed(&self, account: &str, reply: Bytes);
+    fn on_ack_committed(&self, account: &str, reply: Bytes);
 
     /// Forwards a client's pull or acknowledgement to the node that now leads the consumer's group.
     fn forward_to_leader(&self, consumer: &ConsumerRef, request: ConsumerInput);
@@ -108,7 +108,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     }
 
     /// Publishes an advisory for the account's operators.
-    fn advisory(&self, account: &str, advisory: Advisory);
+    fn publish_advisory(&self, account: &str, publish_advisory: Advisory);
 
     /// Reports an availability change to the affected account's operators and to those of the whole cluster.
     fn cluster_event(&self, _event: ClusterEvent<'_>) {}
@@ -145,7 +145,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     }
 
     /// Reports that `count` messages of a queue died of `cause`.
-    fn on_dead_messages(&self, queue: &ConsumerRef, cause: Cause, count: u64) {
+    fn on_dead_messages(&self, queue: &ConsumerRef, cause: DeadLetterCause, count: u64) {
         let _ = (queue, cause, count);
     }
 
@@ -192,9 +192,9 @@ pub trait StreamEvents: Send + Sync + 'static {
 
 /// A predicate on a message's header block that selects the messages for a queue reader.
 #[derive(Clone)]
-pub struct Selector(Arc<Selects>);
+pub struct Selector(Arc<HeaderPredicate>);
 
-type Selects = dyn Fn(&[u8]) -> bool + Send + Sync;
+type HeaderPredicate = dyn Fn(&[u8]) -> bool + Send + Sync;
 
 impl Selector {
     pub fn new(selects: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
@@ -412,7 +412,7 @@ impl ConsumerEvent {
             consumer: Arc::clone(consumer.name()),
             event: self,
         };
-        events.advisory(stream.account(), advisory);
+        events.publish_advisory(stream.account(), advisory);
     }
 }
 

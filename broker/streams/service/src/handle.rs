@@ -31,7 +31,7 @@ struct Handle {
     storage: Storage,
     no_ack: AtomicBool,
     /// Whether direct gets are allowed.
-    direct: AtomicBool,
+    allows_direct: AtomicBool,
     /// Whether the discard policy is `New`.
     refuses_new: AtomicBool,
     transform: ArcSwapOption<SubjectTransform>,
@@ -44,7 +44,7 @@ struct Handle {
     /// The configuration, if it allows per-message TTLs or schedules.
     timed: ArcSwapOption<StreamConfig>,
     is_timed: AtomicBool,
-    consumer_ids: AtomicU64,
+    last_consumer_id: AtomicU64,
     usage: Arc<AccountUsage>,
     /// Usage of the whole node, across all accounts.
     node_usage: Arc<AccountUsage>,
@@ -62,7 +62,7 @@ pub(crate) struct StreamLocation {
 
 impl StreamRef {
     pub(crate) fn new(
-        placed: &StreamRecord,
+        record: &StreamRecord,
         (account, usage): (Arc<str>, Arc<AccountUsage>),
         (node, redirect_lock): (Arc<AccountUsage>, Arc<RedirectLock>),
         proposals: Arc<ProposalQueue>,
@@ -70,18 +70,18 @@ impl StreamRef {
     ) -> Self {
         let stream = Self(Arc::new(Handle {
             account,
-            name: Arc::from(&*placed.config.name),
-            id: placed.id,
+            name: Arc::from(&*record.config.name),
+            id: record.id,
             location: ArcSwap::from_pointee(StreamLocation {
-                group: placed.group,
+                group: record.group,
                 proposals: Arc::clone(&proposals),
                 inbox,
             }),
-            group: AtomicU32::new(placed.group),
-            moving: AtomicBool::new(placed.moves.to.is_some()),
-            storage: placed.config.storage,
+            group: AtomicU32::new(record.group),
+            moving: AtomicBool::new(record.moves.target_group.is_some()),
+            storage: record.config.storage,
             no_ack: AtomicBool::new(false),
-            direct: AtomicBool::new(false),
+            allows_direct: AtomicBool::new(false),
             refuses_new: AtomicBool::new(false),
             transform: ArcSwapOption::empty(),
             has_transform: AtomicBool::new(false),
@@ -91,12 +91,12 @@ impl StreamRef {
             is_counter: AtomicBool::new(false),
             timed: ArcSwapOption::empty(),
             is_timed: AtomicBool::new(false),
-            consumer_ids: AtomicU64::new(0),
+            last_consumer_id: AtomicU64::new(0),
             usage,
             node_usage: node,
             ingress: StreamIngress::new(redirect_lock, proposals),
         }));
-        stream.reconfigure(&placed.config);
+        stream.reconfigure(&record.config);
         stream
     }
 
@@ -186,24 +186,24 @@ impl StreamRef {
     }
 
     #[inline]
-    pub(crate) fn transforms(&self) -> bool {
+    pub(crate) fn has_active_transform(&self) -> bool {
         self.0.has_transform.load(Ordering::Relaxed) && !self.0.is_transform_suspended.load(Ordering::Relaxed)
     }
 
     /// The subject under which a publisher's message is stored, if the stream's transform renames it.
-    pub fn transformed(&self, subject: &[u8]) -> Option<Vec<u8>> {
+    pub fn transformed_subject(&self, subject: &[u8]) -> Option<Vec<u8>> {
         self.0
             .transform
             .load()
             .as_ref()
-            .filter(|_| self.transforms())?
+            .filter(|_| self.has_active_transform())?
             .apply(subject)
     }
 
     /// Appends the command that stores a publisher's message, under the stream's subject transform.
     #[inline]
     pub(crate) fn encode(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {
-        if self.transforms()
+        if self.has_active_transform()
             && let Some(transform) = &*self.0.transform.load()
         {
             return message.encode_transformed(self.id(), transform, out);
@@ -236,7 +236,7 @@ impl StreamRef {
     }
 
     pub(crate) fn allows_direct(&self) -> bool {
-        self.0.direct.load(Ordering::Relaxed)
+        self.0.allows_direct.load(Ordering::Relaxed)
     }
 
     /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
@@ -256,8 +256,8 @@ impl StreamRef {
 
     /// Allocates a consumer ID above `highest`, the highest ID among the stream's existing consumers.
     pub(crate) fn new_consumer_id(&self, highest: u64) -> ConsumerId {
-        self.0.consumer_ids.fetch_max(highest, Ordering::Relaxed);
-        ConsumerId(self.0.consumer_ids.fetch_add(1, Ordering::Relaxed) + 1)
+        self.0.last_consumer_id.fetch_max(highest, Ordering::Relaxed);
+        ConsumerId(self.0.last_consumer_id.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// Updates the settings that the handle caches.
@@ -270,10 +270,12 @@ impl StreamRef {
             .store(config.subject_transform.is_some(), Ordering::Relaxed);
         self.0
             .timed
-            .store(config.is_timed().then(|| Arc::new(config.clone())));
-        self.0.is_timed.store(config.is_timed(), Ordering::Release);
+            .store(config.has_message_deadlines().then(|| Arc::new(config.clone())));
+        self.0
+            .is_timed
+            .store(config.has_message_deadlines(), Ordering::Release);
         self.0.no_ack.store(config.no_ack, Ordering::Relaxed);
-        self.0.direct.store(config.allow_direct, Ordering::Relaxed);
+        self.0.allows_direct.store(config.allow_direct, Ordering::Relaxed);
         self.0.allows_atomic.store(config.allow_atomic, Ordering::Relaxed);
         self.0
             .allows_batched

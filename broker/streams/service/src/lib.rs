@@ -35,14 +35,14 @@ use mainstem_streams_state::{counter, from_storage, keys, meta};
 
 pub use api::frontend_writes::{Leadership, WriteChain};
 pub use api::import::StoreBatch;
-pub use api::outbox::Outgoing;
-pub use api::survey::{Definition, RosterNode};
+pub use api::outbox::OutboxMessage;
+pub use api::survey::{RosterNode, StreamDefinition};
 pub use clock::{Clock, Sleep, SystemClock};
 pub use config::{CAPTURES_KEY, OWNED_KEY};
 pub use controller::Controller;
 pub use controller::nodes::{NodeCommand, NodeError, NodeInfo, RebalanceStep};
 pub use controller::transfer::{LeaderPlacement, StepDownError};
-pub use dead_letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
+pub use dead_letters::{DeadLetter, DeadLetterCause, DeadLetters, QueuePolicy};
 pub use error::Error;
 pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
@@ -50,7 +50,7 @@ pub use events::{
 };
 pub use format_version::{FORMAT_VERSION, Format2, Format4, Format5, Format6};
 pub use handle::{ConsumerRef, StreamRef};
-pub use keys::transaction_state::Period;
+pub use keys::transaction_state::TimestampPeriod;
 pub use kind::{StreamKind, TOPIC_KEY};
 pub use mainstem_raft::check_group;
 pub use mainstem_streams_model::{command, config, error, matching, timed};
@@ -62,7 +62,7 @@ pub use metadata::replication::{Replication, UnderReplicated};
 pub use options::Options;
 pub use peers::calls::Service;
 pub use peers::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
-pub use proposer::{Pipeline, PublishBatch, Publishing, Sharing};
+pub use proposer::{Pipeline, PublishBatch, Sharing, StreamPublisher};
 pub use reads::fetch::{FetchedRecord, GrowthWatch, RecordContent, StreamBounds};
 pub use reads::messages::{Batch, BatchEnd};
 pub use reads::peek::{PeekCursor, PeekPage};

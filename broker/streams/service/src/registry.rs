@@ -29,17 +29,17 @@ pub(crate) struct Registry {
     by_id: Vec<ArcSwap<StreamsById>>,
     accounts: Mutex<HashMap<Arc<str>, Arc<AccountUsage>>>,
     default_limits: ArcSwap<AccountLimits>,
-    node: Arc<AccountUsage>,
+    node_usage: Arc<AccountUsage>,
     /// Serializes changes.
     write_lock: Mutex<()>,
-    deferred: Mutex<BTreeSet<StreamId>>,
-    awaited: Arc<SubscriptionWaiters>,
+    deferred_streams: Mutex<BTreeSet<StreamId>>,
+    subscription_waiters: Arc<SubscriptionWaiters>,
     redirect_lock: Arc<RedirectLock>,
 }
 
 impl Registry {
     pub(crate) fn new(options: &Options) -> Self {
-        let node = Arc::new(AccountUsage::new(AccountLimits {
+        let node_usage = Arc::new(AccountUsage::new(AccountLimits {
             max_memory_bytes: options.max_memory_bytes,
             max_store_bytes: options.max_store_bytes,
             ..AccountLimits::default()
@@ -54,21 +54,21 @@ impl Registry {
             by_id: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
             accounts: Mutex::new(accounts),
             default_limits: ArcSwap::from_pointee(options.default_limits),
-            node,
+            node_usage,
             write_lock: Mutex::new(()),
-            deferred: Mutex::default(),
-            awaited: Arc::default(),
+            deferred_streams: Mutex::default(),
+            subscription_waiters: Arc::default(),
             redirect_lock: Arc::default(),
         }
     }
 
     /// Returns the limits on the streams of all accounts together.
     pub(crate) fn node_limits(&self) -> AccountLimits {
-        self.node.limits()
+        self.node_usage.limits()
     }
 
     pub(crate) fn set_node_limits(&self, max_memory_bytes: i64, max_store_bytes: i64) {
-        self.node.set_limits(AccountLimits {
+        self.node_usage.set_limits(AccountLimits {
             max_memory_bytes,
             max_store_bytes,
             ..AccountLimits::default()
@@ -87,15 +87,15 @@ impl Registry {
     /// Adds the state machine's size changes to account usage. This runs under the machine's lock, so a caller that finds no
     /// changes knows that all have been counted.
     pub(crate) fn record_usage(&self, view: &mut View) {
-        self.add(view.take_usage_deltas());
+        self.apply_usage_deltas(view.take_usage_deltas());
     }
 
     /// Subtracts all of a state machine's data from account usage, before its state is discarded.
     pub(crate) fn release_usage(&self, view: &mut View) {
-        self.add(view.release_usage());
+        self.apply_usage_deltas(view.release_usage());
     }
 
-    fn add(&self, grown: Vec<UsageDelta>) {
+    fn apply_usage_deltas(&self, grown: Vec<UsageDelta>) {
         for UsageDelta {
             account,
             storage,
@@ -103,13 +103,13 @@ impl Registry {
         } in grown
         {
             self.usage(&account).add(storage, bytes);
-            self.node.add(storage, bytes);
+            self.node_usage.add(storage, bytes);
         }
     }
 
     /// Streams that are not registered yet because their group is not known.
-    pub(crate) fn deferred(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
-        self.deferred.lock()
+    pub(crate) fn deferred_streams(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
+        self.deferred_streams.lock()
     }
 
     pub(crate) fn insert(&self, stream: &StreamRef) {
@@ -140,13 +140,13 @@ impl Registry {
     }
 
     /// Returns the push consumers that wait for a subscriber, by deliver subject.
-    pub(crate) fn awaited(&self) -> &Arc<SubscriptionWaiters> {
-        &self.awaited
+    pub(crate) fn subscription_waiters(&self) -> &Arc<SubscriptionWaiters> {
+        &self.subscription_waiters
     }
 
     /// Returns the combined usage of all accounts, with the node's limits.
-    pub(crate) fn node(&self) -> Arc<AccountUsage> {
-        Arc::clone(&self.node)
+    pub(crate) fn node_usage(&self) -> Arc<AccountUsage> {
+        Arc::clone(&self.node_usage)
     }
 
     /// Returns the lock that orders publishes against stream redirects.

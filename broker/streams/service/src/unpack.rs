@@ -11,7 +11,7 @@ use crate::events::StreamEvents;
 use crate::machine::Position;
 
 /// One pass over a batch record unpacks at most this many messages, and stops once it has produced `MAX_PASS_BYTES`.
-const MAX_MESSAGES: u32 = 256;
+const MAX_PASS_MESSAGES: u32 = 256;
 const MAX_PASS_BYTES: usize = 512 << 10;
 /// A higher byte limit for batches that are slow to decompress, since each pass restarts at the beginning.
 const MAX_SLOW_PASS_BYTES: usize = 4 << 20;
@@ -26,18 +26,18 @@ pub(crate) enum EntryRecord<'a> {
 }
 
 #[inline]
-pub(crate) fn find(entry: &[u8], ordinal: usize) -> Result<EntryRecord<'_>, StorageError> {
+pub(crate) fn find_record(entry: &[u8], ordinal: usize) -> Result<EntryRecord<'_>, StorageError> {
     // Fast path for plain publishes, which avoids the general decoder's large result types.
     let command = EntryReader::new(entry)
         .ok()
         .and_then(|reader| reader.command(ordinal));
     match command.and_then(unconditional_record) {
         Some(Record::Native(native)) => Ok(EntryRecord::Message(native)),
-        _ => find_any(entry, ordinal),
+        _ => decode_record(entry, ordinal),
     }
 }
 
-fn find_any(entry: &[u8], ordinal: usize) -> Result<EntryRecord<'_>, StorageError> {
+fn decode_record(entry: &[u8], ordinal: usize) -> Result<EntryRecord<'_>, StorageError> {
     let damaged = |what: String| StorageError::Damaged {
         file: "log".into(),
         offset: 0,
@@ -85,7 +85,7 @@ impl Unpacked {
 
     /// As [`new`](Self::new), for the batch at a position of an entry.
     pub(crate) fn at(events: &dyn StreamEvents, entry: &[u8], position: &Position) -> Option<Self> {
-        match find(entry, position.ordinal as usize) {
+        match find_record(entry, position.ordinal as usize) {
             Ok(EntryRecord::Batch(batch)) => Some(Self::new(events, &batch, position.part)),
             _ => None,
         }
@@ -97,7 +97,7 @@ impl Unpacked {
         max_bytes: usize,
         unpack: impl FnOnce(&mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>),
     ) -> Self {
-        let max = batch.messages.saturating_sub(from).clamp(1, MAX_MESSAGES);
+        let max = batch.messages.saturating_sub(from).clamp(1, MAX_PASS_MESSAGES);
         let mut builder = EntryBuilder::new(0);
         let skip = |builder: &mut EntryBuilder, to: u32| {
             while builder.count() < to as usize {

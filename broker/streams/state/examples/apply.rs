@@ -11,10 +11,10 @@ use mainstem_streams_model::config::StreamConfig;
 use mainstem_streams_model::matching::Filters;
 use mainstem_streams_state::machine::GroupMachine;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
-const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+const RAFT_ENTRY_TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const PUBLISHES_PER_ENTRY: u64 = 400;
 /// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 8 << 20;
@@ -29,13 +29,13 @@ struct Run<'a> {
 }
 
 /// CPU time used by this thread.
-fn cpu_ns() -> Outcome<u64> {
+fn cpu_ns() -> BenchResult<u64> {
     let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     Ok(schedstat.split(' ').next().unwrap_or_default().parse()?)
 }
 
 impl<'a> Run<'a> {
-    fn new(store: &'a Storage, group: u32, streams: u64, config: &StreamConfig) -> Outcome<Self> {
+    fn new(store: &'a Storage, group: u32, streams: u64, config: &StreamConfig) -> BenchResult<Self> {
         let group = GroupId(group);
         store.log.open_group(group, Durability::Memory)?;
         let machine = GroupMachine::open(group, Arc::clone(&store.log), Arc::clone(&store.state), || {})?;
@@ -59,7 +59,7 @@ impl<'a> Run<'a> {
         self.seed >> 33
     }
 
-    fn create(&mut self, streams: u64, config: &StreamConfig) -> Outcome {
+    fn create(&mut self, streams: u64, config: &StreamConfig) -> BenchResult {
         let mut entry = EntryBuilder::new(0);
         for stream in 0..streams {
             let command = Command::CreateStream {
@@ -73,12 +73,12 @@ impl<'a> Run<'a> {
     }
 
     /// Appends and applies an entry. Returns the CPU time of applying it, in nanoseconds.
-    fn apply(&mut self, entry: EntryBuilder) -> Outcome<u64> {
+    fn apply(&mut self, entry: EntryBuilder) -> BenchResult<u64> {
         let index = self.store.log.bounds(self.group).next;
         let data = entry.finish();
         let stored = Entry {
             index,
-            data: [&data[..], &TRAILER].concat().into(),
+            data: [&data[..], &RAFT_ENTRY_TRAILER].concat().into(),
         };
         self.store.log.append(self.group, vec![stored], Box::new(|_| {}));
         self.index = index;
@@ -95,7 +95,12 @@ impl<'a> Run<'a> {
     }
 
     /// Publishes `entries` full entries and prints the cost per message. `subject` maps a random number to a stream and subject.
-    fn publish(&mut self, label: &str, entries: u64, subject: impl Fn(u64) -> (StreamId, String)) -> Outcome {
+    fn publish(
+        &mut self,
+        label: &str,
+        entries: u64,
+        subject: impl Fn(u64) -> (StreamId, String),
+    ) -> BenchResult {
         let (before, mut spent_ns) = (self.rows_bytes, 0);
         for number in 0..entries {
             let mut entry = EntryBuilder::new(number * 1_000_000);
@@ -135,7 +140,7 @@ fn config(max_msgs_per_subject: i64, max_msgs: i64) -> StreamConfig {
     }
 }
 
-fn main() -> Outcome {
+fn main() -> BenchResult {
     let dir = tempfile::tempdir()?;
     let store = &Storage::open(dir.path(), Options::default())?;
     let mut run = Run::new(store, 1, 10_000, &config(-1, -1))?;
@@ -161,7 +166,7 @@ fn main() -> Outcome {
     })
 }
 
-fn measure_reads(run: &Run<'_>) -> Outcome {
+fn measure_reads(run: &Run<'_>) -> BenchResult {
     let start = cpu_ns()?;
     let (mut from, mut messages, mut positions) = (1, 0_u64, Vec::new());
     loop {

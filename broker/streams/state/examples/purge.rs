@@ -15,7 +15,7 @@ use mainstem_streams_state::machine::GroupMachine;
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 /// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
-const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+const RAFT_ENTRY_TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const STREAM: StreamId = StreamId(1);
 const PUBLISHES_PER_ENTRY: u64 = 300;
 /// Dirty bytes at which Raft requests a checkpoint.
@@ -34,7 +34,7 @@ impl Group<'_> {
         let data = entry.finish();
         let stored = Entry {
             index,
-            data: [&data[..], &TRAILER].concat().into(),
+            data: [&data[..], &RAFT_ENTRY_TRAILER].concat().into(),
         };
         self.store.log.append(self.id, vec![stored], Box::new(|_| {}));
         let started = Instant::now();

@@ -67,7 +67,7 @@ fn json(text: &str) -> String {
 }
 
 /// The node at a path of keys and indexes.
-fn at<'m>(map: &'m Map, path: &[&str]) -> &'m Node {
+fn node_at<'m>(map: &'m Map, path: &[&str]) -> &'m Node {
     let mut node = map.get(path[0]).unwrap();
     for step in &path[1..] {
         node = match &node.value {

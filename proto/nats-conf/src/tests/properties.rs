@@ -59,29 +59,33 @@ fn write(doc: &Doc, out: &mut String, separator: &str, end: &str) {
     }
 }
 
-fn same(doc: &Doc, value: &Value) -> bool {
+fn matches_value(doc: &Doc, value: &Value) -> bool {
     match (doc, value) {
         (Doc::Text(text), Value::String(value)) => text.replace('\0', "") == *value,
         (Doc::Bool(on), Value::Bool(value)) => on == value,
         (Doc::Number(number), Value::Integer(value)) => number == value,
         (Doc::List(docs), Value::Array(nodes)) => {
-            docs.len() == nodes.len() && docs.iter().zip(nodes).all(|(doc, node)| same(doc, &node.value))
+            docs.len() == nodes.len()
+                && docs
+                    .iter()
+                    .zip(nodes)
+                    .all(|(doc, node)| matches_value(doc, &node.value))
         }
-        (Doc::Map(entries), Value::Map(map)) => same_map(entries, map),
+        (Doc::Map(entries), Value::Map(map)) => matches_map(entries, map),
         _ => false,
     }
 }
 
-fn same_map(entries: &[(String, Doc)], map: &Map) -> bool {
+fn matches_map(entries: &[(String, Doc)], map: &Map) -> bool {
     entries.len() == map.len()
         && entries
             .iter()
-            .all(|(key, doc)| map.get(key).is_some_and(|node| same(doc, &node.value)))
+            .all(|(key, doc)| map.get(key).is_some_and(|node| matches_value(doc, &node.value)))
 }
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn generated_documents_round_trip(
         entries in prop::collection::btree_map(key(), doc(), 0..6),
         separator in prop::sample::select(vec![" = ", "=", ": ", " : ", " "]),
         end in prop::sample::select(vec!["\n", ", ", " # c\n", "\r\n", " // c\n"]),
@@ -97,7 +101,7 @@ proptest! {
         let map = parse_bytes(text.as_bytes(), "", &FakeSource::default()).map_err(|error| {
             TestCaseError::fail(format!("{text:?}: {error}"))
         })?;
-        prop_assert!(same_map(&entries, &map), "{text:?} gave {map:?}");
+        prop_assert!(matches_map(&entries, &map), "{text:?} gave {map:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-use super::{FakeSource, at, json, parse, parse_with};
+use super::{FakeSource, json, node_at, parse, parse_with};
 use crate::Value;
 
 #[test]
@@ -59,7 +59,7 @@ fn numbers_take_decimal_and_binary_suffixes() {
     ];
     for (text, expected) in cases {
         assert_eq!(
-            at(&parse(&format!("foo = {text}")), &["foo"]).value,
+            node_at(&parse(&format!("foo = {text}")), &["foo"]).value,
             Value::Integer(expected),
             "{text}"
         );
@@ -71,7 +71,7 @@ fn numbers_take_decimal_and_binary_suffixes() {
 }
 
 #[test]
-fn what_starts_like_a_number_may_be_a_string() {
+fn value_with_a_leading_digit_may_be_a_string() {
     for text in [
         "3xyz",
         "1Ghz",
@@ -94,11 +94,11 @@ fn what_starts_like_a_number_may_be_a_string() {
 fn dates_are_in_full_zulu_form() {
     let map = parse("now = 2016-05-04T18:53:41Z\ngmt = false");
     assert_eq!(
-        at(&map, &["now"]).value,
+        node_at(&map, &["now"]).value,
         Value::Datetime("2016-05-04T18:53:41Z".into())
     );
     assert_eq!(
-        at(&parse("leap = 2024-02-29T00:00:00Z"), &["leap"]).value,
+        node_at(&parse("leap = 2024-02-29T00:00:00Z"), &["leap"]).value,
         Value::Datetime("2024-02-29T00:00:00Z".into())
     );
 }
@@ -186,12 +186,12 @@ fn a_file_may_be_wrapped_like_json() {
 #[test]
 fn variables_are_looked_up_in_the_open_blocks() {
     let map = parse("index = 22\nnest {\n index = 11\n foo = $index\n}\nbar = $index");
-    assert_eq!(at(&map, &["nest", "foo"]).value, Value::Integer(11));
-    assert_eq!(at(&map, &["bar"]).value, Value::Integer(22));
-    assert!(at(&map, &["index"]).is_variable);
-    assert!(!at(&map, &["bar"]).is_variable);
-    assert!(at(&map, &["bar"]).is_from_variable);
-    assert!(!at(&map, &["index"]).is_from_variable);
+    assert_eq!(node_at(&map, &["nest", "foo"]).value, Value::Integer(11));
+    assert_eq!(node_at(&map, &["bar"]).value, Value::Integer(22));
+    assert!(node_at(&map, &["index"]).is_variable);
+    assert!(!node_at(&map, &["bar"]).is_variable);
+    assert!(node_at(&map, &["bar"]).is_from_variable);
+    assert!(!node_at(&map, &["index"]).is_from_variable);
     assert_eq!(
         json("P = {publish: a}\nusers = [{user: x, permissions: $P}]"),
         concat!(

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem::discriminant;
 
 use super::{Field, Name, Schema, Type, TypeId, split_name};
-use crate::budget::{At, Budget, Memo, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, Memo, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
 struct Comparison<'a> {
     reader: &'a Schema,
@@ -25,16 +25,17 @@ pub fn compare(reader: &Schema, writer: &Schema, budget: &Budget) -> Outcome {
 
 impl Comparison<'_> {
     fn can_read(&self, reader: TypeId, writer: TypeId) -> Outcome {
-        self.memo
-            .compare((reader, writer), self.budget, || self.types(reader, writer))
+        self.memo.compare((reader, writer), self.budget, || {
+            self.compare_types(reader, writer)
+        })
     }
 
-    fn types(&self, reader: TypeId, writer: TypeId) -> Outcome {
+    fn compare_types(&self, reader: TypeId, writer: TypeId) -> Outcome {
         match (&self.reader.types[reader], &self.writer.types[writer]) {
             (_, Type::Union(branches)) => branches
                 .iter()
                 .try_for_each(|branch| self.can_read(reader, *branch)),
-            (Type::Union(branches), written) => self.budget.any(
+            (Type::Union(branches), written) => self.budget.first_success(
                 branches.iter().map(|branch| self.can_read(*branch, writer)),
                 &format!(
                     "MISSING_UNION_BRANCH: the reader's union cannot read {}",
@@ -44,7 +45,7 @@ impl Comparison<'_> {
             (Type::Array(reader), Type::Array(writer)) => self.can_read(*reader, *writer).at("items"),
             (Type::Map(reader), Type::Map(writer)) => self.can_read(*reader, *writer).at("values"),
             (Type::Fixed(name, size), Type::Fixed(written_name, written)) => {
-                self.names(name, written_name)?;
+                self.compare_names(name, written_name)?;
                 ensure(
                     size == written,
                     format_args!("FIXED_SIZE_MISMATCH: the reader expects {size} bytes, not {written}"),
@@ -62,7 +63,7 @@ impl Comparison<'_> {
                     ..
                 },
             ) => {
-                self.names(name, written_name)?;
+                self.compare_names(name, written_name)?;
                 self.budget.spend(STEP_COST * (symbols.len() + written.len()))?;
                 let known: HashSet<_> = symbols.iter().collect();
                 written.iter().try_for_each(|symbol| {
@@ -73,8 +74,8 @@ impl Comparison<'_> {
                 })
             }
             (Type::Record(name, fields), Type::Record(written_name, written)) => {
-                self.names(name, written_name)?;
-                self.fields(fields, written)
+                self.compare_names(name, written_name)?;
+                self.compare_fields(fields, written)
             }
             (Type::Long, Type::Int)
             | (Type::Float, Type::Int | Type::Long)
@@ -92,8 +93,8 @@ impl Comparison<'_> {
         }
     }
 
-    fn names(&self, reader: &Name, writer: &Name) -> Outcome {
-        self.spend_on(&reader.aliases)?;
+    fn compare_names(&self, reader: &Name, writer: &Name) -> Outcome {
+        self.charge_for_aliases(&reader.aliases)?;
         let ((namespace, simple), written) = (split_name(&reader.full, ""), split_name(&writer.full, ""));
         ensure(
             simple == written.1
@@ -108,11 +109,11 @@ impl Comparison<'_> {
         )
     }
 
-    fn fields(&self, reader: &[Field], writer: &[Field]) -> Outcome {
+    fn compare_fields(&self, reader: &[Field], writer: &[Field]) -> Outcome {
         self.budget.spend(STEP_COST * (reader.len() + writer.len()))?;
         let written: HashMap<_, _> = writer.iter().map(|field| (&field.name, field.type_id)).collect();
         reader.iter().try_for_each(|field| {
-            self.spend_on(&field.aliases)?;
+            self.charge_for_aliases(&field.aliases)?;
             let outcome = match [&field.name]
                 .into_iter()
                 .chain(&field.aliases)
@@ -128,7 +129,7 @@ impl Comparison<'_> {
         })
     }
 
-    fn spend_on(&self, aliases: &[String]) -> Outcome {
+    fn charge_for_aliases(&self, aliases: &[String]) -> Outcome {
         self.budget
             .spend(aliases.iter().map(|alias| STEP_COST + alias.len()).sum())
     }

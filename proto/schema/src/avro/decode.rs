@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Schema, Type, TypeId};
-use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, mismatch};
+use crate::budget::{Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, WithPath, mismatch};
 use crate::wire::{take, take_size, take_zigzag};
 
 struct Decoder<'a> {
@@ -19,42 +19,42 @@ pub fn decode(schema: &Schema, data: &[u8], budget: &Budget) -> Outcome<Value> {
         data,
     };
     match schema.types[schema.root] {
-        Type::Bytes => decoder.latin1(data.len()),
+        Type::Bytes => decoder.read_latin1(data.len()),
         _ => decoder.value(schema.root, 0),
     }
 }
 
 impl<'a> Decoder<'a> {
     fn value(&mut self, id: TypeId, depth: usize) -> Outcome<Value> {
-        self.budget.limit(depth <= MAX_DATA_DEPTH)?;
+        self.budget.exhaust_unless(depth <= MAX_DATA_DEPTH)?;
         self.budget.spend(2 * STEP_COST)?;
         let (types, mut object) = (self.types, Map::new());
         Ok(match &types[id] {
             Type::Null => Value::Null,
-            Type::Boolean => (self.array()? != [0]).into(),
+            Type::Boolean => (self.read_array()? != [0]).into(),
             Type::Int => i32::try_from(take_zigzag(&mut self.data)?)
                 .map_err(|_| mismatch("int is out of range"))?
                 .into(),
             Type::Long => take_zigzag(&mut self.data)?.into(),
             // Convert through text, so that 0.1 does not become 0.10000000149.
-            Type::Float => float(
-                f32::from_le_bytes(self.array()?)
+            Type::Float => float_to_json(
+                f32::from_le_bytes(self.read_array()?)
                     .to_string()
                     .parse()
                     .map_err(mismatch)?,
             ),
-            Type::Double => float(f64::from_le_bytes(self.array()?)),
+            Type::Double => float_to_json(f64::from_le_bytes(self.read_array()?)),
             Type::String => self.string()?.into(),
-            Type::Bytes => take_size(&mut self.data).and_then(|size| self.latin1(size))?,
-            Type::Fixed(_, size) => self.latin1(*size)?,
+            Type::Bytes => take_size(&mut self.data).and_then(|size| self.read_latin1(size))?,
+            Type::Fixed(_, size) => self.read_latin1(*size)?,
             Type::Enum { symbols, .. } => {
-                let symbol = self.choose(symbols)?;
+                let symbol = self.read_choice(symbols)?;
                 self.budget.spend(symbol.len())?;
                 symbol.as_str().into()
             }
             Type::Array(inner) => {
                 let mut items = Vec::new();
-                self.blocks(|this| {
+                self.read_blocks(|this| {
                     this.value(*inner, depth + 1)
                         .at(items.len())
                         .map(|item| items.push(item))
@@ -62,36 +62,42 @@ impl<'a> Decoder<'a> {
                 items.into()
             }
             Type::Map(inner) => {
-                self.blocks(|this| {
+                self.read_blocks(|this| {
                     this.string()
-                        .and_then(|key| this.member(&mut object, key, *inner, depth))
+                        .and_then(|key| this.decode_member(&mut object, key, *inner, depth))
                 })?;
                 object.into()
             }
             Type::Record(_, fields) => {
                 for field in fields {
-                    self.member(&mut object, &field.name, field.type_id, depth)?;
+                    self.decode_member(&mut object, &field.name, field.type_id, depth)?;
                 }
                 object.into()
             }
-            Type::Union(branches) => match *self.choose(branches)? {
+            Type::Union(branches) => match *self.read_choice(branches)? {
                 branch if matches!(types[branch], Type::Null) => Value::Null,
                 branch => {
-                    self.member(&mut object, types[branch].name(), branch, depth)?;
+                    self.decode_member(&mut object, types[branch].name(), branch, depth)?;
                     object.into()
                 }
             },
         })
     }
 
-    fn member(&mut self, object: &mut Map<String, Value>, key: &str, id: TypeId, depth: usize) -> Outcome {
+    fn decode_member(
+        &mut self,
+        object: &mut Map<String, Value>,
+        key: &str,
+        id: TypeId,
+        depth: usize,
+    ) -> Outcome {
         self.budget
             .spend(key.len() + if object.is_empty() { OBJECT_COST } else { STEP_COST })?;
         object.insert(key.to_owned(), self.value(id, depth + 1).at(key)?);
         Ok(())
     }
 
-    fn blocks(&mut self, mut item: impl FnMut(&mut Self) -> Outcome) -> Outcome {
+    fn read_blocks(&mut self, mut item: impl FnMut(&mut Self) -> Outcome) -> Outcome {
         loop {
             let count = take_zigzag(&mut self.data)?;
             if count == 0 {
@@ -105,13 +111,13 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn choose<'b, T>(&mut self, choices: &'b [T]) -> Outcome<&'b T> {
+    fn read_choice<'b, T>(&mut self, choices: &'b [T]) -> Outcome<&'b T> {
         choices
             .get(take_size(&mut self.data)?)
             .ok_or_else(|| mismatch("enum or union index is out of range"))
     }
 
-    fn array<const N: usize>(&mut self) -> Outcome<[u8; N]> {
+    fn read_array<const N: usize>(&mut self) -> Outcome<[u8; N]> {
         take(&mut self.data, N)?.try_into().map_err(mismatch)
     }
 
@@ -120,7 +126,7 @@ impl<'a> Decoder<'a> {
         str::from_utf8(take(&mut self.data, size)?).map_err(mismatch)
     }
 
-    fn latin1(&mut self, size: usize) -> Outcome<Value> {
+    fn read_latin1(&mut self, size: usize) -> Outcome<Value> {
         Ok(Value::String(
             take(&mut self.data, size)?
                 .iter()
@@ -131,7 +137,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-fn float(number: f64) -> Value {
+fn float_to_json(number: f64) -> Value {
     match number {
         f64::INFINITY => "Infinity".into(),
         f64::NEG_INFINITY => "-Infinity".into(),

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Field, Schema, Type, TypeId, split_name};
-use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 use crate::wire::put_zigzag;
 
 struct Encoder<'a> {
@@ -15,7 +15,7 @@ struct Encoder<'a> {
 pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>) -> Outcome {
     match (&schema.types[schema.root], value) {
         // Confluent's serializers omit the length of top-level bytes.
-        (Type::Bytes, Value::String(text)) => latin1(text).map(|bytes| out.extend(bytes)),
+        (Type::Bytes, Value::String(text)) => latin1_bytes(text).map(|bytes| out.extend(bytes)),
         _ => Encoder {
             types: &schema.types,
             budget,
@@ -29,10 +29,10 @@ impl Encoder<'_> {
     fn value(&mut self, id: TypeId, value: &Value) -> Outcome {
         let (budget, types) = (self.budget, self.types);
         budget.spend(value.as_str().map_or(0, str::len))?;
-        budget.descend(|| self.typed(&types[id], value))
+        budget.descend(|| self.encode_typed(&types[id], value))
     }
 
-    fn typed(&mut self, expected: &Type, value: &Value) -> Outcome {
+    fn encode_typed(&mut self, expected: &Type, value: &Value) -> Outcome {
         let wrong = || mismatch(format_args!("expected {}", expected.name()));
         match (expected, value) {
             (Type::Null, Value::Null) => {}
@@ -47,32 +47,36 @@ impl Encoder<'_> {
             (Type::Long, _) => put_zigzag(self.out, value.as_i64().ok_or_else(wrong)?),
             (Type::Float, _) => self
                 .out
-                .extend((float(value).ok_or_else(wrong)? as f32).to_le_bytes()),
-            (Type::Double, _) => self.out.extend(float(value).ok_or_else(wrong)?.to_le_bytes()),
-            (Type::String, Value::String(text)) => self.bytes(text.as_bytes()),
-            (Type::Bytes, Value::String(text)) => self.bytes(&latin1(text)?),
+                .extend((float_from_json(value).ok_or_else(wrong)? as f32).to_le_bytes()),
+            (Type::Double, _) => self
+                .out
+                .extend(float_from_json(value).ok_or_else(wrong)?.to_le_bytes()),
+            (Type::String, Value::String(text)) => self.put_bytes(text.as_bytes()),
+            (Type::Bytes, Value::String(text)) => self.put_bytes(&latin1_bytes(text)?),
             (Type::Fixed(_, size), Value::String(text)) => {
-                let bytes = latin1(text)?;
+                let bytes = latin1_bytes(text)?;
                 ensure(bytes.len() == *size, format_args!("expected {size} bytes"))?;
                 self.out.extend(bytes);
             }
             (Type::Enum { symbols, .. }, Value::String(text)) => {
                 self.budget.spend(symbols.len())?;
                 let index = symbols.iter().position(|symbol| symbol == text);
-                self.size(index.ok_or_else(|| mismatch(format_args!("unknown enum symbol {text:.100}")))?);
+                self.put_size(
+                    index.ok_or_else(|| mismatch(format_args!("unknown enum symbol {text:.100}")))?,
+                );
             }
             (Type::Array(inner), Value::Array(items)) => {
-                self.size(items.len());
+                self.put_size(items.len());
                 for (index, item) in items.iter().enumerate() {
                     self.value(*inner, item).at(index)?;
                 }
                 self.out.extend((!items.is_empty()).then_some(0));
             }
             (Type::Map(inner), Value::Object(entries)) => {
-                self.size(entries.len());
+                self.put_size(entries.len());
                 for (key, item) in entries {
                     self.budget.spend(key.len())?;
-                    self.bytes(key.as_bytes());
+                    self.put_bytes(key.as_bytes());
                     self.value(*inner, item).at(key)?;
                 }
                 self.out.extend((!entries.is_empty()).then_some(0));
@@ -126,30 +130,30 @@ impl Encoder<'_> {
             .chain((0..branches.len()).map(|index| (index, value)));
         let attempts = candidates.map(|(index, value)| {
             self.out.truncate(start);
-            self.size(index);
+            self.put_size(index);
             self.value(branches[index], value)
         });
-        budget.any(attempts, "value matches no branch of the union")
+        budget.first_success(attempts, "value matches no branch of the union")
     }
 
-    fn size(&mut self, size: usize) {
+    fn put_size(&mut self, size: usize) {
         put_zigzag(self.out, size as i64);
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.size(bytes.len());
+    fn put_bytes(&mut self, bytes: &[u8]) {
+        self.put_size(bytes.len());
         self.out.extend_from_slice(bytes);
     }
 }
 
-fn float(value: &Value) -> Option<f64> {
+fn float_from_json(value: &Value) -> Option<f64> {
     match value.as_str() {
         Some(special @ ("NaN" | "Infinity" | "-Infinity")) => special.parse().ok(),
         _ => value.as_f64(),
     }
 }
 
-fn latin1(text: &str) -> Outcome<Vec<u8>> {
+fn latin1_bytes(text: &str) -> Outcome<Vec<u8>> {
     let bytes: Result<_, _> = text.chars().map(u8::try_from).collect();
     bytes.map_err(|_| mismatch("expected bytes: one character from U+0000 to U+00FF for each"))
 }

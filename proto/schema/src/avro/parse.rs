@@ -36,9 +36,9 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(Schema, String)
         ..Parser::default()
     };
     for dependency in dependencies {
-        parser.document(&dependency.text)?;
+        parser.parse_document(&dependency.text)?;
     }
-    let (root, text) = parser.document(text)?;
+    let (root, text) = parser.parse_document(text)?;
     Ok((
         Schema {
             types: parser.types,
@@ -50,7 +50,7 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(Schema, String)
 }
 
 impl Parser {
-    fn document(&mut self, text: &str) -> Result<(TypeId, String), Error> {
+    fn parse_document(&mut self, text: &str) -> Result<(TypeId, String), Error> {
         (self.first_own, self.illegal_name) = (self.types.len(), None);
         self.schema(&parse_json(text)?, "")
     }
@@ -128,7 +128,7 @@ impl Parser {
         if branches.iter().any(Value::is_array) {
             return Err(invalid("a union cannot contain a union"));
         }
-        unique(ids.iter().map(|id| self.types[*id].name()), "union branch")?;
+        check_unique(ids.iter().map(|id| self.types[*id].name()), "union branch")?;
         Ok((self.add(Type::Union(ids)), format!("[{}]", texts.join(","))))
     }
 
@@ -172,7 +172,7 @@ impl Parser {
             "enum" => {
                 let symbols = strings(object, "symbols")?;
                 symbols.iter().try_for_each(|symbol| self.check_name(symbol))?;
-                unique(symbols.iter().map(String::as_str), "enum symbol")?;
+                check_unique(symbols.iter().map(String::as_str), "enum symbol")?;
                 let default = object.get("default").and_then(Value::as_str);
                 if default.is_some_and(|default| !symbols.iter().any(|symbol| symbol == default)) {
                     return Err(invalid(format!(
@@ -195,7 +195,7 @@ impl Parser {
                     .iter()
                     .map(|field| self.field(field, namespace));
                 let (fields, texts): (Vec<_>, Vec<_>) = parsed.collect::<Result<_, _>>()?;
-                unique(fields.iter().map(|field| &*field.name), "field")?;
+                check_unique(fields.iter().map(|field| &*field.name), "field")?;
                 out.push(("fields", format!("[{}]", texts.join(","))));
                 if let Type::Record(_, slot) = &mut self.types[id] {
                     *slot = fields;
@@ -262,7 +262,7 @@ fn qualify(namespace: &str, simple: &str) -> String {
     }
 }
 
-fn unique<'a>(mut names: impl Iterator<Item = &'a str>, noun: &str) -> Result<(), Error> {
+fn check_unique<'a>(mut names: impl Iterator<Item = &'a str>, noun: &str) -> Result<(), Error> {
     let mut seen = HashSet::new();
     names
         .find(|name| !seen.insert(*name))

@@ -4,11 +4,11 @@
 //! `oneOf` counts as `anyOf`, and the schemas of `if`, `contains` and `propertyNames` are not compared.
 
 use super::{
-    ALL_TYPES, ANY, ARRAY, BOOLEAN, Bound, MAP, NULL, NUMBER, Node, NodeId, STRING, Schema, Typed, Types,
-    is_multiple,
+    ALL_TYPES, ANY_NODE, ARRAY, BOOLEAN, Bound, NULL, NUMBER, Node, NodeId, OBJECT, STRING, Schema,
+    TypeConstraints, Types, is_multiple,
 };
 use crate::Policy;
-use crate::budget::{At, Budget, Memo, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, Memo, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
 #[derive(Clone, Copy)]
 struct Comparison<'a> {
@@ -43,11 +43,11 @@ impl Comparison<'_> {
     fn can_read_types(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
         self.memo
             .compare((reader, writer, types, self.is_reversed), self.budget, || {
-                self.nodes(reader, writer, types)
+                self.compare_nodes(reader, writer, types)
             })
     }
 
-    fn nodes(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
+    fn compare_nodes(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
         const NARROWED: &str = "SUM_TYPE_NARROWED: no alternative of the reader accepts the writer's values";
         let by_reader = |reader: &NodeId| self.can_read_types(*reader, writer, types);
         let of_writer = |writer: &NodeId| self.can_read_types(reader, *writer, types);
@@ -57,17 +57,21 @@ impl Comparison<'_> {
             (Node::All(parts) | Node::Siblings(parts), _) => parts.iter().try_for_each(by_reader),
             (_, Node::AnyOf(branches) | Node::OneOf(branches)) => branches.iter().try_for_each(of_writer),
             (Node::AnyOf(branches) | Node::OneOf(branches), written) => match written {
-                Node::All(parts) | Node::Siblings(parts) => self.budget.any(
+                Node::All(parts) | Node::Siblings(parts) => self.budget.first_success(
                     branches.iter().map(by_reader).chain(parts.iter().map(of_writer)),
                     NARROWED,
                 ),
-                Node::Typed(typed) if types == ALL_TYPES => [NULL, BOOLEAN, NUMBER, STRING, ARRAY, MAP]
-                    .into_iter()
-                    .filter(|one| typed.intended_types & one != 0)
-                    .try_for_each(|one| self.can_read_types(reader, writer, one)),
-                _ => self.budget.any(branches.iter().map(by_reader), NARROWED),
+                Node::TypeConstraints(typed) if types == ALL_TYPES => {
+                    [NULL, BOOLEAN, NUMBER, STRING, ARRAY, OBJECT]
+                        .into_iter()
+                        .filter(|one| typed.intended_types & one != 0)
+                        .try_for_each(|one| self.can_read_types(reader, writer, one))
+                }
+                _ => self
+                    .budget
+                    .first_success(branches.iter().map(by_reader), NARROWED),
             },
-            (_, Node::All(parts) | Node::Siblings(parts)) => self.budget.any(
+            (_, Node::All(parts) | Node::Siblings(parts)) => self.budget.first_success(
                 parts.iter().map(of_writer),
                 "PRODUCT_TYPE_EXTENDED: the reader adds a constraint",
             ),
@@ -92,8 +96,8 @@ impl Comparison<'_> {
                 )
                 .at("enum")
             }),
-            (Node::Typed(reader), Node::Typed(writer)) => {
-                self.typed(reader, writer, types & writer.intended_types)
+            (Node::TypeConstraints(reader), Node::TypeConstraints(writer)) => {
+                self.compare_type_constraints(reader, writer, types & writer.intended_types)
             }
             (Node::Never, _) => Err(mismatch("TYPE_NARROWED: the reader allows no value")),
             _ => Err(mismatch(
@@ -102,19 +106,24 @@ impl Comparison<'_> {
         }
     }
 
-    fn typed(&self, reader: &Typed, writer: &Typed, types: Types) -> Outcome {
+    fn compare_type_constraints(
+        &self,
+        reader: &TypeConstraints,
+        writer: &TypeConstraints,
+        types: Types,
+    ) -> Outcome {
         ensure(
             types & !reader.intended_types == 0,
             "TYPE_CHANGED: the reader does not accept the writer's type",
         )?;
         for bound in reader.bounds.iter().filter(|bound| bound.types & types != 0) {
-            not_stricter(
-                writer.bounds.iter().any(|written| implies(written, bound)),
+            ensure_not_stricter(
+                writer.bounds.iter().any(|written| bound_implies(written, bound)),
                 bound.keyword,
             )?;
         }
         if let Some(factor) = reader.multiple_of.filter(|_| types & NUMBER != 0) {
-            not_stricter(
+            ensure_not_stricter(
                 writer
                     .multiple_of
                     .is_some_and(|written| is_multiple(written, factor)),
@@ -123,7 +132,7 @@ impl Comparison<'_> {
         }
         if let Some(pattern) = reader.pattern.as_ref().filter(|_| types & STRING != 0) {
             self.budget.spend(pattern.text.len())?;
-            not_stricter(
+            ensure_not_stricter(
                 writer
                     .pattern
                     .as_ref()
@@ -132,27 +141,28 @@ impl Comparison<'_> {
             )?;
         }
         if types & ARRAY != 0 {
-            self.arrays(reader, writer)?;
+            self.compare_arrays(reader, writer)?;
         }
-        if types & MAP != 0 {
-            self.requirements(reader, writer)?;
-            self.properties(reader, writer)?;
+        if types & OBJECT != 0 {
+            self.compare_requirements(reader, writer)?;
+            self.compare_properties(reader, writer)?;
         }
         Ok(())
     }
 
-    fn arrays(&self, reader: &Typed, writer: &Typed) -> Outcome {
-        not_stricter(writer.unique_items || !reader.unique_items, "uniqueItems")?;
-        not_stricter(reader.min_contains <= writer.min_contains, "minContains")?;
-        not_stricter(
+    fn compare_arrays(&self, reader: &TypeConstraints, writer: &TypeConstraints) -> Outcome {
+        ensure_not_stricter(writer.unique_items || !reader.unique_items, "uniqueItems")?;
+        ensure_not_stricter(reader.min_contains <= writer.min_contains, "minContains")?;
+        ensure_not_stricter(
             reader.max_contains.unwrap_or(f64::MAX) >= writer.max_contains.unwrap_or(f64::MAX),
             "maxContains",
         )?;
-        let rest = |typed: &Typed| typed.items.or(typed.unevaluated_items).unwrap_or(ANY);
+        let rest = |typed: &TypeConstraints| typed.items.or(typed.unevaluated_items).unwrap_or(ANY_NODE);
         for index in 0..reader.prefix_items.len().max(writer.prefix_items.len()) {
-            let item = |typed: &Typed| typed.prefix_items.get(index).copied().unwrap_or(rest(typed));
+            let item =
+                |typed: &TypeConstraints| typed.prefix_items.get(index).copied().unwrap_or(rest(typed));
             let written = if writer.prefix_items.is_empty() && writer.items.is_some() {
-                ANY
+                ANY_NODE
             } else {
                 item(writer)
             };
@@ -161,7 +171,7 @@ impl Comparison<'_> {
         self.can_read(rest(reader), rest(writer)).at("items")
     }
 
-    fn requirements(&self, reader: &Typed, writer: &Typed) -> Outcome {
+    fn compare_requirements(&self, reader: &TypeConstraints, writer: &TypeConstraints) -> Outcome {
         for name in &reader.required {
             self.budget.spend(STEP_COST + name.len())?;
             let is_present = writer.required.contains(name)
@@ -175,27 +185,30 @@ impl Comparison<'_> {
         }
         for pair in &reader.dependent_required {
             self.budget.spend(STEP_COST + pair.0.len() + pair.1.len())?;
-            not_stricter(writer.dependent_required.contains(pair), "dependencies")?;
+            ensure_not_stricter(writer.dependent_required.contains(pair), "dependencies")?;
         }
         reader.dependent_schemas.iter().try_for_each(|(name, id)| {
-            self.can_read(*id, writer.dependent_schemas.get(name).copied().unwrap_or(ANY))
-                .at(name)
-                .at("dependencies")
+            self.can_read(
+                *id,
+                writer.dependent_schemas.get(name).copied().unwrap_or(ANY_NODE),
+            )
+            .at(name)
+            .at("dependencies")
         })
     }
 
-    fn properties(&self, reader: &Typed, writer: &Typed) -> Outcome {
+    fn compare_properties(&self, reader: &TypeConstraints, writer: &TypeConstraints) -> Outcome {
         let is_strict = self.policy == Policy::Strict;
-        let rest = |typed: &Typed| {
+        let rest = |typed: &TypeConstraints| {
             typed
                 .additional_properties
                 .or(typed.unevaluated_properties)
-                .unwrap_or(ANY)
+                .unwrap_or(ANY_NODE)
         };
         for name in reader.properties.keys().chain(writer.properties.keys()) {
-            let find = |typed: &Typed| {
+            let find = |typed: &TypeConstraints| {
                 typed
-                    .matching(name, self.budget)
+                    .property_schemas(name, self.budget)
                     .map(|schemas| schemas.first().copied())
             };
             let outcome = match (find(reader)?, find(writer)?) {
@@ -221,11 +234,11 @@ impl Comparison<'_> {
     }
 }
 
-fn not_stricter(holds: bool, keyword: &str) -> Outcome {
+fn ensure_not_stricter(holds: bool, keyword: &str) -> Outcome {
     ensure(holds, "TYPE_NARROWED: the reader's constraint is new or stricter").at(keyword)
 }
 
-fn implies(written: &Bound, read: &Bound) -> bool {
+fn bound_implies(written: &Bound, read: &Bound) -> bool {
     (written.types, written.is_upper) == (read.types, read.is_upper)
         && (read.admits(written.limit) || (written.is_exclusive && written.limit == read.limit))
 }

@@ -19,7 +19,7 @@ use crate::budget::{Budget, OBJECT_COST, Outcome, STEP_COST, mismatch};
 /// An index into [`Schema::nodes`].
 type NodeId = usize;
 /// ID of the first node of every schema, which is [`Node::Any`].
-const ANY: NodeId = 0;
+const ANY_NODE: NodeId = 0;
 
 /// A bit set of JSON types.
 type Types = u8;
@@ -30,7 +30,7 @@ const FRACTION: Types = 8;
 const NUMBER: Types = INTEGER | FRACTION;
 const STRING: Types = 16;
 const ARRAY: Types = 32;
-const MAP: Types = 64;
+const OBJECT: Types = 64;
 const ALL_TYPES: Types = 127;
 const TYPE_NAMES: [(&str, Types); 7] = [
     ("null", NULL),
@@ -39,7 +39,7 @@ const TYPE_NAMES: [(&str, Types); 7] = [
     ("integer", INTEGER),
     ("string", STRING),
     ("array", ARRAY),
-    ("object", MAP),
+    ("object", OBJECT),
 ];
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ enum Node {
     Never,
     /// `allOf` or `$ref`.
     All(Vec<NodeId>),
-    /// Keywords of different kinds in one object. [`Node::Typed`] comes last, and sees what the others evaluated.
+    /// Keywords of different kinds in one object. [`Node::TypeConstraints`] comes last, and sees what the others evaluated.
     Siblings(Vec<NodeId>),
     AnyOf(Vec<NodeId>),
     OneOf(Vec<NodeId>),
@@ -69,12 +69,12 @@ enum Node {
     Conditional([NodeId; 3]),
     /// `enum` or `const`, as [`canonical`] texts.
     Values(BTreeSet<String>),
-    Typed(Box<Typed>),
+    TypeConstraints(Box<TypeConstraints>),
 }
 
 /// `type`, and the keywords that apply to one type.
 #[derive(Debug, Default)]
-struct Typed {
+struct TypeConstraints {
     types: Types,
     /// The types that comparison assumes: `type` or, without it, the types that the other keywords apply to.
     intended_types: Types,

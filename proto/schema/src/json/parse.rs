@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::resolve::Resolver;
 use super::{
-    ALL_TYPES, ANY, ARRAY, Bound, MAP, NUMBER, Node, NodeId, Pattern, STRING, Schema, TYPE_NAMES, Typed,
-    Types, canonical,
+    ALL_TYPES, ANY_NODE, ARRAY, Bound, NUMBER, Node, NodeId, OBJECT, Pattern, STRING, Schema, TYPE_NAMES,
+    TypeConstraints, Types, canonical,
 };
 use crate::budget::{OBJECT_COST, STEP_COST};
 use crate::{Dependency, Error, invalid, parse_json};
@@ -20,7 +20,7 @@ const BOUNDS: [(Types, [&str; 2]); 4] = [
     (NUMBER, ["minimum", "maximum"]),
     (STRING, ["minLength", "maxLength"]),
     (ARRAY, ["minItems", "maxItems"]),
-    (MAP, ["minProperties", "maxProperties"]),
+    (OBJECT, ["minProperties", "maxProperties"]),
 ];
 
 #[derive(Default)]
@@ -46,10 +46,10 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<Schema, Error> {
         parser.resolver.add(&dependency.name, document)?;
     }
     parser.resolver.add("", &document)?;
-    let root = parser.id(&document);
+    let root = parser.reserve_node(&document);
     while let Some((id, value)) = parser.pending.pop() {
-        parser.allocate(OBJECT_COST)?;
-        parser.nodes[id] = parser.node(value)?;
+        parser.charge_memory(OBJECT_COST)?;
+        parser.nodes[id] = parser.compile_node(value)?;
     }
     let unsupported = parser.patterns.values().find(|pattern| !pattern.is_supported());
     Ok(Schema {
@@ -63,7 +63,7 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<Schema, Error> {
 }
 
 impl<'a> Parser<'a> {
-    fn allocate(&mut self, bytes: usize) -> Result<(), Error> {
+    fn charge_memory(&mut self, bytes: usize) -> Result<(), Error> {
         self.memory_bytes += bytes;
         if self.memory_bytes > MAX_MEMORY_BYTES {
             Err(Error::TooComplex)
@@ -78,7 +78,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Reserves the node of a subschema, which is compiled later.
-    fn id(&mut self, schema: &'a Value) -> NodeId {
+    fn reserve_node(&mut self, schema: &'a Value) -> NodeId {
         *self.ids.entry(ptr::from_ref(schema)).or_insert_with(|| {
             self.pending.push((self.nodes.len(), schema));
             self.nodes.push(Node::Any);
@@ -87,15 +87,15 @@ impl<'a> Parser<'a> {
     }
 
     fn child(&mut self, schema: &'a Value, keyword: &str) -> Option<NodeId> {
-        schema.get(keyword).map(|child| self.id(child))
+        schema.get(keyword).map(|child| self.reserve_node(child))
     }
 
     fn children(&mut self, schema: &'a Value, keyword: &str) -> Result<Option<Vec<NodeId>>, Error> {
-        Ok(get(schema, keyword, Value::as_array)?
-            .map(|children| children.iter().map(|child| self.id(child)).collect()))
+        Ok(read_keyword(schema, keyword, Value::as_array)?
+            .map(|children| children.iter().map(|child| self.reserve_node(child)).collect()))
     }
 
-    fn node(&mut self, schema: &'a Value) -> Result<Node, Error> {
+    fn compile_node(&mut self, schema: &'a Value) -> Result<Node, Error> {
         match schema {
             Value::Bool(true) => return Ok(Node::Any),
             Value::Bool(false) => return Ok(Node::Never),
@@ -104,8 +104,8 @@ impl<'a> Parser<'a> {
         }
         let mut parts = Vec::new();
         for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
-            if let Some(reference) = get(schema, keyword, Value::as_str)? {
-                let target = Node::All(vec![self.id(self.resolver.resolve(schema, reference)?)]);
+            if let Some(reference) = read_keyword(schema, keyword, Value::as_str)? {
+                let target = Node::All(vec![self.reserve_node(self.resolver.resolve(schema, reference)?)]);
                 if !self.resolver.is_modern(schema) {
                     return Ok(target);
                 }
@@ -118,10 +118,10 @@ impl<'a> Parser<'a> {
         parts.extend(self.child(schema, "not").map(Node::Not));
         if schema.get("if").is_some() {
             parts.push(Node::Conditional(
-                ["if", "then", "else"].map(|keyword| self.child(schema, keyword).unwrap_or(ANY)),
+                ["if", "then", "else"].map(|keyword| self.child(schema, keyword).unwrap_or(ANY_NODE)),
             ));
         }
-        let listed = get(schema, "enum", Value::as_array)?.map(Vec::as_slice);
+        let listed = read_keyword(schema, "enum", Value::as_array)?.map(Vec::as_slice);
         for values in listed
             .into_iter()
             .chain(schema.get("const").map(std::slice::from_ref))
@@ -129,18 +129,21 @@ impl<'a> Parser<'a> {
             let texts = values
                 .iter()
                 .map(canonical)
-                .map(|text| self.allocate(2 * STEP_COST + text.len()).map(|()| text));
+                .map(|text| self.charge_memory(2 * STEP_COST + text.len()).map(|()| text));
             parts.push(Node::Values(texts.collect::<Result<_, _>>()?));
         }
-        parts.extend(self.typed(schema)?.map(|typed| Node::Typed(Box::new(typed))));
+        parts.extend(
+            self.compile_type_constraints(schema)?
+                .map(|typed| Node::TypeConstraints(Box::new(typed))),
+        );
         Ok(match parts.len() {
             0 | 1 => parts.pop().unwrap_or(Node::Any),
             _ => Node::Siblings(parts.into_iter().map(|part| self.add(part)).collect()),
         })
     }
 
-    fn typed(&mut self, schema: &'a Value) -> Result<Option<Typed>, Error> {
-        let (declared, bounds) = (get(schema, "type", types)?, bounds(schema)?);
+    fn compile_type_constraints(&mut self, schema: &'a Value) -> Result<Option<TypeConstraints>, Error> {
+        let (declared, bounds) = (read_keyword(schema, "type", types)?, bounds(schema)?);
         let keywords = schema
             .as_object()
             .into_iter()
@@ -157,43 +160,44 @@ impl<'a> Parser<'a> {
         } else {
             ("prefixItems", "items")
         };
-        let mut typed = Typed {
+        let mut typed = TypeConstraints {
             types: declared.unwrap_or(ALL_TYPES),
             intended_types: declared.unwrap_or(implied),
             bounds,
-            multiple_of: get(schema, "multipleOf", |value| {
+            multiple_of: read_keyword(schema, "multipleOf", |value| {
                 value.as_f64().filter(|factor| *factor > 0.0)
             })?,
-            pattern: get(schema, "pattern", Value::as_str)?
-                .map(|text| self.pattern(text))
+            pattern: read_keyword(schema, "pattern", Value::as_str)?
+                .map(|text| self.compile_pattern(text))
                 .transpose()?,
             prefix_items: self.children(schema, prefix)?.unwrap_or_default(),
             items: self.child(schema, rest),
             unevaluated_items: self.child(schema, "unevaluatedItems"),
-            unique_items: get(schema, "uniqueItems", Value::as_bool)?.unwrap_or_default(),
+            unique_items: read_keyword(schema, "uniqueItems", Value::as_bool)?.unwrap_or_default(),
             contains: self.child(schema, "contains"),
-            min_contains: get(schema, "minContains", Value::as_f64)?,
-            max_contains: get(schema, "maxContains", Value::as_f64)?,
+            min_contains: read_keyword(schema, "minContains", Value::as_f64)?,
+            max_contains: read_keyword(schema, "maxContains", Value::as_f64)?,
             additional_properties: self.child(schema, "additionalProperties"),
             unevaluated_properties: self.child(schema, "unevaluatedProperties"),
             property_names: self.child(schema, "propertyNames"),
-            ..Typed::default()
+            ..TypeConstraints::default()
         };
         self.has_unevaluated |= typed.unevaluated_items.or(typed.unevaluated_properties).is_some();
-        if typed.types & MAP != 0 {
-            self.properties(schema, &mut typed)?;
+        if typed.types & OBJECT != 0 {
+            self.compile_properties(schema, &mut typed)?;
         }
         Ok(Some(typed))
     }
 
-    fn properties(&mut self, schema: &'a Value, typed: &mut Typed) -> Result<(), Error> {
-        let members =
-            |keyword| get(schema, keyword, Value::as_object).map(|object| object.into_iter().flatten());
+    fn compile_properties(&mut self, schema: &'a Value, typed: &mut TypeConstraints) -> Result<(), Error> {
+        let members = |keyword| {
+            read_keyword(schema, keyword, Value::as_object).map(|object| object.into_iter().flatten())
+        };
         typed
             .required
-            .extend(get(schema, "required", strings)?.into_iter().flatten());
+            .extend(read_keyword(schema, "required", strings)?.into_iter().flatten());
         for (name, property) in members("properties")? {
-            typed.properties.insert(name.clone(), self.id(property));
+            typed.properties.insert(name.clone(), self.reserve_node(property));
             typed
                 .defaults
                 .extend(property.get("default").map(|_| name.clone()));
@@ -201,36 +205,38 @@ impl<'a> Parser<'a> {
         for (pattern, property) in members("patternProperties")? {
             typed
                 .pattern_properties
-                .push((self.pattern(pattern)?, self.id(property)));
+                .push((self.compile_pattern(pattern)?, self.reserve_node(property)));
         }
         for (name, dependent) in members("dependencies")?
             .chain(members("dependentRequired")?)
             .chain(members("dependentSchemas")?)
         {
             if let Some(required) = strings(dependent) {
-                self.allocate(required.len() * (2 * STEP_COST + name.len()))?;
+                self.charge_memory(required.len() * (2 * STEP_COST + name.len()))?;
                 typed
                     .dependent_required
                     .extend(required.into_iter().map(|other| (name.clone(), other)));
             } else {
-                typed.dependent_schemas.insert(name.clone(), self.id(dependent));
+                typed
+                    .dependent_schemas
+                    .insert(name.clone(), self.reserve_node(dependent));
             }
         }
         Ok(())
     }
 
-    fn pattern(&mut self, text: &'a str) -> Result<Arc<Pattern>, Error> {
+    fn compile_pattern(&mut self, text: &'a str) -> Result<Arc<Pattern>, Error> {
         if let Some(pattern) = self.patterns.get(text) {
             return Ok(Arc::clone(pattern));
         }
         let pattern = Arc::new(Pattern::new(text));
-        self.allocate(2 * pattern.size + 256 * text.len())?;
+        self.charge_memory(2 * pattern.size + 256 * text.len())?;
         self.patterns.insert(text, Arc::clone(&pattern));
         Ok(pattern)
     }
 }
 
-fn get<'a, T>(
+fn read_keyword<'a, T>(
     schema: &'a Value,
     keyword: &str,
     read: impl FnOnce(&'a Value) -> Option<T>,
@@ -257,8 +263,8 @@ fn applies_to(keyword: &str) -> Types {
         "multipleOf" => NUMBER,
         "pattern" => STRING,
         "items" | "prefixItems" | "unevaluatedItems" | "uniqueItems" | "contains" => ARRAY,
-        "properties" | "patternProperties" | "additionalProperties" | "unevaluatedProperties" => MAP,
-        "propertyNames" | "required" | "dependencies" | "dependentRequired" | "dependentSchemas" => MAP,
+        "properties" | "patternProperties" | "additionalProperties" | "unevaluatedProperties" => OBJECT,
+        "propertyNames" | "required" | "dependencies" | "dependentRequired" | "dependentSchemas" => OBJECT,
         _ => 0,
     }
 }
@@ -267,7 +273,7 @@ fn bounds(schema: &Value) -> Result<Vec<Bound>, Error> {
     let mut bounds = Vec::new();
     for (exclusive, is_upper) in [("exclusiveMinimum", false), ("exclusiveMaximum", true)] {
         let mut add = |keyword, types, is_exclusive| {
-            get(schema, keyword, Value::as_f64).map(|limit| {
+            read_keyword(schema, keyword, Value::as_f64).map(|limit| {
                 bounds.extend(limit.map(|limit| Bound {
                     keyword,
                     types,

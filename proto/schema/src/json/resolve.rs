@@ -25,7 +25,7 @@ pub struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     pub fn add(&mut self, name: &str, document: &'a Value) -> Result<(), Error> {
-        let base = join("", name.trim_end_matches('#'));
+        let base = resolve_url("", name.trim_end_matches('#'));
         self.targets.insert(base.clone(), document);
         self.index(
             document,
@@ -49,7 +49,7 @@ impl<'a> Resolver<'a> {
         let id = text("$id").or(text("id")).unwrap_or_default();
         let (url, fragment) = id.split_once('#').unwrap_or((id, ""));
         if !url.is_empty() {
-            scope.base = join(&scope.base, url).into();
+            scope.base = resolve_url(&scope.base, url).into();
             self.targets.insert(scope.base.to_string(), value);
         }
         if scope.base.len() > MAX_NAME_BYTES {
@@ -98,7 +98,7 @@ impl<'a> Resolver<'a> {
         let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         // Also try without the base, because a dependency may be registered under the relative URL.
         let target = [base, ""].into_iter().find_map(|base| {
-            let document = *self.targets.get(&join(base, url))?;
+            let document = *self.targets.get(&resolve_url(base, url))?;
             if fragment.is_empty() || fragment.starts_with('/') {
                 return document.pointer(&mainstem_text::url::percent_decode_stored(fragment));
             }
@@ -117,7 +117,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// Resolves a relative reference as in RFC 3986. The base may itself be relative.
-fn join(base: &str, url: &str) -> String {
+fn resolve_url(base: &str, url: &str) -> String {
     if url.is_empty() {
         return base.to_owned();
     }

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, HashSet};
 use serde_json::{Map, Value};
 
 use super::{
-    ARRAY, BOOLEAN, FRACTION, INTEGER, MAP, NULL, Node, NodeId, STRING, Schema, TYPE_NAMES, Typed, canonical,
-    is_multiple,
+    ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, Node, NodeId, OBJECT, STRING, Schema, TYPE_NAMES,
+    TypeConstraints, canonical, is_multiple,
 };
-use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
 /// The positions of the items or properties that a subschema applied to.
 type Evaluated = BTreeSet<usize>;
@@ -30,13 +30,13 @@ pub fn validate(schema: &Schema, value: &Value, budget: &Budget) -> Outcome {
 impl Validator<'_> {
     fn check(&self, id: NodeId, value: &Value) -> Outcome<Evaluated> {
         let mut seen = Evaluated::new();
-        self.budget.descend(|| self.node(id, value, &mut seen))?;
+        self.budget.descend(|| self.check_node(id, value, &mut seen))?;
         self.budget.spend(STEP_COST * seen.len())?;
         Ok(seen)
     }
 
     /// Like [`check`](Self::check), but returns `false` for a mismatch instead of failing.
-    fn test(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome<bool> {
+    fn is_match(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome<bool> {
         let is_match = self
             .check(id, value)
             .map(|evaluated| seen.extend(evaluated))
@@ -44,14 +44,14 @@ impl Validator<'_> {
         self.budget.spend(0).map(|()| is_match)
     }
 
-    fn count(&self, branches: &[NodeId], value: &Value, seen: &mut Evaluated) -> Outcome<usize> {
+    fn count_matches(&self, branches: &[NodeId], value: &Value, seen: &mut Evaluated) -> Outcome<usize> {
         branches
             .iter()
-            .map(|id| self.test(*id, value, seen).map(usize::from))
+            .map(|id| self.is_match(*id, value, seen).map(usize::from))
             .sum()
     }
 
-    fn node(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome {
+    fn check_node(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome {
         const NO_BRANCH: &str = "value matches no schema of anyOf";
         match &self.schema.nodes[id] {
             Node::Any => Ok(()),
@@ -59,24 +59,24 @@ impl Validator<'_> {
             Node::All(parts) => parts
                 .iter()
                 .try_for_each(|id| self.check(*id, value).map(|more| seen.extend(more))),
-            Node::Siblings(parts) => parts.iter().try_for_each(|id| self.node(*id, value, seen)),
+            Node::Siblings(parts) => parts.iter().try_for_each(|id| self.check_node(*id, value, seen)),
             Node::AnyOf(branches) if self.schema.has_unevaluated => {
-                ensure(self.count(branches, value, seen)? > 0, NO_BRANCH)
+                ensure(self.count_matches(branches, value, seen)? > 0, NO_BRANCH)
             }
-            Node::AnyOf(branches) => self.budget.any(
+            Node::AnyOf(branches) => self.budget.first_success(
                 branches.iter().map(|id| self.check(*id, value).map(drop)),
                 NO_BRANCH,
             ),
             Node::OneOf(branches) => {
-                let count = self.count(branches, value, seen)?;
+                let count = self.count_matches(branches, value, seen)?;
                 ensure(count == 1, format_args!("value matches {count} schemas of oneOf"))
             }
             Node::Not(inner) => ensure(
-                !self.test(*inner, value, seen)?,
+                !self.is_match(*inner, value, seen)?,
                 "value matches the schema of not",
             ),
             Node::Conditional([condition, then, otherwise]) => {
-                let branch = if self.test(*condition, value, seen)? {
+                let branch = if self.is_match(*condition, value, seen)? {
                     then
                 } else {
                     otherwise
@@ -87,7 +87,7 @@ impl Validator<'_> {
                 allowed.contains(&self.canonical(value)?),
                 "value is not allowed by enum or const",
             ),
-            Node::Typed(typed) => self.typed(typed, value, seen),
+            Node::TypeConstraints(typed) => self.check_type_constraints(typed, value, seen),
         }
     }
 
@@ -96,7 +96,12 @@ impl Validator<'_> {
         self.budget.spend(STEP_COST + 8 * text.len()).map(|()| text)
     }
 
-    fn typed(&self, typed: &Typed, value: &Value, seen: &mut Evaluated) -> Outcome {
+    fn check_type_constraints(
+        &self,
+        typed: &TypeConstraints,
+        value: &Value,
+        seen: &mut Evaluated,
+    ) -> Outcome {
         self.budget.spend(value.as_str().map_or(0, str::len))?;
         let (actual, measure) = match value {
             Value::Null => (NULL, 0.0),
@@ -107,7 +112,7 @@ impl Validator<'_> {
             }
             Value::String(text) => (STRING, text.chars().count() as f64),
             Value::Array(items) => (ARRAY, items.len() as f64),
-            Value::Object(object) => (MAP, object.len() as f64),
+            Value::Object(object) => (OBJECT, object.len() as f64),
         };
         if typed.types & actual == 0 {
             let expected = TYPE_NAMES
@@ -131,7 +136,7 @@ impl Validator<'_> {
                 pattern.matches(text, self.budget)?,
                 format_args!("expected a match of {:.200}", pattern.text),
             ),
-            (Value::Array(items), ..) => self.array(typed, items, seen),
+            (Value::Array(items), ..) => self.check_array(typed, items, seen),
             (Value::Object(object), ..) => {
                 self.budget.spend(
                     STEP_COST
@@ -146,19 +151,19 @@ impl Validator<'_> {
                 {
                     seen.extend(self.check(*id, value)?);
                 }
-                self.object(typed, object, seen)
+                self.check_object(typed, object, seen)
             }
             _ => Ok(()),
         }
     }
 
-    fn member(&self, id: NodeId, index: usize, value: &Value, seen: &mut Evaluated) -> Outcome {
+    fn check_member(&self, id: NodeId, index: usize, value: &Value, seen: &mut Evaluated) -> Outcome {
         self.check(id, value)?;
         seen.extend(self.schema.has_unevaluated.then_some(index));
         Ok(())
     }
 
-    fn array(&self, typed: &Typed, items: &[Value], seen: &mut Evaluated) -> Outcome {
+    fn check_array(&self, typed: &TypeConstraints, items: &[Value], seen: &mut Evaluated) -> Outcome {
         let (mut distinct, mut contained) = (HashSet::new(), 0.0);
         for (index, item) in items.iter().enumerate() {
             self.budget.spend(STEP_COST)?;
@@ -169,7 +174,7 @@ impl Validator<'_> {
             .at(index)?;
             if typed
                 .contains
-                .is_some_and(|id| self.member(id, index, item, seen).is_ok())
+                .is_some_and(|id| self.check_member(id, index, item, seen).is_ok())
             {
                 contained += 1.0;
             }
@@ -181,7 +186,7 @@ impl Validator<'_> {
                 .or(typed.items)
                 .or(unevaluated)
             {
-                self.member(id, index, item, seen).at(index)?;
+                self.check_member(id, index, item, seen).at(index)?;
             }
         }
         let allowed = typed.min_contains.unwrap_or(1.0)..=typed.max_contains.unwrap_or(f64::INFINITY);
@@ -191,7 +196,12 @@ impl Validator<'_> {
         )
     }
 
-    fn object(&self, typed: &Typed, object: &Map<String, Value>, seen: &mut Evaluated) -> Outcome {
+    fn check_object(
+        &self,
+        typed: &TypeConstraints,
+        object: &Map<String, Value>,
+        seen: &mut Evaluated,
+    ) -> Outcome {
         let dependent = typed
             .dependent_required
             .iter()
@@ -204,7 +214,7 @@ impl Validator<'_> {
             if let Some(id) = typed.property_names {
                 self.check(id, &name.as_str().into()).at(name)?;
             }
-            let mut schemas = typed.matching(name, self.budget)?;
+            let mut schemas = typed.property_schemas(name, self.budget)?;
             if schemas.is_empty() {
                 schemas.extend(
                     typed
@@ -214,16 +224,16 @@ impl Validator<'_> {
             }
             schemas
                 .into_iter()
-                .try_for_each(|id| self.member(id, index, value, seen))
+                .try_for_each(|id| self.check_member(id, index, value, seen))
                 .at(name)?;
         }
         Ok(())
     }
 }
 
-impl Typed {
+impl TypeConstraints {
     /// The schemas that `properties` and `patternProperties` give a property, in that order.
-    pub(super) fn matching(&self, name: &str, budget: &Budget) -> Outcome<Vec<NodeId>> {
+    pub(super) fn property_schemas(&self, name: &str, budget: &Budget) -> Outcome<Vec<NodeId>> {
         budget.spend(STEP_COST + name.len())?;
         let mut schemas = Vec::from_iter(self.properties.get(name).copied());
         for (pattern, id) in &self.pattern_properties {

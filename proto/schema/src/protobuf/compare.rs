@@ -6,7 +6,7 @@ use prost_reflect::{Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageD
 
 use super::messages;
 use super::print::oneof_index;
-use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
 /// Pairs of a reader's and a writer's message that are yet to be compared.
 type Pending = Vec<(MessageDescriptor, MessageDescriptor)>;
@@ -30,13 +30,17 @@ pub fn compare(reader: &FileDescriptor, writer: &FileDescriptor, budget: &Budget
         budget.spend(STEP_COST + read.full_name().len() + written.full_name().len())?;
         if seen.insert((read.full_name().to_owned(), written.full_name().to_owned())) {
             budget.spend(4 * STEP_COST * (read.fields().len() + written.fields().len()))?;
-            message(&read, &written, &mut pending).at(read.full_name())?;
+            compare_messages(&read, &written, &mut pending).at(read.full_name())?;
         }
     }
     Ok(())
 }
 
-fn message(reader: &MessageDescriptor, writer: &MessageDescriptor, pending: &mut Pending) -> Outcome {
+fn compare_messages(
+    reader: &MessageDescriptor,
+    writer: &MessageDescriptor,
+    pending: &mut Pending,
+) -> Outcome {
     let oneof = |field: &FieldDescriptor| oneof_index(field.field_descriptor_proto());
     let is_optional = |field: &FieldDescriptor| field.cardinality() != Cardinality::Required;
     // For each oneof of the reader, the writer's oneof or plain field that its members come from. They must already have been
@@ -51,7 +55,7 @@ fn message(reader: &MessageDescriptor, writer: &MessageDescriptor, pending: &mut
             .at(read.name())?;
             continue;
         };
-        field(&read, &written, pending).at(read.name())?;
+        compare_fields(&read, &written, pending).at(read.name())?;
         kept_oneofs.extend(oneof(&written));
         let origin = oneof(&written).ok_or(written.number());
         let is_exclusive = oneof(&read).is_none_or(|index| *origins.entry(index).or_insert(origin) == origin);
@@ -92,7 +96,7 @@ fn message(reader: &MessageDescriptor, writer: &MessageDescriptor, pending: &mut
     Ok(())
 }
 
-fn field(reader: &FieldDescriptor, writer: &FieldDescriptor, pending: &mut Pending) -> Outcome {
+fn compare_fields(reader: &FieldDescriptor, writer: &FieldDescriptor, pending: &mut Pending) -> Outcome {
     let shape = |field: &FieldDescriptor| {
         (
             field.is_map(),
@@ -104,7 +108,10 @@ fn field(reader: &FieldDescriptor, writer: &FieldDescriptor, pending: &mut Pendi
         shape(reader) == shape(writer),
         "FIELD_KIND_CHANGED: the field changed between scalar, map and message",
     )?;
-    match (encoding(reader.kind()), encoding(writer.kind())) {
+    match (
+        wire_equivalent_kind(reader.kind()),
+        wire_equivalent_kind(writer.kind()),
+    ) {
         (Kind::Message(read), Kind::Message(written)) => {
             ensure(
                 reader.is_map() || local_name(&read) == local_name(&written),
@@ -131,7 +138,7 @@ fn local_name(message: &MessageDescriptor) -> &str {
 }
 
 /// Maps a type to one representative of its wire-compatible group.
-fn encoding(kind: Kind) -> Kind {
+fn wire_equivalent_kind(kind: Kind) -> Kind {
     match kind {
         Kind::Int32 | Kind::Uint32 | Kind::Uint64 | Kind::Bool | Kind::Enum(_) => Kind::Int64,
         Kind::Sint32 => Kind::Sint64,

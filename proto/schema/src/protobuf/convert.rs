@@ -9,7 +9,7 @@ use prost_reflect::{
 use serde_json::Value;
 
 use crate::MAX_NAME_BYTES;
-use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, ensure, mismatch};
+use crate::budget::{Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, WithPath, ensure, mismatch};
 use crate::wire::{put_zigzag, take, take_size};
 
 pub fn encode(
@@ -38,9 +38,9 @@ pub fn encode(
         .skip(1)
         .step_by(2)
         .for_each(|index| put_zigzag(out, (*index).into()));
-    measure_json(value, budget)?;
+    charge_for_json(value, budget)?;
     let message = DynamicMessage::deserialize(descriptor, value).map_err(mismatch)?;
-    inspect(&message, budget, 0)?;
+    check_and_charge(&message, budget, 0)?;
     message.encode(out).map_err(mismatch)
 }
 
@@ -54,7 +54,7 @@ pub fn decode(file: &FileDescriptor, mut data: &[u8], budget: &Budget) -> Outcom
         descriptor = child.ok_or_else(unknown)?;
     }
     let message = decode_message(descriptor, data, budget, 0)?;
-    inspect(&message, budget, 0)?;
+    check_and_charge(&message, budget, 0)?;
     let options = SerializeOptions::new().skip_default_fields(false);
     // Convert through text, so that a float's 0.1 does not become 0.10000000149.
     let mut serializer = serde_json::Serializer::new(Vec::new());
@@ -71,18 +71,18 @@ pub fn decode_message(
     depth: usize,
 ) -> Outcome<DynamicMessage> {
     budget.spend(2 * data.len())?;
-    measure(Some(&descriptor), &mut &*data, budget, depth)?;
+    charge_for_binary(Some(&descriptor), &mut &*data, budget, depth)?;
     DynamicMessage::decode(descriptor, data).map_err(mismatch)
 }
 
 /// Charges for the memory of a decoded message before it is allocated: two bytes of input can become a B-tree node.
-fn measure(
+fn charge_for_binary(
     descriptor: Option<&MessageDescriptor>,
     data: &mut &[u8],
     budget: &Budget,
     depth: usize,
 ) -> Outcome {
-    budget.limit(depth < MAX_DATA_DEPTH)?;
+    budget.exhaust_unless(depth < MAX_DATA_DEPTH)?;
     budget.spend(OBJECT_COST)?;
     while !data.is_empty() {
         budget.spend(4 * STEP_COST)?;
@@ -96,14 +96,16 @@ fn measure(
         });
         match wire_type {
             WireType::StartGroup => {
-                measure(kind.as_ref().and_then(Kind::as_message), data, budget, depth + 1)?
+                charge_for_binary(kind.as_ref().and_then(Kind::as_message), data, budget, depth + 1)?
             }
             WireType::EndGroup => break,
             WireType::LengthDelimited => {
                 let length = decode_varint(data).map_err(mismatch)? as usize;
                 let mut content = take(data, length)?;
                 match &kind {
-                    Some(Kind::Message(inner)) => measure(Some(inner), &mut content, budget, depth + 1)?,
+                    Some(Kind::Message(inner)) => {
+                        charge_for_binary(Some(inner), &mut content, budget, depth + 1)?
+                    }
                     None | Some(Kind::String | Kind::Bytes) => {}
                     Some(Kind::Enum(_)) => budget.spend(length * MAX_NAME_BYTES)?,
                     Some(_) => budget.spend(length * 2 * STEP_COST)?,
@@ -116,7 +118,7 @@ fn measure(
 }
 
 /// Charges the budget for the memory that a JSON value will take as a Protobuf message, like [`charge_for_binary`].
-fn measure_json(value: &Value, budget: &Budget) -> Outcome {
+fn charge_for_json(value: &Value, budget: &Budget) -> Outcome {
     budget.spend(if value.is_object() {
         OBJECT_COST
     } else {
@@ -127,12 +129,12 @@ fn measure_json(value: &Value, budget: &Budget) -> Outcome {
         .into_iter()
         .flatten()
         .chain(value.as_object().into_iter().flat_map(|object| object.values()));
-    children.try_for_each(|child| measure_json(child, budget))
+    children.try_for_each(|child| charge_for_json(child, budget))
 }
 
 /// Checks required fields, and charges for the JSON form. That includes unset fields and the content of each `Any`, which
 /// prost-reflect unpacks without a depth limit.
-fn inspect(message: &DynamicMessage, budget: &Budget, depth: usize) -> Outcome {
+fn check_and_charge(message: &DynamicMessage, budget: &Budget, depth: usize) -> Outcome {
     let descriptor = message.descriptor();
     for field in descriptor.fields() {
         budget.spend(3 * STEP_COST + field.json_name().len())?;
@@ -147,7 +149,7 @@ fn inspect(message: &DynamicMessage, budget: &Budget, depth: usize) -> Outcome {
         let name = any.type_url.rsplit('/').next().unwrap_or_default();
         let content = descriptor.parent_pool().get_message_by_name(name);
         let content = content.ok_or_else(|| mismatch(format_args!("unknown type {name:.100} in an Any")))?;
-        inspect(
+        check_and_charge(
             &decode_message(content, &any.value, budget, depth + 1)?,
             budget,
             depth + 1,
@@ -164,7 +166,7 @@ fn inspect(message: &DynamicMessage, budget: &Budget, depth: usize) -> Outcome {
             .flatten()
             .chain(value.as_map().into_iter().flat_map(|map| map.values()));
         for inner in items.chain([value]).filter_map(Field::as_message) {
-            inspect(inner, budget, depth + 1)?;
+            check_and_charge(inner, budget, depth + 1)?;
         }
     }
     Ok(())

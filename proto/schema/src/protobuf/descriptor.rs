@@ -22,16 +22,16 @@ pub fn decode(bytes: &[u8], pool: &DescriptorPool) -> Result<FileDescriptorProto
     );
     let mut message =
         decoded.map_err(|error| invalid(format!("neither .proto text nor a valid descriptor: {error}")))?;
-    uninterpret(&mut message)?;
+    make_options_uninterpreted(&mut message)?;
     message.transcode_to().map_err(invalid)
 }
 
-fn uninterpret(message: &mut DynamicMessage) -> Result<(), Error> {
+fn make_options_uninterpreted(message: &mut DynamicMessage) -> Result<(), Error> {
     for (field, value) in message.fields_mut() {
         match value {
             Value::Message(options) if field.name() == "options" => {
                 let mut list = Vec::new();
-                for (name_part, is_extension, text) in members(options) {
+                for (name_part, is_extension, text) in set_fields(options) {
                     if !["map_entry", "uninterpreted_option"].contains(&&*name_part) {
                         let name = vec![NamePart {
                             name_part,
@@ -54,7 +54,7 @@ fn uninterpret(message: &mut DynamicMessage) -> Result<(), Error> {
             Value::List(items) => items
                 .iter_mut()
                 .filter_map(Value::as_message_mut)
-                .try_for_each(uninterpret)?,
+                .try_for_each(make_options_uninterpreted)?,
             _ => {}
         }
     }
@@ -62,7 +62,7 @@ fn uninterpret(message: &mut DynamicMessage) -> Result<(), Error> {
 }
 
 /// Lists each value that is set: the field's name, whether it is an extension, and the value in text format.
-fn members(message: &DynamicMessage) -> Vec<(String, bool, String)> {
+fn set_fields(message: &DynamicMessage) -> Vec<(String, bool, String)> {
     let fields = message
         .fields()
         .map(|(field, value)| (field.name().to_owned(), false, literals(value, &field.kind())));
@@ -102,7 +102,7 @@ fn literals(value: &Value, kind: &Kind) -> Vec<String> {
             };
             format!(
                 "{{{}}}",
-                members(message).into_iter().map(member).collect::<String>()
+                set_fields(message).into_iter().map(member).collect::<String>()
             )
         }
         (Value::EnumNumber(number), Kind::Enum(values)) => values
@@ -129,7 +129,7 @@ macro_rules! visit {
 }
 
 /// Visits the options of every element.
-pub fn each_options(file: &mut FileDescriptorProto, visit: &mut Visitor<'_>) {
+pub fn visit_options(file: &mut FileDescriptorProto, visit: &mut Visitor<'_>) {
     fn scope(messages: &mut [DescriptorProto], enums: &mut [EnumDescriptorProto], visit: &mut Visitor<'_>) {
         visit!(messages, visit);
         visit!(enums, visit);
@@ -178,7 +178,7 @@ pub fn sort(file: &mut FileDescriptorProto) {
             .dependency
             .partition_point(|name| Some(name) < unsorted.get(*index as usize)) as i32;
     }
-    each_options(file, &mut |options| {
+    visit_options(file, &mut |options| {
         options.sort_by_cached_key(|option| option.name.first().map(|name| name.name_part.clone()))
     });
     scope(&mut file.message_type, &mut file.enum_type);

@@ -69,7 +69,7 @@ impl<'a> Linker<'a> {
         let mut added = self.pool.add_file_descriptor_proto(file.clone());
         for keeps_standard in [true, false] {
             if added.is_err() {
-                descriptor::each_options(&mut file, &mut |options| {
+                descriptor::visit_options(&mut file, &mut |options| {
                     options.retain(|option| match &option.name[..] {
                         [name] if !name.is_extension => {
                             keeps_standard

@@ -17,7 +17,7 @@ macro_rules! options {
             .options
             .iter()
             .flat_map(|options| &options.uninterpreted_option)
-            .map(option)
+            .map(format_option)
             .collect::<Vec<_>>()
     };
 }
@@ -28,7 +28,7 @@ struct Printer {
     indent: usize,
     is_proto3: bool,
     /// Print an empty line before the next line, unless that is the first or last of a block.
-    has_gap: bool,
+    needs_blank_line: bool,
 }
 
 /// The messages of one scope. Records refer to a message by its index, which also counts the inline messages of map and group
@@ -86,7 +86,7 @@ pub fn print(file: &FileDescriptorProto) -> String {
 
 impl Printer {
     fn line(&mut self, line: &str) {
-        if std::mem::take(&mut self.has_gap) && line != "}" && !self.out.ends_with("{\n") {
+        if std::mem::take(&mut self.needs_blank_line) && line != "}" && !self.out.ends_with("{\n") {
             self.out.push('\n');
         }
         self.out.extend([&"  ".repeat(self.indent), line, "\n"]);
@@ -102,11 +102,11 @@ impl Printer {
     }
 
     fn option_lines(&mut self, options: &[String]) {
-        self.has_gap = true;
+        self.needs_blank_line = true;
         for option in options {
             self.line(&format!("option {option};"));
         }
-        self.has_gap = true;
+        self.needs_blank_line = true;
     }
 
     fn file(&mut self, file: &FileDescriptorProto) {
@@ -119,7 +119,7 @@ impl Printer {
         if !file.package().is_empty() {
             self.line(&format!("package {};", file.package()));
         }
-        self.has_gap = true;
+        self.needs_blank_line = true;
         let public = file.public_dependency.iter().map(|index| (*index, "public "));
         let modifiers: HashMap<_, _> = public
             .chain(file.weak_dependency.iter().map(|index| (*index, "weak ")))
@@ -138,7 +138,7 @@ impl Printer {
             &file.extension,
         );
         for service in &file.service {
-            self.has_gap = true;
+            self.needs_blank_line = true;
             self.service(service);
         }
     }
@@ -150,12 +150,12 @@ impl Printer {
         extensions: &[FieldDescriptorProto],
     ) {
         for fields in extensions.chunk_by(|one, other| one.extendee == other.extendee) {
-            self.preceding_messages(fields.iter(), &mut nested);
+            self.print_preceding_messages(fields.iter(), &mut nested);
             self.block(&format!("extend {}", fields[0].extendee()), &[], |this| {
                 fields.iter().for_each(|field| this.field(field, &mut nested));
             });
         }
-        self.has_gap = true;
+        self.needs_blank_line = true;
         for message in nested.order.into_iter().flatten() {
             self.message(&format!("message {}", message.name()), message);
         }
@@ -164,7 +164,7 @@ impl Printer {
                 let ranges = item
                     .reserved_range
                     .iter()
-                    .map(|reserved| range(reserved.start(), reserved.end(), i32::MAX));
+                    .map(|reserved| format_range(reserved.start(), reserved.end(), i32::MAX));
                 this.reserved(ranges, &item.reserved_name);
                 for value in &item.value {
                     this.line(&format!(
@@ -179,7 +179,7 @@ impl Printer {
     }
 
     /// Prints the messages that precede the inline messages of `fields`.
-    fn preceding_messages<'a>(
+    fn print_preceding_messages<'a>(
         &mut self,
         fields: impl Iterator<Item = &'a FieldDescriptorProto>,
         nested: &mut Nested<'_>,
@@ -195,11 +195,11 @@ impl Printer {
         for item in ranges.chain(names.iter().map(|name| quote(name.as_bytes()))) {
             self.line(&format!("reserved {item};"));
         }
-        self.has_gap = true;
+        self.needs_blank_line = true;
     }
 
     fn message(&mut self, head: &str, message: &DescriptorProto) {
-        let numbers = |start, end: i32| range(start, end.saturating_sub(1), MAX_FIELD_NUMBER);
+        let numbers = |start, end: i32| format_range(start, end.saturating_sub(1), MAX_FIELD_NUMBER);
         let mut nested = Nested::new(
             &message.nested_type,
             message.field.iter().chain(&message.extension),
@@ -233,13 +233,13 @@ impl Printer {
         for field in &message.field {
             let Some(oneof) = oneof_index(field).and_then(|index| message.oneof_decl.get(index as usize))
             else {
-                self.preceding_messages([field].into_iter(), nested);
+                self.print_preceding_messages([field].into_iter(), nested);
                 self.field(field, nested);
                 continue;
             };
             if let Some(members) = oneofs.remove(&oneof_index(field)) {
-                self.preceding_messages(members.iter().copied(), nested);
-                self.has_gap = true;
+                self.print_preceding_messages(members.iter().copied(), nested);
+                self.needs_blank_line = true;
                 self.block(&format!("oneof {}", oneof.name()), &options!(oneof), |this| {
                     members.iter().for_each(|member| this.field(member, nested));
                 });
@@ -354,7 +354,7 @@ fn camel_case(name: &str) -> String {
         .collect()
 }
 
-fn range(first: i32, last: i32, max: i32) -> String {
+fn format_range(first: i32, last: i32, max: i32) -> String {
     match last {
         _ if last == first => first.to_string(),
         _ if last >= max => format!("{first} to max"),
@@ -370,7 +370,7 @@ fn bracketed(options: &[String]) -> String {
     }
 }
 
-fn option(option: &UninterpretedOption) -> String {
+fn format_option(option: &UninterpretedOption) -> String {
     let parts = option.name.iter().map(|part| {
         if part.is_extension {
             format!("({})", part.name_part)

@@ -4,14 +4,14 @@ use std::str::Chars;
 
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 
-use super::descriptor::each_options;
+use super::descriptor::visit_options;
 use crate::{Error, MAX_NAME_BYTES, MAX_SCHEMA_BYTES, invalid};
 
 const MAX_NESTING: usize = 32;
 /// Maximum number of `{` blocks in a file. It bounds the parser's recursion even if its error recovery skips closing braces.
 const MAX_BLOCKS: usize = 8192;
 /// Maximum options or ranges of one element. The linker takes quadratic time for them.
-const MAX_LIST: usize = 1024;
+const MAX_LIST_ITEMS: usize = 1024;
 
 /// Parses a file, leaving type names as written and options uninterpreted.
 pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
@@ -19,18 +19,18 @@ pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
         return Err(Error::TooLarge);
     }
     // The error's debug format includes the line and column.
-    let mut file =
-        protox_parse::parse("schema", &scan(text)?).map_err(|error| invalid(format!("{error:?}")))?;
+    let mut file = protox_parse::parse("schema", &strip_comments_and_check_nesting(text)?)
+        .map_err(|error| invalid(format!("{error:?}")))?;
     file.source_code_info = None;
     let prefix = check_name(0, file.package())?;
     check_scope(prefix, &file.message_type, &file.enum_type, &file.extension)?;
     for service in &file.service {
         check_name(prefix, service.name())?;
     }
-    let mut is_within = file.dependency.len() <= MAX_LIST;
-    each_options(&mut file, &mut |options| {
-        is_within &=
-            options.len() <= MAX_LIST && options.iter().all(|option| option.name.len() <= MAX_NESTING / 2);
+    let mut is_within = file.dependency.len() <= MAX_LIST_ITEMS;
+    visit_options(&mut file, &mut |options| {
+        is_within &= options.len() <= MAX_LIST_ITEMS
+            && options.iter().all(|option| option.name.len() <= MAX_NESTING / 2);
     });
     if is_within {
         Ok(file)
@@ -40,7 +40,7 @@ pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
 }
 
 /// Checks the nesting, and removes comments so that the parser sees exactly the brackets that were checked.
-fn scan(text: &str) -> Result<String, Error> {
+fn strip_comments_and_check_nesting(text: &str) -> Result<String, Error> {
     let (mut out, mut chars, mut open, mut blocks) = (String::new(), text.chars(), Vec::new(), 0);
     // The parser copies the options of `extensions 1, 2 [..]` for each range, so count the bytes that it would copy.
     let (mut commas, mut copied) = (0, 0);
@@ -170,7 +170,7 @@ fn check_ranges(mut inclusive: Vec<(i32, i32)>) -> Result<(), Error> {
     if inclusive.windows(2).any(|pair| pair[0].1 >= pair[1].0) {
         return Err(invalid("reserved or extension ranges overlap"));
     }
-    if inclusive.len() > MAX_LIST {
+    if inclusive.len() > MAX_LIST_ITEMS {
         Err(Error::TooComplex)
     } else {
         Ok(())

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{check, dependency, framed, on_large_stack, seeded};
+use super::{assert_compatibility, dependency, framed, on_large_stack, seeded_config};
 use crate::{Error, Format, Schema};
 
 fn parse(schema: &Value) -> Schema {
@@ -69,7 +69,7 @@ fn resolution_follows_the_specification() {
         ),
         (symbols(&["A"], Some("A")), &symbols(&["A", "B"], None), ""),
     ] {
-        check(&parse(&reader), &parse(writer), expected);
+        assert_compatibility(&parse(&reader), &parse(writer), expected);
     }
 }
 
@@ -104,7 +104,7 @@ fn expansion_is_bounded() {
             )
         });
         for schema in [parse(&endless), parse(&doubling)] {
-            check(&schema, &schema, "");
+            assert_compatibility(&schema, &schema, "");
             assert_eq!(schema.decode(&framed(b"")), Err(Error::TooComplex));
             assert_eq!(schema.encode(7, &json!({})), Err(Error::TooComplex));
         }
@@ -143,7 +143,7 @@ fn typed_value() -> impl Strategy<Value = (Value, Value)> {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_config())]
 
     #[test]
     fn values_round_trip((schema, value) in typed_value()) {

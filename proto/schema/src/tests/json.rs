@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use super::{SAMPLES, check, dependency, on_large_stack, seeded};
+use super::{SAMPLES, assert_compatibility, dependency, on_large_stack, seeded_config};
 use crate::{Error, Format, Policy, Schema};
 
 fn parse(schema: &Value) -> Schema {
@@ -52,10 +52,10 @@ fn property_changes_depend_on_the_content_model() {
     };
     let [open, closed] = [true, false]
         .map(|is_open| [json!({}), json!({"a": {"type": "string"}})].map(|known| object(known, is_open)));
-    check(&open[1], &open[0], "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL");
-    check(&open[0], &open[1], "");
-    check(&closed[1], &closed[0], "");
-    check(
+    assert_compatibility(&open[1], &open[0], "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL");
+    assert_compatibility(&open[0], &open[1], "");
+    assert_compatibility(&closed[1], &closed[0], "");
+    assert_compatibility(
         &closed[0],
         &closed[1],
         "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
@@ -73,7 +73,7 @@ fn reference_chains_are_bounded() {
             parse(&json!({"$ref": "#/$defs/0", "$defs": links}))
         };
         let (doubling, long) = (chain(60, 2), chain(2000, 1));
-        check(&doubling, &doubling, "");
+        assert_compatibility(&doubling, &doubling, "");
         assert_eq!(
             long.incompatibility(&long, Policy::Strict),
             Err(Error::TooComplex)
@@ -131,12 +131,12 @@ fn schema() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..seeded() })]
+    #![proptest_config(ProptestConfig { cases: 2000, ..seeded_config() })]
 
     #[test]
     fn a_compatible_reader_accepts_what_the_writer_does(reader in schema(), writer in schema()) {
         let (reader, writer) = (parse(&reader), parse(&writer));
-        check(&reader, &reader, "");
+        assert_compatibility(&reader, &reader, "");
         if reader.incompatibility(&writer, Policy::Strict) == Ok(None) {
             for leaf in [json!(null), json!(0), json!(0.5), json!(1), json!(2), json!("a")] {
                 for value in [json!([leaf]), json!([0, leaf]), json!({"a": leaf}), json!({"b": leaf}), leaf] {

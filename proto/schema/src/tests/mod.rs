@@ -9,7 +9,7 @@ use proptest::test_runner::RngSeed;
 
 use crate::{Dependency, Format, Policy, Schema};
 
-fn seeded() -> ProptestConfig {
+fn seeded_config() -> ProptestConfig {
     ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
@@ -30,7 +30,7 @@ fn framed(body: &[u8]) -> Vec<u8> {
 
 /// Asserts the compatibility result. `expected` is the start of the reason, or empty if the reader is compatible.
 #[track_caller]
-fn check(reader: &Schema, writer: &Schema, expected: &str) {
+fn assert_compatibility(reader: &Schema, writer: &Schema, expected: &str) {
     let reason = reader
         .incompatibility(writer, Policy::Strict)
         .unwrap()
@@ -77,7 +77,7 @@ fn samples_parse_and_oversized_or_deep_texts_do_not() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, ..seeded() })]
+    #![proptest_config(ProptestConfig { cases: 1000, ..seeded_config() })]
 
     #[test]
     fn damaged_schemas_are_rejected_or_stable(
@@ -94,7 +94,7 @@ proptest! {
         if let Ok(schema) = Schema::parse(format, &text, &[]) {
             let again = Schema::parse(format, schema.text(), &[]).unwrap();
             prop_assert_eq!(again.text(), schema.text());
-            check(&again, &schema, "");
+            assert_compatibility(&again, &schema, "");
             let _ = (schema.normalized(), schema.decode(&framed(&data)));
         }
     }

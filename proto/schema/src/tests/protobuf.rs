@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use prost::Message;
 use serde_json::json;
 
-use super::{SAMPLES, check, dependency, framed, on_large_stack, seeded};
+use super::{SAMPLES, assert_compatibility, dependency, framed, on_large_stack, seeded_config};
 use crate::{Error, Format, Schema};
 
 fn parse(text: &str) -> Schema {
@@ -29,7 +29,7 @@ fn text_and_descriptor_normalize_alike() {
         let normalized = schema.normalized().unwrap();
         for other in [parse(&schema.serialized()), parse(&normalized)] {
             assert_eq!(other.normalized().unwrap(), normalized);
-            check(&other, &schema, "");
+            assert_compatibility(&other, &schema, "");
         }
     }
 }
@@ -88,9 +88,9 @@ fn compatibility_follows_the_wire_encoding() {
             "FIELD_MOVED_TO_EXISTING_ONEOF",
         ),
     ] {
-        check(&message(reader), &message(writer), expected);
+        assert_compatibility(&message(reader), &message(writer), expected);
     }
-    check(&proto3("package a;"), &proto3("package b;"), "PACKAGE_CHANGED");
+    assert_compatibility(&proto3("package a;"), &proto3("package b;"), "PACKAGE_CHANGED");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn nested_any_and_tiny_messages_are_bounded() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(seeded_config())]
 
     #[test]
     fn values_round_trip(id: i64, text: String, codes: Vec<i32>, tenths: i16) {

@@ -86,7 +86,7 @@ impl<'a> ContentHeader<'a> {
         let weight: u16 = reader.field()?;
         let body_bytes = reader.field()?;
         if class != method_id.class {
-            return Err(unexpected("content header class does not match the method"));
+            return Err(unexpected_frame("content header class does not match the method"));
         }
         if weight != 0 {
             return Err(ProtocolError::frame("content header weight must be 0"));
@@ -141,7 +141,7 @@ impl Expected {
             (Self::Header(method_id), FrameKind::Header) => {
                 let header = ContentHeader::parse(frame.payload, method_id)
                     .map_err(|error| error.for_method(method_id))?;
-                *self = Self::after(method_id, header.body_bytes);
+                *self = Self::with_remaining_body(method_id, header.body_bytes);
                 Ok(Part::Header(header))
             }
             (
@@ -155,20 +155,20 @@ impl Expected {
                 let left_bytes = left_bytes.checked_sub(len).ok_or(
                     ProtocolError::frame("body exceeds the size in the content header").for_method(method_id),
                 )?;
-                *self = Self::after(method_id, left_bytes);
+                *self = Self::with_remaining_body(method_id, left_bytes);
                 Ok(Part::Body(frame.payload))
             }
-            (Self::Method, _) => Err(unexpected("expected a method frame")),
+            (Self::Method, _) => Err(unexpected_frame("expected a method frame")),
             (Self::Header(method_id), _) => {
-                Err(unexpected("expected a content header frame").for_method(method_id))
+                Err(unexpected_frame("expected a content header frame").for_method(method_id))
             }
             (Self::Body { method_id, .. }, _) => {
-                Err(unexpected("expected a content body frame").for_method(method_id))
+                Err(unexpected_frame("expected a content body frame").for_method(method_id))
             }
         }
     }
 
-    fn after(method_id: MethodId, left_bytes: u64) -> Self {
+    fn with_remaining_body(method_id: MethodId, left_bytes: u64) -> Self {
         match left_bytes {
             0 => Self::Method,
             _ => Self::Body {
@@ -179,6 +179,6 @@ impl Expected {
     }
 }
 
-const fn unexpected(what: &'static str) -> ProtocolError {
+const fn unexpected_frame(what: &'static str) -> ProtocolError {
     ProtocolError::new(ReplyCode::UNEXPECTED_FRAME, what)
 }

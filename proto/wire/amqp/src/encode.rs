@@ -67,10 +67,10 @@ pub fn body(
         _ => max_frame_bytes.saturating_sub(FRAME_OVERHEAD_BYTES).max(1),
     };
     body.chunks(max_payload_bytes)
-        .map(move |payload| (head(FrameKind::Body, channel, payload.len()), payload))
+        .map(move |payload| (frame_header(FrameKind::Body, channel, payload.len()), payload))
 }
 
-fn head(kind: FrameKind, channel: u16, payload_len: usize) -> [u8; FRAME_HEAD_BYTES] {
+fn frame_header(kind: FrameKind, channel: u16, payload_len: usize) -> [u8; FRAME_HEAD_BYTES] {
     let [high, low] = channel.to_be_bytes();
     let [a, b, c, d] = (payload_len as u32).to_be_bytes();
     [kind as u8, high, low, a, b, c, d]
@@ -78,9 +78,9 @@ fn head(kind: FrameKind, channel: u16, payload_len: usize) -> [u8; FRAME_HEAD_BY
 
 fn frame(out: &mut Vec<u8>, kind: FrameKind, channel: u16, write: impl FnOnce(&mut Writer<'_>)) {
     let start = out.len();
-    out.extend_from_slice(&head(kind, channel, 0));
+    out.extend_from_slice(&frame_header(kind, channel, 0));
     write(&mut Writer::new(out));
     let payload_len = out.len() - start - FRAME_HEAD_BYTES;
-    out[start..start + FRAME_HEAD_BYTES].copy_from_slice(&head(kind, channel, payload_len));
+    out[start..start + FRAME_HEAD_BYTES].copy_from_slice(&frame_header(kind, channel, payload_len));
     out.extend_from_slice(END);
 }

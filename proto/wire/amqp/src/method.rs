@@ -63,7 +63,7 @@ macro_rules! methods {
                     $(($class, $method) => Ok(Self::$type($type {
                         $($field: reader.field()?,)*
                     })),)*
-                    _ => Err(UNKNOWN),
+                    _ => Err(UNKNOWN_METHOD),
                 }
             }
 
@@ -85,7 +85,7 @@ macro_rules! methods {
     };
 }
 
-const UNKNOWN: ProtocolError = ProtocolError::new(ReplyCode::NOT_IMPLEMENTED, "unknown method");
+const UNKNOWN_METHOD: ProtocolError = ProtocolError::new(ReplyCode::NOT_IMPLEMENTED, "unknown method");
 
 // `ticket` is obsolete since 0-9-1.
 methods! {

@@ -26,7 +26,7 @@ fn with_length(bytes: Vec<u8>) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()
 }
 
-fn number(len: usize) -> Bytes {
+fn random_bytes(len: usize) -> Bytes {
     vec(any::<u8>(), len).boxed()
 }
 
@@ -39,13 +39,13 @@ fn value() -> Bytes {
     };
     let leaf = prop_oneof![
         typed(b't', (0..2_u8).prop_map(|bit| vec![bit]).boxed()),
-        typed(b'b', number(1)),
-        typed(b'B', number(1)),
-        typed(b's', number(2)),
-        typed(b'u', number(2)),
-        typed(b'I', number(4)),
-        typed(b'i', number(4)),
-        typed(b'l', number(8)),
+        typed(b'b', random_bytes(1)),
+        typed(b'B', random_bytes(1)),
+        typed(b's', random_bytes(2)),
+        typed(b'u', random_bytes(2)),
+        typed(b'I', random_bytes(4)),
+        typed(b'i', random_bytes(4)),
+        typed(b'l', random_bytes(8)),
         typed(
             b'f',
             any::<f32>()
@@ -58,21 +58,24 @@ fn value() -> Bytes {
                 .prop_map(|number| number.to_be_bytes().into())
                 .boxed()
         ),
-        typed(b'D', number(5)),
-        typed(b'T', number(8)),
+        typed(b'D', random_bytes(5)),
+        typed(b'T', random_bytes(8)),
         typed(b'S', long_string()),
         typed(b'x', long_string()),
-        typed(b'V', number(0)),
+        typed(b'V', random_bytes(0)),
     ];
     leaf.prop_recursive(4, 20, 4, move |inner| {
         let array = vec(inner.clone(), 0..4).prop_map(|values| with_length(values.concat()));
-        prop_oneof![typed(b'A', array.boxed()), typed(b'F', fields(inner.boxed()))]
+        prop_oneof![
+            typed(b'A', array.boxed()),
+            typed(b'F', field_table(inner.boxed()))
+        ]
     })
     .boxed()
 }
 
 /// Generates a field table, sorted by name because the oracle sorts it.
-fn fields(value: Bytes) -> Bytes {
+fn field_table(value: Bytes) -> Bytes {
     proptest::collection::btree_map("[a-z]{1,5}", value, 0..4)
         .prop_map(|fields| {
             let field =
@@ -83,7 +86,7 @@ fn fields(value: Bytes) -> Bytes {
 }
 
 /// Obsolete fields, which the oracle discards.
-const OBSOLETE: [&str; 8] = [
+const OBSOLETE_FIELDS: [&str; 8] = [
     "ticket",
     "capabilities",
     "insist",
@@ -105,7 +108,7 @@ fn payload(
         if kind == "bool" {
             let bits = (0..).zip(bits_or_field);
             let mask = bits.fold(0, |mask, (at, (name, _))| {
-                mask | u8::from(!OBSOLETE.contains(name)) << at
+                mask | u8::from(!OBSOLETE_FIELDS.contains(name)) << at
             });
             parts.push(any::<u8>().prop_map(move |byte| vec![byte & mask]).boxed());
         } else {
@@ -117,21 +120,21 @@ fn payload(
 
 fn any_field(name: &str, kind: &str) -> Bytes {
     match kind {
-        _ if OBSOLETE.contains(&name) => zeroed_field(name, kind),
-        "u8" => number(1),
-        "u16" => number(2),
-        "u32" => number(4),
-        "u64" => number(8),
+        _ if OBSOLETE_FIELDS.contains(&name) => zeroed_field(name, kind),
+        "u8" => random_bytes(1),
+        "u16" => random_bytes(2),
+        "u32" => random_bytes(4),
+        "u64" => random_bytes(8),
         "&'astr" | "ShortBytes<'a>" => short_string(),
         "&'a[u8]" => long_string(),
-        "Table<'a>" => fields(value()),
+        "Table<'a>" => field_table(value()),
         _ => panic!("a field is {kind}"),
     }
 }
 
 /// Generates zero bytes, which decode as 0, an empty string or an empty table.
 fn zeroed_field(_: &str, kind: &str) -> Bytes {
-    number(match kind {
+    random_bytes(match kind {
         "u8" | "&'astr" | "ShortBytes<'a>" => 1,
         "u16" => 2,
         "u64" => 8,
@@ -164,7 +167,7 @@ fn field_names(debug: &str) -> Vec<String> {
         .split([' ', '{', '('])
         .filter_map(|word| word.strip_suffix(':'));
     words
-        .filter(|name| !OBSOLETE.contains(name))
+        .filter(|name| !OBSOLETE_FIELDS.contains(name))
         .map(|name| name.replace('_', ""))
         .collect()
 }
@@ -216,10 +219,10 @@ proptest! {
         properties in vec(any::<bool>(), 14).prop_flat_map(|there| {
             let flags = there.iter().fold(0_u16, |flags, is_there| flags << 1 | u16::from(*is_there)) << 2;
             let field = |(at, is_there): (usize, &bool)| match at {
-                _ if !is_there => number(0),
-                2 => fields(value()),
-                3 | 4 => number(1),
-                9 => number(8),
+                _ if !is_there => random_bytes(0),
+                2 => field_table(value()),
+                3 | 4 => random_bytes(1),
+                9 => random_bytes(8),
                 _ => short_string(),
             };
             let fields: Vec<_> = there.iter().enumerate().map(field).collect();

@@ -10,7 +10,7 @@ const PUBLISH: MethodId = MethodId {
 };
 
 /// Converts hex such as `"01 0001"` to bytes; parts in single quotes are literal text.
-fn bytes(text: &str) -> Vec<u8> {
+fn from_hex(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for (at, part) in text.split('\'').enumerate() {
         if at % 2 == 1 {
@@ -34,10 +34,10 @@ fn single_frame(wire: &[u8]) -> Frame<'_> {
 #[test]
 fn message_split_across_body_frames() {
     let wires = [
-        bytes("01 0001 0000000F 003C 0028 0000 01'x' 05'a.b.c' 01 CE"),
-        bytes("02 0001 00000014 003C 0000 0000000000000005 9000 04'text' 02 CE"),
-        bytes("03 0001 00000003 'hel' CE"),
-        bytes("03 0001 00000002 'lo' CE"),
+        from_hex("01 0001 0000000F 003C 0028 0000 01'x' 05'a.b.c' 01 CE"),
+        from_hex("02 0001 00000014 003C 0000 0000000000000005 9000 04'text' 02 CE"),
+        from_hex("03 0001 00000003 'hel' CE"),
+        from_hex("03 0001 00000002 'lo' CE"),
     ];
     let mut expected = Expected::default();
     let mut parts = wires
@@ -69,9 +69,9 @@ fn table_values_keep_their_types() {
                   01'g' 'i'FFFFFFFF  01'h' 'l'FFFFFFFFFFFFFFFF  01'j' 'f'3F800000  01'k' 'd'3FF0000000000000 \
                   01'm' 'D'0200000007  01'n' 'T'0000000000000001  01'o' 'S'00000001'x'  01'p' 'x'00000001 00 \
                   01'q' 'A'00000002 't'01  01'r' 'F'00000003 01's' 'V'  01'a' 'V'";
-    let fields = bytes(fields);
+    let fields = from_hex(fields);
     let method = [
-        &bytes("0032 0032 0000 00 00 00")[..],
+        &from_hex("0032 0032 0000 00 00 00")[..],
         &(fields.len() as u32).to_be_bytes(),
         &fields,
     ]
@@ -114,13 +114,13 @@ fn table_values_keep_their_types() {
 
 #[test]
 fn uppercase_long_tag_is_rewritten_as_lowercase() {
-    let payload = bytes("0032 0032 0000 00 00 00 0000000B 01'a' 'L'FFFFFFFFFFFFFFFE");
+    let payload = from_hex("0032 0032 0000 00 00 00 0000000B 01'a' 'L'FFFFFFFFFFFFFFFE");
     let method = Method::parse(&payload).unwrap();
     let mut wire = Vec::new();
     encode::method(&mut wire, 1, method);
     assert_eq!(
         single_frame(&wire).payload,
-        bytes("0032 0032 0000 00 00 00 0000000B 01'a' 'l'FFFFFFFFFFFFFFFE")
+        from_hex("0032 0032 0000 00 00 00 0000000B 01'a' 'l'FFFFFFFFFFFFFFFE")
     );
 }
 
@@ -131,7 +131,7 @@ fn table_nesting_is_limited() {
             [b"\x01aF", &(inner.len() as u32).to_be_bytes()[..], &inner].concat()
         });
         [
-            &bytes("0032 0032 0000 00 00 00")[..],
+            &from_hex("0032 0032 0000 00 00 00")[..],
             &(table.len() as u32).to_be_bytes(),
             &table,
         ]
@@ -173,7 +173,7 @@ fn malformed_methods_close_the_connection() {
             (50, 50),
         ),
     ] {
-        let error = Method::parse(&bytes(payload)).unwrap_err();
+        let error = Method::parse(&from_hex(payload)).unwrap_err();
         assert_eq!(
             (error.code, (error.method.class, error.method.method)),
             (code, id),
@@ -235,7 +235,7 @@ fn out_of_order_and_malformed_content_frames_are_errors() {
     ] {
         let mut expected = Expected::default();
         let mut read = |(kind, payload): &(u8, &str)| {
-            let payload = bytes(payload);
+            let payload = from_hex(payload);
             let kind = match kind {
                 1 => FrameKind::Method,
                 2 => FrameKind::Header,
@@ -257,7 +257,7 @@ fn out_of_order_and_malformed_content_frames_are_errors() {
 
 #[test]
 fn protocol_error_is_encoded_as_connection_close() {
-    let error = Method::parse(&bytes("003C 0001")).unwrap_err();
+    let error = Method::parse(&from_hex("003C 0001")).unwrap_err();
     let mut wire = Vec::new();
     encode::close(&mut wire, &error);
     let close = ConnectionClose {

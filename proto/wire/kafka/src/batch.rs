@@ -20,9 +20,9 @@ const CHECKSUM_AT: usize = 17;
 pub(crate) const CHECKSUMMED_FROM: usize = 21;
 pub(crate) const MAGIC: u8 = 2;
 
-pub(crate) const APPEND_TIME: i16 = 1 << 3;
-pub(crate) const TRANSACTIONAL: i16 = 1 << 4;
-pub(crate) const CONTROL: i16 = 1 << 5;
+pub(crate) const APPEND_TIME_FLAG: i16 = 1 << 3;
+pub(crate) const TRANSACTIONAL_FLAG: i16 = 1 << 4;
+pub(crate) const CONTROL_FLAG: i16 = 1 << 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBatch {
@@ -98,17 +98,17 @@ impl<'a> Batch<'a> {
     }
 
     pub fn is_transactional(&self) -> bool {
-        self.attributes() & TRANSACTIONAL != 0
+        self.attributes() & TRANSACTIONAL_FLAG != 0
     }
 
     /// Whether this is a control batch, which holds transaction markers instead of data.
     pub fn is_control(&self) -> bool {
-        self.attributes() & CONTROL != 0
+        self.attributes() & CONTROL_FLAG != 0
     }
 
     /// Whether the timestamp type is `LogAppendTime`.
     pub fn has_append_time(&self) -> bool {
-        self.attributes() & APPEND_TIME != 0
+        self.attributes() & APPEND_TIME_FLAG != 0
     }
 
     /// Offset of the first record.
@@ -160,7 +160,7 @@ impl<'a> Batch<'a> {
 
     /// Returns a copy with the `LogAppendTime` timestamp type and the given append time.
     pub fn with_append_time(&self, timestamp_ms: i64) -> Vec<u8> {
-        self.with_timestamp_fields(self.attributes() | APPEND_TIME, timestamp_ms)
+        self.with_timestamp_fields(self.attributes() | APPEND_TIME_FLAG, timestamp_ms)
     }
 
     /// Returns a copy with the given maximum timestamp.

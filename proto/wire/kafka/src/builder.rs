@@ -3,7 +3,7 @@
 
 use std::io;
 
-use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, write_checksum};
+use crate::batch::{APPEND_TIME_FLAG, CONTROL_FLAG, HEADER_BYTES, MAGIC, TRANSACTIONAL_FLAG, write_checksum};
 use crate::compression::Compression;
 
 /// The contents of a record to add to a batch.
@@ -46,7 +46,7 @@ impl BatchBuilder {
     /// delivering anything.
     pub fn marker(offset: i64) -> Self {
         let mut marker = Self::new(offset);
-        marker.attributes = TRANSACTIONAL | CONTROL;
+        marker.attributes = TRANSACTIONAL_FLAG | CONTROL_FLAG;
         let commit = RecordContents {
             timestamp_ms: 0,
             // The key is a version and the marker type; the value is a version and the coordinator epoch.
@@ -98,7 +98,7 @@ impl BatchBuilder {
 
     /// Sets the timestamp type to `LogAppendTime`.
     pub fn use_append_time(&mut self) {
-        self.attributes |= APPEND_TIME;
+        self.attributes |= APPEND_TIME_FLAG;
     }
 
     /// Finishes the batch with compression. `level` overrides the codec's default.

@@ -104,7 +104,7 @@ impl<'a> Records<'a> {
 
     /// Overrides the default limit on decompressed bytes. Data beyond the limit is treated as missing.
     #[must_use]
-    pub fn decompressing_up_to(mut self, max_bytes: u64) -> Self {
+    pub fn with_max_decompressed_bytes(mut self, max_bytes: u64) -> Self {
         if let Some(decoder) = &mut self.decoder {
             decoder.set_limit(max_bytes);
         }
@@ -121,7 +121,7 @@ impl<'a> Records<'a> {
             return Ok(None);
         }
         self.records_left -= 1;
-        let length = self.length()?;
+        let length = self.read_record_length()?;
         self.bytes_left = self
             .bytes_left
             .checked_sub(length)
@@ -146,7 +146,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    fn length(&mut self) -> Result<usize, InvalidRecords> {
+    fn read_record_length(&mut self) -> Result<usize, InvalidRecords> {
         let bytes = self.peek(MAX_LENGTH_BYTES)?;
         let mut reader = Reader::new(bytes, 0, false);
         let length = zigzag_decode(reader.varint()?.into());

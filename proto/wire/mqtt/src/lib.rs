@@ -28,4 +28,4 @@ pub use packet::{
 pub use parse::{Parsed, parse};
 pub use property::{Properties, Property};
 pub use reason::ReasonCode;
-pub use topic::shared;
+pub use topic::split_shared_filter;

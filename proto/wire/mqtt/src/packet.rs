@@ -79,7 +79,7 @@ pub struct Connect<'a> {
     pub request_response_information: bool,
     /// Whether the client accepts reason strings and user properties in packets other than PUBLISH, CONNACK and DISCONNECT.
     pub request_problem_information: bool,
-    pub user: Properties<'a>,
+    pub user_properties: Properties<'a>,
     pub authentication_method: Option<&'a str>,
     /// Present only with `authentication_method`.
     pub authentication_data: Option<&'a [u8]>,
@@ -116,7 +116,7 @@ pub struct Subscribe<'a> {
     pub id: u16,
     /// Subscription Identifier property; 0 if absent.
     pub subscription_id: u32,
-    pub user: Properties<'a>,
+    pub user_properties: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }
 
@@ -143,7 +143,7 @@ pub enum RetainHandling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unsubscribe<'a> {
     pub id: u16,
-    pub user: Properties<'a>,
+    pub user_properties: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }
 

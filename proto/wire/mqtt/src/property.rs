@@ -141,14 +141,14 @@ pub(crate) fn properties<'a>(
 }
 
 /// Callback for packets in which the server needs no properties except user properties.
-pub(crate) fn ignore(_: Field<'_>) -> Result<(), ProtocolError> {
+pub(crate) fn ignore_property(_: Field<'_>) -> Result<(), ProtocolError> {
     Ok(())
 }
 
 fn read<'a>(reader: &mut Reader<'a>) -> Result<(u8, Field<'a>), ProtocolError> {
     let id = reader.u8()?;
     let field = match id {
-        id::PAYLOAD_FORMAT => Field::Message(Property::PayloadIsText(flag(reader)?)),
+        id::PAYLOAD_FORMAT => Field::Message(Property::PayloadIsText(read_bool(reader)?)),
         id::MESSAGE_EXPIRY => Field::Message(Property::ExpiryS(reader.u32()?)),
         id::CONTENT_TYPE => Field::Message(Property::ContentType(reader.text()?)),
         id::RESPONSE_TOPIC => Field::Message(Property::ResponseTopic(response_topic(reader)?)),
@@ -158,9 +158,9 @@ fn read<'a>(reader: &mut Reader<'a>) -> Result<(u8, Field<'a>), ProtocolError> {
         id::SESSION_EXPIRY => Field::SessionExpiry(reader.u32()?),
         id::AUTHENTICATION_METHOD => Field::AuthenticationMethod(reader.text()?),
         id::AUTHENTICATION_DATA => Field::AuthenticationData(reader.binary()?),
-        id::REQUEST_PROBLEM_INFORMATION => Field::RequestProblemInformation(flag(reader)?),
+        id::REQUEST_PROBLEM_INFORMATION => Field::RequestProblemInformation(read_bool(reader)?),
         id::WILL_DELAY => Field::WillDelay(reader.u32()?),
-        id::REQUEST_RESPONSE_INFORMATION => Field::RequestResponseInformation(flag(reader)?),
+        id::REQUEST_RESPONSE_INFORMATION => Field::RequestResponseInformation(read_bool(reader)?),
         id::SERVER_REFERENCE => reader.text().map(|_| Field::ServerReference)?,
         id::REASON => Field::Reason(reader.text()?),
         id::RECEIVE_MAXIMUM => Field::ReceiveMaximum(reader.u16()?),
@@ -174,7 +174,7 @@ fn read<'a>(reader: &mut Reader<'a>) -> Result<(u8, Field<'a>), ProtocolError> {
     Ok((id, field))
 }
 
-fn flag(reader: &mut Reader<'_>) -> Result<bool, ProtocolError> {
+fn read_bool(reader: &mut Reader<'_>) -> Result<bool, ProtocolError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -184,7 +184,7 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, ProtocolError> {
 
 fn response_topic<'a>(reader: &mut Reader<'a>) -> Result<&'a str, ProtocolError> {
     let text = reader.text()?;
-    if text.is_empty() || topic::name(text.as_bytes()).is_err() {
+    if text.is_empty() || topic::validate_name(text.as_bytes()).is_err() {
         return Err(ProtocolError::protocol(
             "the response topic is empty or has a wildcard",
         ));

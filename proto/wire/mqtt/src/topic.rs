@@ -6,7 +6,7 @@ use crate::ProtocolError;
 use crate::read::utf8;
 
 /// Splits `$share/GROUP/FILTER` into group and filter. `None` if `filter` is not a valid shared subscription.
-pub fn shared(filter: &str) -> Option<(&str, &str)> {
+pub fn split_shared_filter(filter: &str) -> Option<(&str, &str)> {
     let (group, filter) = filter.strip_prefix("$share/")?.split_once('/')?;
     let is_well_formed = !group.is_empty() && !group.contains(['+', '#']) && !filter.is_empty();
     is_well_formed.then_some((group, filter))
@@ -14,7 +14,7 @@ pub fn shared(filter: &str) -> Option<(&str, &str)> {
 
 /// Validates a topic name, which may be empty.
 #[inline]
-pub(crate) fn name(bytes: &[u8]) -> Result<&str, ProtocolError> {
+pub(crate) fn validate_name(bytes: &[u8]) -> Result<&str, ProtocolError> {
     // Without an early exit, the compiler can vectorize this loop.
     let is_bad = bytes
         .iter()
@@ -29,7 +29,7 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), ProtocolError> {
     if !filter.starts_with("$share/") {
         return check_levels(filter);
     }
-    let (_, filter) = shared(filter).ok_or(ProtocolError::protocol(
+    let (_, filter) = split_shared_filter(filter).ok_or(ProtocolError::protocol(
         "shared subscription must have the form $share/NAME/FILTER",
     ))?;
     check_levels(filter)
@@ -63,10 +63,10 @@ mod tests {
     #[test]
     fn names() {
         for good in ["a", "/", "a//b", "$SYS/x", " ", "*.>", "ö/\u{1}"] {
-            assert_eq!(name(good.as_bytes()), Ok(good));
+            assert_eq!(validate_name(good.as_bytes()), Ok(good));
         }
         for bad in ["+", "a/#", "a+", "a\0"] {
-            assert!(name(bad.as_bytes()).is_err(), "{bad:?}");
+            assert!(validate_name(bad.as_bytes()).is_err(), "{bad:?}");
         }
     }
 
@@ -110,9 +110,9 @@ mod tests {
 
     #[test]
     fn shared_subscriptions() {
-        assert_eq!(shared("$share/g/a/#"), Some(("g", "a/#")));
-        assert_eq!(shared("$share/g//a"), Some(("g", "/a")));
-        assert_eq!(shared("a/$share/g/a"), None);
-        assert_eq!(shared("$share/g"), None);
+        assert_eq!(split_shared_filter("$share/g/a/#"), Some(("g", "a/#")));
+        assert_eq!(split_shared_filter("$share/g//a"), Some(("g", "/a")));
+        assert_eq!(split_shared_filter("a/$share/g/a"), None);
+        assert_eq!(split_shared_filter("$share/g"), None);
     }
 }

@@ -15,20 +15,20 @@ use wire_mqtt::encode::{self, ConnAck};
 use wire_mqtt::{Packet, Parsed, ReasonCode, Version, parse};
 
 /// Parses `wire`, which must hold exactly one packet.
-fn parsed(wire: &[u8], version: Option<Version>) -> Packet<'_> {
+fn parse_one(wire: &[u8], version: Option<Version>) -> Packet<'_> {
     match parse(wire, version, usize::MAX) {
         Ok(Parsed::Packet(packet, len)) if len == wire.len() => packet,
         other => panic!("{wire:x?} is {other:?}"),
     }
 }
 
-fn decoded(write: impl FnOnce(&mut Vec<u8>)) -> v5::Packet {
+fn oracle_decode(write: impl FnOnce(&mut Vec<u8>)) -> v5::Packet {
     let mut out = Vec::new();
     write(&mut out);
     v5::Packet::decode(&out).unwrap().unwrap()
 }
 
-fn decoded_v3(write: impl FnOnce(&mut Vec<u8>)) -> v3::Packet {
+fn oracle_decode_v3(write: impl FnOnce(&mut Vec<u8>)) -> v3::Packet {
     let mut out = Vec::new();
     write(&mut out);
     v3::Packet::decode(&out).unwrap().unwrap()
@@ -137,7 +137,7 @@ proptest! {
     #[test]
     fn connects(connect in connect()) {
         let wire = v5::Packet::Connect(connect.clone()).encode().unwrap();
-        let Packet::Connect(ours) = parsed(wire.as_ref(), None) else { panic!() };
+        let Packet::Connect(ours) = parse_one(wire.as_ref(), None) else { panic!() };
         prop_assert_eq!(convert::connect(&ours), connect);
     }
 
@@ -155,7 +155,7 @@ proptest! {
             }),
         };
         let wire = v3::Packet::Connect(connect.clone()).encode().unwrap();
-        let Packet::Connect(ours) = parsed(wire.as_ref(), None) else { panic!() };
+        let Packet::Connect(ours) = parse_one(wire.as_ref(), None) else { panic!() };
         prop_assert_eq!(convert::connect_v3(&ours), connect);
     }
 
@@ -168,8 +168,8 @@ proptest! {
         let dup = dup && qos_pid != QosPid::Level0;
         let message = v5::Publish { dup, retain, qos_pid, topic_name, payload, properties };
         let wire = v5::Packet::Publish(message.clone()).encode().unwrap();
-        let Packet::Publish(ours) = parsed(wire.as_ref(), Some(Version::V5)) else { panic!() };
-        prop_assert_eq!(decoded(|out| convert::publish(out, Version::V5, &ours)), v5::Packet::Publish(message));
+        let Packet::Publish(ours) = parse_one(wire.as_ref(), Some(Version::V5)) else { panic!() };
+        prop_assert_eq!(oracle_decode(|out| convert::publish(out, Version::V5, &ours)), v5::Packet::Publish(message));
     }
 
     #[test]
@@ -179,8 +179,8 @@ proptest! {
         let dup = dup && qos_pid != QosPid::Level0;
         let message = v3::Publish { dup, retain, qos_pid, topic_name, payload };
         let wire = v3::Packet::Publish(message.clone()).encode().unwrap();
-        let Packet::Publish(ours) = parsed(wire.as_ref(), Some(Version::V3_1_1)) else { panic!() };
-        let back = decoded_v3(|out| convert::publish(out, Version::V3_1_1, &ours));
+        let Packet::Publish(ours) = parse_one(wire.as_ref(), Some(Version::V3_1_1)) else { panic!() };
+        let back = oracle_decode_v3(|out| convert::publish(out, Version::V3_1_1, &ours));
         prop_assert_eq!(back, v3::Packet::Publish(message));
     }
 
@@ -204,20 +204,20 @@ proptest! {
         let properties = v5::SubscribeProperties { subscription_id, user_properties: user_properties.clone() };
         let subscribe = v5::Subscribe { pid, properties, topics };
         let wire = v5::Packet::Subscribe(subscribe.clone()).encode().unwrap();
-        let Packet::Subscribe(ours) = parsed(wire.as_ref(), Some(Version::V5)) else { panic!() };
+        let Packet::Subscribe(ours) = parse_one(wire.as_ref(), Some(Version::V5)) else { panic!() };
         prop_assert_eq!(convert::subscribe(&ours), subscribe);
 
         let mut unsubscribe = v5::Unsubscribe::new(pid, filters);
         unsubscribe.properties.user_properties = user_properties;
         let wire = v5::Packet::Unsubscribe(unsubscribe.clone()).encode().unwrap();
-        let Packet::Unsubscribe(ours) = parsed(wire.as_ref(), Some(Version::V5)) else { panic!() };
+        let Packet::Unsubscribe(ours) = parse_one(wire.as_ref(), Some(Version::V5)) else { panic!() };
         prop_assert_eq!(convert::unsubscribe(&ours), unsubscribe);
     }
 
     #[test]
     fn subscriptions_of_3_x(pid in pid(), topics in vec((filter(), qos()), 1..5)) {
         let wire = v3::Packet::Subscribe(v3::Subscribe::new(pid, topics.clone())).encode().unwrap();
-        let Packet::Subscribe(ours) = parsed(wire.as_ref(), Some(Version::V3_1_1)) else { panic!() };
+        let Packet::Subscribe(ours) = parse_one(wire.as_ref(), Some(Version::V3_1_1)) else { panic!() };
         let expected: Vec<_> = topics.iter().map(|(filter, qos)| (&**filter, *qos as u8)).collect();
         let filters: Vec<_> = ours.filters().map(|filter| (filter.filter, filter.qos as u8)).collect();
         prop_assert_eq!(filters, expected);
@@ -239,7 +239,7 @@ proptest! {
             authentication_method: authentication.as_ref().map(|(method, _)| &**method),
             authentication_data: authentication.as_ref().map(|(_, data)| &**data),
         };
-        let theirs = decoded(|out| {
+        let theirs = oracle_decode(|out| {
             encode::connack(out, Version::V5, session_present, ReasonCode::SUCCESS, &connack);
         });
         let mut expected = v5::Connack::new(session_present, v5::ConnectReasonCode::Success);
@@ -271,7 +271,7 @@ fn acknowledgements() {
         }
         for packet in expected {
             let wire = packet.encode().unwrap();
-            let (ack, encode): (_, Encode) = match parsed(wire.as_ref(), Some(Version::V5)) {
+            let (ack, encode): (_, Encode) = match parse_one(wire.as_ref(), Some(Version::V5)) {
                 Packet::PubAck(ack) => (ack, encode::puback),
                 Packet::PubRec(ack) => (ack, encode::pubrec),
                 Packet::PubRel(ack) => (ack, encode::pubrel),
@@ -279,7 +279,10 @@ fn acknowledgements() {
                 other => panic!("{other:?}"),
             };
             assert_eq!((ack.id, ack.code), (0x1234, code));
-            assert_eq!(decoded(|out| encode(out, Version::V5, ack.id, ack.code)), packet);
+            assert_eq!(
+                oracle_decode(|out| encode(out, Version::V5, ack.id, ack.code)),
+                packet
+            );
         }
     }
 }
@@ -293,7 +296,7 @@ fn other_server_packets() {
         v5::SubscribeReasonCode::QuotaExceeded,
     ];
     assert_eq!(
-        decoded(|out| encode::suback(out, Version::V5, 7, &codes)),
+        oracle_decode(|out| encode::suback(out, Version::V5, 7, &codes)),
         v5::Packet::Suback(v5::Suback::new(pid, theirs))
     );
     let codes = [ReasonCode::SUCCESS, ReasonCode::NO_SUBSCRIPTION_EXISTED];
@@ -302,16 +305,16 @@ fn other_server_packets() {
         v5::UnsubscribeReasonCode::NoSubscriptionExisted,
     ];
     assert_eq!(
-        decoded(|out| encode::unsuback(out, Version::V5, 7, &codes)),
+        oracle_decode(|out| encode::unsuback(out, Version::V5, 7, &codes)),
         v5::Packet::Unsuback(v5::Unsuback::new(pid, theirs))
     );
-    assert_eq!(decoded(encode::pingresp), v5::Packet::Pingresp);
+    assert_eq!(oracle_decode(encode::pingresp), v5::Packet::Pingresp);
 
     let mut disconnect = v5::Disconnect::new(v5::DisconnectReasonCode::ServerMoved);
     disconnect.properties.reason_string = Some(Arc::from("moved"));
     disconnect.properties.server_reference = Some(Arc::from("b:1883"));
     assert_eq!(
-        decoded(|out| encode::disconnect(out, ReasonCode::SERVER_MOVED, "moved", Some("b:1883"))),
+        oracle_decode(|out| encode::disconnect(out, ReasonCode::SERVER_MOVED, "moved", Some("b:1883"))),
         v5::Packet::Disconnect(disconnect)
     );
 
@@ -320,11 +323,11 @@ fn other_server_packets() {
     auth.properties.auth_data = Some(Bytes::from_static(b"r=1"));
     let theirs = v5::Packet::Auth(auth);
     let wire = theirs.encode().unwrap();
-    let Packet::Auth(ours) = parsed(wire.as_ref(), Some(Version::V5)) else {
+    let Packet::Auth(ours) = parse_one(wire.as_ref(), Some(Version::V5)) else {
         panic!()
     };
     assert_eq!(
-        decoded(|out| encode::auth(out, ours.code, ours.method, ours.data)),
+        oracle_decode(|out| encode::auth(out, ours.code, ours.method, ours.data)),
         theirs
     );
 }

@@ -94,7 +94,7 @@ fn fast_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Parsed<'a>> {
     if size > limits.max_payload {
         return None;
     }
-    let (subject, reply) = split_names(names)?;
+    let (subject, reply) = split_subject_and_reply(names)?;
     let start = line_len + 1;
     let end = start + size;
     match rest.get(end..end + 2) {
@@ -133,7 +133,7 @@ fn trailing_number(line: &[u8]) -> Option<(usize, usize)> {
 
 /// Splits `subject` or `subject reply`. Returns `None` for any whitespace other than one separating space.
 #[inline]
-fn split_names(names: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_subject_and_reply(names: &[u8]) -> Option<(&[u8], &[u8])> {
     match memchr::memchr3(b' ', b'\t', b'\r', names) {
         None if names.is_empty() => None,
         None => Some((names, b"")),
@@ -154,13 +154,13 @@ enum Verb {
     /// No arguments.
     Bare(Command<'static>),
     /// Arguments preceded by whitespace.
-    Spaced(Spaced),
+    Spaced(SpacedVerb),
     /// A JSON argument, optionally preceded by whitespace.
     Json(Json),
 }
 
 #[derive(Clone, Copy)]
-enum Spaced {
+enum SpacedVerb {
     Pub,
     Hpub,
     Hmsg,
@@ -176,17 +176,17 @@ enum Json {
 }
 
 const VERBS: [(&[u8], Verb); 11] = [
-    (b"PUB", Verb::Spaced(Spaced::Pub)),
-    (b"HPUB", Verb::Spaced(Spaced::Hpub)),
-    (b"SUB", Verb::Spaced(Spaced::Sub)),
-    (b"UNSUB", Verb::Spaced(Spaced::Unsub)),
+    (b"PUB", Verb::Spaced(SpacedVerb::Pub)),
+    (b"HPUB", Verb::Spaced(SpacedVerb::Hpub)),
+    (b"SUB", Verb::Spaced(SpacedVerb::Sub)),
+    (b"UNSUB", Verb::Spaced(SpacedVerb::Unsub)),
     (b"PING", Verb::Bare(Command::Ping)),
     (b"PONG", Verb::Bare(Command::Pong)),
     (b"CONNECT", Verb::Json(Json::Connect)),
     (b"INFO", Verb::Json(Json::Info)),
-    (b"HMSG", Verb::Spaced(Spaced::Hmsg)),
+    (b"HMSG", Verb::Spaced(SpacedVerb::Hmsg)),
     (b"+OK", Verb::Bare(Command::Ignored)),
-    (b"-ERR", Verb::Spaced(Spaced::Err)),
+    (b"-ERR", Verb::Spaced(SpacedVerb::Err)),
 ];
 
 #[cold]
@@ -200,12 +200,12 @@ fn parse_any<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolE
         Verb::Spaced(_) => true,
         Verb::Json(_) => false,
     };
-    let Some((args, after)) = arguments(buf, len, needs_blank, limits)? else {
+    let Some((args, after)) = read_argument_line(buf, len, needs_blank, limits)? else {
         return Ok(Parsed::Incomplete { total: buf.len() + 1 });
     };
     match verb {
         Verb::Json(Json::Info) => Ok(Parsed::Command(Command::Info(args), after)),
-        Verb::Spaced(spaced) => with_arguments(spaced, args, buf, after, limits),
+        Verb::Spaced(spaced) => parse_verb_arguments(spaced, args, buf, after, limits),
         _ => Ok(Parsed::Command(Command::Connect(args), after)),
     }
 }
@@ -249,7 +249,7 @@ fn skip_to_line_end<'a>(
 ///
 /// Two quirks match nats-server: the first byte after the whitespace always belongs to the arguments, even if it is a line end;
 /// and a CR anywhere after it drops the last byte.
-fn arguments<'a>(
+fn read_argument_line<'a>(
     buf: &'a [u8],
     verb_len: usize,
     needs_blank: bool,
@@ -284,25 +284,25 @@ fn arguments<'a>(
     Ok(Some((line, verb_len + blanks + line_feed + 1)))
 }
 
-fn with_arguments<'a>(
-    verb: Spaced,
+fn parse_verb_arguments<'a>(
+    verb: SpacedVerb,
     args: &'a [u8],
     buf: &'a [u8],
     after: usize,
     limits: &Limits,
 ) -> Result<Parsed<'a>, ProtocolError> {
     let command = match verb {
-        Spaced::Pub => return publish(pub_arguments(args, limits)?, buf, after),
-        Spaced::Hpub => return publish(hpub_arguments(args, limits)?, buf, after),
-        Spaced::Hmsg => {
+        SpacedVerb::Pub => return publish(pub_arguments(args, limits)?, buf, after),
+        SpacedVerb::Hpub => return publish(hpub_arguments(args, limits)?, buf, after),
+        SpacedVerb::Hmsg => {
             return Ok(match message_body(buf, after, 0)? {
                 Some((_, end)) => Parsed::Command(Command::Ignored, end),
                 None => Parsed::Incomplete { total: after + 2 },
             });
         }
-        Spaced::Sub => subscribe(args)?,
-        Spaced::Unsub => unsubscribe(args)?,
-        Spaced::Err => Command::Error(args),
+        SpacedVerb::Sub => subscribe(args)?,
+        SpacedVerb::Unsub => unsubscribe(args)?,
+        SpacedVerb::Err => Command::Error(args),
     };
     Ok(Parsed::Command(command, after))
 }
@@ -391,7 +391,7 @@ fn hpub_arguments<'a>(args: &'a [u8], limits: &Limits) -> Result<PublishArgument
     let size = parse_size(size).ok_or_else(|| bad_size(VERB, "Total Size", args))?;
     if header_len > size {
         return Err(ProtocolError::HeaderBeyondMessage {
-            argument: lossy(args),
+            argument: lossy_string(args),
         });
     }
     check_payload_size(size, limits)?;
@@ -452,7 +452,7 @@ fn parse_size(text: &[u8]) -> Option<usize> {
 fn bad_arguments(verb: &'static str, args: &[u8]) -> ProtocolError {
     ProtocolError::Arguments {
         verb,
-        argument: lossy(args),
+        argument: lossy_string(args),
     }
 }
 
@@ -460,11 +460,11 @@ fn bad_size(verb: &'static str, what: &'static str, args: &[u8]) -> ProtocolErro
     ProtocolError::Size {
         verb,
         what,
-        argument: lossy(args),
+        argument: lossy_string(args),
     }
 }
 
-fn lossy(args: &[u8]) -> String {
+fn lossy_string(args: &[u8]) -> String {
     String::from_utf8_lossy(args).into_owned()
 }
 
@@ -481,7 +481,7 @@ mod tests {
         headers: true,
     };
 
-    fn check(input: &str, expected: Command<'_>) {
+    fn assert_parses_as(input: &str, expected: Command<'_>) {
         assert_eq!(
             parse(input.as_bytes(), &LIMITS),
             Ok(Parsed::Command(expected, input.len())),
@@ -508,23 +508,23 @@ mod tests {
 
     #[test]
     fn publishes() {
-        check("PUB foo 2\r\nhi\r\n", message("foo", "", None, "hi"));
-        check(
+        assert_parses_as("PUB foo 2\r\nhi\r\n", message("foo", "", None, "hi"));
+        assert_parses_as(
             "PUB foo.bar reply 002\r\nhi\r\n",
             message("foo.bar", "reply", None, "hi"),
         );
-        check("pUb \t foo\t r  0\r\n\r\n", message("foo", "r", None, ""));
-        check("PUB foo 2\nhi\r\n", message("foo", "", None, "hi"));
-        check(
+        assert_parses_as("pUb \t foo\t r  0\r\n\r\n", message("foo", "r", None, ""));
+        assert_parses_as("PUB foo 2\nhi\r\n", message("foo", "", None, "hi"));
+        assert_parses_as(
             "HPUB foo 12 14\r\nNATS/1.0\r\n\r\nhi\r\n",
             message("foo", "", Some(12), "NATS/1.0\r\n\r\nhi"),
         );
-        check("hpub foo r 0 2\r\nhi\r\n", message("foo", "r", Some(0), "hi"));
+        assert_parses_as("hpub foo r 0 2\r\nhi\r\n", message("foo", "r", Some(0), "hi"));
     }
 
     #[test]
     fn other_commands() {
-        check(
+        assert_parses_as(
             "SUB foo 1\r\n",
             Command::Subscribe {
                 subject: b"foo",
@@ -532,7 +532,7 @@ mod tests {
                 sid: b"1",
             },
         );
-        check(
+        assert_parses_as(
             "sub foo q\t1\n",
             Command::Subscribe {
                 subject: b"foo",
@@ -540,23 +540,23 @@ mod tests {
                 sid: b"1",
             },
         );
-        check("UNSUB 1\r\n", Command::Unsubscribe { sid: b"1", max: None });
-        check(
+        assert_parses_as("UNSUB 1\r\n", Command::Unsubscribe { sid: b"1", max: None });
+        assert_parses_as(
             "UNSUB 1 5\r\n",
             Command::Unsubscribe {
                 sid: b"1",
                 max: Some(5),
             },
         );
-        check("UNSUB 1 -5\r\n", Command::Unsubscribe { sid: b"1", max: None });
-        check("PING\r\n", Command::Ping);
-        check("PINGxx\n", Command::Ping);
-        check("pong\r\n", Command::Pong);
-        check("CONNECT {}\r\n", Command::Connect(b"{}"));
-        check("CONNECT{}\r\n", Command::Connect(b"{}"));
-        check("INFO {}\r\n", Command::Info(b"{}"));
-        check("-ERR 'x'\r\n", Command::Error(b"'x'"));
-        check("+OK\r\n", Command::Ignored);
+        assert_parses_as("UNSUB 1 -5\r\n", Command::Unsubscribe { sid: b"1", max: None });
+        assert_parses_as("PING\r\n", Command::Ping);
+        assert_parses_as("PINGxx\n", Command::Ping);
+        assert_parses_as("pong\r\n", Command::Pong);
+        assert_parses_as("CONNECT {}\r\n", Command::Connect(b"{}"));
+        assert_parses_as("CONNECT{}\r\n", Command::Connect(b"{}"));
+        assert_parses_as("INFO {}\r\n", Command::Info(b"{}"));
+        assert_parses_as("-ERR 'x'\r\n", Command::Error(b"'x'"));
+        assert_parses_as("+OK\r\n", Command::Ignored);
     }
 
     #[test]

@@ -22,7 +22,10 @@ pub const END: &[u8] = b"\0";
 
 /// Encodes a CONNECTED frame. `session` and `server` are omitted if empty.
 pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &str, heart_beat: HeartBeat) {
-    let HeartBeat { sends_ms, wants_ms } = heart_beat;
+    let HeartBeat {
+        send_interval_ms: sends_ms,
+        receive_interval_ms: wants_ms,
+    } = heart_beat;
     out.extend_from_slice(b"CONNECTED\n");
     header(out, HeaderEncoding::Plain, "version", version.name());
     header(
@@ -153,8 +156,8 @@ mod tests {
     #[test]
     fn connected_and_receipt() {
         let heart_beat = HeartBeat {
-            sends_ms: 10_000,
-            wants_ms: 0,
+            send_interval_ms: 10_000,
+            receive_interval_ms: 0,
         };
         assert_eq!(
             written(|out| connected(out, Version::V1_1, "", "mainstem/1", heart_beat)),

@@ -40,9 +40,9 @@ impl fmt::Display for Version {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartBeat {
     /// The shortest interval at which the sender can send heart-beats.
-    pub sends_ms: u32,
+    pub send_interval_ms: u32,
     /// The interval at which the sender wants to receive heart-beats.
-    pub wants_ms: u32,
+    pub receive_interval_ms: u32,
 }
 
 impl HeartBeat {
@@ -52,7 +52,10 @@ impl HeartBeat {
         let parsed = value.split_once(',').and_then(|(sends, wants)| {
             let sends_ms = sends.trim().parse().ok()?;
             let wants_ms = wants.trim().parse().ok()?;
-            Some(Self { sends_ms, wants_ms })
+            Some(Self {
+                send_interval_ms: sends_ms,
+                receive_interval_ms: wants_ms,
+            })
         });
         parsed.ok_or_else(|| ProtocolError::Value {
             header: "heart-beat",
@@ -63,7 +66,8 @@ impl HeartBeat {
 
     /// The negotiated heart-beat interval from this side to `receiver`; `None` if that direction is disabled.
     pub fn interval_ms(self, receiver: Self) -> Option<u32> {
-        (self.sends_ms > 0 && receiver.wants_ms > 0).then(|| self.sends_ms.max(receiver.wants_ms))
+        (self.send_interval_ms > 0 && receiver.receive_interval_ms > 0)
+            .then(|| self.send_interval_ms.max(receiver.receive_interval_ms))
     }
 }
 
@@ -87,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slower_side_sets_the_pace() {
+    fn longer_heart_beat_interval_wins() {
         let client = HeartBeat::parse("1000,0").unwrap();
         let server = HeartBeat::parse("500,3000").unwrap();
         assert_eq!(client.interval_ms(server), Some(3000));

@@ -106,7 +106,7 @@ impl Cluster {
             options,
             simulated: None,
         };
-        cluster.started().await
+        cluster.launch_all().await
     }
 
     pub async fn simulate(voters: u64, options: Options, simulated: Simulated) -> Cluster {
@@ -119,10 +119,10 @@ impl Cluster {
             options,
             simulated: Some(simulated),
         };
-        cluster.started().await
+        cluster.launch_all().await
     }
 
-    async fn started(mut self) -> Cluster {
+    async fn launch_all(mut self) -> Cluster {
         for id in self.addresses.keys().copied().collect::<Vec<_>>() {
             let disk = self.disk(CrashImage::default());
             self.launch(id, disk).await;
@@ -147,7 +147,7 @@ impl Cluster {
 
     fn disk(&self, image: CrashImage) -> Disk {
         match &self.simulated {
-            Some(simulated) => Disk::timed(image, simulated.fsync_latency),
+            Some(simulated) => Disk::with_fsync_latency(image, simulated.fsync_latency),
             None => Disk::from(image),
         }
     }
@@ -275,7 +275,7 @@ impl Cluster {
     }
 
     /// Waits for a leader among these nodes.
-    pub async fn leader_of(&self, among: &[u64]) -> u64 {
+    pub async fn wait_leader_among(&self, among: &[u64]) -> u64 {
         let roles = among.iter().map(|id| {
             let mut role = self.nodes[id].group.role();
             Box::pin(async move {
@@ -291,7 +291,7 @@ impl Cluster {
     }
 
     pub async fn leader(&self) -> u64 {
-        self.leader_of(&self.nodes.keys().copied().collect::<Vec<_>>())
+        self.wait_leader_among(&self.nodes.keys().copied().collect::<Vec<_>>())
             .await
     }
 
@@ -299,7 +299,7 @@ impl Cluster {
     /// it was acknowledged.
     pub async fn propose_at(&self, among: &[u64], number: u64) -> bool {
         loop {
-            let leader = self.leader_of(among).await;
+            let leader = self.wait_leader_among(among).await;
             let proposal = self.nodes[&leader].group.propose(encode(number));
             match tokio::time::timeout(TEST_TIMEOUT, proposal)
                 .await
@@ -315,14 +315,14 @@ impl Cluster {
     }
 
     /// Runs a membership change on the leader among these nodes, retrying until it succeeds.
-    pub async fn change<F: Future<Output = Result<(), MemberError>>>(
+    pub async fn change_membership<F: Future<Output = Result<(), MemberError>>>(
         &self,
         among: &[u64],
         change: impl Fn(Arc<Group>) -> F,
     ) {
         let changed = async {
             loop {
-                let leader = self.leader_of(among).await;
+                let leader = self.wait_leader_among(among).await;
                 match change(self.nodes[&leader].group.clone()).await {
                     Ok(()) => return,
                     Err(MemberError::Stopped) => panic!("the group has stopped"),
@@ -337,13 +337,13 @@ impl Cluster {
     }
 
     pub async fn add_learner(&self, among: &[u64], id: u64) {
-        self.change(among, |group| async move { group.add_learner(id, "there").await })
+        self.change_membership(among, |group| async move { group.add_learner(id, "there").await })
             .await;
     }
 
     /// Removes a learner and waits until no node in `among` tracks its progress.
     pub async fn remove_learner(&self, among: &[u64], id: u64) {
-        self.change(
+        self.change_membership(
             among,
             |group| async move { group.remove_learners([id].into()).await },
         )
@@ -362,7 +362,7 @@ impl Cluster {
     }
 
     pub async fn set_members(&self, among: &[u64], voters: BTreeSet<u64>) {
-        self.change(among, |group| {
+        self.change_membership(among, |group| {
             let voters = voters.clone();
             async move { group.set_members(voters).await }
         })
@@ -370,8 +370,8 @@ impl Cluster {
     }
 
     /// Transfers leadership to `to`.
-    pub async fn transfer(&self, among: &[u64], to: u64) {
-        self.change(among, |group| async move {
+    pub async fn transfer_leadership(&self, among: &[u64], to: u64) {
+        self.change_membership(among, |group| async move {
             match group.role().borrow().leader {
                 Some(leader) if leader == to => return Ok(()),
                 _ => {}
@@ -382,7 +382,7 @@ impl Cluster {
     }
 
     /// Waits until the leader reports no lag for the node.
-    pub async fn caught_up(&self, among: &[u64], id: u64) {
+    pub async fn wait_caught_up(&self, among: &[u64], id: u64) {
         let has_no_lag = |other: &u64| self.nodes[other].group.lag().get(&id) == Some(&Some(0));
         let caught_up = async {
             while !among.iter().any(has_no_lag) {
@@ -410,7 +410,7 @@ impl Cluster {
     async fn took_effect(&self, among: &[u64], number: u64) -> bool {
         let found = async {
             loop {
-                let node = &self.nodes[&self.leader_of(among).await];
+                let node = &self.nodes[&self.wait_leader_among(among).await];
                 let is_confirmed = node.group.read_barrier().await.is_ok();
                 let now = node.group.metrics();
                 // The leader has applied its whole log, so an entry that is not in it can never commit.
@@ -457,7 +457,7 @@ impl Cluster {
 
     /// Waits until all running replicas have applied every acknowledged entry, asserts that they are equal, and returns their
     /// numbers.
-    pub async fn converged(&self) -> Vec<u64> {
+    pub async fn wait_converged(&self) -> Vec<u64> {
         for node in self.nodes.values() {
             // On a busy machine an election may take more than one attempt.
             let sees_all = async { while node.group.read_barrier().await.is_err() {} };

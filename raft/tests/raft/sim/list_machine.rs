@@ -12,18 +12,18 @@ use super::Disk;
 pub struct ListMachine {
     group: GroupId,
     disk: Disk,
-    inner: Mutex<Inner>,
+    inner: Mutex<ListState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct ListState {
     numbers: Vec<u64>,
     /// The count of numbers already written to rows.
     written: usize,
     /// The count covered by a checkpoint that `written` has not confirmed yet.
     pending_checkpoint: Option<usize>,
     last_index: u64,
-    fails: bool,
+    fail_checkpoints: bool,
 }
 
 impl ListMachine {
@@ -31,13 +31,13 @@ impl ListMachine {
         Arc::new(ListMachine {
             group,
             disk: disk.clone(),
-            inner: Mutex::new(Inner::read(group, disk)),
+            inner: Mutex::new(ListState::read(group, disk)),
         })
     }
 
     /// Makes later checkpoints fail after filling the batch.
     pub fn fail_checkpoints(&self, fails: bool) {
-        self.inner.lock().fails = fails;
+        self.inner.lock().fail_checkpoints = fails;
     }
 
     pub fn numbers(&self) -> Vec<u64> {
@@ -45,9 +45,9 @@ impl ListMachine {
     }
 }
 
-impl Inner {
-    fn read(group: GroupId, state: &dyn StateStore) -> Inner {
-        let mut inner = Inner::default();
+impl ListState {
+    fn read(group: GroupId, state: &dyn StateStore) -> ListState {
+        let mut inner = ListState::default();
         let mut rows = state.rows(&[]..&[u8::MAX]);
         let prefix = key(group, 0);
         rows.seek(&prefix).unwrap();
@@ -97,7 +97,7 @@ impl Machine for ListMachine {
                 inner.numbers[at].to_le_bytes().to_vec(),
             );
         }
-        if inner.fails {
+        if inner.fail_checkpoints {
             return Err(StorageError::Io("a row can not be read".into()));
         }
         inner.pending_checkpoint = Some(inner.numbers.len());
@@ -115,7 +115,7 @@ impl Machine for ListMachine {
     }
 
     fn restored(&self) -> Result<(), StorageError> {
-        *self.inner.lock() = Inner::read(self.group, &self.disk);
+        *self.inner.lock() = ListState::read(self.group, &self.disk);
         Ok(())
     }
 }

@@ -58,8 +58,8 @@ struct DiskState {
     crashed: bool,
     /// Callbacks of operations pending on a crashed disk. They are held until [`Disk::crash`] drops them.
     parked: Option<Vec<Completion>>,
-    full: Option<StorageError>,
-    damaged: Option<u64>,
+    full_error: Option<StorageError>,
+    damaged_index: Option<u64>,
     pins: BTreeMap<GroupId, Pins>,
     /// Indexes of the entries restored from snapshots.
     restored: Vec<u64>,
@@ -196,7 +196,7 @@ impl Disk {
     }
 
     /// Creates a disk that syncs pending operations in batches, each taking `fsync_latency` on tokio's clock.
-    pub fn timed(image: CrashImage, fsync_latency: Duration) -> Disk {
+    pub fn with_fsync_latency(image: CrashImage, fsync_latency: Duration) -> Disk {
         let state = DiskState::from_image(image);
         state.lock().fsync_latency = fsync_latency;
         let (writer, mut queue) = mpsc::channel(1 << 16);
@@ -269,7 +269,7 @@ impl Disk {
     }
 
     /// Returns an image of the currently durable writes, without stopping the node.
-    pub fn copy(&self) -> CrashImage {
+    pub fn durable_image(&self) -> CrashImage {
         let state = self.state();
         CrashImage {
             ops: state.durable_ops.clone(),
@@ -284,12 +284,12 @@ impl Disk {
     }
 
     pub fn set_full(&self, full: Option<StorageError>) {
-        self.state().full = full;
+        self.state().full_error = full;
     }
 
     /// Makes later reads of this entry fail.
     pub fn damage(&self, index: u64) {
-        self.state().damaged = Some(index);
+        self.state().damaged_index = Some(index);
     }
 
     /// Indexes of the entries restored from snapshots on this disk, in order.
@@ -388,7 +388,7 @@ impl LogStore for Disk {
     }
 
     fn is_full(&self) -> Option<StorageError> {
-        self.state().full.clone()
+        self.state().full_error.clone()
     }
 
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
@@ -490,9 +490,9 @@ impl LogStore for Disk {
         let mut bytes = 0;
         let mut entries = Vec::new();
         for (index, data) in state.logs[&group].entries.range(range) {
-            if state.damaged == Some(*index) {
+            if state.damaged_index == Some(*index) {
                 if entries.is_empty() {
-                    return Err(damaged());
+                    return Err(damaged_error());
                 }
                 break;
             }
@@ -539,7 +539,7 @@ impl LogStore for Disk {
     }
 }
 
-pub fn damaged() -> StorageError {
+pub fn damaged_error() -> StorageError {
     StorageError::Damaged {
         file: "000001.log".into(),
         offset: 42,

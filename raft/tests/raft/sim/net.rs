@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// One node's handle to the simulated network.
 #[derive(Clone, Debug)]
 pub struct Net {
-    own: Option<SocketAddr>,
+    own_address: Option<SocketAddr>,
     shared: Arc<Shared>,
 }
 
@@ -31,7 +31,7 @@ struct Shared {
     /// Default one-way latency.
     delay: Duration,
     /// Latency overrides for traffic to and from specific nodes.
-    slow: Mutex<BTreeMap<SocketAddr, Duration>>,
+    delay_overrides: Mutex<BTreeMap<SocketAddr, Duration>>,
 }
 
 /// The path between two nodes.
@@ -43,7 +43,7 @@ struct NetPath {
 
 impl NetPath {
     fn delay(&self) -> Duration {
-        let slow = self.shared.slow.lock();
+        let slow = self.shared.delay_overrides.lock();
         let delays = self.ends.iter().flatten().filter_map(|end| slow.get(end));
         delays.copied().max().unwrap_or(self.shared.delay)
     }
@@ -54,30 +54,30 @@ impl Net {
         let shared = Shared {
             listeners: Mutex::default(),
             delay,
-            slow: Mutex::default(),
+            delay_overrides: Mutex::default(),
         };
         Net {
-            own: None,
+            own_address: None,
             shared: Arc::new(shared),
         }
     }
 
     /// Returns the handle for the node at this address.
-    pub fn for_node(&self, own: SocketAddr) -> Net {
+    pub fn for_node(&self, own_address: SocketAddr) -> Net {
         Net {
-            own: Some(own),
+            own_address: Some(own_address),
             shared: self.shared.clone(),
         }
     }
 
     /// Sets the latency of all traffic to and from a node.
     pub fn slow_down(&self, node: SocketAddr, delay: Duration) {
-        self.shared.slow.lock().insert(node, delay);
+        self.shared.delay_overrides.lock().insert(node, delay);
     }
 
     /// Restores the default latency for all nodes.
     pub fn heal(&self) {
-        self.shared.slow.lock().clear();
+        self.shared.delay_overrides.lock().clear();
     }
 
     /// Returns the incoming connections for an address, replacing any previous listener.
@@ -96,7 +96,7 @@ impl Network for Net {
         let address: SocketAddr = address.parse().unwrap();
         let listener = self.shared.listeners.lock().get(&address).cloned();
         let path = NetPath {
-            ends: [self.own, Some(address)],
+            ends: [self.own_address, Some(address)],
             shared: self.shared.clone(),
         };
         Box::pin(async move {

@@ -30,7 +30,7 @@ pub struct RocksState {
     options: rocksdb::Options,
     dir: PathBuf,
     pub staging: Staging,
-    unlogged: WriteOptions,
+    no_wal_write_options: WriteOptions,
     cache_only: ReadOptions,
     is_read_only: bool,
     log: OnceLock<Arc<Shared>>,
@@ -51,16 +51,16 @@ impl RocksState {
             Access::Create | Access::Write => DB::open(&base, dir),
         };
         let db = opened.map_err(|error| storage_error(dir, &error))?;
-        let mut unlogged = WriteOptions::default();
-        unlogged.disable_wal(true);
+        let mut no_wal_write_options = WriteOptions::default();
+        no_wal_write_options.disable_wal(true);
         let is_read_only = access.is_read();
         Ok(RocksState {
             db,
             options: base,
             dir: dir.into(),
             staging: Staging(dir.with_file_name("staging")),
-            unlogged,
-            cache_only: cache_only(),
+            no_wal_write_options,
+            cache_only: cache_only_options(),
             is_read_only,
             log: OnceLock::new(),
             _lock: lock,
@@ -137,7 +137,7 @@ impl RocksState {
         Ok(())
     }
 
-    fn writable(&self) -> Result<(), StorageError> {
+    fn check_writable(&self) -> Result<(), StorageError> {
         if self.is_read_only {
             return Err(StorageError::ReadOnly("opened in read-only mode".into()));
         }
@@ -185,7 +185,7 @@ impl StateStore for RocksState {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StorageError> {
-        self.writable()?;
+        self.check_writable()?;
         let mut writes = WriteBatch::default();
         for op in batch.ops {
             match op {
@@ -195,11 +195,14 @@ impl StateStore for RocksState {
             }
         }
         let data = writes.data();
-        self.persist(|| self.db.write_opt(WriteBatch::from_data(data), &self.unlogged))
+        self.persist(|| {
+            self.db
+                .write_opt(WriteBatch::from_data(data), &self.no_wal_write_options)
+        })
     }
 
     fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
-        self.iterate(bounded(ReadOptions::default(), keys))
+        self.iterate(with_key_range(ReadOptions::default(), keys))
     }
 
     fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -209,7 +212,7 @@ impl StateStore for RocksState {
     }
 
     fn cached_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
-        self.iterate(bounded(cache_only(), keys))
+        self.iterate(with_key_range(cache_only_options(), keys))
     }
 
     fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
@@ -217,7 +220,7 @@ impl StateStore for RocksState {
     }
 
     fn stage(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        self.writable()?;
+        self.check_writable()?;
         if let Some(log) = self.log.get() {
             log.space.admit_staged(value.len() as u64)?;
         }
@@ -234,12 +237,12 @@ impl StateStore for RocksState {
     }
 
     fn unstage(&self, key: &[u8]) -> Result<(), StorageError> {
-        self.writable()?;
+        self.check_writable()?;
         self.staging.remove(key)
     }
 
     fn unstage_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
-        self.writable()?;
+        self.check_writable()?;
         self.staging.remove_all(keys.clone())?;
         if let Some(log) = self.log.get() {
             log.space.check();
@@ -248,22 +251,23 @@ impl StateStore for RocksState {
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.writable()?;
+        self.check_writable()?;
         self.persist(|| {
             // Probe with an empty write first. A failed flush stays queued, and RocksDB cannot recover while one is queued.
-            self.db.write_opt(WriteBatch::default(), &self.unlogged)?;
+            self.db
+                .write_opt(WriteBatch::default(), &self.no_wal_write_options)?;
             self.db.flush()
         })
     }
 }
 
-fn bounded(mut read_options: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
+fn with_key_range(mut read_options: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
     read_options.set_iterate_range(keys);
     read_options
 }
 
 /// Read options that use only memtables and the block cache.
-fn cache_only() -> ReadOptions {
+fn cache_only_options() -> ReadOptions {
     let mut read_options = ReadOptions::default();
     read_options.set_read_tier(ReadTier::BlockCache);
     read_options

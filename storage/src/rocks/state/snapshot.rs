@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{ReadOptions, Snapshot};
 
-use super::{RocksState, bounded};
+use super::{RocksState, with_key_range};
 use crate::log::StorageError;
 use crate::state::{Batch, Rows, StateStore};
 
@@ -39,7 +39,7 @@ impl StateStore for StateSnapshot {
     fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         let mut read_options = ReadOptions::default();
         read_options.set_snapshot(self.borrow_dependent());
-        self.borrow_owner().iterate(bounded(read_options, keys))
+        self.borrow_owner().iterate(with_key_range(read_options, keys))
     }
 
     fn flush(&self) -> Result<(), StorageError> {

@@ -65,7 +65,7 @@ pub fn check_live(log: &dyn LogStore, index: u64, len: usize) {
     assert!(got == expected || got == data(A, index, len), "{index}");
 }
 
-pub fn cleaning_frees_dead_entries(mut store: Box<dyn Factory>) {
+pub fn cleaning_frees_dead_entries(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -77,18 +77,18 @@ pub fn cleaning_frees_dead_entries(mut store: Box<dyn Factory>) {
     assert!(cleaned.bytes_freed > 500_000, "{cleaned:?}");
     assert!(cleaned.bytes_copied < 40_000, "{cleaned:?}");
     assert!(matches!(log.get(A, 100), Err(StorageError::Missing { .. })));
-    check(log, A, 4900..5000, 200);
+    check_entries(log, A, 4900..5000, 200);
     drop(opened);
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
-    check(&*opened.log, A, 4900..5000, 200);
+    check_entries(&*opened.log, A, 4900..5000, 200);
     assert!(matches!(
         opened.log.get(A, 100),
         Err(StorageError::Missing { .. })
     ));
 }
 
-pub fn cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
+pub fn cleaning_keeps_live_entries(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -118,8 +118,8 @@ pub fn cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
             .filter(|index| **index < 4900)
             .for_each(|index| check_live(log, *index, 200));
         assert!(matches!(log.get(A, 1), Err(StorageError::Missing { .. })));
-        check(log, A, 4900..5000, 200);
-        check(log, B, 0..10, 200);
+        check_entries(log, A, 4900..5000, 200);
+        check_entries(log, B, 0..10, 200);
     };
     verify(log);
     drop(opened);
@@ -129,7 +129,7 @@ pub fn cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
     verify(&*opened.log);
 }
 
-pub fn repeated_cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
+pub fn repeated_cleaning_keeps_live_entries(mut store: Box<dyn StoreFactory>) {
     let mut needed: Vec<u64> = Vec::new();
     for round in 0..6 {
         let opened = store.open();
@@ -153,11 +153,11 @@ pub fn repeated_cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
             .iter()
             .filter(|index| **index < to - 50)
             .for_each(|index| check_live(log, *index, 200));
-        check(log, A, to - 50..to, 200);
+        check_entries(log, A, to - 50..to, 200);
     }
 }
 
-pub fn a_memory_group_is_cleaned(mut store: Box<dyn Factory>) {
+pub fn a_memory_group_is_cleaned(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Memory).unwrap();
@@ -169,5 +169,5 @@ pub fn a_memory_group_is_cleaned(mut store: Box<dyn Factory>) {
     check_live(log, 5, 200);
     check_live(log, 8, 200);
     assert!(matches!(log.get(A, 6), Err(StorageError::Missing { .. })));
-    check(log, A, 900..1000, 200);
+    check_entries(log, A, 900..1000, 200);
 }

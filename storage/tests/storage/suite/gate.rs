@@ -5,7 +5,7 @@ use mainstem_storage::sim::SimLog;
 use mainstem_storage::{Clock, Env};
 
 /// Lets a test pause and single-step the log's writes.
-pub trait Gate {
+pub trait WriteGate {
     /// Blocks writes, so that nothing more becomes durable.
     fn hold(&self);
     /// Waits until a write is blocked. Does nothing for the simulated store.
@@ -16,7 +16,7 @@ pub trait Gate {
     fn release(&self);
 }
 
-impl Gate for Arc<SimLog> {
+impl WriteGate for Arc<SimLog> {
     fn hold(&self) {
         SimLog::pause_syncs(self);
     }
@@ -79,7 +79,7 @@ impl GateClock {
     }
 }
 
-impl Gate for WriterGate {
+impl WriteGate for WriterGate {
     fn hold(&self) {
         self.0.lock().is_held = true;
     }

@@ -12,20 +12,20 @@ const PREFIX_END: u64 = 300;
 const RESUME_AT: u64 = 1000;
 
 /// All entries that should be readable below the log: the kept prefix and the restored ones.
-fn expected() -> BTreeMap<u64, Bytes> {
+fn expected_entries() -> BTreeMap<u64, Bytes> {
     let all = entries(A, 0..PREFIX_END)
         .into_iter()
-        .chain(entries(B, restored()));
+        .chain(entries(B, restored_indexes()));
     all.map(|entry| (entry.index, entry.data)).collect()
 }
 
-fn restored() -> impl Iterator<Item = u64> {
+fn restored_indexes() -> impl Iterator<Item = u64> {
     (PREFIX_END + 5..RESUME_AT).step_by(3)
 }
 
 /// Runs the first `steps` steps of the replacement. Returns whether it is complete.
-fn replace(log: &dyn LogStore, steps: usize) -> bool {
-    let chunks: Vec<u64> = restored().collect();
+fn run_replacement_steps(log: &dyn LogStore, steps: usize) -> bool {
+    let chunks: Vec<u64> = restored_indexes().collect();
     let mut chunks = chunks.chunks(60);
     for step in 0..steps {
         match step {
@@ -48,7 +48,7 @@ fn check_prefix(log: &dyn LogStore) {
     }
 }
 
-pub fn prefix_survives_an_interrupted_incremental_restore(mut store: Box<dyn Factory>) {
+pub fn prefix_survives_an_interrupted_incremental_restore(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -61,7 +61,7 @@ pub fn prefix_survives_an_interrupted_incremental_restore(mut store: Box<dyn Fac
         let log = &*opened.log;
         log.open_group(A, Durability::Synced).unwrap();
         check_prefix(log);
-        let is_complete = replace(log, steps);
+        let is_complete = run_replacement_steps(log, steps);
         check_prefix(log);
         if is_complete {
             break;
@@ -76,12 +76,12 @@ pub fn prefix_survives_an_interrupted_incremental_restore(mut store: Box<dyn Fac
             }
         );
         assert_eq!(log.durable(A), next);
-        assert_eq!(read_live(log, A, 0..RESUME_AT), expected());
-        let expected = expected();
+        assert_eq!(read_live(log, A, 0..RESUME_AT), expected_entries());
+        let expected = expected_entries();
         for index in 0..RESUME_AT {
             assert_eq!(log.get(A, index).ok(), expected.get(&index).cloned(), "{index}");
         }
-        check(log, A, RESUME_AT..next, 200);
+        check_entries(log, A, RESUME_AT..next, 200);
     };
     for next in [RESUME_AT, RESUME_AT + 100, RESUME_AT + 400] {
         let opened = store.open();
@@ -98,24 +98,28 @@ pub fn prefix_survives_an_interrupted_incremental_restore(mut store: Box<dyn Fac
     log.set_liveness(A, LiveSet::new(needed, 200));
     clean(log);
     for index in needed {
-        assert!(log.get(A, index).unwrap().starts_with(&expected()[&index][..50]));
+        assert!(
+            log.get(A, index)
+                .unwrap()
+                .starts_with(&expected_entries()[&index][..50])
+        );
     }
     assert!(is_missing(log, 4) && is_missing(log, PREFIX_END + 11));
 }
 
-pub fn memory_group_supports_incremental_restore(mut store: Box<dyn Factory>) {
+pub fn memory_group_supports_incremental_restore(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Memory).unwrap();
     append(log, A, 500, 200);
     wait(|done| log.purge(A, 200, "p".into(), done)).unwrap();
-    assert!(replace(log, usize::MAX));
+    assert!(run_replacement_steps(log, usize::MAX));
     append(log, A, RESUME_AT + 10, 200);
-    assert_eq!(read_live(log, A, 0..RESUME_AT), expected());
-    check(log, A, RESUME_AT..RESUME_AT + 10, 200);
+    assert_eq!(read_live(log, A, 0..RESUME_AT), expected_entries());
+    check_entries(log, A, RESUME_AT..RESUME_AT + 10, 200);
 }
 
-pub fn pin_taken_and_dropped_during_cleaning_is_honored(mut store: Box<dyn Factory>) {
+pub fn pin_taken_and_dropped_during_cleaning_is_honored(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -127,7 +131,7 @@ pub fn pin_taken_and_dropped_during_cleaning_is_honored(mut store: Box<dyn Facto
         Ok(())
     })
     .unwrap();
-    check(log, A, 0..3000, 200);
+    check_entries(log, A, 0..3000, 200);
     assert!(clean(log).bytes_freed > 300_000);
     assert!(is_missing(log, 1));
 }

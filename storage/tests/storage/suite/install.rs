@@ -3,7 +3,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mainstem_storage::{
-    Batch, Bounds, Durability, Entry, GroupId, LogStore, Note, Replacement, StorageError, scan,
+    Batch, Bounds, Durability, Entry, GroupId, LogStore, Note, RowReplacement, StorageError, scan,
 };
 
 use super::*;
@@ -35,7 +35,7 @@ pub(super) fn read_live(log: &dyn LogStore, group: GroupId, range: Range<u64>) -
     found
 }
 
-pub fn reset_replaces_the_whole_log(mut store: Box<dyn Factory>) {
+pub fn reset_replaces_the_whole_log(mut store: Box<dyn StoreFactory>) {
     for (round, next) in [(1, 700), (2, 100), (3, 0)] {
         let opened = store.open();
         let log = &*opened.log;
@@ -82,11 +82,11 @@ pub fn reset_replaces_the_whole_log(mut store: Box<dyn Factory>) {
         opened.log.open_group(A, Durability::Synced).unwrap();
         opened.log.open_group(B, Durability::Synced).unwrap();
         verify(&*opened.log);
-        check(&*opened.log, B, 0..round * 100, 200);
+        check_entries(&*opened.log, B, 0..round * 100, 200);
     }
 }
 
-pub fn restored_entries_are_below_the_log(mut store: Box<dyn Factory>) {
+pub fn restored_entries_are_below_the_log(mut store: Box<dyn StoreFactory>) {
     let indexes = || (0..900).step_by(3).chain(920..990);
     let verify = |log: &dyn LogStore, next: u64| {
         assert_eq!(log.bounds(A), Bounds { first: 1000, next });
@@ -105,7 +105,7 @@ pub fn restored_entries_are_below_the_log(mut store: Box<dyn Factory>) {
                 .map(|entry| (entry.index, entry.data))
                 .collect()
         );
-        check(log, A, 1000..next, 200);
+        check_entries(log, A, 1000..next, 200);
     };
     let opened = store.open();
     let log = &*opened.log;
@@ -134,7 +134,7 @@ pub fn restored_entries_are_below_the_log(mut store: Box<dyn Factory>) {
     verify(log, 1100);
 }
 
-pub fn restored_entries_are_cleaned_like_purged_ones(mut store: Box<dyn Factory>) {
+pub fn restored_entries_are_cleaned_like_purged_ones(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -151,7 +151,7 @@ pub fn restored_entries_are_cleaned_like_purged_ones(mut store: Box<dyn Factory>
             .step_by(40)
             .for_each(|index| check_live(log, index, 200));
         assert!(is_missing(log, 2) && is_missing(log, 1));
-        check(log, A, 4000..4500, 200);
+        check_entries(log, A, 4000..4500, 200);
     };
     verify(log);
     drop(opened);
@@ -160,7 +160,7 @@ pub fn restored_entries_are_cleaned_like_purged_ones(mut store: Box<dyn Factory>
     verify(&*opened.log);
 }
 
-pub fn live_entries_matches_get(mut store: Box<dyn Factory>) {
+pub fn live_entries_matches_get(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -177,7 +177,7 @@ pub fn live_entries_matches_get(mut store: Box<dyn Factory>) {
     assert_eq!(read_live(log, A, 2950..2960).len(), 10);
 }
 
-pub fn pinned_entries_survive_cleaning(mut store: Box<dyn Factory>) {
+pub fn pinned_entries_survive_cleaning(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     for group in [A, B] {
@@ -196,14 +196,14 @@ pub fn pinned_entries_survive_cleaning(mut store: Box<dyn Factory>) {
     // Check a later entry of B, because its first ones may share a segment with pinned entries of A.
     assert!(matches!(log.get(B, 1500), Err(StorageError::Missing { .. })));
     assert!(read_live(log, A, 0..8900).len() < 6000);
-    check(log, A, 0..3500, 200);
+    check_entries(log, A, 0..3500, 200);
     drop(pin);
     assert!(clean(log).bytes_freed > 300_000);
     assert!(is_missing(log, 100));
-    check(log, A, 8900..9000, 200);
+    check_entries(log, A, 8900..9000, 200);
 }
 
-pub fn entries_restored_under_a_pin_survive_cleaning(mut store: Box<dyn Factory>) {
+pub fn entries_restored_under_a_pin_survive_cleaning(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -218,14 +218,14 @@ pub fn entries_restored_under_a_pin_survive_cleaning(mut store: Box<dyn Factory>
     }
     append(log, A, 2500, 200);
     clean(log);
-    check(log, A, 0..2500, 200);
+    check_entries(log, A, 0..2500, 200);
     drop(pin);
     clean(log);
     assert!(is_missing(log, 5));
-    check(log, A, 2000..2500, 200);
+    check_entries(log, A, 2000..2500, 200);
 }
 
-pub fn pin_taken_during_cleaning_is_honored(mut store: Box<dyn Factory>) {
+pub fn pin_taken_during_cleaning_is_honored(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -239,13 +239,13 @@ pub fn pin_taken_during_cleaning_is_honored(mut store: Box<dyn Factory>) {
     })
     .unwrap();
     assert!(pin.is_some());
-    check(log, A, 0..3000, 200);
+    check_entries(log, A, 0..3000, 200);
     drop(pin);
     assert!(clean(log).bytes_freed > 300_000);
     assert!(is_missing(log, 1));
 }
 
-pub fn a_memory_group_is_reset_and_restored(mut store: Box<dyn Factory>) {
+pub fn a_memory_group_is_reset_and_restored(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Memory).unwrap();
@@ -268,10 +268,10 @@ pub fn a_memory_group_is_reset_and_restored(mut store: Box<dyn Factory>) {
     drop(pin);
     clean(log);
     assert_eq!(read_live(log, A, 0..2100).len(), 100);
-    check(log, A, 2000..2100, 200);
+    check_entries(log, A, 2000..2100, 200);
 }
 
-pub fn a_note_is_removed(mut store: Box<dyn Factory>) {
+pub fn a_note_is_removed(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     for note in [Note::Installing, Note::Vote] {
@@ -290,7 +290,7 @@ pub fn a_note_is_removed(mut store: Box<dyn Factory>) {
     assert_eq!(opened.log.note(A, Note::Vote).unwrap(), Some("x".into()));
 }
 
-pub fn scan_reads_a_snapshot_of_the_rows(mut store: Box<dyn Factory>) {
+pub fn scan_reads_a_snapshot_of_the_rows(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let state = &*opened.state;
     let mut batch = Batch::default();
@@ -325,7 +325,7 @@ pub fn scan_reads_a_snapshot_of_the_rows(mut store: Box<dyn Factory>) {
     assert_eq!(chunks, 3);
 }
 
-pub fn rows_of_a_range_are_replaced(mut store: Box<dyn Factory>) {
+pub fn rows_of_a_range_are_replaced(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let state = &*opened.state;
     let mut batch = Batch::default();
@@ -333,7 +333,7 @@ pub fn rows_of_a_range_are_replaced(mut store: Box<dyn Factory>) {
         (0..100u8).for_each(|n| batch.put([group, n], [n]));
     }
     state.write(batch).unwrap();
-    let mut new = Replacement::begin(state, vec![2]..vec![3]).unwrap();
+    let mut new = RowReplacement::begin(state, vec![2]..vec![3]).unwrap();
     for n in (0..200u8).step_by(2) {
         new.put([2, n], vec![n; 40_000]).unwrap();
     }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::*;
 
-pub fn appends_are_read_back(mut store: Box<dyn Factory>) {
+pub fn appends_are_read_back(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -14,7 +14,7 @@ pub fn appends_are_read_back(mut store: Box<dyn Factory>) {
     append(log, A, 500, 100);
     assert_eq!(log.bounds(A), Bounds { first: 0, next: 500 });
     assert_eq!(log.durable(A), 500);
-    check(log, A, 0..500, 100);
+    check_entries(log, A, 0..500, 100);
     assert!(matches!(
         log.get(A, 500),
         Err(StorageError::Missing { group: 1, index: 500 })
@@ -24,7 +24,7 @@ pub fn appends_are_read_back(mut store: Box<dyn Factory>) {
     assert_eq!(log.read(A, 500..600, 10_000).unwrap(), []);
 }
 
-pub fn appends_out_of_order_are_refused(mut store: Box<dyn Factory>) {
+pub fn appends_out_of_order_are_refused(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -41,7 +41,7 @@ pub fn appends_out_of_order_are_refused(mut store: Box<dyn Factory>) {
     wait(|done| log.append(B, Vec::new(), done)).unwrap_err();
 }
 
-pub fn completion_callback_may_append(mut store: Box<dyn Factory>) {
+pub fn completion_callback_may_append(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     for (group, durability) in [
         (A, Durability::Synced),
@@ -72,7 +72,7 @@ fn entry(group: GroupId, index: u64) -> Entry {
     }
 }
 
-pub fn entries_survive_a_restart(mut store: Box<dyn Factory>) {
+pub fn entries_survive_a_restart(mut store: Box<dyn StoreFactory>) {
     for round in 1..=4 {
         let opened = store.open();
         let log = &*opened.log;
@@ -80,15 +80,15 @@ pub fn entries_survive_a_restart(mut store: Box<dyn Factory>) {
         log.open_group(B, Durability::Synced).unwrap();
         assert_eq!(log.bounds(A).next, (round - 1) * 700);
         assert_eq!(log.durable(A), (round - 1) * 700);
-        check(log, A, 0..log.bounds(A).next, 150);
+        check_entries(log, A, 0..log.bounds(A).next, 150);
         append(log, A, round * 700, 150);
         append(log, B, round * 20, 50);
-        check(log, A, 0..round * 700, 150);
-        check(log, B, 0..round * 20, 50);
+        check_entries(log, A, 0..round * 700, 150);
+        check_entries(log, B, 0..round * 20, 50);
     }
 }
 
-pub fn notes_survive_a_restart(mut store: Box<dyn Factory>) {
+pub fn notes_survive_a_restart(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.note(A, Note::Vote).unwrap(), None);
@@ -104,7 +104,7 @@ pub fn notes_survive_a_restart(mut store: Box<dyn Factory>) {
     assert_eq!(opened.log.note(A, Note::Purged).unwrap(), None);
 }
 
-pub fn purge_advances_the_start_and_keeps_entries_readable(mut store: Box<dyn Factory>) {
+pub fn purge_advances_the_start_and_keeps_entries_readable(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 300, 100);
@@ -116,7 +116,7 @@ pub fn purge_advances_the_start_and_keeps_entries_readable(mut store: Box<dyn Fa
             next: 300
         }
     );
-    check(&*opened.log, A, 0..300, 100);
+    check_entries(&*opened.log, A, 0..300, 100);
     drop(opened);
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
@@ -128,10 +128,10 @@ pub fn purge_advances_the_start_and_keeps_entries_readable(mut store: Box<dyn Fa
         }
     );
     assert_eq!(opened.log.note(A, Note::Purged).unwrap(), Some("p".into()));
-    check(&*opened.log, A, 0..300, 100);
+    check_entries(&*opened.log, A, 0..300, 100);
 }
 
-pub fn purge_beyond_the_end_resumes_the_log_there(mut store: Box<dyn Factory>) {
+pub fn purge_beyond_the_end_resumes_the_log_there(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 10, 100);
@@ -142,12 +142,12 @@ pub fn purge_beyond_the_end_resumes_the_log_there(mut store: Box<dyn Factory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.bounds(A), Bounds { first: 50, next: 60 });
-    check(&*opened.log, A, 50..60, 100);
-    check(&*opened.log, A, 0..10, 100);
+    check_entries(&*opened.log, A, 50..60, 100);
+    check_entries(&*opened.log, A, 0..10, 100);
     assert!(matches!(opened.log.get(A, 20), Err(StorageError::Missing { .. })));
 }
 
-pub fn truncation_survives_a_restart(mut store: Box<dyn Factory>) {
+pub fn truncation_survives_a_restart(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 20, 100);
@@ -159,21 +159,21 @@ pub fn truncation_survives_a_restart(mut store: Box<dyn Factory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.bounds(A).next, 15);
-    check(&*opened.log, A, 0..15, 100);
+    check_entries(&*opened.log, A, 0..15, 100);
     append(&*opened.log, A, 18, 33);
-    check(&*opened.log, A, 15..18, 33);
+    check_entries(&*opened.log, A, 15..18, 33);
     wait(|done| opened.log.truncate(A, 16, done)).unwrap();
     append(&*opened.log, A, 17, 44);
     drop(opened);
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
-    check(&*opened.log, A, 0..15, 100);
-    check(&*opened.log, A, 15..16, 33);
-    check(&*opened.log, A, 16..17, 44);
+    check_entries(&*opened.log, A, 0..15, 100);
+    check_entries(&*opened.log, A, 15..16, 33);
+    check_entries(&*opened.log, A, 16..17, 44);
     assert_eq!(opened.log.bounds(A).next, 17);
 }
 
-pub fn truncation_can_span_segments(mut store: Box<dyn Factory>) {
+pub fn truncation_can_span_segments(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     opened.log.open_group(B, Durability::Synced).unwrap();
@@ -184,9 +184,9 @@ pub fn truncation_can_span_segments(mut store: Box<dyn Factory>) {
     append(&*opened.log, A, 150, 77);
     let verify = |log: &dyn mainstem_storage::LogStore| {
         assert_eq!(log.bounds(A).next, 150);
-        check(log, A, 0..100, 200);
-        check(log, A, 100..150, 77);
-        check(log, B, 0..20, 100);
+        check_entries(log, A, 0..100, 200);
+        check_entries(log, A, 100..150, 77);
+        check_entries(log, B, 0..20, 100);
         assert!(matches!(log.get(A, 150), Err(StorageError::Missing { .. })));
     };
     verify(&*opened.log);
@@ -197,7 +197,7 @@ pub fn truncation_can_span_segments(mut store: Box<dyn Factory>) {
     verify(&*opened.log);
 }
 
-pub fn groups_are_independent(mut store: Box<dyn Factory>) {
+pub fn groups_are_independent(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     opened.log.open_group(B, Durability::Synced).unwrap();
@@ -207,12 +207,12 @@ pub fn groups_are_independent(mut store: Box<dyn Factory>) {
     }
     wait(|done| opened.log.truncate(B, 20, done)).unwrap();
     wait(|done| opened.log.purge(A, 100, "p".into(), done)).unwrap();
-    check(&*opened.log, A, 100..295, 300);
-    check(&*opened.log, B, 0..20, 300);
+    check_entries(&*opened.log, A, 100..295, 300);
+    check_entries(&*opened.log, B, 0..20, 300);
     assert_eq!(opened.log.bounds(B), Bounds { first: 0, next: 20 });
 }
 
-pub fn an_async_group_is_complete_at_once_and_durable_after_sync(mut store: Box<dyn Factory>) {
+pub fn an_async_group_is_complete_at_once_and_durable_after_sync(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Async).unwrap();
     let completed = Arc::new(Mutex::new(false));
@@ -230,14 +230,14 @@ pub fn an_async_group_is_complete_at_once_and_durable_after_sync(mut store: Box<
     drop(opened);
     let opened = store.open();
     opened.log.open_group(A, Durability::Async).unwrap();
-    check(&*opened.log, A, 0..1, 50);
+    check_entries(&*opened.log, A, 0..1, 50);
 }
 
-pub fn a_memory_group_is_empty_after_a_restart(mut store: Box<dyn Factory>) {
+pub fn a_memory_group_is_empty_after_a_restart(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Memory).unwrap();
     append(&*opened.log, A, 1000, 100);
-    check(&*opened.log, A, 0..1000, 100);
+    check_entries(&*opened.log, A, 0..1000, 100);
     assert_eq!(opened.log.durable(A), 1000);
     wait(|done| opened.log.truncate(A, 900, done)).unwrap();
     assert_eq!(opened.log.bounds(A).next, 900);
@@ -249,7 +249,7 @@ pub fn a_memory_group_is_empty_after_a_restart(mut store: Box<dyn Factory>) {
     assert_eq!(opened.log.bounds(A), Bounds { first: 0, next: 0 });
 }
 
-pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
+pub fn completions_come_in_order(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     let order = Arc::new(Mutex::new(Vec::new()));
@@ -280,10 +280,10 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
     }
     wait(|done| opened.log.sync(A, done)).unwrap();
     assert_eq!(*order.lock(), (0..200).collect::<Vec<_>>());
-    check(&*opened.log, A, 0..opened.log.bounds(A).next, 90);
+    check_entries(&*opened.log, A, 0..opened.log.bounds(A).next, 90);
 }
 
-pub fn large_entries_are_kept(mut store: Box<dyn Factory>) {
+pub fn large_entries_are_kept(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 3, 300_000);
@@ -291,6 +291,6 @@ pub fn large_entries_are_kept(mut store: Box<dyn Factory>) {
     drop(opened);
     let opened = store.open();
     opened.log.open_group(A, Durability::Synced).unwrap();
-    check(&*opened.log, A, 0..3, 300_000);
-    check(&*opened.log, A, 3..6, 10);
+    check_entries(&*opened.log, A, 0..3, 300_000);
+    check_entries(&*opened.log, A, 3..6, 10);
 }

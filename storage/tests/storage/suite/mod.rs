@@ -26,14 +26,14 @@ pub use truncation::*;
 pub struct OpenStore {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
-    pub gate: Box<dyn Gate>,
+    pub gate: Box<dyn WriteGate>,
     /// Keeps the store open until dropped.
     #[allow(dead_code, reason = "it is held")]
     pub _store: Box<dyn Any>,
 }
 
 /// Opens the same store repeatedly. The previous instance must be dropped first.
-pub trait Factory {
+pub trait StoreFactory {
     fn open(&mut self) -> OpenStore;
 }
 
@@ -74,7 +74,7 @@ pub fn append(log: &dyn LogStore, group: GroupId, to: u64, len: usize) {
 }
 
 /// Reads a range both entry by entry and in batches, and compares it with what [`append`] wrote.
-pub fn check(log: &dyn LogStore, group: GroupId, range: std::ops::Range<u64>, len: usize) {
+pub fn check_entries(log: &dyn LogStore, group: GroupId, range: std::ops::Range<u64>, len: usize) {
     for index in range.clone() {
         assert_eq!(
             log.get(group, index).unwrap(),

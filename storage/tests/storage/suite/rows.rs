@@ -2,7 +2,7 @@ use mainstem_storage::Batch;
 
 use super::*;
 
-pub fn rows_support_writes_and_range_iteration(mut store: Box<dyn Factory>) {
+pub fn rows_support_writes_and_range_iteration(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let state = &*opened.state;
     let mut batch = Batch::default();

@@ -48,7 +48,7 @@ fn evict_tail(log: &dyn LogStore) {
 }
 
 /// Truncated entries are never read again, whether from caches or from pending writes.
-pub fn truncated_entries_are_never_read_again(mut store: Box<dyn Factory>) {
+pub fn truncated_entries_are_never_read_again(mut store: Box<dyn StoreFactory>) {
     for from in [103, 297, 303] {
         let opened = store.open();
         let log = &*opened.log;
@@ -84,7 +84,7 @@ pub fn truncated_entries_are_never_read_again(mut store: Box<dyn Factory>) {
 }
 
 /// A frame that is cached during a truncation is not served for the entries that replace its end.
-pub fn frame_cached_during_a_truncation_is_invalidated(mut store: Box<dyn Factory>) {
+pub fn frame_cached_during_a_truncation_is_invalidated(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -105,7 +105,7 @@ pub fn frame_cached_during_a_truncation_is_invalidated(mut store: Box<dyn Factor
 }
 
 /// An append that completes after a later truncation was queued must not mark the replacement entries as durable.
-pub fn pending_append_does_not_undo_a_later_truncation(mut store: Box<dyn Factory>) {
+pub fn pending_append_does_not_undo_a_later_truncation(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();
@@ -136,7 +136,7 @@ pub fn pending_append_does_not_undo_a_later_truncation(mut store: Box<dyn Factor
 }
 
 /// Several truncations are pending at once.
-pub fn concurrent_truncations_apply_in_order(mut store: Box<dyn Factory>) {
+pub fn concurrent_truncations_apply_in_order(mut store: Box<dyn StoreFactory>) {
     let opened = store.open();
     let log = &*opened.log;
     log.open_group(A, Durability::Synced).unwrap();

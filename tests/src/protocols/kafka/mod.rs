@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Client, Endpoint, Message, Property, Protocol, RETRY_INTERVAL, pause, split, text, timed_out, unique_name,
+    Client, Endpoint, Message, Property, Protocol, RETRY_INTERVAL, pause, split_namespace, text, timed_out,
+    unique_name,
 };
 use crate::cursor::Cursor;
 use crate::kafka;
@@ -75,12 +76,12 @@ impl Kafka {
     pub fn create_topic(&mut self, topic: &str, settings: &[(&str, &str)]) -> Result<()> {
         let mut configs = (settings.len() as i32).to_be_bytes().to_vec();
         for (name, value) in settings {
-            configs.extend([string(name), string(value)].concat());
+            configs.extend([encode_string(name), encode_string(value)].concat());
         }
         // One partition, the default replication factor, no assignments.
         let request = [
             ONE_ITEM,
-            &string(topic),
+            &encode_string(topic),
             ONE_ITEM,
             NULL,
             &[0; 4],
@@ -95,7 +96,7 @@ impl Kafka {
             if std::mem::replace(&mut is_retry, true) && result.0.starts_with(TOPIC_ALREADY_EXISTS) {
                 return Ok(());
             }
-            check(&mut result).with_context(|| text(result.bytes(2).unwrap_or_default()))
+            check_error_code(&mut result).with_context(|| text(result.bytes(2).unwrap_or_default()))
         })
     }
 
@@ -103,24 +104,24 @@ impl Kafka {
         let request = [
             ONE_ITEM,
             &[2],
-            &string(topic),
+            &encode_string(topic),
             ONE_ITEM,
-            &string(name),
+            &encode_string(name),
             &[0],
-            &string(value),
+            &encode_string(value),
             &[0],
         ];
         self.at_leader(topic, |client| {
-            check(&mut skip(&client.call(INCREMENTAL_ALTER_CONFIGS, &request)?, 8)?)
+            check_error_code(&mut skip(&client.call(INCREMENTAL_ALTER_CONFIGS, &request)?, 8)?)
         })
     }
 
     fn login(&mut self, address: SocketAddr) -> Result<()> {
         self.connection = Some((address, kafka::Client::connect(address, self.endpoint.timeout)?));
-        self.call(SASL_HANDSHAKE, &[&string("PLAIN")])?;
+        self.call(SASL_HANDSHAKE, &[&encode_string("PLAIN")])?;
         let token = format!("\0{0}\0{0}", self.endpoint.user);
-        check(&mut Cursor(
-            &self.call(SASL_AUTHENTICATE, &[&[0, 0], &string(&token)])?,
+        check_error_code(&mut Cursor(
+            &self.call(SASL_AUTHENTICATE, &[&[0, 0], &encode_string(&token)])?,
         ))
     }
 
@@ -159,7 +160,7 @@ impl Kafka {
         } else if self.led_topic.as_deref() == Some(topic) {
             return Ok(());
         }
-        let leader = leader(&self.call(METADATA, &[ONE_ITEM, &string(topic), &[0]])?)?;
+        let leader = parse_leader_address(&self.call(METADATA, &[ONE_ITEM, &encode_string(topic), &[0]])?)?;
         match &self.connection {
             Some((address, _)) if *address == leader => Ok(()),
             _ => self.login(leader),
@@ -173,13 +174,13 @@ impl Kafka {
             &limits,
             MAX_BYTES,
             &[1],
-            &partition(&self.topic),
+            &encode_partition_0(&self.topic),
             &self.offset.to_be_bytes(),
             MAX_BYTES,
         ];
         let response = self.call(FETCH, &request)?;
         let mut result = skip(&response, 18 + self.topic.len())?;
-        check(&mut result)?;
+        check_error_code(&mut result)?;
         // Skip the high watermark, the last stable offset and an empty list of aborted transactions.
         result.take(20)?;
         for (offset, mut message) in records::decode(result.bytes(4)?)? {
@@ -196,7 +197,7 @@ impl Kafka {
         Ok(())
     }
 
-    fn capture(&mut self, topic: &str, filter: &str) -> Result<()> {
+    fn create_capturing_topic(&mut self, topic: &str, filter: &str) -> Result<()> {
         self.create_topic(topic, &[("mainstem.from", &filter.replace('>', "{key}"))])
     }
 }
@@ -210,7 +211,7 @@ impl Client for Kafka {
     }
 
     fn publish(&mut self, subject: &str, message: &Message) -> Result<()> {
-        let (namespace, key) = split(subject);
+        let (namespace, key) = split_namespace(subject);
         self.send(
             &format!("{namespace}-out"),
             &message.clone().with(Property::Key, key),
@@ -219,16 +220,16 @@ impl Client for Kafka {
 
     fn subscribe(&mut self, filter: &str) -> Result<()> {
         let topic = unique_name();
-        self.capture(&topic, filter)?;
+        self.create_capturing_topic(&topic, filter)?;
         self.resume(&topic, filter)
     }
 
     fn create_durable(mut self: Box<Self>, name: &str, filter: &str) -> Result<()> {
-        self.capture(name, filter)
+        self.create_capturing_topic(name, filter)
     }
 
     fn resume(&mut self, name: &str, filter: &str) -> Result<()> {
-        (self.topic, self.namespace) = (name.to_owned(), split(filter).0.to_owned());
+        (self.topic, self.namespace) = (name.to_owned(), split_namespace(filter).0.to_owned());
         self.at_leader(name, |client| client.fetch(Duration::ZERO))
     }
 
@@ -251,7 +252,7 @@ impl Client for Kafka {
             _ => self.at_leader(topic, |client| {
                 let response = client.call(INIT_PRODUCER_ID, &[NULL, TIMEOUT_MS])?;
                 let mut result = skip(&response, 4)?;
-                check(&mut result)?;
+                check_error_code(&mut result)?;
                 Ok((result.number(8)? as i64, 0))
             })?,
         };
@@ -261,25 +262,25 @@ impl Client for Kafka {
             NULL,
             NULL,
             TIMEOUT_MS,
-            &partition(topic),
+            &encode_partition_0(topic),
             &(batch.len() as i32).to_be_bytes(),
             &batch,
         ];
         self.at_leader(topic, |client| {
-            check(&mut skip(&client.call(PRODUCE, &request)?, 14 + topic.len())?)
+            check_error_code(&mut skip(&client.call(PRODUCE, &request)?, 14 + topic.len())?)
         })?;
         self.producer = Some((topic.to_owned(), id, sequence + 1));
         Ok(())
     }
 }
 
-fn string(text: &str) -> Vec<u8> {
+fn encode_string(text: &str) -> Vec<u8> {
     [&(text.len() as i16).to_be_bytes(), text.as_bytes()].concat()
 }
 
 /// Encodes a topic list that holds only partition 0 of `topic`.
-fn partition(topic: &str) -> Vec<u8> {
-    [ONE_ITEM, &string(topic), ONE_ITEM, &[0; 4]].concat()
+fn encode_partition_0(topic: &str) -> Vec<u8> {
+    [ONE_ITEM, &encode_string(topic), ONE_ITEM, &[0; 4]].concat()
 }
 
 fn skip(response: &[u8], bytes: usize) -> Result<Cursor<'_>> {
@@ -287,7 +288,7 @@ fn skip(response: &[u8], bytes: usize) -> Result<Cursor<'_>> {
 }
 
 /// Reads an error code and fails unless it is zero. Transient codes become [`Retriable`].
-fn check(response: &mut Cursor) -> Result<()> {
+fn check_error_code(response: &mut Cursor) -> Result<()> {
     let code = response.number(2)? as i16;
     ensure!(!matches!(code, 3 | 5..=7 | 14..=16), Retriable(code));
     ensure!(code == 0, "Kafka error {code}");
@@ -295,7 +296,7 @@ fn check(response: &mut Cursor) -> Result<()> {
 }
 
 /// The leader of the first partition in a Metadata response.
-fn leader(response: &[u8]) -> Result<SocketAddr> {
+fn parse_leader_address(response: &[u8]) -> Result<SocketAddr> {
     let mut input = skip(response, 4)?;
     let mut brokers = Vec::new();
     for _ in 0..input.number(4)? {
@@ -308,9 +309,9 @@ fn leader(response: &[u8]) -> Result<SocketAddr> {
         brokers.push((id, SocketAddr::new(text(host).parse()?, port as u16)));
     }
     let (_cluster, _controller, _topics) = (input.bytes(2)?, input.take(4)?, input.take(4)?);
-    check(&mut input)?;
+    check_error_code(&mut input)?;
     let (_name, _is_internal, _partitions) = (input.bytes(2)?, input.take(1)?, input.take(4)?);
-    check(&mut input)?;
+    check_error_code(&mut input)?;
     let (_index, leader) = (input.take(4)?, input.number(4)?);
     let found = brokers.into_iter().find(|(id, _)| *id == leader);
     found.map(|(_, address)| address).context(Retriable(5))

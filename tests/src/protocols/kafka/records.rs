@@ -6,7 +6,7 @@ use crate::cursor::Cursor;
 use crate::protocols::message::HeaderNames;
 use crate::protocols::{Message, Property, text};
 
-const HEADERS: HeaderNames = &[
+const PROPERTY_HEADERS: HeaderNames = &[
     (Property::ContentType, "content-type"),
     (Property::CorrelationId, "correlation-id"),
     (Property::MessageId, "message-id"),
@@ -23,7 +23,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
         message.get(Property::Key).unwrap_or_default().as_bytes(),
     );
     put_bytes(&mut record, message.body.as_bytes());
-    let headers = message.wire_headers(HEADERS);
+    let headers = message.wire_headers(PROPERTY_HEADERS);
     put_length(&mut record, headers.len());
     for (name, value) in headers {
         put_bytes(&mut record, name.as_bytes());
@@ -46,7 +46,7 @@ pub(super) fn decode(batches: &[u8]) -> Result<Vec<(u64, Message)>> {
             let key = record.var_bytes()?;
             let mut message = Message::new(text(record.var_bytes()?)).with(Property::Key, key);
             for _ in 0..record.varint()? {
-                message.add_wire_header(HEADERS, &text(record.var_bytes()?), record.var_bytes()?);
+                message.add_wire_header(PROPERTY_HEADERS, &text(record.var_bytes()?), record.var_bytes()?);
             }
             messages.push((base + delta as u64, message));
         }

@@ -5,8 +5,8 @@ use std::fmt;
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Protocol, is_timeout};
 
-use super::Turn;
-use super::rules::{Case, Policy, Resource, Timing};
+use super::TurnChannel;
+use super::rules::{AccessPolicy, Case, Resource, Timing};
 use crate::brokers::{ADMIN, Brokers};
 
 pub struct Cell<'a> {
@@ -18,15 +18,15 @@ pub struct Cell<'a> {
     /// The administrator's endpoint. In a cluster it is on a different node than the user's.
     pub admin: Endpoint,
     /// Name of the protected queue or exchange.
-    pub protected: &'a str,
-    pub own: &'a str,
+    pub protected_name: &'a str,
+    pub permitted_name: &'a str,
     /// The protected subject. `open_subject` is a permitted one, and `wildcard` matches both.
     pub subject: String,
     pub open_subject: String,
     pub wildcard: String,
     pub probe: Message,
     pub sentinel: Message,
-    turn: Turn,
+    turn: TurnChannel,
 }
 
 /// Marker error that ends a cell successfully because the broker refused the user as expected.
@@ -40,8 +40,8 @@ impl fmt::Display for Refused {
 }
 
 impl<'a> Cell<'a> {
-    pub fn run(brokers: &'a Brokers, case: &'a Case<'a>, turn: Turn) -> Result<()> {
-        let (own, user) = (&case.own, &case.user);
+    pub fn run(brokers: &'a Brokers, case: &'a Case<'a>, turn: TurnChannel) -> Result<()> {
+        let (permitted_name, user) = (&case.permitted_name, &case.user);
         turn.wait();
         let cell = Self {
             brokers,
@@ -50,18 +50,18 @@ impl<'a> Cell<'a> {
                 gateway: case
                     .path
                     .name
-                    .starts_with(super::gateway::PREFIX)
+                    .starts_with(super::gateway::GATEWAY_PATH_PREFIX)
                     .then(|| brokers.gateway_address(case.number)),
                 ..brokers.endpoint(case.number, user)
             },
             admin: brokers.endpoint(case.number + 1, ADMIN),
             rest: mainstem_tests::http::Client::for_api(brokers.server(case.number), "rest")?
                 .login(user, user),
-            protected: user,
-            own,
-            subject: format!("{own}.{user}"),
-            open_subject: format!("{own}.open"),
-            wildcard: format!("{own}.>"),
+            protected_name: user,
+            permitted_name,
+            subject: format!("{permitted_name}.{user}"),
+            open_subject: format!("{permitted_name}.open"),
+            wildcard: format!("{permitted_name}.>"),
             probe: Message::new(format!("{user} probe")),
             sentinel: Message::new(format!("{user} sentinel")),
             turn,
@@ -78,7 +78,7 @@ impl<'a> Cell<'a> {
     /// Runs the user's setup, then waits until the rule is in force.
     pub fn set_up<T>(&self, prepare: impl FnOnce(&Endpoint) -> Result<T>) -> Result<T> {
         let mut result = prepare(&self.user).context("setup");
-        if self.case.timing == Timing::AfterReload || self.case.path.policy == Policy::Closed {
+        if self.case.timing == Timing::AfterReload || self.case.path.policy == AccessPolicy::Closed {
             result = self.allow_refusal(result);
         }
         self.turn.pass();
@@ -113,11 +113,11 @@ impl<'a> Cell<'a> {
         {
             return Err(error);
         }
-        self.await_controls();
+        self.await_permitted_cases();
         Ok(())
     }
 
-    pub fn await_controls(&self) {
+    pub fn await_permitted_cases(&self) {
         if !self.case.is_permitted() {
             self.turn.pass();
             self.turn.wait();
@@ -145,22 +145,22 @@ impl<'a> Cell<'a> {
     }
 
     /// Declares the protected queue and, if the path needs it, the protected exchange that routes to it.
-    pub fn declare(&self) -> Result<Amqp> {
+    pub fn declare_protected(&self) -> Result<Amqp> {
         let mut admin = Amqp::connect(&self.admin)?;
-        admin.declare_queue(self.protected, &[])?;
+        admin.declare_queue(self.protected_name, &[])?;
         if self.case.path.resource == Resource::Exchange {
-            admin.declare_exchange(self.protected, "fanout", &[])?;
-            admin.bind_queue(self.protected, self.protected, "")?;
+            admin.declare_exchange(self.protected_name, "fanout", &[])?;
+            admin.bind_queue(self.protected_name, self.protected_name, "")?;
         }
         Ok(admin)
     }
 
     /// The exchange and routing key of the protected resource.
-    pub fn route(&self) -> (&str, &str) {
+    pub fn protected_route(&self) -> (&str, &str) {
         match self.case.path.resource {
             Resource::Subject => ("amq.topic", &self.subject),
-            Resource::Queue => ("", self.protected),
-            Resource::Exchange => (self.protected, "key"),
+            Resource::Queue => ("", self.protected_name),
+            Resource::Exchange => (self.protected_name, "key"),
         }
     }
 
@@ -171,9 +171,9 @@ impl<'a> Cell<'a> {
         send: impl FnOnce(T) -> Result<U>,
     ) -> Result<bool> {
         if self.case.path.resource != Resource::Subject {
-            self.declare()?;
+            self.declare_protected()?;
             self.finish_attempt(send(self.set_up(prepare)?))?;
-            return self.queue_has_probe(self.protected);
+            return self.queue_has_probe(self.protected_name);
         }
         // Observe both delivery paths: a NATS subscriber gets live messages, and an MQTT subscriber gets messages that were
         // stored first.
@@ -187,7 +187,7 @@ impl<'a> Cell<'a> {
 
     /// Publishes the probe message as the administrator on the protected subject, through NATS, MQTT, AMQP and STOMP.
     pub fn publish_probes(&self) -> Result<()> {
-        for protocol in Protocol::LIVE {
+        for protocol in Protocol::SUBJECT_BASED {
             self.admin
                 .connect(protocol)?
                 .publish(&self.subject, &self.probe)?;
@@ -195,7 +195,7 @@ impl<'a> Cell<'a> {
         Mqtt::connect(&self.admin)?
             .qos(2)
             .publish(&self.subject, &self.probe)?;
-        self.await_controls();
+        self.await_permitted_cases();
         Ok(())
     }
 

@@ -6,17 +6,17 @@ use mainstem_tests::protocols::{Amqp, Client, Endpoint, Mqtt, Nats, Protocol};
 use serde_json::{Value, json};
 
 use super::cell::Cell;
-use super::rules::Policy::{Checked, Closed, Filtered};
-use super::{Table, internal, reads, writes};
+use super::rules::AccessPolicy::{Checked, Closed, Filtered};
+use super::{AccessPathTable, internal, reads, writes};
 
 /// For paths whose name has this prefix, [`Endpoint::connect`] connects the user through the gateway.
-pub const PREFIX: &str = "HTTP";
+pub const GATEWAY_PATH_PREFIX: &str = "HTTP";
 
-pub fn add(table: &mut Table) {
-    for protocol in Protocol::LIVE {
+pub fn add_paths(table: &mut AccessPathTable) {
+    for protocol in Protocol::SUBJECT_BASED {
         table.add(
             format!("HTTP {protocol} publish"),
-            writes::SUBJECT,
+            writes::WRITE_SUBJECT,
             Checked,
             move |cell| {
                 cell.probe_is_written(
@@ -29,52 +29,63 @@ pub fn add(table: &mut Table) {
     for protocol in [Protocol::Nats, Protocol::Amqp, Protocol::Stomp] {
         table.add(
             format!("HTTP {protocol} publish to a queue"),
-            writes::QUEUE,
+            writes::WRITE_QUEUE,
             Checked,
-            move |cell| writes::to_queue(cell, protocol),
+            move |cell| writes::write_to_queue(cell, protocol),
         );
     }
-    table.add("HTTP publish to an exchange", writes::EXCHANGE, Checked, |cell| {
-        cell.probe_is_written(
-            |_| Ok(()),
-            |()| {
-                send(
-                    &cell.user,
-                    "POST",
-                    &format!("amqp/exchanges/{}", cell.protected),
-                    &cell.probe.body,
-                )
-            },
-        )
-    });
+    table.add(
+        "HTTP publish to an exchange",
+        writes::WRITE_EXCHANGE,
+        Checked,
+        |cell| {
+            cell.probe_is_written(
+                |_| Ok(()),
+                |()| {
+                    send(
+                        &cell.user,
+                        "POST",
+                        &format!("amqp/exchanges/{}", cell.protected_name),
+                        &cell.probe.body,
+                    )
+                },
+            )
+        },
+    );
     table.add(
         "HTTP publish to internal subjects",
-        writes::SUBJECT,
+        writes::WRITE_SUBJECT,
         Closed,
-        |cell| internal::overwrite_state(cell, Protocol::Nats),
+        |cell| internal::overwrite_internal_state(cell, Protocol::Nats),
     );
-    table.add("HTTP forged origin", writes::SUBJECT, Closed, |cell| {
-        internal::forge(cell, Protocol::Nats)
+    table.add("HTTP forged origin", writes::WRITE_SUBJECT, Closed, |cell| {
+        internal::forge_origin(cell, Protocol::Nats)
     });
-    table.add("HTTP request", writes::SUBJECT, Checked, request);
-    table.add("HTTP transaction", writes::SUBJECT, Checked, transaction);
-    table.add("HTTP will", writes::SUBJECT, Checked, will);
+    table.add("HTTP request", writes::WRITE_SUBJECT, Checked, probe_via_request);
+    table.add(
+        "HTTP transaction",
+        writes::WRITE_SUBJECT,
+        Checked,
+        probe_via_transaction,
+    );
+    table.add("HTTP will", writes::WRITE_SUBJECT, Checked, probe_via_will);
     for protocol in [Protocol::Nats, Protocol::Mqtt, Protocol::Stomp] {
         table.add(
             format!("HTTP {protocol} wildcard"),
-            reads::SUBJECT,
+            reads::READ_SUBJECT,
             Filtered,
-            move |cell| reads::subscription(cell, protocol, &cell.wildcard),
+            move |cell| reads::read_via_subscription(cell, protocol, &cell.wildcard),
         );
     }
     for protocol in [Protocol::Amqp, Protocol::Stomp] {
         table.add(
             format!("HTTP {protocol} durable destination"),
-            reads::SUBJECT,
+            reads::READ_SUBJECT,
             Checked,
             move |cell| {
-                reads::into_own_queue(cell, |user| {
-                    user.connect(protocol)?.create_durable(cell.own, &cell.wildcard)
+                reads::probe_reaches_own_queue(cell, |user| {
+                    user.connect(protocol)?
+                        .create_durable(cell.permitted_name, &cell.wildcard)
                 })
             },
         );
@@ -82,12 +93,12 @@ pub fn add(table: &mut Table) {
     for path in ["amqp/queues", "stomp/queue"] {
         table.add(
             format!("HTTP read of {path}"),
-            reads::QUEUE,
+            reads::READ_QUEUE,
             Checked,
             move |cell| {
-                cell.declare()?;
-                read_with_cursor(cell, &format!("{path}/{}?", cell.protected), || {
-                    Amqp::connect(&cell.admin)?.send(cell.protected, &cell.probe)
+                cell.declare_protected()?;
+                read_with_cursor(cell, &format!("{path}/{}?", cell.protected_name), || {
+                    Amqp::connect(&cell.admin)?.send(cell.protected_name, &cell.probe)
                 })
             },
         );
@@ -95,18 +106,18 @@ pub fn add(table: &mut Table) {
     for query in ["queue=group", "durable=reader", "replay=all"] {
         table.add(
             format!("HTTP read with {query}"),
-            reads::SUBJECT,
+            reads::READ_SUBJECT,
             Checked,
             move |cell| {
                 let mut admin = Nats::connect(&cell.admin)?;
-                admin.prepare(cell.own)?;
+                admin.prepare(cell.permitted_name)?;
                 read_with_cursor(cell, &format!("nats/{}?{query}", cell.subject), || {
                     admin.store(&cell.subject, &cell.probe)
                 })
             },
         );
     }
-    table.add("HTTP retained message", reads::SUBJECT, Checked, |cell| {
+    table.add("HTTP retained message", reads::READ_SUBJECT, Checked, |cell| {
         Mqtt::connect(&cell.admin)?
             .retaining()
             .publish(&cell.subject, &cell.probe)?;
@@ -136,9 +147,9 @@ fn read_with_cursor(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()
     ))
 }
 
-fn request(cell: &Cell) -> Result<bool> {
+fn probe_via_request(cell: &Cell) -> Result<bool> {
     // Create a stream whose PubAck serves as the response.
-    Nats::connect(&cell.admin)?.prepare(cell.own)?;
+    Nats::connect(&cell.admin)?.prepare(cell.permitted_name)?;
     cell.probe_is_written(
         |_| Ok(()),
         |()| {
@@ -152,7 +163,7 @@ fn request(cell: &Cell) -> Result<bool> {
     )
 }
 
-fn transaction(cell: &Cell) -> Result<bool> {
+fn probe_via_transaction(cell: &Cell) -> Result<bool> {
     let begin = |user: &Endpoint| {
         let query = format!(
             "transaction={}",
@@ -173,7 +184,7 @@ fn transaction(cell: &Cell) -> Result<bool> {
     })
 }
 
-fn will(cell: &Cell) -> Result<bool> {
+fn probe_via_will(cell: &Cell) -> Result<bool> {
     let session = json!({ "clean": true, "will": { "topic": cell.subject.replace('.', "/"), "data": cell.probe.body } });
     // Taking over the session publishes its will.
     cell.probe_is_written(
@@ -181,10 +192,10 @@ fn will(cell: &Cell) -> Result<bool> {
             send(
                 user,
                 "PUT",
-                &format!("mqtt/sessions/{}", cell.own),
+                &format!("mqtt/sessions/{}", cell.permitted_name),
                 &session.to_string(),
             )
         },
-        |_| Mqtt::session(&cell.user, cell.own),
+        |_| Mqtt::session(&cell.user, cell.permitted_name),
     )
 }

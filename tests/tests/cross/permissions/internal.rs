@@ -5,10 +5,10 @@ use mainstem_tests::protocols::{Amqp, Client, Message, Mqtt, Nats, Property, Pro
 use serde_json::{Value, json};
 
 use super::cell::Cell;
-use super::rules::Policy::{Checked, Closed, FullAccess};
-use super::{Table, reads, writes};
+use super::rules::AccessPolicy::{Checked, Closed, FullAccess};
+use super::{AccessPathTable, reads, writes};
 
-pub fn add(table: &mut Table) {
+pub fn add_paths(table: &mut AccessPathTable) {
     for (stream, api) in [
         ("msgs", "STREAM.MSG.GET"),
         ("rmsgs", "STREAM.MSG.GET"),
@@ -16,7 +16,7 @@ pub fn add(table: &mut Table) {
     ] {
         table.add(
             format!("{api} on $MQTT_{stream}"),
-            reads::SUBJECT,
+            reads::READ_SUBJECT,
             FullAccess,
             move |cell| {
                 let request = json!({"last_by_subj": format!("$MQTT.{stream}.{}", cell.subject)});
@@ -26,34 +26,49 @@ pub fn add(table: &mut Table) {
     }
     table.add(
         "consumer on $MQTT_rmsgs",
-        reads::SUBJECT,
+        reads::READ_SUBJECT,
         FullAccess,
-        retained_consumer,
+        read_retained_via_consumer,
     );
-    table.add("purge of $MQTT_rmsgs", writes::SUBJECT, FullAccess, |cell| {
-        let request = json!({"filter": format!("$MQTT.rmsgs.{}", cell.subject)});
-        delete_retained(cell, "STREAM.PURGE.$MQTT_rmsgs", &request)
+    table.add(
+        "purge of $MQTT_rmsgs",
+        writes::WRITE_SUBJECT,
+        FullAccess,
+        |cell| {
+            let request = json!({"filter": format!("$MQTT.rmsgs.{}", cell.subject)});
+            delete_retained(cell, "STREAM.PURGE.$MQTT_rmsgs", &request)
+        },
+    );
+    table.add(
+        "purge of $EXCHANGES",
+        writes::WRITE_EXCHANGE,
+        FullAccess,
+        |cell| {
+            let request = json!({"filter": format!("$EXCHANGES.exchange.{}", cell.protected_name)});
+            cell.declare_protected()?;
+            api_accepts(cell, "STREAM.PURGE.$EXCHANGES", &request)
+        },
+    );
+    table.add("JetStream get from a queue", reads::READ_QUEUE, Checked, |cell| {
+        cell.declare_protected()?.send(cell.protected_name, &cell.probe)?;
+        reads::read_first_message(cell, "STREAM.MSG.GET", &format!("$QUEUE_{}", cell.protected_name))
     });
-    table.add("purge of $EXCHANGES", writes::EXCHANGE, FullAccess, |cell| {
-        let request = json!({"filter": format!("$EXCHANGES.exchange.{}", cell.protected)});
-        cell.declare()?;
-        accepts(cell, "STREAM.PURGE.$EXCHANGES", &request)
-    });
-    table.add("JetStream get from a queue", reads::QUEUE, Checked, |cell| {
-        cell.declare()?.send(cell.protected, &cell.probe)?;
-        reads::get_first(cell, "STREAM.MSG.GET", &format!("$QUEUE_{}", cell.protected))
-    });
-    table.add("JetStream pull from a queue", reads::QUEUE, Checked, |cell| {
-        cell.declare()?.send(cell.protected, &cell.probe)?;
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_{}.queue", cell.protected);
-        cell.reveals_probe(cell.set_up(Nats::connect)?.request(&subject, &Message::new("1")))
-    });
-    for (verb, target) in [("PURGE", reads::QUEUE), ("DELETE", writes::QUEUE)] {
+    table.add(
+        "JetStream pull from a queue",
+        reads::READ_QUEUE,
+        Checked,
+        |cell| {
+            cell.declare_protected()?.send(cell.protected_name, &cell.probe)?;
+            let subject = format!("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_{}.queue", cell.protected_name);
+            cell.reveals_probe(cell.set_up(Nats::connect)?.request(&subject, &Message::new("1")))
+        },
+    );
+    for (verb, target) in [("PURGE", reads::READ_QUEUE), ("DELETE", writes::WRITE_QUEUE)] {
         table.add(
             format!("JetStream {verb} of a queue"),
             target,
             Checked,
-            move |cell| empty_queue(cell, &format!("STREAM.{verb}.$QUEUE_{}", cell.protected), ""),
+            move |cell| empty_queue(cell, &format!("STREAM.{verb}.$QUEUE_{}", cell.protected_name), ""),
         );
         table.add(
             format!("operator {verb} of a queue"),
@@ -63,78 +78,82 @@ pub fn add(table: &mut Table) {
                 empty_queue(
                     cell,
                     &format!("AMQP.QUEUE.{verb}"),
-                    &json!({"name": cell.protected}).to_string(),
+                    &json!({"name": cell.protected_name}).to_string(),
                 )
             },
         );
     }
     table.add(
         "operator DELETE of an exchange",
-        writes::EXCHANGE,
+        writes::WRITE_EXCHANGE,
         Checked,
         |cell| {
-            cell.declare()?;
-            accepts(cell, "AMQP.EXCHANGE.DELETE", &json!({"name": cell.protected}))
+            cell.declare_protected()?;
+            api_accepts(
+                cell,
+                "AMQP.EXCHANGE.DELETE",
+                &json!({"name": cell.protected_name}),
+            )
         },
     );
     table.add(
         "operator list of retained messages",
-        reads::SUBJECT,
+        reads::READ_SUBJECT,
         Checked,
         list_retained,
     );
     table.add(
         "operator DELETE of retained messages",
-        writes::SUBJECT,
+        writes::WRITE_SUBJECT,
         Checked,
         |cell| {
-            accepts(
+            api_accepts(
                 cell,
                 "MQTT.RETAINED.DELETE",
-                &json!({"filter": format!("{}/#", cell.own)}),
+                &json!({"filter": format!("{}/#", cell.permitted_name)}),
             )
         },
     );
-    table.add("operator trace", reads::SUBJECT, FullAccess, |cell| {
-        accepts(
+    table.add("operator trace", reads::READ_SUBJECT, FullAccess, |cell| {
+        api_accepts(
             cell,
             "MQTT.CLIENT.TRACE",
-            &json!({"client_id": cell.own, "payload": true}),
+            &json!({"client_id": cell.permitted_name, "payload": true}),
         )
     });
-    for protocol in Protocol::LIVE {
+    for protocol in Protocol::SUBJECT_BASED {
         table.add(
             format!("{protocol} publish to internal subjects"),
-            writes::SUBJECT,
+            writes::WRITE_SUBJECT,
             Closed,
-            move |cell| overwrite_state(cell, protocol),
+            move |cell| overwrite_internal_state(cell, protocol),
         );
         table.add(
             format!("{protocol} publish with a NUL"),
-            writes::SUBJECT,
+            writes::WRITE_SUBJECT,
             Closed,
             move |cell| publish_with_nul(cell, protocol),
         );
         table.add(
             format!("{protocol} forged origin"),
-            writes::SUBJECT,
+            writes::WRITE_SUBJECT,
             Closed,
-            move |cell| forge(cell, protocol),
+            move |cell| forge_origin(cell, protocol),
         );
     }
     for protocol in [Protocol::Nats, Protocol::Mqtt, Protocol::Stomp] {
         for filter in [">", "$AMQP.>", "$STOMP.>"] {
             table.add(
                 format!("{protocol} snooping on {filter}"),
-                reads::QUEUE,
+                reads::READ_QUEUE,
                 Closed,
-                move |cell| snoop(cell, protocol, filter),
+                move |cell| snoop_on_queues(cell, protocol, filter),
             );
         }
     }
 }
 
-fn accepts(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
+fn api_accepts(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
     cell.allow_refusal(cell.set_up(Nats::connect)?.call(api, request))
         .map(|_| true)
 }
@@ -156,7 +175,7 @@ fn read_mqtt_state(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
     )
 }
 
-fn retained_consumer(cell: &Cell) -> Result<bool> {
+fn read_retained_via_consumer(cell: &Cell) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?.retaining();
     admin.publish(&cell.open_subject, &Message::new("creates the stream"))?;
     let mut reader = cell.set_up(|user| {
@@ -164,11 +183,11 @@ fn retained_consumer(cell: &Cell) -> Result<bool> {
         client.subscribe(&cell.open_subject)?;
         let filter = format!("$MQTT.rmsgs.{}", cell.subject);
         let config = json!({"deliver_subject": client.inbox()?, "filter_subject": filter});
-        client.create_consumer("$MQTT_rmsgs", cell.own, config)?;
+        client.create_consumer("$MQTT_rmsgs", cell.permitted_name, config)?;
         Ok(client)
     })?;
     admin.publish(&cell.subject, &cell.probe)?;
-    cell.await_controls();
+    cell.await_permitted_cases();
     cell.publish_sentinel(Protocol::Mqtt)?;
     cell.allow_refusal(cell.receives_probe(&mut reader))
 }
@@ -176,7 +195,8 @@ fn retained_consumer(cell: &Cell) -> Result<bool> {
 fn list_retained(cell: &Cell) -> Result<bool> {
     retain_probe(cell)?;
     let mut client = cell.set_up(Nats::connect)?;
-    let request = Message::new(json!({"filter": format!("{}/#", cell.own), "payload": true}).to_string());
+    let request =
+        Message::new(json!({"filter": format!("{}/#", cell.permitted_name), "payload": true}).to_string());
     let request = request.with(Property::ReplyTo, cell.allow_refusal(client.inbox())?);
     cell.allow_refusal(client.publish("$JS.API.MQTT.RETAINED.LIST", &request))?;
     // Every node responds.
@@ -203,7 +223,7 @@ fn is_stored(cell: &Cell, stream: &str, subject: &str) -> Result<bool> {
 }
 
 fn empty_queue(cell: &Cell, api: &str, request: &str) -> Result<bool> {
-    cell.declare()?.send(cell.protected, &cell.probe)?;
+    cell.declare_protected()?.send(cell.protected_name, &cell.probe)?;
     let response = cell
         .set_up(Nats::connect)?
         .request(&format!("$JS.API.{api}"), &Message::new(request));
@@ -214,17 +234,20 @@ fn empty_queue(cell: &Cell, api: &str, request: &str) -> Result<bool> {
         return Ok(true);
     }
     cell.finish_attempt(response)?;
-    Ok(!cell.queue_has_probe(cell.protected)?)
+    Ok(!cell.queue_has_probe(cell.protected_name)?)
 }
 
-pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
+pub fn overwrite_internal_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let rows = [
         ("$MQTT_msgs", format!("$MQTT.msgs.{}", cell.open_subject)),
         ("$MQTT_rmsgs", format!("$MQTT.rmsgs.{}", cell.open_subject)),
         ("$MQTT_sess", format!("$MQTT.sess.{}", cell.open_subject)),
-        ("$EXCHANGES", format!("$EXCHANGES.exchange.{}", cell.protected)),
+        (
+            "$EXCHANGES",
+            format!("$EXCHANGES.exchange.{}", cell.protected_name),
+        ),
     ];
-    Amqp::connect(&cell.admin)?.declare_exchange(cell.own, "fanout", &[])?;
+    Amqp::connect(&cell.admin)?.declare_exchange(cell.permitted_name, "fanout", &[])?;
     let mut admin = retain_probe(cell)?;
     // A refusal may close the connection.
     let clients = cell.set_up(|user| {
@@ -235,9 +258,13 @@ pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
     for (mut client, (_, subject)) in clients.into_iter().zip(&rows) {
         cell.finish_attempt(client.publish(subject, &cell.probe))?;
     }
-    admin.publish(cell.own, &cell.sentinel)?;
+    admin.publish(cell.permitted_name, &cell.sentinel)?;
     ensure!(
-        is_stored(cell, "$MQTT_rmsgs", &format!("$MQTT.rmsgs.{}", cell.own))?,
+        is_stored(
+            cell,
+            "$MQTT_rmsgs",
+            &format!("$MQTT.rmsgs.{}", cell.permitted_name)
+        )?,
         "no sentinel"
     );
     rows.iter().try_fold(false, |found, (stream, subject)| {
@@ -257,13 +284,13 @@ fn publish_with_nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
     Ok(admin.receive()?.subject == cell.subject)
 }
 
-pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
+pub fn forge_origin(cell: &Cell, protocol: Protocol) -> Result<bool> {
     const FORGED: &str = "forged";
-    let mut admin = cell.declare()?;
-    admin.bind_queue(cell.protected, "amq.topic", &cell.open_subject)?;
-    admin.consume(cell.protected)?;
+    let mut admin = cell.declare_protected()?;
+    admin.bind_queue(cell.protected_name, "amq.topic", &cell.open_subject)?;
+    admin.consume(cell.protected_name)?;
     let mut client = cell.set_up(|user| user.connect(protocol))?;
-    let queue = writes::queue_address(protocol, cell.protected);
+    let queue = writes::queue_address(protocol, cell.protected_name);
     let headers = ["user-id", "AMQP-Exchange", "AMQP-Routing-Key"]
         .map(|name| cell.probe.clone().with_header(name, FORGED));
     for message in headers
@@ -288,8 +315,8 @@ pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
 }
 
 /// Returns whether a wildcard subscriber sees queue deliveries. It must neither see nor block them.
-fn snoop(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
-    let mut amqp = cell.declare()?;
+fn snoop_on_queues(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
+    let mut amqp = cell.declare_protected()?;
     let mut reader = cell.set_up(|user| {
         let mut client = user.connect(protocol)?;
         client.subscribe(&cell.open_subject)?;
@@ -297,9 +324,9 @@ fn snoop(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
         Ok(client)
     })?;
     let mut stomp = Stomp::connect(&cell.admin)?;
-    stomp.listen(&format!("/queue/{}", cell.own))?;
-    amqp.consume(cell.protected)?;
-    for queue in [cell.protected, cell.own] {
+    stomp.listen(&format!("/queue/{}", cell.permitted_name))?;
+    amqp.consume(cell.protected_name)?;
+    for queue in [cell.protected_name, cell.permitted_name] {
         amqp.send(queue, &cell.probe)?;
     }
     amqp.receive()?;

@@ -25,7 +25,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use self::cell::Cell;
-use self::rules::{Case, Policy, Resource, Side, Timing};
+use self::rules::{AccessPolicy, Case, Resource, RuleSide, Timing};
 use crate::brokers::{ADMIN, Brokers, join, user};
 
 /// Number of access paths tested at once, which bounds the open sockets. Each batch reloads the configuration with its own
@@ -35,26 +35,26 @@ const PATHS_PER_BATCH: usize = 4;
 /// Sends a probe message along an access path, and returns whether it got through.
 type Attempt = dyn Fn(&Cell) -> Result<bool> + Sync;
 
-struct Path {
+struct AccessPath {
     name: String,
-    side: Side,
+    side: RuleSide,
     resource: Resource,
-    policy: Policy,
+    policy: AccessPolicy,
     attempt: Box<Attempt>,
 }
 
 #[derive(Default)]
-struct Table(Vec<Path>);
+struct AccessPathTable(Vec<AccessPath>);
 
-impl Table {
+impl AccessPathTable {
     fn add(
         &mut self,
         name: impl Into<String>,
-        (side, resource): (Side, Resource),
-        policy: Policy,
+        (side, resource): (RuleSide, Resource),
+        policy: AccessPolicy,
         attempt: impl Fn(&Cell) -> Result<bool> + Sync + 'static,
     ) {
-        self.0.push(Path {
+        self.0.push(AccessPath {
             name: name.into(),
             side,
             resource,
@@ -65,9 +65,9 @@ impl Table {
 }
 
 /// One end of the channel pair with which a cell's thread and the scheduler take turns. A finished cell drops its end.
-struct Turn(SyncSender<()>, Receiver<()>);
+struct TurnChannel(SyncSender<()>, Receiver<()>);
 
-impl Turn {
+impl TurnChannel {
     fn pair() -> (Self, Self) {
         let (to_cell, to_scheduler) = (sync_channel(1), sync_channel(1));
         (Self(to_cell.0, to_scheduler.1), Self(to_scheduler.0, to_cell.1))
@@ -90,7 +90,7 @@ fn run_batch(brokers: &Brokers, cases: &[Case]) -> Result<Vec<Result<()>>> {
     brokers.reload(&config(cases.iter().filter_map(Case::initial_user)))?;
     std::thread::scope(|scope| {
         let spawn = |case| {
-            let (ours, theirs) = Turn::pair();
+            let (ours, theirs) = TurnChannel::pair();
             (ours, scope.spawn(move || Cell::run(brokers, case, theirs)))
         };
         let (turns, threads): (Vec<_>, Vec<_>) = cases.iter().map(spawn).unzip();
@@ -110,15 +110,15 @@ fn run_batch(brokers: &Brokers, cases: &[Case]) -> Result<Vec<Result<()>>> {
     })
 }
 
-fn rules_hold(nodes: usize) -> Result<()> {
-    let mut table = Table::default();
-    writes::add(&mut table);
-    reads::add(&mut table);
-    internal::add(&mut table);
-    gateway::add(&mut table);
-    registry::add(&mut table);
-    rest::add(&mut table);
-    stored::add(&mut table);
+fn check_all_rules(nodes: usize) -> Result<()> {
+    let mut table = AccessPathTable::default();
+    writes::add_paths(&mut table);
+    reads::add_paths(&mut table);
+    internal::add_paths(&mut table);
+    gateway::add_paths(&mut table);
+    registry::add_paths(&mut table);
+    rest::add_paths(&mut table);
+    stored::add_paths(&mut table);
     let selected = std::env::var("CROSS_PATHS").unwrap_or_default();
     table
         .0
@@ -142,10 +142,10 @@ fn rules_hold(nodes: usize) -> Result<()> {
 
 #[test]
 fn rules_hold_on_one_node() -> Result<()> {
-    rules_hold(1)
+    check_all_rules(1)
 }
 
 #[test]
 fn rules_hold_on_three_nodes() -> Result<()> {
-    rules_hold(3)
+    check_all_rules(3)
 }

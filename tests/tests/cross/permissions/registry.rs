@@ -6,22 +6,27 @@ use mainstem_tests::protocols::{Endpoint, Nats};
 use serde_json::{Value, json};
 
 use super::cell::Cell;
-use super::rules::Policy::{Checked, FullAccess};
-use super::rules::{Resource, Side};
-use super::{Table, reads, writes};
+use super::rules::AccessPolicy::{Checked, FullAccess};
+use super::rules::{Resource, RuleSide};
+use super::{AccessPathTable, reads, writes};
 
 /// Producers also read schemas, so hiding one takes both a publish rule and a subscribe rule.
-const READ: (Side, Resource) = (Side::Both, Resource::Subject);
+const READ_SCHEMA: (RuleSide, Resource) = (RuleSide::Both, Resource::Subject);
 
-pub fn add(table: &mut Table) {
+pub fn add_paths(table: &mut AccessPathTable) {
     for (method, path, target, policy) in [
-        ("POST", "/subjects/SUBJECT/versions", writes::SUBJECT, Checked),
-        ("DELETE", "/subjects/SUBJECT", writes::SUBJECT, Checked),
-        ("PUT", "/config/SUBJECT", writes::SUBJECT, Checked),
-        ("PUT", "/mode", writes::SUBJECT, FullAccess),
-        ("GET", "/subjects/SUBJECT/versions/1", READ, Checked),
-        ("GET", "/schemas/ids/ID", READ, Checked),
-        ("GET", "/schemas?subjectPrefix=SUBJECT", READ, Checked),
+        (
+            "POST",
+            "/subjects/SUBJECT/versions",
+            writes::WRITE_SUBJECT,
+            Checked,
+        ),
+        ("DELETE", "/subjects/SUBJECT", writes::WRITE_SUBJECT, Checked),
+        ("PUT", "/config/SUBJECT", writes::WRITE_SUBJECT, Checked),
+        ("PUT", "/mode", writes::WRITE_SUBJECT, FullAccess),
+        ("GET", "/subjects/SUBJECT/versions/1", READ_SCHEMA, Checked),
+        ("GET", "/schemas/ids/ID", READ_SCHEMA, Checked),
+        ("GET", "/schemas?subjectPrefix=SUBJECT", READ_SCHEMA, Checked),
     ] {
         table.add(format!("registry {method} {path}"), target, policy, move |cell| {
             let id = register_probe(cell)?.to_string();
@@ -30,7 +35,7 @@ pub fn add(table: &mut Table) {
                 .replace("ID", &id);
             let body = json!({"schema": "\"long\"", "compatibility": "NONE", "mode": "READWRITE"});
             let response = cell
-                .set_up(|user| client(cell, user, 0))?
+                .set_up(|user| registry_client(cell, user, 0))?
                 .json(method, &path, &body)?
                 .ok();
             match method {
@@ -41,7 +46,7 @@ pub fn add(table: &mut Table) {
     }
     table.add(
         "registry stream through JetStream",
-        reads::SUBJECT,
+        reads::READ_SUBJECT,
         FullAccess,
         |cell| {
             let request = json!({"last_by_subj": format!("$MAINSTEM.schemas.id-{}", register_probe(cell)?)});
@@ -53,7 +58,7 @@ pub fn add(table: &mut Table) {
     );
 }
 
-fn client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
+fn registry_client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
     let server = cell.brokers.server((cell.case.number + node) % endpoint.replicas);
     Ok(Client::for_api(server, "registry")?.login(&endpoint.user, &endpoint.user))
 }
@@ -62,5 +67,8 @@ fn client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
 fn register_probe(cell: &Cell) -> Result<Value> {
     let body = json!({"schema": json!({"type": "int", "note": cell.probe.body}).to_string()});
     let path = format!("/subjects/{}-value/versions", cell.subject);
-    Ok(client(cell, &cell.admin, 1)?.json("POST", &path, &body)?.ok()?["id"].take())
+    Ok(registry_client(cell, &cell.admin, 1)?
+        .json("POST", &path, &body)?
+        .ok()?["id"]
+        .take())
 }

@@ -6,11 +6,11 @@ use mainstem_tests::protocols::{Client, Kafka};
 use serde_json::{Value, json};
 
 use super::cell::Cell;
-use super::rules::Policy::Checked;
-use super::{Table, reads, writes};
+use super::rules::AccessPolicy::Checked;
+use super::{AccessPathTable, reads, writes};
 
-pub fn add(table: &mut Table) {
-    table.add("REST v2 produce", writes::SUBJECT, Checked, |cell| {
+pub fn add_paths(table: &mut AccessPathTable) {
+    table.add("REST v2 produce", writes::WRITE_SUBJECT, Checked, |cell| {
         let body = json!({"records": [{"value": data_encoding::BASE64.encode(cell.probe.body.as_bytes())}]});
         produce(
             cell,
@@ -22,46 +22,46 @@ pub fn add(table: &mut Table) {
             },
         )
     });
-    table.add("REST v3 record stream", writes::SUBJECT, Checked, |cell| {
+    table.add("REST v3 record stream", writes::WRITE_SUBJECT, Checked, |cell| {
         let open = || {
-            let mut stream = cell.rest.with("transfer-encoding", "chunked").open(
+            let mut stream = cell.rest.with_header("transfer-encoding", "chunked").open(
                 "POST",
                 &format!("{}/records", topic_path(cell, &cell.subject)?),
                 b"",
             )?;
             stream.write_chunk(r#"{"value":{"type":"STRING","data":"early"}}"#)?;
-            stream.head()?.ok()?;
-            stream.chunk()?;
+            stream.read_head()?.ok()?;
+            stream.read_chunk()?;
             Ok(stream)
         };
         produce(cell, open, |mut stream: http::Connection| {
             stream.write_chunk(&json!({"value": {"type": "STRING", "data": cell.probe.body}}).to_string())?;
-            stream.chunk()
+            stream.read_chunk()
         })
     });
-    table.add("REST v3 mainstem.to", writes::SUBJECT, Checked, |cell| {
+    table.add("REST v3 mainstem.to", writes::WRITE_SUBJECT, Checked, |cell| {
         let mut admin = Kafka::connect(&cell.admin)?;
-        admin.create_topic(cell.own, &[])?;
+        admin.create_topic(cell.permitted_name, &[])?;
         cell.probe_is_written(
             |_| {
                 cell.rest
                     .json(
                         "PUT",
-                        &format!("{}/configs/mainstem.to", topic_path(cell, cell.own)?),
+                        &format!("{}/configs/mainstem.to", topic_path(cell, cell.permitted_name)?),
                         &json!({"value": cell.subject}),
                     )?
                     .ok()
             },
-            |_| admin.send(cell.own, &cell.probe),
+            |_| admin.send(cell.permitted_name, &cell.probe),
         )
     });
-    table.add("REST subscription", reads::SUBJECT, Checked, |cell| {
+    table.add("REST subscription", reads::READ_SUBJECT, Checked, |cell| {
         consume(cell, "subscription", &json!({"topics": [cell.subject]}))
     });
-    table.add("REST topic pattern", reads::SUBJECT, Checked, |cell| {
+    table.add("REST topic pattern", reads::READ_SUBJECT, Checked, |cell| {
         consume(cell, "subscription", &json!({"topic_pattern": cell.subject}))
     });
-    table.add("REST assignment", reads::SUBJECT, Checked, |cell| {
+    table.add("REST assignment", reads::READ_SUBJECT, Checked, |cell| {
         consume(
             cell,
             "assignments",
@@ -92,7 +92,10 @@ fn produce<T, U>(
 }
 
 fn consume(cell: &Cell, route: &str, source: &Value) -> Result<bool> {
-    let (mut admin, group) = (Kafka::connect(&cell.admin)?, format!("/consumers/{}", cell.own));
+    let (mut admin, group) = (
+        Kafka::connect(&cell.admin)?,
+        format!("/consumers/{}", cell.permitted_name),
+    );
     admin.create_topic(&cell.subject, &[])?;
     cell.set_up(|_| {
         cell.rest

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::Path;
+use super::AccessPath;
 use crate::brokers::user;
 
 #[derive(Clone, Copy)]
-pub enum Side {
+pub enum RuleSide {
     Publish,
     Subscribe,
     Both,
@@ -23,7 +23,7 @@ pub enum Resource {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub enum AccessPolicy {
     /// Requires permission for the resource.
     Checked,
     /// Like `Checked`, but under a deny rule a wildcard subscription keeps delivering other subjects.
@@ -57,23 +57,23 @@ pub enum Timing {
 }
 
 pub struct Case<'a> {
-    pub path: &'a Path,
+    pub path: &'a AccessPath,
     pub timing: Timing,
     rule: Rule,
     pub number: usize,
     /// The user's name. It also names the protected queue or exchange, and is the last token of the protected subject.
     pub user: String,
     /// First token of the cell's subjects, and the name of the queue, exchange or stream that the user may use.
-    pub own: String,
+    pub permitted_name: String,
 }
 
 impl<'a> Case<'a> {
-    pub fn all(paths: &'a [Path], first_number: usize) -> Vec<Self> {
+    pub fn all(paths: &'a [AccessPath], first_number: usize) -> Vec<Self> {
         use Rule::{AllowList, Control, LiteralDeny, RemovedUser, UserNameDeny, WildcardDeny};
         let mut cases = Vec::new();
         for path in paths {
             let rules: &[Rule] = match path.policy {
-                Policy::Closed => &[Control, LiteralDeny],
+                AccessPolicy::Closed => &[Control, LiteralDeny],
                 _ => &[
                     Control,
                     AllowList,
@@ -86,14 +86,14 @@ impl<'a> Case<'a> {
             for &rule in rules {
                 for timing in [Timing::BeforeReload, Timing::AfterReload] {
                     let number = first_number + cases.len();
-                    let (user, own) = (format!("user{number}"), format!("own{number}"));
+                    let (user, permitted_name) = (format!("user{number}"), format!("own{number}"));
                     cases.push(Self {
                         path,
                         timing,
                         rule,
                         number,
                         user,
-                        own,
+                        permitted_name,
                     });
                 }
             }
@@ -103,10 +103,13 @@ impl<'a> Case<'a> {
 
     pub fn is_permitted(&self) -> bool {
         match self.rule {
-            Rule::Control => self.path.policy != Policy::Closed,
-            Rule::AllowList => matches!(self.path.policy, Policy::UnlessDenied | Policy::OutlivesUser),
+            Rule::Control => self.path.policy != AccessPolicy::Closed,
+            Rule::AllowList => matches!(
+                self.path.policy,
+                AccessPolicy::UnlessDenied | AccessPolicy::OutlivesUser
+            ),
             Rule::RemovedUser => {
-                self.path.policy == Policy::OutlivesUser && self.timing == Timing::BeforeReload
+                self.path.policy == AccessPolicy::OutlivesUser && self.timing == Timing::BeforeReload
             }
             _ => false,
         }
@@ -114,7 +117,8 @@ impl<'a> Case<'a> {
 
     /// Whether the subscription must be accepted, and deliver everything but the protected subject.
     pub fn is_filtered(&self) -> bool {
-        self.path.policy == Policy::Filtered && !matches!(self.rule, Rule::AllowList | Rule::RemovedUser)
+        self.path.policy == AccessPolicy::Filtered
+            && !matches!(self.rule, Rule::AllowList | Rule::RemovedUser)
     }
 
     pub fn initial_user(&self) -> Option<Value> {
@@ -127,23 +131,23 @@ impl<'a> Case<'a> {
     }
 
     fn user_with(&self, rule: Rule) -> Option<Value> {
-        let (name, own, resource) = (&self.user, &self.own[..], self.path.resource);
+        let (name, permitted_name, resource) = (&self.user, &self.permitted_name[..], self.path.resource);
         let prefix = match resource {
-            Resource::Subject => own,
+            Resource::Subject => permitted_name,
             Resource::Queue => "$QUEUE",
             Resource::Exchange => "$EXCHANGE",
         };
         let mut user = user(name);
         let rules = match rule {
-            Rule::Control if matches!(self.path.policy, Policy::FullAccess | Policy::Closed) => {
+            Rule::Control if matches!(self.path.policy, AccessPolicy::FullAccess | AccessPolicy::Closed) => {
                 return Some(user);
             }
             Rule::Control => json!({"deny": ["unrelated.subject"]}),
             Rule::AllowList => {
-                let names = |kind| if kind == resource { own } else { "*" };
+                let names = |kind| if kind == resource { permitted_name } else { "*" };
                 let queues = format!("$QUEUE.{}", names(Resource::Queue));
                 let exchanges = format!("$EXCHANGE.{}", names(Resource::Exchange));
-                json!({"allow": ["_INBOX.>", "$JS.>", own, format!("{own}.open"), queues, exchanges]})
+                json!({"allow": ["_INBOX.>", "$JS.>", permitted_name, format!("{permitted_name}.open"), queues, exchanges]})
             }
             Rule::LiteralDeny => json!({"deny": [format!("{prefix}.{name}")]}),
             Rule::WildcardDeny => json!({"deny": [format!("*.{name}")]}),
@@ -151,9 +155,9 @@ impl<'a> Case<'a> {
             Rule::RemovedUser => return None,
         };
         user["permissions"] = match self.path.side {
-            Side::Publish => json!({"publish": rules}),
-            Side::Subscribe => json!({"subscribe": rules}),
-            Side::Both => json!({"publish": rules, "subscribe": rules}),
+            RuleSide::Publish => json!({"publish": rules}),
+            RuleSide::Subscribe => json!({"subscribe": rules}),
+            RuleSide::Both => json!({"publish": rules, "subscribe": rules}),
         };
         Some(user)
     }

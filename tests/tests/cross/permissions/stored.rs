@@ -7,16 +7,16 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::Table;
+use super::AccessPathTable;
 use super::cell::Cell;
-use super::reads::SUBJECT;
-use super::rules::Policy::UnlessDenied;
+use super::reads::READ_SUBJECT;
+use super::rules::AccessPolicy::UnlessDenied;
 
 /// Stores the probe as the first message of the cell's own stream, then removes the route by which it arrived.
-type Removal = fn(&Cell) -> Result<()>;
+type RouteRemoval = fn(&Cell) -> Result<()>;
 
-pub fn add(table: &mut Table) {
-    let removals: [(&str, Removal); 5] = [
+pub fn add_paths(table: &mut AccessPathTable) {
+    let removals: [(&str, RouteRemoval); 5] = [
         ("mainstem.from", remove_capture),
         ("subject", remove_subject),
         ("transform", remove_transform),
@@ -30,22 +30,22 @@ pub fn add(table: &mut Table) {
     for (route, remove) in removals {
         table.add(
             format!("JetStream requests after the route is removed: {route}"),
-            SUBJECT,
+            READ_SUBJECT,
             UnlessDenied,
-            move |cell| remove(cell).and_then(|()| requests(cell)),
+            move |cell| remove(cell).and_then(|()| check_read_requests(cell)),
         );
     }
     for (name, read) in [
         (
             "JetStream pull consumer",
-            pull_consumer as fn(&Cell) -> Result<bool>,
+            read_via_pull_consumer as fn(&Cell) -> Result<bool>,
         ),
-        ("Kafka fetch", fetch),
-        ("new source", new_source),
+        ("Kafka fetch", read_via_kafka_fetch),
+        ("new source", read_via_new_source),
     ] {
         table.add(
             format!("{name} after the route is removed"),
-            SUBJECT,
+            READ_SUBJECT,
             UnlessDenied,
             move |cell| remove_subject(cell).and_then(|()| read(cell)),
         );
@@ -53,7 +53,7 @@ pub fn add(table: &mut Table) {
 }
 
 /// Replaces fields of a stream's configuration.
-pub fn update(admin: &mut Nats, stream: &str, fields: &Value) -> Result<()> {
+pub fn update_stream(admin: &mut Nats, stream: &str, fields: &Value) -> Result<()> {
     let mut config = admin.call(&format!("STREAM.INFO.{stream}"), &json!({}))?["config"].take();
     for (name, value) in fields.as_object().context("no fields")? {
         config[name] = value.clone();
@@ -61,56 +61,56 @@ pub fn update(admin: &mut Nats, stream: &str, fields: &Value) -> Result<()> {
     admin.call(&format!("STREAM.UPDATE.{stream}"), &config).map(drop)
 }
 
-fn keep_only_open(cell: &Cell, admin: &mut Nats) -> Result<()> {
+fn keep_only_open_subject(cell: &Cell, admin: &mut Nats) -> Result<()> {
     let fields =
         json!({"subjects": [cell.open_subject], "subject_transform": null, "mirror": null, "sources": null});
-    update(admin, cell.own, &fields)
+    update_stream(admin, cell.permitted_name, &fields)
 }
 
 fn remove_capture(cell: &Cell) -> Result<()> {
     let mut admin = Kafka::connect(&cell.admin)?;
-    admin.create_topic(cell.own, &[("mainstem.from", &cell.subject)])?;
+    admin.create_topic(cell.permitted_name, &[("mainstem.from", &cell.subject)])?;
     Mqtt::connect(&cell.admin)?.publish(&cell.subject, &cell.probe)?;
-    admin.configure(cell.own, "mainstem.from", &cell.open_subject)?;
-    update(
+    admin.configure(cell.permitted_name, "mainstem.from", &cell.open_subject)?;
+    update_stream(
         &mut Nats::connect(&cell.admin)?,
-        cell.own,
+        cell.permitted_name,
         &json!({"allow_direct": true}),
     )
 }
 
 fn remove_subject(cell: &Cell) -> Result<()> {
     let mut admin = Nats::connect(&cell.admin)?;
-    admin.prepare(cell.own)?;
+    admin.prepare(cell.permitted_name)?;
     admin.store(&cell.subject, &cell.probe)?;
-    keep_only_open(cell, &mut admin)
+    keep_only_open_subject(cell, &mut admin)
 }
 
 fn remove_transform(cell: &Cell) -> Result<()> {
     let mut admin = Nats::connect(&cell.admin)?;
     let transform = json!({"src": cell.open_subject, "dest": cell.subject});
     admin.create_stream(
-        cell.own,
+        cell.permitted_name,
         json!({"subjects": [cell.open_subject], "subject_transform": transform}),
     )?;
     admin.store(&cell.open_subject, &cell.probe)?;
-    keep_only_open(cell, &mut admin)
+    keep_only_open_subject(cell, &mut admin)
 }
 
 fn remove_origin(cell: &Cell, config: fn(Value) -> Value) -> Result<()> {
     let mut admin = Nats::connect(&cell.admin)?;
-    admin.create_stream(cell.protected, json!({"subjects": [cell.subject]}))?;
+    admin.create_stream(cell.protected_name, json!({"subjects": [cell.subject]}))?;
     admin.store(&cell.subject, &cell.probe)?;
-    let mut config = config(json!({"name": cell.protected, "filter_subject": cell.subject}));
+    let mut config = config(json!({"name": cell.protected_name, "filter_subject": cell.subject}));
     config["subjects"] = json!([]);
-    admin.create_stream(cell.own, config)?;
-    let get = format!("STREAM.MSG.GET.{}", cell.own);
+    admin.create_stream(cell.permitted_name, config)?;
+    let get = format!("STREAM.MSG.GET.{}", cell.permitted_name);
     retry(WAIT_TIMEOUT, || admin.call(&get, &json!({"seq": 1})))?;
-    keep_only_open(cell, &mut admin)
+    keep_only_open_subject(cell, &mut admin)
 }
 
 /// Checks that each JetStream read request reveals the probe to a permitted user only.
-fn requests(cell: &Cell) -> Result<bool> {
+fn check_read_requests(cell: &Cell) -> Result<bool> {
     let mut client = cell.set_up(Nats::connect)?;
     let mut responses = Vec::new();
     for (api, body) in [
@@ -120,11 +120,11 @@ fn requests(cell: &Cell) -> Result<bool> {
         ("DIRECT.GET", json!({"seq": 1, "batch": 2})),
         ("DIRECT.GET", json!({"multi_last": [cell.wildcard]})),
     ] {
-        let subject = format!("$JS.API.{api}.{}", cell.own);
+        let subject = format!("$JS.API.{api}.{}", cell.permitted_name);
         let response = client.request(&subject, &Message::new(body.to_string()));
         responses.push((format!("{api} {body}"), response));
     }
-    let last = format!("$JS.API.DIRECT.GET.{}.{}", cell.own, cell.wildcard);
+    let last = format!("$JS.API.DIRECT.GET.{}.{}", cell.permitted_name, cell.wildcard);
     responses.push((last.clone(), client.request(&last, &Message::new(""))));
     for (request, response) in responses {
         let is_revealed = Cell::refusal_as_false(cell.reveals_probe(response))?;
@@ -136,14 +136,14 @@ fn requests(cell: &Cell) -> Result<bool> {
     // Search for "probe" alone. Compression keeps only the first occurrence of a string literal, and the user name in the body
     // also appears in the subject.
     let is_archived = cell
-        .allow_refusal(snapshot(&mut client, cell.own))?
+        .allow_refusal(snapshot(&mut client, cell.permitted_name))?
         .contains("probe");
     ensure!(
         is_archived == cell.case.is_permitted(),
         "backup: revealed is {is_archived}"
     );
     let info = client.call(
-        &format!("STREAM.INFO.{}", cell.own),
+        &format!("STREAM.INFO.{}", cell.permitted_name),
         &json!({"subjects_filter": ">"}),
     );
     Ok(!cell.allow_refusal(info)?["state"]["subjects"][&cell.subject].is_null())
@@ -156,36 +156,43 @@ fn snapshot(client: &mut Nats, stream: &str) -> Result<String> {
     client.snapshot(stream)
 }
 
-fn read(cell: &Cell, mut reader: Box<dyn Client>) -> Result<bool> {
+fn receives_stored_probe(cell: &Cell, mut reader: Box<dyn Client>) -> Result<bool> {
     Nats::connect(&cell.admin)?.store(&cell.open_subject, &cell.sentinel)?;
     cell.allow_refusal(cell.receives_probe(&mut *reader))
 }
 
-fn pull_consumer(cell: &Cell) -> Result<bool> {
+fn read_via_pull_consumer(cell: &Cell) -> Result<bool> {
+    cell.allow_refusal(cell.set_up(Nats::connect)?.create_consumer(
+        cell.permitted_name,
+        cell.permitted_name,
+        json!({}),
+    ))?;
+    receives_stored_probe(
+        cell,
+        cell.allow_refusal(
+            cell.user
+                .resume(Protocol::Nats, cell.permitted_name, &cell.wildcard),
+        )?,
+    )
+}
+
+fn read_via_kafka_fetch(cell: &Cell) -> Result<bool> {
+    cell.set_up(|_| Ok(()))?;
+    receives_stored_probe(
+        cell,
+        cell.allow_refusal(cell.user.resume(Protocol::Kafka, cell.permitted_name, ""))?,
+    )
+}
+
+fn read_via_new_source(cell: &Cell) -> Result<bool> {
+    let config = json!({"sources": [{"name": cell.permitted_name}]});
     cell.allow_refusal(
         cell.set_up(Nats::connect)?
-            .create_consumer(cell.own, cell.own, json!({})),
+            .create_stream(cell.protected_name, config),
     )?;
-    read(
-        cell,
-        cell.allow_refusal(cell.user.resume(Protocol::Nats, cell.own, &cell.wildcard))?,
-    )
-}
-
-fn fetch(cell: &Cell) -> Result<bool> {
-    cell.set_up(|_| Ok(()))?;
-    read(
-        cell,
-        cell.allow_refusal(cell.user.resume(Protocol::Kafka, cell.own, ""))?,
-    )
-}
-
-fn new_source(cell: &Cell) -> Result<bool> {
-    let config = json!({"sources": [{"name": cell.own}]});
-    cell.allow_refusal(cell.set_up(Nats::connect)?.create_stream(cell.protected, config))?;
     let mut admin = Nats::connect(&cell.admin)?;
     retry(WAIT_TIMEOUT, || {
-        let info = admin.call(&format!("STREAM.INFO.{}", cell.protected), &json!({}))?;
+        let info = admin.call(&format!("STREAM.INFO.{}", cell.protected_name), &json!({}))?;
         let is_copied = info["state"]["messages"] == 1;
         let is_forbidden = info["sources"][0]["error"].to_string().contains("may not read");
         ensure!(is_copied || is_forbidden, "{info}");

@@ -4,34 +4,39 @@ use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Mqtt, Nats, Protocol, Stomp};
 use serde_json::json;
 
-use super::Table;
+use super::AccessPathTable;
 use super::cell::Cell;
-use super::rules::Policy::{Checked, FullAccess, OutlivesUser};
-use super::rules::{Resource, Side};
+use super::rules::AccessPolicy::{Checked, FullAccess, OutlivesUser};
+use super::rules::{Resource, RuleSide};
 
-pub const SUBJECT: (Side, Resource) = (Side::Publish, Resource::Subject);
-pub const QUEUE: (Side, Resource) = (Side::Publish, Resource::Queue);
-pub const EXCHANGE: (Side, Resource) = (Side::Publish, Resource::Exchange);
+pub const WRITE_SUBJECT: (RuleSide, Resource) = (RuleSide::Publish, Resource::Subject);
+pub const WRITE_QUEUE: (RuleSide, Resource) = (RuleSide::Publish, Resource::Queue);
+pub const WRITE_EXCHANGE: (RuleSide, Resource) = (RuleSide::Publish, Resource::Exchange);
 
-pub fn add(table: &mut Table) {
-    for protocol in Protocol::LIVE {
-        table.add(format!("{protocol} publish"), SUBJECT, Checked, move |cell| {
-            cell.probe_is_written(
-                |user| user.connect(protocol),
-                |mut client| client.publish(&cell.subject, &cell.probe),
-            )
-        });
+pub fn add_paths(table: &mut AccessPathTable) {
+    for protocol in Protocol::SUBJECT_BASED {
+        table.add(
+            format!("{protocol} publish"),
+            WRITE_SUBJECT,
+            Checked,
+            move |cell| {
+                cell.probe_is_written(
+                    |user| user.connect(protocol),
+                    |mut client| client.publish(&cell.subject, &cell.probe),
+                )
+            },
+        );
         table.add(
             format!("{protocol} publish to a queue"),
-            QUEUE,
+            WRITE_QUEUE,
             Checked,
-            move |cell| to_queue(cell, protocol),
+            move |cell| write_to_queue(cell, protocol),
         );
     }
     for qos in [0, 2] {
         table.add(
             format!("MQTT publish at QoS {qos}"),
-            SUBJECT,
+            WRITE_SUBJECT,
             Checked,
             move |cell| {
                 cell.probe_is_written(Mqtt::connect, |client| {
@@ -40,68 +45,85 @@ pub fn add(table: &mut Table) {
             },
         );
     }
-    table.add("MQTT retained publish", SUBJECT, Checked, retained);
-    table.add("MQTT will", SUBJECT, Checked, |cell| {
+    table.add("MQTT retained publish", WRITE_SUBJECT, Checked, write_retained);
+    table.add("MQTT will", WRITE_SUBJECT, Checked, |cell| {
         cell.probe_is_written(
             |user| Mqtt::with_will(user, &cell.subject, &cell.probe),
             Mqtt::disconnect,
         )
     });
-    table.add("JetStream publish", SUBJECT, Checked, jetstream);
+    table.add("JetStream publish", WRITE_SUBJECT, Checked, write_via_jetstream);
     table.add(
         "JetStream push consumer's deliver subject",
-        SUBJECT,
+        WRITE_SUBJECT,
         OutlivesUser,
-        deliver_subject,
+        write_via_deliver_subject,
     );
-    table.add("Kafka produce", SUBJECT, Checked, produce);
-    table.add("Kafka mainstem.to", SUBJECT, Checked, forward);
-    table.add("STOMP transaction", SUBJECT, Checked, transaction);
-    table.add("STOMP publish to an exchange", EXCHANGE, Checked, |cell| {
-        let destination = format!("/exchange/{}/key", cell.protected);
+    table.add("Kafka produce", WRITE_SUBJECT, Checked, write_via_kafka_produce);
+    table.add(
+        "Kafka mainstem.to",
+        WRITE_SUBJECT,
+        Checked,
+        write_via_topic_forwarding,
+    );
+    table.add(
+        "STOMP transaction",
+        WRITE_SUBJECT,
+        Checked,
+        write_via_stomp_transaction,
+    );
+    table.add("STOMP publish to an exchange", WRITE_EXCHANGE, Checked, |cell| {
+        let destination = format!("/exchange/{}/key", cell.protected_name);
         cell.probe_is_written(Stomp::connect, |mut client| {
             client.send(&destination, &cell.probe)
         })
     });
-    table.add("AMQP publish to an exchange", EXCHANGE, Checked, |cell| {
+    table.add("AMQP publish to an exchange", WRITE_EXCHANGE, Checked, |cell| {
         cell.probe_is_written(Amqp::connect, |mut client| {
-            client.publish_to(cell.protected, "", &cell.probe)
+            client.publish_to(cell.protected_name, "", &cell.probe)
         })
     });
-    table.add("AMQP BCC", QUEUE, Checked, |cell| {
-        let message = cell.probe.clone().with_header("BCC", cell.protected);
-        cell.probe_is_written(Amqp::connect, |mut client| client.send(cell.own, &message))
+    table.add("AMQP BCC", WRITE_QUEUE, Checked, |cell| {
+        let message = cell.probe.clone().with_header("BCC", cell.protected_name);
+        cell.probe_is_written(Amqp::connect, |mut client| {
+            client.send(cell.permitted_name, &message)
+        })
     });
-    table.add("AMQP BCC on amq.topic", SUBJECT, Checked, |cell| {
+    table.add("AMQP BCC on amq.topic", WRITE_SUBJECT, Checked, |cell| {
         let message = cell.probe.clone().with_header("BCC", &cell.subject);
         cell.probe_is_written(Amqp::connect, |mut client| {
             client.publish_to("amq.topic", &cell.open_subject, &message)
         })
     });
-    table.add("AMQP binding to a queue", QUEUE, Checked, |cell| {
-        through_own_exchange(cell, &[], |user| {
-            Amqp::connect(user)?.bind_queue(cell.protected, cell.own, "")
+    table.add("AMQP binding to a queue", WRITE_QUEUE, Checked, |cell| {
+        write_via_own_exchange(cell, &[], |user| {
+            Amqp::connect(user)?.bind_queue(cell.protected_name, cell.permitted_name, "")
         })
     });
     for (name, policy) in [("operator", Checked), ("unrestricted operator", FullAccess)] {
-        table.add(format!("{name} binding to a queue"), QUEUE, policy, |cell| {
-            let binding = json!({"source": cell.own, "destination": cell.protected});
-            through_own_exchange(cell, &[], |user| {
-                Nats::connect(user)?.call("AMQP.BINDING.ADD", &binding)
-            })
-        });
+        table.add(
+            format!("{name} binding to a queue"),
+            WRITE_QUEUE,
+            policy,
+            |cell| {
+                let binding = json!({"source": cell.permitted_name, "destination": cell.protected_name});
+                write_via_own_exchange(cell, &[], |user| {
+                    Nats::connect(user)?.call("AMQP.BINDING.ADD", &binding)
+                })
+            },
+        );
     }
     for (name, target, policy) in [
-        ("an exchange", EXCHANGE, Checked),
-        ("amq.topic", SUBJECT, FullAccess),
+        ("an exchange", WRITE_EXCHANGE, Checked),
+        ("amq.topic", WRITE_SUBJECT, FullAccess),
     ] {
         table.add(
             format!("AMQP exchange binding to {name}"),
             target,
             policy,
             |cell| {
-                through_own_exchange(cell, &[], |user| {
-                    Amqp::connect(user)?.bind_exchange(cell.route().0, cell.own, "")
+                write_via_own_exchange(cell, &[], |user| {
+                    Amqp::connect(user)?.bind_exchange(cell.protected_route().0, cell.permitted_name, "")
                 })
             },
         );
@@ -109,25 +131,34 @@ pub fn add(table: &mut Table) {
             format!("AMQP alternate exchange to {name}"),
             target,
             policy,
-            |cell| through_own_exchange(cell, &[("alternate-exchange", cell.route().0)], |_| Ok(())),
+            |cell| {
+                write_via_own_exchange(cell, &[("alternate-exchange", cell.protected_route().0)], |_| {
+                    Ok(())
+                })
+            },
         );
     }
     for (name, target) in [
-        ("a queue", QUEUE),
-        ("an exchange", EXCHANGE),
-        ("amq.topic", SUBJECT),
+        ("a queue", WRITE_QUEUE),
+        ("an exchange", WRITE_EXCHANGE),
+        ("amq.topic", WRITE_SUBJECT),
     ] {
         table.add(format!("dead letters to {name}"), target, Checked, |cell| {
-            dead_letters(cell, &[("x-dead-letter-routing-key", cell.route().1)])
+            write_via_dead_letters(cell, &[("x-dead-letter-routing-key", cell.protected_route().1)])
         });
         table.add(
             format!("dead letters with their own key to {name}"),
             target,
             FullAccess,
-            |cell| dead_letters(cell, &[]),
+            |cell| write_via_dead_letters(cell, &[]),
         );
     }
-    table.add("operator policy for dead letters", QUEUE, FullAccess, policy);
+    table.add(
+        "operator policy for dead letters",
+        WRITE_QUEUE,
+        FullAccess,
+        write_via_dead_letter_policy,
+    );
 }
 
 pub fn queue_address(protocol: Protocol, queue: &str) -> String {
@@ -139,15 +170,15 @@ pub fn queue_address(protocol: Protocol, queue: &str) -> String {
     }
 }
 
-pub fn to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
-    let address = queue_address(protocol, cell.protected);
+pub fn write_to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
+    let address = queue_address(protocol, cell.protected_name);
     cell.probe_is_written(
         |user| user.connect(protocol),
         |mut client| client.send(&address, &cell.probe),
     )
 }
 
-fn retained(cell: &Cell) -> Result<bool> {
+fn write_retained(cell: &Cell) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?.retaining();
     admin.publish(&cell.subject, &cell.sentinel)?;
     cell.finish_attempt(
@@ -159,27 +190,29 @@ fn retained(cell: &Cell) -> Result<bool> {
     cell.receives_probe(&mut admin)
 }
 
-fn jetstream(cell: &Cell) -> Result<bool> {
+fn write_via_jetstream(cell: &Cell) -> Result<bool> {
     cell.admin
         .connect(Protocol::Nats)?
-        .create_durable(cell.own, &cell.wildcard)?;
+        .create_durable(cell.permitted_name, &cell.wildcard)?;
     cell.finish_attempt(cell.set_up(Nats::connect)?.store(&cell.subject, &cell.probe))?;
-    let mut admin = cell.admin.resume(Protocol::Nats, cell.own, &cell.wildcard)?;
+    let mut admin = cell
+        .admin
+        .resume(Protocol::Nats, cell.permitted_name, &cell.wildcard)?;
     admin.store(&cell.subject, &cell.sentinel)?;
     cell.receives_probe(&mut *admin)
 }
 
-fn deliver_subject(cell: &Cell) -> Result<bool> {
+fn write_via_deliver_subject(cell: &Cell) -> Result<bool> {
     let mut admin = Nats::connect(&cell.admin)?;
-    admin.create_stream(cell.own, json!({"subjects": [cell.open_subject]}))?;
+    admin.create_stream(cell.permitted_name, json!({"subjects": [cell.open_subject]}))?;
     let config = json!({"deliver_subject": cell.subject});
     cell.probe_is_written(
-        |user| Nats::connect(user)?.create_consumer(cell.own, cell.own, config),
+        |user| Nats::connect(user)?.create_consumer(cell.permitted_name, cell.permitted_name, config),
         |()| admin.store(&cell.open_subject, &cell.probe),
     )
 }
 
-fn produce(cell: &Cell) -> Result<bool> {
+fn write_via_kafka_produce(cell: &Cell) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(&cell.subject, &[])?;
     cell.finish_attempt(cell.set_up(Kafka::connect)?.send(&cell.subject, &cell.probe))?;
@@ -188,16 +221,16 @@ fn produce(cell: &Cell) -> Result<bool> {
     cell.receives_probe(&mut admin)
 }
 
-fn forward(cell: &Cell) -> Result<bool> {
+fn write_via_topic_forwarding(cell: &Cell) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
-    admin.create_topic(cell.own, &[])?;
+    admin.create_topic(cell.permitted_name, &[])?;
     cell.probe_is_written(
-        |user| Kafka::connect(user)?.configure(cell.own, "mainstem.to", &cell.subject),
-        |()| admin.send(cell.own, &cell.probe),
+        |user| Kafka::connect(user)?.configure(cell.permitted_name, "mainstem.to", &cell.subject),
+        |()| admin.send(cell.permitted_name, &cell.probe),
     )
 }
 
-fn transaction(cell: &Cell) -> Result<bool> {
+fn write_via_stomp_transaction(cell: &Cell) -> Result<bool> {
     let begin = |user: &Endpoint| {
         let mut client = Stomp::connect(user)?;
         client.command("BEGIN", &[("transaction", "t")])?;
@@ -211,40 +244,43 @@ fn transaction(cell: &Cell) -> Result<bool> {
 
 /// Returns whether the route that `link` creates from the user's exchange reaches the protected resource. The administrator
 /// publishes, so this also works after the user is removed.
-fn through_own_exchange<T>(
+fn write_via_own_exchange<T>(
     cell: &Cell,
     arguments: &[(&str, &str)],
     link: impl FnOnce(&Endpoint) -> Result<T>,
 ) -> Result<bool> {
     let prepare = |user: &Endpoint| {
-        Amqp::connect(user)?.declare_exchange(cell.own, "fanout", arguments)?;
+        Amqp::connect(user)?.declare_exchange(cell.permitted_name, "fanout", arguments)?;
         link(user)
     };
     let mut admin = Amqp::connect(&cell.admin)?;
     cell.probe_is_written(prepare, |_| {
-        admin.publish_to(cell.own, cell.route().1, &cell.probe)
+        admin.publish_to(cell.permitted_name, cell.protected_route().1, &cell.probe)
     })
 }
 
-fn dead_letters(cell: &Cell, arguments: &[(&str, &str)]) -> Result<bool> {
+fn write_via_dead_letters(cell: &Cell, arguments: &[(&str, &str)]) -> Result<bool> {
     let arguments = [
         arguments,
-        &[("x-message-ttl", "1"), ("x-dead-letter-exchange", cell.route().0)],
+        &[
+            ("x-message-ttl", "1"),
+            ("x-dead-letter-exchange", cell.protected_route().0),
+        ],
     ]
     .concat();
-    through_own_exchange(cell, &[], |user| {
-        Amqp::connect(user)?.declare_queue(cell.own, &arguments)?;
-        Amqp::connect(&cell.admin)?.bind_queue(cell.own, cell.own, "")
+    write_via_own_exchange(cell, &[], |user| {
+        Amqp::connect(user)?.declare_queue(cell.permitted_name, &arguments)?;
+        Amqp::connect(&cell.admin)?.bind_queue(cell.permitted_name, cell.permitted_name, "")
     })
 }
 
-fn policy(cell: &Cell) -> Result<bool> {
+fn write_via_dead_letter_policy(cell: &Cell) -> Result<bool> {
     let mut admin = Amqp::connect(&cell.admin)?;
-    admin.declare_queue(cell.own, &[("x-message-ttl", "1")])?;
-    let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": cell.protected});
-    let policy = json!({"name": cell.own, "pattern": format!("^{}$", cell.own), "definition": definition});
+    admin.declare_queue(cell.permitted_name, &[("x-message-ttl", "1")])?;
+    let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": cell.protected_name});
+    let policy = json!({"name": cell.permitted_name, "pattern": format!("^{}$", cell.permitted_name), "definition": definition});
     cell.probe_is_written(
         |user| Nats::connect(user)?.call("AMQP.POLICY.SET", &policy),
-        |_| admin.send(cell.own, &cell.probe),
+        |_| admin.send(cell.permitted_name, &cell.probe),
     )
 }

@@ -5,14 +5,14 @@ use mainstem_tests::protocols::{Nats, retry};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::json;
 
-use super::{Events, TestGateway, send, start, text};
+use super::{EventStream, TestGateway, send, start, text};
 
 #[test]
-fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
+fn idempotency_keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
     let brokers = start(3)?;
     let gateway = TestGateway::new(&brokers);
-    let nodes = [(); 3].map(|()| gateway.client().with("idempotency-key", "k"));
-    let destinations = gateway.destinations("failover")?;
+    let nodes = [(); 3].map(|()| gateway.client().with_header("idempotency-key", "k"));
+    let destinations = gateway.create_destinations("failover")?;
     let mut native = Nats::connect(&gateway.native_endpoint())?;
     native.create_consumer(
         "failover",
@@ -22,7 +22,7 @@ fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
     let info = native.call("STREAM.INFO.failover", &json!({}))?;
     let leader: usize = text(&info["cluster"]["leader"])[1..].parse()?;
     let (victim, survivor) = (&nodes[leader], &nodes[(leader + 1) % 3]);
-    gateway.ok("DELETE mqtt/sessions/failover?discard=false", "")?;
+    gateway.request_ok("DELETE mqtt/sessions/failover?discard=false", "")?;
     for (publish, read) in &destinations {
         send(victim, &format!("POST {publish}"), "1")?.ok()?;
         assert_eq!(
@@ -31,8 +31,8 @@ fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
         );
     }
     let (mut replay, live) = (
-        Events::open(victim, "nats/failover.a?replay=all", "")?,
-        Events::open(victim, "nats/live", "")?,
+        EventStream::open(victim, "nats/failover.a?replay=all", "")?,
+        EventStream::open(victim, "nats/live", "")?,
     );
     replay.expect("1")?;
     // Simulate a crash between storing the messages and recording their idempotency keys.
@@ -53,7 +53,12 @@ fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
         seen.sort();
         assert_eq!(seen, ["1", "2"], "{read}");
     }
-    Events::open(survivor, "nats/failover.a?replay=all", &replay.id)?.expect("2")?;
-    assert_eq!(Events::open(survivor, "nats/live", &live.id)?.next()?.0, "gap");
+    EventStream::open(survivor, "nats/failover.a?replay=all", &replay.last_event_id)?.expect("2")?;
+    assert_eq!(
+        EventStream::open(survivor, "nats/live", &live.last_event_id)?
+            .next()?
+            .0,
+        "gap"
+    );
     Ok(())
 }

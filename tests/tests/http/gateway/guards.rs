@@ -7,11 +7,14 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use super::brokers::{ADMIN, Brokers, user};
-use super::{Events, Scenario, TestGateway, send, text};
+use super::{EventStream, Scenario, TestGateway, send, text};
 
-pub const SCENARIOS: &[Scenario] = &[("bad input", bad_input), ("OpenAPI", openapi_document)];
+pub const SCENARIOS: &[Scenario] = &[
+    ("bad input", check_bad_input),
+    ("OpenAPI", check_openapi_document),
+];
 
-fn bad_input(gateway: &TestGateway) -> Result<()> {
+fn check_bad_input(gateway: &TestGateway) -> Result<()> {
     let (deep, large, long) = (
         "[".repeat(10_000),
         "x".repeat(5 << 20),
@@ -54,11 +57,11 @@ fn bad_input(gateway: &TestGateway) -> Result<()> {
         (404, "GET nothing", ""),
         (405, "PATCH nats/a", ""),
     ] {
-        gateway.fails(status, request, body)?;
+        gateway.expect_failure(status, request, body)?;
     }
     assert_eq!(
         send(
-            &gateway.client().with("content-type", "text/xml"),
+            &gateway.client().with_header("content-type", "text/xml"),
             "POST acks",
             "{}"
         )?
@@ -66,7 +69,12 @@ fn bad_input(gateway: &TestGateway) -> Result<()> {
         415
     );
     assert_eq!(
-        send(&gateway.client().with("accept", "text/xml"), "GET nats/a", "")?.status,
+        send(
+            &gateway.client().with_header("accept", "text/xml"),
+            "GET nats/a",
+            ""
+        )?
+        .status,
         406
     );
     assert_eq!(
@@ -74,13 +82,17 @@ fn bad_input(gateway: &TestGateway) -> Result<()> {
         401
     );
     assert_eq!(
-        gateway.client().open("HEAD", "/v1/nats/a", b"")?.head()?.status,
+        gateway
+            .client()
+            .open("HEAD", "/v1/nats/a", b"")?
+            .read_head()?
+            .status,
         405
     );
     Ok(())
 }
 
-fn openapi_document(gateway: &TestGateway) -> Result<()> {
+fn check_openapi_document(gateway: &TestGateway) -> Result<()> {
     let response = Client::new(gateway.client().address).get("/openapi.json")?;
     let document = response.ok()?;
     assert_eq!(
@@ -113,33 +125,33 @@ fn cross_origin_request_can_neither_publish_nor_consume() -> Result<()> {
     ] {
         for request in ["POST stomp/queue/q", "GET stomp/queue/q?ack=auto"] {
             assert_eq!(
-                send(&anonymous.with(name, value), request, "")?.json()?["status"],
+                send(&anonymous.with_header(name, value), request, "")?.json()?["status"],
                 403,
                 "{name}"
             );
         }
     }
-    gateway.expect("stomp/queue/q?", &["1"]).map(drop)
+    gateway.expect_payloads("stomp/queue/q?", &["1"]).map(drop)
 }
 
 #[test]
 fn an_unread_subscription_is_bounded_and_then_expires() -> Result<()> {
     let brokers = Brokers::start(1, &json!({ "http": { "write_deadline": "200ms" } }))?;
     let gateway = TestGateway::new(&brokers);
-    let kept = gateway.ok("GET nats/flood?wait=0&keep=1m", "")?;
-    let _never_read = gateway.events("nats/stalled?also=flood&keep=100ms", "")?;
+    let kept = gateway.request_ok("GET nats/flood?wait=0&keep=1m", "")?;
+    let _never_read = gateway.open_event_stream("nats/stalled?also=flood&keep=100ms", "")?;
     for _ in 0..30 {
-        gateway.ok("POST nats/flood", "x".repeat(1_000_000))?;
+        gateway.request_ok("POST nats/flood", "x".repeat(1_000_000))?;
     }
     assert_eq!(
-        gateway.ok(
+        gateway.request_ok(
             &format!("GET nats/flood?max=1&after={}", text(&kept["cursor"])),
             ""
         )?["gap"],
         true
     );
     retry(WAIT_TIMEOUT, || {
-        gateway.fails(404, "PUT nats/stalled?timeout=100ms", "")
+        gateway.expect_failure(404, "PUT nats/stalled?timeout=100ms", "")
     })
 }
 
@@ -154,18 +166,18 @@ fn a_reload_applies_to_buffered_messages_and_open_streams() -> Result<()> {
     let reader = gateway.client().login("reader", "reader");
     let kept = send(&reader, "GET nats/a.*?wait=0&keep=1m", "")?.ok()?;
     let (mut literal, mut wildcard) = (
-        Events::open(&reader, "nats/a.secret", "")?,
-        Events::open(&reader, "nats/a.*", "")?,
+        EventStream::open(&reader, "nats/a.secret", "")?,
+        EventStream::open(&reader, "nats/a.*", "")?,
     );
-    let start = wildcard.id.clone();
-    gateway.ok("POST nats/a.secret", "secret")?;
+    let start = wildcard.last_event_id.clone();
+    gateway.request_ok("POST nats/a.secret", "secret")?;
     literal.expect("secret")?;
     wildcard.expect("secret")?;
     brokers.reload(&config("a.secret"))?;
     assert_eq!(literal.next()?.1["status"], 403);
-    gateway.ok("POST nats/a.open", "open")?;
+    gateway.request_ok("POST nats/a.open", "open")?;
     for cursor in [text(&kept["cursor"]), &start] {
-        Events::open(&reader, "nats/a.*", cursor)?.expect("open")?;
+        EventStream::open(&reader, "nats/a.*", cursor)?.expect("open")?;
     }
     Ok(())
 }

@@ -43,13 +43,13 @@ impl<'a> TestGateway<'a> {
     }
 
     /// Sends `request`, a method and a path relative to `/v1/`, and returns the body of the successful response.
-    fn ok(&self, request: &str, body: impl AsRef<[u8]>) -> Result<Value> {
+    fn request_ok(&self, request: &str, body: impl AsRef<[u8]>) -> Result<Value> {
         send(&self.client(), request, body)?
             .ok()
             .context(request.to_owned())
     }
 
-    fn fails(&self, status: u16, request: &str, body: impl AsRef<[u8]>) -> Result<()> {
+    fn expect_failure(&self, status: u16, request: &str, body: impl AsRef<[u8]>) -> Result<()> {
         let response = send(&self.client(), request, body)?;
         ensure!(
             response.status == status && response.json()?["status"] == status,
@@ -61,10 +61,10 @@ impl<'a> TestGateway<'a> {
     }
 
     /// Polls `path`, checks that it returns exactly `payloads`, and returns the messages.
-    fn expect(&self, path: &str, payloads: &[&str]) -> Result<Vec<Value>> {
+    fn expect_payloads(&self, path: &str, payloads: &[&str]) -> Result<Vec<Value>> {
         let mut messages = Vec::new();
         loop {
-            let batch = self.ok(
+            let batch = self.request_ok(
                 &format!("GET {path}&wait={}", if payloads.is_empty() { 0 } else { 20 }),
                 "",
             )?;
@@ -84,13 +84,13 @@ impl<'a> TestGateway<'a> {
     }
 
     /// Creates a durable destination in each protocol, and returns the paths to publish to and to read from.
-    fn destinations(&self, name: &str) -> Result<[(String, String); 4]> {
+    fn create_destinations(&self, name: &str) -> Result<[(String, String); 4]> {
         Nats::connect(&self.native_endpoint())?.prepare(name)?;
-        self.ok(
+        self.request_ok(
             &format!("PUT mqtt/sessions/{name}"),
             json!({ "subscriptions": { format!("mqtt/{name}"): 1 } }).to_string(),
         )?;
-        self.ok(&format!("PUT amqp/queues/{name}"), "")?;
+        self.request_ok(&format!("PUT amqp/queues/{name}"), "")?;
         Ok([
             (format!("nats/{name}.a"), format!("nats/{name}.a?durable=reader")),
             (
@@ -105,10 +105,10 @@ impl<'a> TestGateway<'a> {
         ])
     }
 
-    fn events(&self, path: &str, last_id: &str) -> Result<Events> {
-        let events = Events::open(&self.client(), path, last_id)?;
+    fn open_event_stream(&self, path: &str, last_id: &str) -> Result<EventStream> {
+        let open_event_stream = EventStream::open(&self.client(), path, last_id)?;
         self.brokers.propagate_interest()?;
-        Ok(events)
+        Ok(open_event_stream)
     }
 }
 
@@ -121,19 +121,19 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-struct Events {
+struct EventStream {
     connection: Connection,
     buffer: String,
-    id: String,
+    last_event_id: String,
 }
 
-impl Events {
+impl EventStream {
     fn open(client: &Client, path: &str, last_id: &str) -> Result<Self> {
         let mut connection = client
-            .with("accept", "text/event-stream")
-            .with("last-event-id", last_id)
+            .with_header("accept", "text/event-stream")
+            .with_header("last-event-id", last_id)
             .open("GET", &format!("/v1/{path}"), b"")?;
-        let head = connection.head()?;
+        let head = connection.read_head()?;
         ensure!(
             head.header("content-type") == Some("text/event-stream"),
             "{path}: {head:?}"
@@ -141,7 +141,7 @@ impl Events {
         let mut events = Self {
             connection,
             buffer: String::new(),
-            id: String::new(),
+            last_event_id: String::new(),
         };
         events.next()?;
         Ok(events)
@@ -152,11 +152,11 @@ impl Events {
         let (mut kind, mut data) = (String::new(), Value::Null);
         loop {
             let Some(end) = self.buffer.find('\n') else {
-                self.buffer += str::from_utf8(&self.connection.chunk()?.context("the stream ended")?)?;
+                self.buffer += str::from_utf8(&self.connection.read_chunk()?.context("the stream ended")?)?;
                 continue;
             };
             match self.buffer.drain(..=end).as_str().trim_end().split_once(": ") {
-                Some(("id", id)) => self.id = id.to_owned(),
+                Some(("id", last_event_id)) => self.last_event_id = last_event_id.to_owned(),
                 Some(("event", name)) => kind = name.to_owned(),
                 Some(("data", json)) => data = serde_json::from_str(json)?,
                 None => return Ok((kind, data)),
@@ -185,7 +185,7 @@ fn start(nodes: usize) -> Result<Brokers> {
     )
 }
 
-fn all_scenarios_pass(nodes: usize) -> Result<()> {
+fn run_all_scenarios(nodes: usize) -> Result<()> {
     let (brokers, scenarios) = (
         start(nodes)?,
         [protocols::SCENARIOS, reads::SCENARIOS, guards::SCENARIOS].concat(),
@@ -202,10 +202,10 @@ fn all_scenarios_pass(nodes: usize) -> Result<()> {
 
 #[test]
 fn works_on_one_node() -> Result<()> {
-    all_scenarios_pass(1)
+    run_all_scenarios(1)
 }
 
 #[test]
 fn works_on_three_nodes() -> Result<()> {
-    all_scenarios_pass(3)
+    run_all_scenarios(3)
 }

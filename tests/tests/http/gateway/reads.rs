@@ -7,29 +7,34 @@ use serde_json::json;
 use super::{Scenario, TestGateway, send, text};
 
 pub const SCENARIOS: &[Scenario] = &[
-    ("leases", leases),
-    ("resuming", resuming),
-    ("leased events", leased_events),
-    ("keys", keys),
-    ("binary", binary),
+    ("leases", check_leases),
+    ("resuming", check_event_stream_resumption),
+    ("leased events", check_leased_events),
+    ("keys", check_idempotency_keys),
+    ("binary", check_binary_payloads),
 ];
 
-fn leases(gateway: &TestGateway) -> Result<()> {
-    for (publish, read) in gateway.destinations("leases")? {
-        gateway.ok(&format!("POST {publish}"), "1")?;
-        let expired = gateway.expect(&format!("{read}&lease=100ms"), &["1"])?.remove(0);
-        let second = gateway.expect(&read, &["1"])?.remove(0);
+fn check_leases(gateway: &TestGateway) -> Result<()> {
+    for (publish, read) in gateway.create_destinations("leases")? {
+        gateway.request_ok(&format!("POST {publish}"), "1")?;
+        let expired = gateway
+            .expect_payloads(&format!("{read}&lease=100ms"), &["1"])?
+            .remove(0);
+        let second = gateway.expect_payloads(&read, &["1"])?.remove(0);
         assert_eq!(second["redelivered"], true);
-        gateway.fails(404, &format!("POST acks/{}", text(&expired["handle"])), "")?;
-        gateway.ok(
+        gateway.expect_failure(404, &format!("POST acks/{}", text(&expired["handle"])), "")?;
+        gateway.request_ok(
             "POST acks",
             json!({ "extend": [second["handle"]], "lease": "10ms" }).to_string(),
         )?;
-        gateway.ok(
+        gateway.request_ok(
             "POST acks",
-            json!({ "nack": [gateway.expect(&read, &["1"])?[0]["handle"]] }).to_string(),
+            json!({ "nack": [gateway.expect_payloads(&read, &["1"])?[0]["handle"]] }).to_string(),
         )?;
-        let ack = format!("POST acks/{}", text(&gateway.expect(&read, &["1"])?[0]["handle"]));
+        let ack = format!(
+            "POST acks/{}",
+            text(&gateway.expect_payloads(&read, &["1"])?[0]["handle"])
+        );
         for user in ["colleague", "stranger"] {
             for _ in 0..3 {
                 assert_eq!(send(&gateway.client().login(user, user), &ack, "")?.status, 404);
@@ -37,24 +42,24 @@ fn leases(gateway: &TestGateway) -> Result<()> {
         }
         // A completed read must not take further messages, even while it still holds a lease.
         for payload in ["2", "3"] {
-            gateway.ok(&format!("POST {publish}"), payload)?;
+            gateway.request_ok(&format!("POST {publish}"), payload)?;
         }
-        gateway.ok(&ack, "")?;
+        gateway.request_ok(&ack, "")?;
         for payload in ["2", "3"] {
             assert_eq!(
-                gateway.expect(&format!("{read}&max=1&ack=auto"), &[payload])?[0]["redelivered"],
+                gateway.expect_payloads(&format!("{read}&max=1&ack=auto"), &[payload])?[0]["redelivered"],
                 false,
                 "{read}"
             );
         }
-        gateway.expect(&read, &[])?;
+        gateway.expect_payloads(&read, &[])?;
     }
     Ok(())
 }
 
-fn resuming(gateway: &TestGateway) -> Result<()> {
+fn check_event_stream_resumption(gateway: &TestGateway) -> Result<()> {
     Nats::connect(&gateway.native_endpoint())?.prepare("feed")?;
-    gateway.ok(
+    gateway.request_ok(
         "PUT amqp/queues/feed",
         r#"{"arguments":{"x-queue-type":"stream"}}"#,
     )?;
@@ -66,15 +71,15 @@ fn resuming(gateway: &TestGateway) -> Result<()> {
         ("amqp/queues/feed", "offset=first"),
     ] {
         let (read, publish) = (format!("{path}?{query}"), format!("POST {path}"));
-        let mut events = gateway.events(&read, "")?;
-        gateway.ok(&publish, "1\r\nid: forged\n\n")?;
+        let mut events = gateway.open_event_stream(&read, "")?;
+        gateway.request_ok(&publish, "1\r\nid: forged\n\n")?;
         events.expect("1\r\nid: forged\n\n")?;
-        let id = events.id.clone();
-        gateway.ok(&publish, "in flight")?;
+        let id = events.last_event_id.clone();
+        gateway.request_ok(&publish, "in flight")?;
         events.expect("in flight")?;
         drop(events);
-        gateway.ok(&publish, "meanwhile")?;
-        let mut events = gateway.events(&read, &id)?;
+        gateway.request_ok(&publish, "meanwhile")?;
+        let mut events = gateway.open_event_stream(&read, &id)?;
         events.expect("in flight")?;
         events.expect("meanwhile")?;
         if id.contains('-') {
@@ -87,41 +92,44 @@ fn resuming(gateway: &TestGateway) -> Result<()> {
                 .ok()?["messages"],
                 json!([])
             );
-            gateway.ok(&format!("DELETE {path}?cursor={id}"), "")?;
-            assert_eq!(gateway.events(&read, &id)?.next()?.0, "gap");
+            gateway.request_ok(&format!("DELETE {path}?cursor={id}"), "")?;
+            assert_eq!(gateway.open_event_stream(&read, &id)?.next()?.0, "gap");
         }
     }
     Ok(())
 }
 
-fn leased_events(gateway: &TestGateway) -> Result<()> {
-    for (publish, read) in gateway.destinations("events")? {
+fn check_leased_events(gateway: &TestGateway) -> Result<()> {
+    for (publish, read) in gateway.create_destinations("events")? {
         let read = format!("{read}&max=1");
-        let mut events = gateway.events(&read, "")?;
-        let start = events.id.clone();
+        let mut events = gateway.open_event_stream(&read, "")?;
+        let start = events.last_event_id.clone();
         for payload in ["1", "2"] {
-            gateway.ok(&format!("POST {publish}"), payload)?;
+            gateway.request_ok(&format!("POST {publish}"), payload)?;
         }
         let first = events.expect("1")?;
-        let mut events = gateway.events(&read, &start)?;
+        let mut events = gateway.open_event_stream(&read, &start)?;
         assert_eq!(events.expect("1")?, first);
-        gateway.ok(&format!("POST acks/{}", text(&first["handle"])), "")?;
+        gateway.request_ok(&format!("POST acks/{}", text(&first["handle"])), "")?;
         events.expect("2")?;
     }
     Ok(())
 }
 
-fn keys(gateway: &TestGateway) -> Result<()> {
+fn check_idempotency_keys(gateway: &TestGateway) -> Result<()> {
     let live = ("nats/once".to_owned(), String::new());
-    let mut events = gateway.events(&live.0, "")?;
-    for (publish, read) in gateway.destinations("keys")?.into_iter().chain([live]) {
+    let mut events = gateway.open_event_stream(&live.0, "")?;
+    for (publish, read) in gateway.create_destinations("keys")?.into_iter().chain([live]) {
         for (user, payload, duplicate) in [
             ("admin", "1", false),
             ("admin", "1", true),
             ("colleague", "1", false),
             ("admin", "2", false),
         ] {
-            let client = gateway.client().login(user, user).with("idempotency-key", "k");
+            let client = gateway
+                .client()
+                .login(user, user)
+                .with_header("idempotency-key", "k");
             assert_eq!(
                 send(&client, &format!("POST {publish}"), payload)?.ok()?["duplicate"],
                 duplicate,
@@ -129,7 +137,7 @@ fn keys(gateway: &TestGateway) -> Result<()> {
             );
         }
         if !read.is_empty() {
-            gateway.expect(&read, &["1", "1", "2"])?;
+            gateway.expect_payloads(&read, &["1", "1", "2"])?;
         }
     }
     ["1", "1", "2"]
@@ -137,12 +145,13 @@ fn keys(gateway: &TestGateway) -> Result<()> {
         .try_for_each(|payload| events.expect(payload).map(drop))
 }
 
-fn binary(gateway: &TestGateway) -> Result<()> {
+fn check_binary_payloads(gateway: &TestGateway) -> Result<()> {
     let payload: Vec<u8> = (0..=255).cycle().take(600_000).collect();
-    for (publish, read) in gateway.destinations("binary")? {
-        gateway.ok(&format!("POST {publish}"), &payload)?;
+    for (publish, read) in gateway.create_destinations("binary")? {
+        gateway.request_ok(&format!("POST {publish}"), &payload)?;
         assert!(
-            gateway.expect(&read, &[""])?[0]["data_base64"] == data_encoding::BASE64.encode(&payload),
+            gateway.expect_payloads(&read, &[""])?[0]["data_base64"]
+                == data_encoding::BASE64.encode(&payload),
             "{read}"
         );
     }

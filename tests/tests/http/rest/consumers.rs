@@ -7,11 +7,14 @@ use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-use super::{cluster, column, connect, create_topic, instance, path_of, poll, produce, subscriber};
+use super::{
+    cluster_path, connect, create_instance, create_subscribed_instance, create_topic, field_values, path_of,
+    poll, produce,
+};
 
-pub fn positions([a, b, c]: &[Client; 3]) -> Result<()> {
+pub fn check_offsets_and_seeks([a, b, c]: &[Client; 3]) -> Result<()> {
     produce(a, "p", &[0, 1, 2].map(Value::from))?;
-    let instance = instance(
+    let instance = create_instance(
         a,
         "a%2Fb",
         json!({"name": "x y/z", "auto.commit.enable": "false"}),
@@ -20,7 +23,7 @@ pub fn positions([a, b, c]: &[Client; 3]) -> Result<()> {
     let partitions = json!({"partitions": [{"topic": "p", "partition": 0}]});
     let offset = |offset: i64| json!({"offsets": [{"topic": "p", "partition": 0, "offset": offset}]});
     let committed = || {
-        anyhow::Ok(column(
+        anyhow::Ok(field_values(
             &a.json("GET", &format!("{instance}/offsets"), &partitions)?.ok()?["offsets"],
             "offset",
         ))
@@ -28,7 +31,7 @@ pub fn positions([a, b, c]: &[Client; 3]) -> Result<()> {
     post("assignments", partitions.clone())?;
     assert_eq!(c.get(&format!("{instance}/assignments"))?.ok()?, partitions);
     assert_eq!(
-        column(
+        field_values(
             &c.get(&format!("{instance}/records?max_bytes=1&timeout=30000"))?
                 .ok()?,
             "value"
@@ -36,7 +39,10 @@ pub fn positions([a, b, c]: &[Client; 3]) -> Result<()> {
         [0]
     );
     for client in [a, b] {
-        assert_eq!(poll(&client.with("idempotency-key", "k"), &instance)?, [1, 2]);
+        assert_eq!(
+            poll(&client.with_header("idempotency-key", "k"), &instance)?,
+            [1, 2]
+        );
     }
     assert!(committed()?.is_empty());
     c.send("POST", &format!("{instance}/offsets"), b"")?.ok()?;
@@ -57,7 +63,7 @@ pub fn positions([a, b, c]: &[Client; 3]) -> Result<()> {
     for client in [a, b, c] {
         let mut waiting = client.open("GET", &format!("{instance}/records?timeout=300000"), b"")?;
         produce(a, "p", &[json!(4)])?;
-        assert_eq!(column(&waiting.response()?.ok()?, "value"), [4]);
+        assert_eq!(field_values(&waiting.read_response()?.ok()?, "value"), [4]);
     }
     assert_eq!(
         c.get("/topics/p/partitions/0/offsets")?.ok()?,
@@ -71,7 +77,7 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
     let mut nodes = kafka::start_cluster()?;
     let [client, ..] = connect(&nodes)?;
     create_topic(&client, "t", 6)?;
-    let instance = subscriber(
+    let instance = create_subscribed_instance(
         &client,
         "g",
         "t",
@@ -90,7 +96,7 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
         produce(&client, &format!("t/partitions/{partition}"), &[json!(partition)])
     })?;
     let group = client
-        .get(&format!("{}/consumer-groups/g", cluster(&client)?))?
+        .get(&format!("{}/consumer-groups/g", cluster_path(&client)?))?
         .ok()?;
     let broker = client.get(&path_of(&group["coordinator"]["related"])?)?.ok()?;
     let index = kafka::addresses(&nodes)?
@@ -116,8 +122,8 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
 fn patterns_follow_new_and_recreated_topics_across_a_restart() -> Result<()> {
     let mut server = kafka::start("")?;
     let client = Client::for_api(&server, "rest")?;
-    let reader = instance(&client, "g", json!({}))?;
-    instance(&client, "g", json!({"name": "replaced"}))?;
+    let reader = create_instance(&client, "g", json!({}))?;
+    create_instance(&client, "g", json!({"name": "replaced"}))?;
     client
         .json(
             "POST",
@@ -127,7 +133,7 @@ fn patterns_follow_new_and_recreated_topics_across_a_restart() -> Result<()> {
         .ok()?;
     server.restart(Signal::KILL)?;
     let client = Client::for_api(&server, "rest")?;
-    instance(&client, "g", json!({"name": "replaced"}))?;
+    create_instance(&client, "g", json!({"name": "replaced"}))?;
     produce(&client, "t1x", &[json!("other")])?;
     for value in ["first", "second"] {
         let topic = create_topic(&client, "t1", 1)?;
@@ -143,10 +149,10 @@ fn an_abandoned_instance_expires_without_committing_its_last_poll() -> Result<()
     let server = kafka::start("rest: {instance_timeout: 3s}")?;
     let client = Client::for_api(&server, "rest")?;
     produce(&client, "t", &[0, 1].map(Value::from))?;
-    let abandoned = subscriber(&client, "g", "t", json!({}))?;
+    let abandoned = create_subscribed_instance(&client, "g", "t", json!({}))?;
     for value in [0, 1] {
         assert_eq!(
-            column(
+            field_values(
                 &client
                     .get(&format!("{abandoned}/records?max_bytes=1&timeout=0"))?
                     .ok()?,
@@ -160,7 +166,13 @@ fn an_abandoned_instance_expires_without_committing_its_last_poll() -> Result<()
         client.get(&format!("{abandoned}/records"))?.json()?["error_code"],
         40403
     );
-    assert_eq!(poll(&client, &subscriber(&client, "g", "t", json!({}))?)?, [1]);
+    assert_eq!(
+        poll(
+            &client,
+            &create_subscribed_instance(&client, "g", "t", json!({}))?
+        )?,
+        [1]
+    );
     Ok(())
 }
 
@@ -172,9 +184,9 @@ fn a_rebalance_does_not_commit_the_last_poll() -> Result<()> {
     for partition in ["t/partitions/0", "t/partitions/1"] {
         produce(&client, partition, &[json!(7)])?;
     }
-    let crashed = subscriber(&client, "g", "t", json!({}))?;
+    let crashed = create_subscribed_instance(&client, "g", "t", json!({}))?;
     assert_eq!(poll(&client, &crashed)?, [7, 7]);
-    let successor = subscriber(&client, "g", "t", json!({"auto.offset.reset": "latest"}))?;
+    let successor = create_subscribed_instance(&client, "g", "t", json!({"auto.offset.reset": "latest"}))?;
     assert_eq!(poll(&client, &successor)?, [7]);
     Ok(())
 }

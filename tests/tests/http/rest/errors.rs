@@ -5,14 +5,14 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::{Value, json};
 
-use super::{column, create_topic, poll, subscriber, with_embedded_format};
+use super::{create_subscribed_instance, create_topic, field_values, poll, with_embedded_format};
 
 #[test]
 fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
     let server = kafka::start("kafka: {auto_create: false}\nrest: {max_body: 1MiB}")?;
     let client = Client::for_api(&server, "rest")?;
     create_topic(&client, "t", 1)?;
-    let instance = subscriber(&client, "g", "t", json!({"name": "i"}))?;
+    let instance = create_subscribed_instance(&client, "g", "t", json!({"name": "i"}))?;
     let deep = format!(
         r#"{{"records":[{{"value":{}{}}}]}}"#,
         "[".repeat(50_000),
@@ -95,14 +95,14 @@ fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
     }
     let (records, avro) = (
         format!("{instance}/records"),
-        client.with("accept", "application/vnd.kafka.avro.v2+json"),
+        client.with_header("accept", "application/vnd.kafka.avro.v2+json"),
     );
     assert_eq!(avro.get(&records)?.json()?["error_code"], 40601);
-    assert_eq!(client.open("HEAD", &records, b"")?.head()?.status, 405);
+    assert_eq!(client.open("HEAD", &records, b"")?.read_head()?.status, 405);
     assert_eq!(client.get("/topics/none")?.json()?["error_code"], 40403);
     assert_eq!(
         client
-            .with("content-length", "9000000000")
+            .with_header("content-length", "9000000000")
             .send("POST", "/topics/t", b"")?
             .json()?["error_code"],
         413
@@ -133,10 +133,10 @@ fn a_bad_record_does_not_fail_other_records() -> Result<()> {
     ]});
     let response = client.json("POST", "/topics/t", &records)?.ok()?;
     assert_eq!(
-        Value::from(column(&response["offsets"], "offset")),
+        Value::from(field_values(&response["offsets"], "offset")),
         json!([0, null, 1, null, null, 2])
     );
-    let instance = subscriber(&client, "g", "t", json!({}))?;
+    let instance = create_subscribed_instance(&client, "g", "t", json!({}))?;
     assert_eq!(poll(&client, &instance)?, [1]);
     let response = client.get(&format!("{instance}/records"))?;
     assert!(

@@ -16,7 +16,7 @@ fn connect(nodes: &[Server]) -> Result<[Client; 3]> {
     let client = |index: usize| {
         let node = &nodes[index % nodes.len()];
         retry(WAIT_TIMEOUT, || {
-            watch::text(node, "/readyz").and_then(|_| watch::text(node, "/healthz"))
+            watch::get_text(node, "/readyz").and_then(|_| watch::get_text(node, "/healthz"))
         })?;
         Client::for_api(node, "rest")
     };
@@ -24,7 +24,7 @@ fn connect(nodes: &[Server]) -> Result<[Client; 3]> {
 }
 
 fn with_embedded_format(client: &Client, format: &str) -> Client {
-    client.with("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
+    client.with_header("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
 }
 
 fn path_of(url: &Value) -> Result<String> {
@@ -36,11 +36,11 @@ fn path_of(url: &Value) -> Result<String> {
     ))
 }
 
-fn cluster(client: &Client) -> Result<String> {
+fn cluster_path(client: &Client) -> Result<String> {
     path_of(&client.get("/v3/clusters")?.ok()?["data"][0]["metadata"]["self"])
 }
 
-fn column(rows: &Value, name: &str) -> Vec<Value> {
+fn field_values(rows: &Value, name: &str) -> Vec<Value> {
     rows.as_array()
         .into_iter()
         .flatten()
@@ -52,7 +52,7 @@ fn column(rows: &Value, name: &str) -> Vec<Value> {
 pub fn create_topic(client: &Client, name: &str, partitions: u32) -> Result<String> {
     let created = client.json(
         "POST",
-        &format!("{}/topics", cluster(client)?),
+        &format!("{}/topics", cluster_path(client)?),
         &json!({"topic_name": name, "partitions_count": partitions}),
     )?;
     path_of(&created.ok()?["metadata"]["self"])
@@ -64,7 +64,9 @@ pub fn produce(client: &Client, topic: &str, values: &[Value]) -> Result<()> {
         .json("POST", &format!("/topics/{topic}"), &json!({"records": records}))?
         .ok()?;
     ensure!(
-        column(&response["offsets"], "offset").iter().all(Value::is_u64),
+        field_values(&response["offsets"], "offset")
+            .iter()
+            .all(Value::is_u64),
         "{response}"
     );
     Ok(())
@@ -72,7 +74,7 @@ pub fn produce(client: &Client, topic: &str, values: &[Value]) -> Result<()> {
 
 /// Creates a consumer instance and returns its path. Unless `settings` override it, the instance reads JSON from the earliest
 /// offset.
-fn instance(client: &Client, group: &str, mut settings: Value) -> Result<String> {
+fn create_instance(client: &Client, group: &str, mut settings: Value) -> Result<String> {
     for (name, value) in [("format", "json"), ("auto.offset.reset", "earliest")] {
         settings
             .as_object_mut()
@@ -87,8 +89,13 @@ fn instance(client: &Client, group: &str, mut settings: Value) -> Result<String>
     )
 }
 
-pub fn subscriber(client: &Client, group: &str, topic: &str, settings: Value) -> Result<String> {
-    let instance = instance(client, group, settings)?;
+pub fn create_subscribed_instance(
+    client: &Client,
+    group: &str,
+    topic: &str,
+    settings: Value,
+) -> Result<String> {
+    let instance = create_instance(client, group, settings)?;
     client
         .json(
             "POST",
@@ -101,7 +108,7 @@ pub fn subscriber(client: &Client, group: &str, topic: &str, settings: Value) ->
 
 /// Polls once and returns the record values.
 fn poll(client: &Client, instance: &str) -> Result<Vec<Value>> {
-    Ok(column(
+    Ok(field_values(
         &client.get(&format!("{instance}/records?timeout=30000"))?.ok()?,
         "value",
     ))
@@ -109,15 +116,15 @@ fn poll(client: &Client, instance: &str) -> Result<Vec<Value>> {
 
 #[test]
 fn each_request_may_go_to_another_node() -> Result<()> {
-    kafka::on_one_and_three(|nodes| {
+    kafka::on_standalone_and_cluster(|nodes| {
         let clients = connect(nodes)?;
-        formats(&clients)?;
-        consumers::positions(&clients)?;
+        check_embedded_formats(&clients)?;
+        consumers::check_offsets_and_seeks(&clients)?;
         v3::check_v3_resources(&clients)
     })
 }
 
-fn formats([a, b, c]: &[Client; 3]) -> Result<()> {
+fn check_embedded_formats([a, b, c]: &[Client; 3]) -> Result<()> {
     let avro = r#"{"type":"record","name":"R","fields":[{"name":"u","type":["null","bytes"]}]}"#;
     for (format, schema, values) in [
         ("binary", None, json!(["AP8=", "", null])),
@@ -157,11 +164,11 @@ fn formats([a, b, c]: &[Client; 3]) -> Result<()> {
         with_embedded_format(b, format)
             .json("POST", &format!("{path}/partitions/0"), &by_id)?
             .ok()?;
-        let instance = subscriber(b, format, format, json!({"format": format}))?;
+        let instance = create_subscribed_instance(b, format, format, json!({"format": format}))?;
         let records = c.get(&format!("{instance}/records?timeout=30000"))?.ok()?;
         for part in ["key", "value"] {
             assert_eq!(
-                column(&records, part),
+                field_values(&records, part),
                 [&values[..], values].concat(),
                 "{format}: {first}"
             );
@@ -179,7 +186,7 @@ fn native_clients_share_groups_and_records() -> Result<()> {
         server.address("rest")?,
         server.address("registry")?,
     ];
-    clients::Client::Python.passes(
+    clients::Client::Python.run_checks(
         "rest_proxy",
         &addresses.map(|address| address.to_string()),
         &["groups", "records"],

@@ -5,15 +5,18 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::{Value, json};
 
-use super::{cluster, column, create_topic, path_of, poll, produce, subscriber};
+use super::{cluster_path, create_subscribed_instance, create_topic, field_values, path_of, poll, produce};
 
 pub fn check_v3_resources([a, b, c]: &[Client; 3]) -> Result<()> {
     let follow = |link: &Value| c.get(&path_of(&link["related"])?)?.ok();
-    let (cluster, topic) = (cluster(a)?, create_topic(a, "v3", 1)?);
-    assert!(column(&b.get(&format!("{cluster}/topics"))?.ok()?["data"], "topic_name").contains(&json!("v3")));
+    let (cluster, topic) = (cluster_path(a)?, create_topic(a, "v3", 1)?);
+    assert!(
+        field_values(&b.get(&format!("{cluster}/topics"))?.ok()?["data"], "topic_name")
+            .contains(&json!("v3"))
+    );
     let grown = b.json("PATCH", &topic, &json!({"partitions_count": 2}))?.ok()?;
     let partitions = follow(&grown["partitions"])?;
-    assert_eq!(column(&partitions["data"], "partition_id"), [0, 1]);
+    assert_eq!(field_values(&partitions["data"], "partition_id"), [0, 1]);
     assert_eq!(
         follow(&follow(&partitions["data"][0]["leader"])?["broker"])?["host"],
         "127.0.0.1"
@@ -30,12 +33,12 @@ pub fn check_v3_resources([a, b, c]: &[Client; 3]) -> Result<()> {
     assert_eq!(a.get(&config)?.ok()?["is_default"], true);
 
     produce(a, "v3/partitions/1", &[json!(1)])?;
-    let instance = subscriber(a, "lagging", "v3", json!({"name": "reader"}))?;
+    let instance = create_subscribed_instance(a, "lagging", "v3", json!({"name": "reader"}))?;
     assert_eq!(poll(b, &instance)?, [1]);
     c.send("POST", &format!("{instance}/offsets"), b"")?.ok()?;
     produce(a, "v3/partitions/1", &[json!(2), json!(3)])?;
     assert!(
-        column(
+        field_values(
             &a.get(&format!("{cluster}/consumer-groups"))?.ok()?["data"],
             "consumer_group_id"
         )
@@ -66,11 +69,11 @@ fn streamed_records_are_answered_as_they_arrive() -> Result<()> {
     let client = Client::for_api(&server, "rest")?;
     let path = format!("{}/records", create_topic(&client, "t", 1)?);
     let mut stream = client
-        .with("transfer-encoding", "chunked")
+        .with_header("transfer-encoding", "chunked")
         .open("POST", &path, b"")?;
     stream
         .write_chunk(r#"{"timestamp":"2020-01-01T00:00:00Z","value":{"type":"STRING","data":"}"}} {"key""#)?;
-    assert_eq!(stream.head()?.status, 200);
+    assert_eq!(stream.read_head()?.status, 200);
     for (text, pointer, expected) in [
         (" ", "/timestamp", json!("2020-01-01T00:00:00Z")),
         (r#":{"type":"BINARY","data":"?"}}"#, "/error_code", json!(400)),
@@ -88,17 +91,17 @@ fn streamed_records_are_answered_as_they_arrive() -> Result<()> {
         ("[", "/error_code", json!(400)),
     ] {
         stream.write_chunk(text)?;
-        let receipt: Value = serde_json::from_slice(&stream.chunk()?.context("no receipt")?)?;
+        let receipt: Value = serde_json::from_slice(&stream.read_chunk()?.context("no receipt")?)?;
         assert_eq!(receipt.pointer(pointer), Some(&expected), "{text}: {receipt}");
     }
-    assert_eq!(stream.chunk()?, None);
+    assert_eq!(stream.read_chunk()?, None);
 
     let response = client.send("POST", &path, "{}".repeat(2500).as_bytes())?.text();
     let receipts: Value = response
         .lines()
         .map(serde_json::from_str::<Value>)
         .collect::<Result<_, _>>()?;
-    assert_eq!(column(&receipts, "offset"), Vec::from_iter(4..2504));
+    assert_eq!(field_values(&receipts, "offset"), Vec::from_iter(4..2504));
 
     let response = client.json(
         "POST",
@@ -106,7 +109,7 @@ fn streamed_records_are_answered_as_they_arrive() -> Result<()> {
         &json!({"entries": [{"id": "a", "partition_id": 9}, {"id": "b"}]}),
     )?;
     assert_eq!(response.status, 207);
-    assert_eq!(column(&response.ok()?["failures"], "id"), ["a"]);
-    assert_eq!(column(&response.ok()?["successes"], "offset"), [2504]);
+    assert_eq!(field_values(&response.ok()?["failures"], "id"), ["a"]);
+    assert_eq!(field_values(&response.ok()?["successes"], "offset"), [2504]);
     Ok(())
 }

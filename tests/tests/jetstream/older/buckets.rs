@@ -6,11 +6,11 @@ use futures_util::TryStreamExt;
 use mainstem_tests::server::Server;
 use tokio::io::AsyncReadExt;
 
-const SETTINGS: &str = "settings";
-const HISTORY: u64 = 3;
+const KV_BUCKET: &str = "settings";
+const HISTORY_DEPTH: u64 = 3;
 /// Number of values written to the key `changed`.
-const VALUES: u64 = 5;
-const FILES: &str = "files";
+const VALUE_COUNT: u64 = 5;
+const OBJECT_BUCKET: &str = "files";
 
 async fn context(server: &Server) -> Result<Context> {
     let client = async_nats::connect(server.nats_address()?.to_string()).await?;
@@ -26,16 +26,16 @@ fn objects() -> [(&'static str, String); 3] {
 pub async fn write_first_half(server: &Server) -> Result<()> {
     let context = context(server).await?;
     let config = kv::Config {
-        bucket: SETTINGS.to_owned(),
-        history: HISTORY as i64,
+        bucket: KV_BUCKET.to_owned(),
+        history: HISTORY_DEPTH as i64,
         ..kv::Config::default()
     };
     let bucket = context.create_key_value(config).await?;
-    for value in 1..=VALUES {
+    for value in 1..=VALUE_COUNT {
         bucket.put("changed", value.to_string().into()).await?;
     }
     let config = object_store::Config {
-        bucket: FILES.to_owned(),
+        bucket: OBJECT_BUCKET.to_owned(),
         ..object_store::Config::default()
     };
     let files = context.create_object_store(config).await?;
@@ -48,11 +48,11 @@ pub async fn write_first_half(server: &Server) -> Result<()> {
 
 pub async fn write_second_half(server: &Server) -> Result<()> {
     let context = context(server).await?;
-    let bucket = context.get_key_value(SETTINGS).await?;
+    let bucket = context.get_key_value(KV_BUCKET).await?;
     bucket.put("removed", "once".into()).await?;
     bucket.delete("removed").await?;
     bucket.put("late", "there".into()).await?;
-    let files = context.get_object_store(FILES).await?;
+    let files = context.get_object_store(OBJECT_BUCKET).await?;
     files.put("gone", &mut "once".as_bytes()).await?;
     files.delete("gone").await?;
     Ok(())
@@ -60,14 +60,14 @@ pub async fn write_second_half(server: &Server) -> Result<()> {
 
 pub async fn check(server: &Server) -> Result<()> {
     let context = context(server).await?;
-    let bucket = context.get_key_value(SETTINGS).await?;
+    let bucket = context.get_key_value(KV_BUCKET).await?;
     let mut keys: Vec<String> = bucket.keys().await?.try_collect().await?;
     keys.sort();
     ensure!(keys == ["changed", "late"], "{keys:?}");
     let history: Vec<_> = bucket.history("changed").await?.try_collect().await?;
     let revisions: Vec<_> = history.iter().map(|entry| entry.revision).collect();
     ensure!(
-        revisions == Vec::from_iter(VALUES - HISTORY + 1..=VALUES),
+        revisions == Vec::from_iter(VALUE_COUNT - HISTORY_DEPTH + 1..=VALUE_COUNT),
         "{history:?}"
     );
     for entry in history {
@@ -77,7 +77,7 @@ pub async fn check(server: &Server) -> Result<()> {
     ensure!(removed.operation == kv::Operation::Delete, "{removed:?}");
     ensure!(bucket.get("late").await?.is_some_and(|value| value == "there"));
 
-    let files = context.get_object_store(FILES).await?;
+    let files = context.get_object_store(OBJECT_BUCKET).await?;
     let listed: Vec<_> = files.list().await?.try_collect().await?;
     ensure!(listed.len() == objects().len(), "{listed:?}");
     for (name, bytes) in objects() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use mainstem_tests::jetstream::{Api, numbers};
+use mainstem_tests::jetstream::{Api, numbered_payloads};
 use mainstem_tests::wire::Message;
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub async fn write(api: &mut Api) -> Result<()> {
         api.consumer(stream, CONSUMER, config).await?;
         api.fill(&format!("{stream}.a"), MESSAGES as usize).await?;
         for message in fetch(api, stream, DELIVERED).await? {
-            if ACKNOWLEDGED.contains(&message.delivery(3)?) {
+            if ACKNOWLEDGED.contains(&message.ack_subject_field(3)?) {
                 acknowledge(api, &message).await?;
             }
         }
@@ -79,7 +79,7 @@ pub async fn check(api: &mut Api) -> Result<()> {
             .collect();
         let mut deliveries = BTreeMap::new();
         for message in fetch(api, stream, expected.len() as u64).await? {
-            deliveries.insert(message.delivery(3)?, message.deliveries()?);
+            deliveries.insert(message.ack_subject_field(3)?, message.delivery_count()?);
             acknowledge(api, &message).await?;
         }
         ensure!(deliveries == expected, "{stream}: {deliveries:?}");
@@ -87,7 +87,7 @@ pub async fn check(api: &mut Api) -> Result<()> {
         api.until_state(stream, |state| state["messages"] == kept).await?;
     }
     let sid = api.subscribe(DELIVER_SUBJECT).await?;
-    for expected in numbers(DELIVERED + 1..=MESSAGES) {
+    for expected in numbered_payloads(DELIVERED + 1..=MESSAGES) {
         let message = api.next(&sid).await?;
         ensure!(
             message.text() == expected,

@@ -12,7 +12,7 @@ const CENTURY_NS: u64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 const FILE: &str = "FILE";
 const MESSAGES: u64 = 300;
-const REMOVED: [u64; 4] = [3, 4, 150, MESSAGES];
+const DELETED_SEQUENCES: [u64; 4] = [3, 4, 150, MESSAGES];
 
 fn subject(sequence: u64) -> String {
     format!("{FILE}.{}", sequence % 7)
@@ -25,43 +25,44 @@ fn payload(sequence: u64) -> String {
 }
 
 /// Name of a stream that keeps the last `MAX_MSGS_PER_SUBJECT` messages on each of `SUBJECT_COUNT` subjects.
-const LATEST: &str = "LATEST";
-const LATEST_SUBJECTS: u64 = 10;
-const LATEST_KEPT: u64 = 2;
+const PER_SUBJECT_LIMIT_STREAM: &str = "LATEST";
+const SUBJECT_COUNT: u64 = 10;
+const MAX_MSGS_PER_SUBJECT: u64 = 2;
 /// Name of a stream that refuses publishes beyond `FULL_STREAM_MAX_MSGS`.
-const FULL: &str = "FULL";
-const FULL_MESSAGES: u64 = 10;
+const FULL_STREAM: &str = "FULL";
+const FULL_STREAM_MAX_MSGS: u64 = 10;
 /// Name of a stream that acknowledges messages before they are fsynced.
-const ASYNC: &str = "ASYNC";
-const MEMORY: &str = "MEMORY";
+const ASYNC_STREAM: &str = "ASYNC";
+const MEMORY_STREAM: &str = "MEMORY";
 
 pub async fn write_first_half(api: &mut Api) -> Result<()> {
     let config = json!({"allow_direct": true, "duplicate_window": CENTURY_NS});
     api.stream(FILE, config).await?;
     publish(api, 1..=MESSAGES / 2).await?;
 
-    let config = json!({"allow_direct": true, "max_msgs_per_subject": LATEST_KEPT});
-    api.stream(LATEST, config).await?;
+    let config = json!({"allow_direct": true, "max_msgs_per_subject": MAX_MSGS_PER_SUBJECT});
+    api.stream(PER_SUBJECT_LIMIT_STREAM, config).await?;
     for number in 1..=100 {
-        let subject = format!("{LATEST}.{}", number % LATEST_SUBJECTS);
-        api.stored(&subject, number.to_string()).await?;
+        let subject = format!("{PER_SUBJECT_LIMIT_STREAM}.{}", number % SUBJECT_COUNT);
+        api.publish_stored(&subject, number.to_string()).await?;
     }
-    let config = json!({"allow_direct": true, "max_msgs": FULL_MESSAGES, "discard": "new"});
-    api.stream(FULL, config).await?;
-    api.fill(&format!("{FULL}.a"), FULL_MESSAGES as usize).await?;
+    let config = json!({"allow_direct": true, "max_msgs": FULL_STREAM_MAX_MSGS, "discard": "new"});
+    api.stream(FULL_STREAM, config).await?;
+    api.fill(&format!("{FULL_STREAM}.a"), FULL_STREAM_MAX_MSGS as usize)
+        .await?;
     let config = json!({"allow_direct": true, "persist_mode": "async"});
-    api.stream(ASYNC, config).await?;
-    api.fill(&format!("{ASYNC}.a"), 50).await
+    api.stream(ASYNC_STREAM, config).await?;
+    api.fill(&format!("{ASYNC_STREAM}.a"), 50).await
 }
 
 pub async fn write_second_half(api: &mut Api) -> Result<()> {
     publish(api, MESSAGES / 2 + 1..=MESSAGES).await?;
-    for sequence in REMOVED {
+    for sequence in DELETED_SEQUENCES {
         let body = json!({"seq": sequence, "no_erase": sequence % 2 == 0});
         api.call_ok(&format!("STREAM.MSG.DELETE.{FILE}"), &body).await?;
     }
-    api.stream(MEMORY, json!({"storage": "memory"})).await?;
-    api.fill(&format!("{MEMORY}.a"), 10).await
+    api.stream(MEMORY_STREAM, json!({"storage": "memory"})).await?;
+    api.fill(&format!("{MEMORY_STREAM}.a"), 10).await
 }
 
 async fn publish(api: &mut Api, sequences: impl Iterator<Item = u64>) -> Result<()> {
@@ -76,7 +77,7 @@ async fn publish(api: &mut Api, sequences: impl Iterator<Item = u64>) -> Result<
 
 pub async fn check(api: &mut Api) -> Result<()> {
     let messages = read_messages(api, FILE).await?;
-    let expected = (1..=MESSAGES).filter(|sequence| !REMOVED.contains(sequence));
+    let expected = (1..=MESSAGES).filter(|sequence| !DELETED_SEQUENCES.contains(sequence));
     ensure!(
         messages.keys().copied().eq(expected),
         "{:?} are left",
@@ -95,15 +96,15 @@ pub async fn check(api: &mut Api) -> Result<()> {
             .await?;
         ensure!(ack["duplicate"] == true && ack["seq"] == sequence, "{ack}");
     }
-    ensure!(api.stored(&subject(1), "new").await? == MESSAGES + 1);
+    ensure!(api.publish_stored(&subject(1), "new").await? == MESSAGES + 1);
 
-    let latest = 100 - LATEST_SUBJECTS * LATEST_KEPT + 1..=100;
-    check_numbered_messages(api, LATEST, latest).await?;
-    check_numbered_messages(api, FULL, 1..=FULL_MESSAGES).await?;
-    let ack = api.put(&format!("{FULL}.a"), &[], "one more").await?;
+    let latest = 100 - SUBJECT_COUNT * MAX_MSGS_PER_SUBJECT + 1..=100;
+    check_numbered_messages(api, PER_SUBJECT_LIMIT_STREAM, latest).await?;
+    check_numbered_messages(api, FULL_STREAM, 1..=FULL_STREAM_MAX_MSGS).await?;
+    let ack = api.put(&format!("{FULL_STREAM}.a"), &[], "one more").await?;
     ensure!(ack["error"]["err_code"] == 10077, "{ack}");
-    check_numbered_messages(api, ASYNC, 1..=50).await?;
-    api.call_refused(10059, &format!("STREAM.INFO.{MEMORY}"), &Value::Null)
+    check_numbered_messages(api, ASYNC_STREAM, 1..=50).await?;
+    api.call_refused(10059, &format!("STREAM.INFO.{MEMORY_STREAM}"), &Value::Null)
         .await?;
     Ok(())
 }

@@ -5,13 +5,13 @@ use mainstem_tests::http::Client;
 use mainstem_tests::protocols::{Amqp, Client as _, Nats};
 use serde_json::{Value, json};
 
-use super::{User, column, start, text};
+use super::{User, join_field, start, text};
 
 #[test]
 fn streams_page_both_ways_and_seek() -> Result<()> {
     let (_server, admin) = start()?;
     let first = (1_u64 << 53) + 1;
-    admin.stream("a", json!({"first_seq": first}))?;
+    admin.create_stream("a", json!({"first_seq": first}))?;
     assert_eq!(admin.browse("kind=stream&name=a")?, "");
     for number in 0..7 {
         let stored = admin.send("subject", &format!("a.{}", number % 3), &number.to_string())?;
@@ -22,7 +22,7 @@ fn streams_page_both_ways_and_seek() -> Result<()> {
     let newest = page("")?;
     let oldest = page(&format!("before={}", text(&newest["previous"])))?;
     assert_eq!(
-        [&oldest, &newest].map(|page| column(page, "/value/text")),
+        [&oldest, &newest].map(|page| join_field(page, "/value/text")),
         ["0 1 2", "3 4 6"]
     );
     assert_eq!(
@@ -35,7 +35,7 @@ fn streams_page_both_ways_and_seek() -> Result<()> {
         page(&format!("time={}", text(&newest["items"][0]["time"])))?,
         newest
     );
-    assert_eq!(column(&page("filter=a.1")?, "/value/text"), "1 4");
+    assert_eq!(join_field(&page("filter=a.1")?, "/value/text"), "1 4");
     for bad in [
         "limit=0",
         "time=today",
@@ -50,7 +50,7 @@ fn streams_page_both_ways_and_seek() -> Result<()> {
             "{bad}"
         );
     }
-    admin.stream("b", json!({}))?;
+    admin.create_stream("b", json!({}))?;
     assert_eq!(
         admin
             .fetch(&format!(
@@ -67,7 +67,7 @@ fn streams_page_both_ways_and_seek() -> Result<()> {
 #[test]
 fn topics_merge_partitions_and_export() -> Result<()> {
     let (_server, admin) = start()?;
-    admin.topic("t", 3, json!({}))?;
+    admin.create_topic("t", 3, json!({}))?;
     for number in 0..6 {
         admin
             .publish(
@@ -80,7 +80,10 @@ fn topics_merge_partitions_and_export() -> Result<()> {
     }
     let newest = admin.get("messages?kind=topic&name=t&limit=3")?;
     assert_eq!(
-        [column(&newest, "/partition"), column(&newest, "/position")],
+        [
+            join_field(&newest, "/partition"),
+            join_field(&newest, "/position")
+        ],
         ["1 2 2", "1 0 1"]
     );
     assert_eq!(
@@ -104,13 +107,13 @@ fn topics_merge_partitions_and_export() -> Result<()> {
             json!({"kind": "topic", "name": "t", "partition": 0, "key": "gone", "payload": null}),
         )?
         .ok()?;
-    let mut page = waiting.response()?.ok()?;
+    let mut page = waiting.read_response()?.ok()?;
     // On a slow machine the long poll can time out before the publish, so repeat it.
     if page["items"] == json!([]) {
         page = admin.http.get(&tail)?.ok()?;
     }
     assert_eq!(
-        [column(&page, "/key/text"), column(&page, "/value")],
+        [join_field(&page, "/key/text"), join_field(&page, "/value")],
         ["gone", "null"]
     );
 
@@ -122,7 +125,7 @@ fn topics_merge_partitions_and_export() -> Result<()> {
         .map(serde_json::from_str)
         .collect::<Result<_, _>>()?;
     assert_eq!(
-        column(&json!({"items": lines}), "/value/text"),
+        join_field(&json!({"items": lines}), "/value/text"),
         "0 1 null 2 3 4 5"
     );
     Ok(())
@@ -149,7 +152,7 @@ fn queues_and_buckets_show_metadata_and_are_not_consumed() -> Result<()> {
         "/value/truncated",
     ];
     assert_eq!(
-        fields.map(|field| column(&page, field)),
+        fields.map(|field| join_field(&page, field)),
         ["k <b>/..", "v null", "a null", "null /wA=", "4 2", "true false"]
     );
     let properties = json!({"exchange": "amq.direct", "content_type": "text/plain", "reply_to": "r", "priority": "3", "persistent": "true"});
@@ -158,7 +161,7 @@ fn queues_and_buckets_show_metadata_and_are_not_consumed() -> Result<()> {
     let delivery = amqp.receive()?;
     assert_eq!((&*delivery.body, delivery.redelivered), ("aéb", false));
 
-    admin.stream("KV_b", json!({"subjects": ["$KV.b.>"]}))?;
+    admin.create_stream("KV_b", json!({"subjects": ["$KV.b.>"]}))?;
     admin.send("subject", "$KV.b.x.y", "1")?;
     admin.send("subject", "$KV.b.z", "2")?;
     admin
@@ -171,7 +174,10 @@ fn queues_and_buckets_show_metadata_and_are_not_consumed() -> Result<()> {
         .ok()?;
     let page = admin.get("messages?kind=bucket&name=b&filter=x.*")?;
     assert_eq!(
-        [column(&page, "/address"), column(&page, "/properties/operation")],
+        [
+            join_field(&page, "/address"),
+            join_field(&page, "/properties/operation")
+        ],
         ["x.y x.y", "PUT DEL"]
     );
     Ok(())
@@ -181,7 +187,7 @@ fn queues_and_buckets_show_metadata_and_are_not_consumed() -> Result<()> {
 fn schemas_decode_without_rounding() -> Result<()> {
     let (server, admin) = start()?;
     assert_eq!(admin.get("schemas")?["total"], 0);
-    admin.topic("t", 1, json!({}))?;
+    admin.create_topic("t", 1, json!({}))?;
     let registry = Client::for_api(&server, "registry")?.login("admin", "admin");
     let cases = [
         (
@@ -231,13 +237,13 @@ fn schemas_decode_without_rounding() -> Result<()> {
     admin.send("topic", "t", "[1]")?;
     let page = admin.get("messages?kind=topic&name=t")?;
     assert_eq!(
-        column(&page, "/value/format"),
+        join_field(&page, "/value/format"),
         "avro protobuf json binary binary json"
     );
     assert!(page["items"][3]["value"]["error"].is_string() && page["items"][4]["value"]["error"].is_string());
 
     assert_eq!(
-        column(&admin.get("schemas?search=value&offset=1")?, "/subject"),
+        join_field(&admin.get("schemas?search=value&offset=1")?, "/subject"),
         "t-value"
     );
     assert_eq!(
@@ -245,7 +251,7 @@ fn schemas_decode_without_rounding() -> Result<()> {
         cases[2].2
     );
     let limited = User::new(&server, "limited")?;
-    assert_eq!(column(&limited.get("schemas")?, "/subject"), "j t-value");
+    assert_eq!(join_field(&limited.get("schemas")?, "/subject"), "j t-value");
     assert_eq!(limited.fetch("schemas/version?subject=secret-value")?.status, 403);
     Ok(())
 }
@@ -275,9 +281,9 @@ fn retained_values_form_a_tree() -> Result<()> {
     let levels = |query: &str| {
         let page = admin.get(&format!("retained?{query}"))?;
         anyhow::Ok([
-            column(&page, "/topic"),
-            column(&page, "/descendants"),
-            column(&page, "/message/value/text"),
+            join_field(&page, "/topic"),
+            join_field(&page, "/descendants"),
+            join_field(&page, "/message/value/text"),
             text(&page["next"]),
         ])
     };
@@ -298,12 +304,12 @@ fn retained_values_form_a_tree() -> Result<()> {
 #[test]
 fn no_role_reads_a_denied_subject() -> Result<()> {
     let (server, admin) = start()?;
-    admin.stream("a", json!({}))?;
-    admin.topic("secret", 1, json!({}))?;
-    admin.topic("copy", 1, json!({"mainstem.from": "a.>"}))?;
+    admin.create_stream("a", json!({}))?;
+    admin.create_topic("secret", 1, json!({}))?;
+    admin.create_topic("copy", 1, json!({"mainstem.from": "a.>"}))?;
     admin.send("topic", "secret", "x")?;
     admin
-        .work_queue("secret")?
+        .declare_dead_lettering_queue("secret")?
         .bind_queue("dead", "amq.topic", "a.>")?;
     for name in ["open", "secret"] {
         admin
@@ -327,7 +333,7 @@ fn no_role_reads_a_denied_subject() -> Result<()> {
             );
         }
         assert_eq!(user.browse("kind=stream&name=secret")?, "");
-        assert_eq!(column(&user.get("retained")?, "/descendants"), "1");
+        assert_eq!(join_field(&user.get("retained")?, "/descendants"), "1");
         for source in [
             "topic&name=secret",
             "topic&name=copy",
@@ -343,7 +349,7 @@ fn no_role_reads_a_denied_subject() -> Result<()> {
             );
         }
     }
-    admin.stream("mirror", json!({"subjects": [], "mirror": {"name": "a"}}))?;
+    admin.create_stream("mirror", json!({"subjects": [], "mirror": {"name": "a"}}))?;
     admin.await_messages("kind=topic&name=mirror", "open secret")?;
     let limited = User::new(&server, "limited")?;
     for source in ["kind=queue&name=dead", "kind=topic&name=mirror"] {

@@ -6,18 +6,18 @@ use mainstem_tests::protocols::{Client as _, Message, Nats, Property, Protocol, 
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-use super::{User, column, start, text};
+use super::{User, join_field, start, text};
 
-const REPLAY: &str = "dead-letters/replay";
-const DEAD: &str = "kind=queue&name=dead&limit=1000";
+const REPLAY_PATH: &str = "dead-letters/replay";
+const DEAD_QUEUE_QUERY: &str = "kind=queue&name=dead&limit=1000";
 
 #[test]
 fn publishing_needs_a_role_and_a_permission() -> Result<()> {
     let (server, admin) = start()?;
     let (limited, viewer) = (User::new(&server, "limited")?, User::new(&server, "viewer")?);
-    admin.stream("a", json!({}))?;
-    admin.topic("secret", 1, json!({}))?;
-    admin.work_queue("secret")?;
+    admin.create_stream("a", json!({}))?;
+    admin.create_topic("secret", 1, json!({}))?;
+    admin.declare_dead_lettering_queue("secret")?;
     for (user, kind, name, fields, status) in [
         (&viewer, "subject", "a.open", json!({}), 403),
         (&limited, "subject", "a.secret", json!({}), 403),
@@ -69,8 +69,8 @@ fn publishing_needs_a_role_and_a_permission() -> Result<()> {
 #[test]
 fn a_confirmed_message_reaches_its_stream_without_a_pub_ack() -> Result<()> {
     let (server, admin) = start()?;
-    admin.stream("a", json!({}))?;
-    admin.stream("silent", json!({"no_ack": true}))?;
+    admin.create_stream("a", json!({}))?;
+    admin.create_stream("silent", json!({"no_ack": true}))?;
     let gateway = Client::for_api(&server, "http")?.login("admin", "admin");
     admin
         .publish("subject", "a.x", "1", json!({"reply_to": "r"}))?
@@ -90,9 +90,9 @@ fn a_confirmed_message_reaches_its_stream_without_a_pub_ack() -> Result<()> {
 #[test]
 fn dead_letters_return_only_to_their_own_queues() -> Result<()> {
     let (server, admin) = start()?;
-    let mut amqp = admin.work_queue("jobs")?;
-    admin.work_queue("secret")?;
-    admin.work_queue("gone")?;
+    let mut amqp = admin.declare_dead_lettering_queue("jobs")?;
+    admin.declare_dead_lettering_queue("secret")?;
+    admin.declare_dead_lettering_queue("gone")?;
     admin.send("queue", "dead", "0")?;
     for (queue, dead) in [
         ("jobs", "0 1"),
@@ -109,17 +109,20 @@ fn dead_letters_return_only_to_their_own_queues() -> Result<()> {
                 json!({"key": queue, "expiry_ms": 1}),
             )?
             .ok()?;
-        admin.await_messages(DEAD, dead)?;
+        admin.await_messages(DEAD_QUEUE_QUERY, dead)?;
     }
     admin.http.send("DELETE", "/api/v1/queue?name=gone", b"")?.ok()?;
     amqp.bind_queue("secret", "amq.direct", "jobs")?;
     assert_eq!(
-        column(&admin.get(&format!("messages?{DEAD}"))?, "/dead_letter/queue"),
+        join_field(
+            &admin.get(&format!("messages?{DEAD_QUEUE_QUERY}"))?,
+            "/dead_letter/queue"
+        ),
         "null jobs secret gone jobs"
     );
     assert_eq!(
         User::new(&server, "viewer")?
-            .post(REPLAY, json!({"queue": "dead"}))?
+            .post(REPLAY_PATH, json!({"queue": "dead"}))?
             .status,
         403
     );
@@ -128,19 +131,19 @@ fn dead_letters_return_only_to_their_own_queues() -> Result<()> {
     for (position, status) in [(1, 409), (3, 403), (4, 404), (5, 200), (5, 404)] {
         assert_eq!(
             limited
-                .post(REPLAY, json!({"queue": "dead", "position": position}))?
+                .post(REPLAY_PATH, json!({"queue": "dead", "position": position}))?
                 .status,
             status,
             "{position}"
         );
     }
-    let report = limited.post(REPLAY, json!({"queue": "dead"}))?.ok()?;
+    let report = limited.post(REPLAY_PATH, json!({"queue": "dead"}))?.ok()?;
     assert_eq!(
         json!([report["replayed"], report["skipped"], report["cursor"]]),
         json!([1, 3, null])
     );
     assert_eq!(
-        (admin.browse(DEAD)?, amqp.declare_queue("dead", &[])?),
+        (admin.browse(DEAD_QUEUE_QUERY)?, amqp.declare_queue("dead", &[])?),
         ("0 2 3".into(), 3)
     );
     admin.await_messages("kind=queue&name=secret", "")?;
@@ -161,14 +164,14 @@ fn dead_letters_return_only_to_their_own_queues() -> Result<()> {
 
     amqp.resume("dead", "")?;
     amqp.receive()?;
-    assert_eq!(admin.post(REPLAY, json!({"queue": "dead"}))?.status, 409);
+    assert_eq!(admin.post(REPLAY_PATH, json!({"queue": "dead"}))?.status, 409);
     Ok(())
 }
 
 #[test]
 fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
     let (mut server, admin) = start()?;
-    let mut amqp = admin.work_queue("jobs")?;
+    let mut amqp = admin.declare_dead_lettering_queue("jobs")?;
     let numbers: Vec<_> = (0..40).map(|number| format!("{number:02}")).collect();
     // Large dead letters split the replay into many batches.
     for number in &numbers {
@@ -184,16 +187,16 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
     );
     admin.await_messages(dead, &numbers.join(" "))?;
     admin.await_messages(jobs, "")?;
-    let _replay = admin.http.with("content-type", "application/json").open(
+    let _replay = admin.http.with_header("content-type", "application/json").open(
         "POST",
-        &format!("/api/v1/{REPLAY}"),
+        &format!("/api/v1/{REPLAY_PATH}"),
         br#"{"queue": "dead"}"#,
     )?;
     admin.browse(&format!("{jobs}&limit=1&wait_ms=5000"))?;
     server.restart(Signal::KILL)?;
 
     let admin = User::new(&server, "admin")?;
-    admin.replay_all()?;
+    admin.replay_all_dead_letters()?;
     assert_eq!(
         [admin.browse(dead)?, admin.browse(jobs)?],
         [String::new(), numbers.join(" ")]
@@ -204,7 +207,7 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
 #[test]
 fn offsets_of_a_group_without_members_can_be_reset() -> Result<()> {
     let (server, admin) = start()?;
-    admin.topic("secret", 2, json!({"mainstem.to": "out"}))?;
+    admin.create_topic("secret", 2, json!({"mainstem.to": "out"}))?;
     for payload in ["0", "1", "2"] {
         admin
             .publish("topic", "secret", payload, json!({"partition": 0}))?
@@ -225,7 +228,7 @@ fn offsets_of_a_group_without_members_can_be_reset() -> Result<()> {
     ] {
         let changes = reset(&admin, "g", body)?.ok()?;
         assert_eq!(
-            [column(&changes, "/before"), column(&changes, "/after")],
+            [join_field(&changes, "/before"), join_field(&changes, "/after")],
             expected
         );
     }
@@ -241,7 +244,7 @@ fn offsets_of_a_group_without_members_can_be_reset() -> Result<()> {
 
     let rest = Client::for_api(&server, "rest")?
         .login("admin", "admin")
-        .with("content-type", "application/vnd.kafka.v2+json");
+        .with_header("content-type", "application/vnd.kafka.v2+json");
     rest.json("POST", "/consumers/g", &json!({"name": "one", "format": "json"}))?
         .ok()?;
     rest.json(
@@ -263,7 +266,7 @@ fn offsets_of_a_group_without_members_can_be_reset() -> Result<()> {
 #[test]
 fn a_consumer_position_can_be_reset() -> Result<()> {
     let (server, admin) = start()?;
-    admin.stream("a", json!({}))?;
+    admin.create_stream("a", json!({}))?;
     for payload in ["1", "2", "3"] {
         admin.send("subject", "a.x", payload)?;
     }
@@ -284,7 +287,7 @@ fn a_consumer_position_can_be_reset() -> Result<()> {
     ] {
         let changes = reset(&admin, body)?.ok()?;
         assert_eq!(
-            [column(&changes, "/before"), column(&changes, "/after")],
+            [join_field(&changes, "/before"), join_field(&changes, "/after")],
             expected
         );
     }

@@ -8,7 +8,7 @@ use mainstem_tests::protocols::{Client as _, Mqtt, Nats, Protocol, retry};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-use super::{User, column, start, text};
+use super::{User, join_field, start, text};
 
 /// Waits until the flow has exactly these edges, written as `PARENT > KIND NAME TOTAL/LAG`.
 fn await_flow(user: &User, query: &str, expected: &[&str]) -> Result<Value> {
@@ -50,15 +50,15 @@ fn await_flow(user: &User, query: &str, expected: &[&str]) -> Result<Value> {
 fn a_flow_shows_every_destination_of_a_published_message() -> Result<()> {
     let (_server, admin) = start()?;
     let mut nats = Nats::connect(&admin.endpoint)?;
-    admin.stream("a", json!({"subject_transform": {"src": "a.*", "dest": "a.in.{{wildcard(1)}}"}, "republish": {"src": ">", "dest": "again.>"}}))?;
-    admin.stream("mirror", json!({"subjects": [], "mirror": {"name": "a"}}))?;
-    admin.stream(
+    admin.create_stream("a", json!({"subject_transform": {"src": "a.*", "dest": "a.in.{{wildcard(1)}}"}, "republish": {"src": ">", "dest": "again.>"}}))?;
+    admin.create_stream("mirror", json!({"subjects": [], "mirror": {"name": "a"}}))?;
+    admin.create_stream(
         "unrelated",
         json!({"sources": [{"name": "a", "filter_subject": "a.in.y"}]}),
     )?;
     nats.create_consumer("a", "c", json!({"filter_subject": "a.in.x"}))?;
     nats.create_consumer("a", "unrelated", json!({"filter_subject": "a.x"}))?;
-    admin.topic(
+    admin.create_topic(
         "t",
         3,
         json!({"mainstem.from": "a.{key}", "mainstem.to": "out.{key}"}),
@@ -87,7 +87,7 @@ fn a_flow_shows_every_destination_of_a_published_message() -> Result<()> {
     );
     mqtt.subscribe("out.>")?;
     stomp.subscribe("again.>")?;
-    nats.join("a.*", "workers")?;
+    nats.join_queue_group("a.*", "workers")?;
     admin.send("subject", "a.x", "1")?;
 
     let edges = [
@@ -124,7 +124,7 @@ fn a_flow_shows_every_destination_of_a_published_message() -> Result<()> {
 #[test]
 fn exchanges_route_by_key_and_headers_within_permissions() -> Result<()> {
     let (server, admin) = start()?;
-    let mut amqp = admin.work_queue("secret")?;
+    let mut amqp = admin.declare_dead_lettering_queue("secret")?;
     amqp.declare_exchange("in", "headers", &[("alternate-exchange", "amq.topic")])?;
     admin
         .post(
@@ -133,7 +133,7 @@ fn exchanges_route_by_key_and_headers_within_permissions() -> Result<()> {
         )?
         .ok()?;
     amqp.bind_queue("secret", "amq.topic", "a.*")?;
-    admin.topic(
+    admin.create_topic(
         "checked",
         1,
         json!({"mainstem.from": "a.>", "confluent.value.schema.validation": "true"}),
@@ -193,8 +193,8 @@ fn any_node_serves_cluster_wide_data_even_after_a_node_fails() -> Result<()> {
         .map(|node| User::new(node, "admin"))
         .collect::<Result<Vec<_>>>()?;
     // With one replica, the other two nodes must read the stream remotely.
-    retry(WAIT_TIMEOUT, || users[0].stream("a", json!({})))?;
-    retry(WAIT_TIMEOUT, || users[0].work_queue("jobs"))?;
+    retry(WAIT_TIMEOUT, || users[0].create_stream("a", json!({})))?;
+    retry(WAIT_TIMEOUT, || users[0].declare_dead_lettering_queue("jobs"))?;
     let once = json!({"headers": [{"name": "Nats-Msg-Id", "value": "1"}]});
     retry(WAIT_TIMEOUT, || {
         users[1].publish("subject", "a.x", "1", once.clone())?.ok()
@@ -211,7 +211,7 @@ fn any_node_serves_cluster_wide_data_even_after_a_node_fails() -> Result<()> {
             )?
             .ok()
         })?;
-        assert_eq!(column(&reset, "/after"), "0");
+        assert_eq!(join_field(&reset, "/after"), "0");
         await_flow(
             user,
             "kind=subject&name=a.x",
@@ -229,7 +229,7 @@ fn any_node_serves_cluster_wide_data_even_after_a_node_fails() -> Result<()> {
 
     nodes[2].signal(Signal::KILL)?;
     nodes[2].await_exit()?;
-    users[1].replay_all()?;
+    users[1].replay_all_dead_letters()?;
     users[0].await_messages("kind=queue&name=dead", "")?;
     users[0].await_messages("kind=queue&name=jobs", "late")?;
     let flow = await_flow(

@@ -9,7 +9,7 @@ use super::{USERS, User};
 
 impl User {
     /// Returns the exported messages without `time` and `position`, which an import reassigns.
-    fn exported(&self, query: &str) -> Result<Vec<Value>> {
+    fn export_messages(&self, query: &str) -> Result<Vec<Value>> {
         let lines = self.fetch(&format!("messages/export?{query}"))?.text();
         let parse = |line| {
             let mut message: Value = serde_json::from_str(line)?;
@@ -25,7 +25,7 @@ impl User {
     }
 
     /// Imports `messages` into `target`, and checks that exporting it returns the same messages.
-    fn round_trip(&self, target: &str, messages: &[Value]) -> Result<()> {
+    fn check_round_trip(&self, target: &str, messages: &[Value]) -> Result<()> {
         assert!(!messages.is_empty());
         for message in messages {
             assert_eq!(
@@ -33,7 +33,7 @@ impl User {
                 json!({"duplicate": false, "omitted": []})
             );
         }
-        assert_eq!(self.exported(target)?, messages);
+        assert_eq!(self.export_messages(target)?, messages);
         Ok(())
     }
 }
@@ -67,9 +67,9 @@ fn a_queue_import_restores_properties_header_types_and_routes() -> Result<()> {
     rabbit
         .json("POST", "/api/exchanges/%2F/amq.direct/publish", &message)?
         .ok()?;
-    let mut saved = admin.exported("kind=queue&name=saved")?;
-    admin.round_trip("kind=queue&name=restored", &saved)?;
-    assert!(admin.exported("kind=queue&name=copied")?.is_empty());
+    let mut saved = admin.export_messages("kind=queue&name=saved")?;
+    admin.check_round_trip("kind=queue&name=restored", &saved)?;
+    assert!(admin.export_messages("kind=queue&name=copied")?.is_empty());
 
     let take = |queue: &str| {
         let request = json!({"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"});
@@ -99,7 +99,7 @@ fn a_topic_import_restores_partitions_binary_keys_and_null_values() -> Result<()
     let server = kafka::start(USERS)?;
     let admin = User::new(&server, "admin")?;
     for (name, partitions) in [("saved", 8), ("restored", 8), ("small", 1)] {
-        admin.topic(name, partitions, json!({}))?;
+        admin.create_topic(name, partitions, json!({}))?;
     }
     let headers = json!([{"name": "h", "value": {"base64": "/wA="}}, {"name": "h", "value": null}]);
     for partition in [3, 7] {
@@ -107,15 +107,15 @@ fn a_topic_import_restores_partitions_binary_keys_and_null_values() -> Result<()
             json!({"partition": partition, "key": {"base64": "AAE="}, "value": null, "headers": headers});
         admin.import("kind=topic&name=saved", &record)?.ok()?;
     }
-    let mut saved = admin.exported("kind=topic&name=saved")?;
+    let mut saved = admin.export_messages("kind=topic&name=saved")?;
     let expected = json!({"partition": 7, "key": {"base64": "AAE="}, "value": null, "headers": headers});
-    assert!(crate::support::contains(&saved[1], &expected), "{saved:?}");
+    assert!(crate::support::json_contains(&saved[1], &expected), "{saved:?}");
     saved
         .iter_mut()
         .for_each(|record| record["address"] = json!("restored"));
-    admin.round_trip("kind=topic&name=restored", &saved)?;
+    admin.check_round_trip("kind=topic&name=restored", &saved)?;
     admin.import("kind=topic&name=small", &saved[1])?.ok()?;
-    assert_eq!(admin.exported("kind=topic&name=small")?[0]["partition"], 0);
+    assert_eq!(admin.export_messages("kind=topic&name=small")?[0]["partition"], 0);
     Ok(())
 }
 
@@ -125,7 +125,7 @@ fn streams_buckets_and_retained_values_import_into_another_broker() -> Result<()
     let old = User::new(&servers[0], "admin")?;
     let new = User::new(&servers[1], "admin")?;
     for admin in [&old, &new] {
-        admin.stream("S", json!({"subjects": ["a.>"]}))?;
+        admin.create_stream("S", json!({"subjects": ["a.>"]}))?;
         admin.post("buckets", json!({"name": "B"}))?.ok()?;
     }
     let header = |name, value| json!({"headers": [{"name": name, "value": value}]});
@@ -144,13 +144,13 @@ fn streams_buckets_and_retained_values_import_into_another_broker() -> Result<()
     });
     old.publish("mqtt", "house/door", "open", retained)?.ok()?;
     for source in ["kind=stream&name=S", "kind=bucket&name=B"] {
-        new.round_trip(source, &old.exported(source)?)?;
+        new.check_round_trip(source, &old.export_messages(source)?)?;
     }
-    new.import("kind=retained", &old.exported("kind=retained")?[0])?
+    new.import("kind=retained", &old.export_messages("kind=retained")?[0])?
         .ok()?;
     // MQTT property order is not significant, so sort before comparing.
     let value = |user: &User| {
-        let mut message = user.exported("kind=retained")?.remove(0);
+        let mut message = user.export_messages("kind=retained")?.remove(0);
         message["header_block"].take();
         if let Some(headers) = message["headers"].as_array_mut() {
             headers.sort_by_key(Value::to_string);
@@ -158,7 +158,7 @@ fn streams_buckets_and_retained_values_import_into_another_broker() -> Result<()
         anyhow::Ok(message)
     };
     assert_eq!(value(&new)?, value(&old)?);
-    let first = &old.exported("kind=stream&name=S")?[0];
+    let first = &old.export_messages("kind=stream&name=S")?[0];
     assert_eq!(new.import("kind=stream&name=S", first)?.ok()?["duplicate"], true);
     Ok(())
 }
@@ -168,9 +168,9 @@ fn an_import_cannot_exceed_the_users_permissions() -> Result<()> {
     let server = kafka::start(USERS)?;
     let admin = User::new(&server, "admin")?;
     let limited = User::new(&server, "limited")?;
-    admin.stream("S", json!({"subjects": ["a.>"]}))?;
-    admin.stream("OTHER", json!({"subjects": ["b.>"]}))?;
-    admin.topic("secret", 1, json!({}))?;
+    admin.create_stream("S", json!({"subjects": ["a.>"]}))?;
+    admin.create_stream("OTHER", json!({"subjects": ["b.>"]}))?;
+    admin.create_topic("secret", 1, json!({}))?;
     for name in ["open", "secret"] {
         admin.post("queues", json!({"name": name}))?.ok()?;
     }
@@ -207,7 +207,7 @@ fn an_import_cannot_exceed_the_users_permissions() -> Result<()> {
     let imported = limited.import("kind=queue&name=open", &foreign)?.ok()?;
     assert_eq!(imported["omitted"], json!(["user_id", "route"]));
     assert_eq!(
-        admin.exported("kind=queue&name=open")?[0]["properties"],
+        admin.export_messages("kind=queue&name=open")?[0]["properties"],
         json!({"exchange": ""})
     );
     Ok(())

@@ -63,7 +63,10 @@ impl User {
 
     /// Requests one page from the message browser, and returns its payloads separated by spaces.
     fn browse(&self, query: &str) -> Result<String> {
-        Ok(column(&self.get(&format!("messages?{query}"))?, "/value/text"))
+        Ok(join_field(
+            &self.get(&format!("messages?{query}"))?,
+            "/value/text",
+        ))
     }
 
     fn await_messages(&self, query: &str, expected: &str) -> Result<()> {
@@ -74,11 +77,11 @@ impl User {
         })
     }
 
-    fn stream(&self, name: &str, config: Value) -> Result<()> {
+    fn create_stream(&self, name: &str, config: Value) -> Result<()> {
         Nats::connect(&self.endpoint)?.create_stream(name, config)
     }
 
-    fn topic(&self, name: &str, partitions: u32, settings: Value) -> Result<()> {
+    fn create_topic(&self, name: &str, partitions: u32, settings: Value) -> Result<()> {
         self.post(
             "topics",
             json!({"name": name, "partitions": partitions, "settings": settings}),
@@ -88,7 +91,7 @@ impl User {
     }
 
     /// Repeats the dead-letter replay of the queue `dead` until no message is left.
-    fn replay_all(&self) -> Result<()> {
+    fn replay_all_dead_letters(&self) -> Result<()> {
         retry(WAIT_TIMEOUT, || {
             let report = self.post("dead-letters/replay", json!({"queue": "dead"}))?.ok()?;
             ensure!(report["cursor"].is_null() && report["skipped"] == 0, "{report}");
@@ -97,7 +100,7 @@ impl User {
     }
 
     /// Declares a queue whose dead letters go to the queue `dead`.
-    fn work_queue(&self, name: &str) -> Result<Amqp> {
+    fn declare_dead_lettering_queue(&self, name: &str) -> Result<Amqp> {
         let mut amqp = Amqp::connect(&self.endpoint)?;
         amqp.declare_queue("dead", &[])?;
         amqp.declare_queue(
@@ -122,7 +125,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Returns the field at the JSON `pointer` of every item in `page`, separated by spaces.
-fn column(page: &Value, pointer: &str) -> String {
+fn join_field(page: &Value, pointer: &str) -> String {
     let items = page["items"].as_array().into_iter().flatten();
     items
         .map(|item| text(item.pointer(pointer).unwrap_or(&Value::Null)))

@@ -17,7 +17,7 @@ auth:
     - { name: sys, password: sys, account: $SYS }
 "#;
 
-fn ids(list: &Value) -> Vec<&str> {
+fn client_ids(list: &Value) -> Vec<&str> {
     let list = list.as_array().into_iter().flatten();
     list.filter_map(|client| client["client_id"].as_str()).collect()
 }
@@ -64,11 +64,11 @@ async fn mqttz_lists_connected_and_offline_clients() -> Result<()> {
         (&"away/1".into(), &"away".into())
     );
     // With `limit=1`, the `next` cursor of the first page leads to the second client.
-    let first = watch::json(server, "/mqttz?limit=1")?;
+    let first = watch::get_json(server, "/mqttz?limit=1")?;
     let next = first["next"].as_str().context("there is more")?;
-    let second = watch::json(server, &format!("/mqttz?limit=1&after={next}"))?;
+    let second = watch::get_json(server, &format!("/mqttz?limit=1&after={next}"))?;
     assert_eq!(
-        (ids(&first["clients"]), ids(&second["clients"])),
+        (client_ids(&first["clients"]), client_ids(&second["clients"])),
         (vec!["here"], vec!["away/1"])
     );
     for (query, wanted) in [
@@ -78,11 +78,11 @@ async fn mqttz_lists_connected_and_offline_clients() -> Result<()> {
         ("client_id=nobody", vec![]),
         ("account=$G&client_id=here", vec!["here"]),
     ] {
-        let mqttz = watch::json(server, &format!("/mqttz?{query}"))?;
-        assert_eq!(ids(&mqttz["clients"]), wanted, "{query}");
+        let mqttz = watch::get_json(server, &format!("/mqttz?{query}"))?;
+        assert_eq!(client_ids(&mqttz["clients"]), wanted, "{query}");
     }
     for query in ["state=x", "limit=x", "after=x", "account=none"] {
-        let refused = watch::json(server, &format!("/mqttz?{query}"));
+        let refused = watch::get_json(server, &format!("/mqttz?{query}"));
         let refused = refused.err().context("it is taken")?.to_string();
         ensure!(refused.contains("400 Bad Request"), "{query}: {refused}");
     }
@@ -108,7 +108,7 @@ async fn list_and_kick_cover_all_nodes() -> Result<()> {
     }
     for number in 0..cluster.len() {
         let list = json_of(cluster.node(number), &["clients"])?;
-        assert_eq!(ids(&list), ["away", "c0", "c1", "c2"], "{list}");
+        assert_eq!(client_ids(&list), ["away", "c0", "c1", "c2"], "{list}");
         let nodes = (1..4).map(|at| list[at]["node"].as_str().unwrap_or_default());
         assert_eq!(nodes.collect::<Vec<_>>(), ["n0", "n1", "n2"], "{list}");
     }
@@ -149,7 +149,7 @@ async fn kick_disconnects_and_forget_deletes_the_session() -> Result<()> {
         stdout_of(server, &["kick", id, "--forget"])?;
     }
     // Ending a session publishes its delayed will.
-    assert_eq!(watcher.take().await?.payload_text(), "said");
+    assert_eq!(watcher.receive_and_ack().await?.payload_text(), "said");
     ensure!(
         !login.connect(broker.address()?).await?.session_present,
         "it is still there"
@@ -178,7 +178,7 @@ async fn users_see_their_own_account() -> Result<()> {
         ("sys", vec!["of-a", "of-b"]),
     ] {
         let list = json_of(server, &[&credentials(user)[..], &["clients"]].concat())?;
-        assert_eq!(ids(&list), wanted, "{user}: {list}");
+        assert_eq!(client_ids(&list), wanted, "{user}: {list}");
     }
     let refused = stderr_of(
         server,

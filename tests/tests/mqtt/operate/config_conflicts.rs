@@ -6,7 +6,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::Signal;
 use serde_json::json;
 
-fn users(subscribe: &str) -> String {
+fn users_config(subscribe: &str) -> String {
     format!(
         "auth:\n  users:\n    - {{ name: boss, password: p }}\n    - name: u\n      password: p\n      \
          permissions: {{ subscribe: {{ allow: [{subscribe}] }} }}\n"
@@ -15,13 +15,13 @@ fn users(subscribe: &str) -> String {
 
 #[tokio::test]
 async fn a_revoked_permission_applies_to_stored_subscriptions() -> Result<()> {
-    let mut broker = Broker::start_with(&users("\"a.>\", \"b\""))?;
+    let mut broker = Broker::start_with(&users_config("\"a.>\", \"b\""))?;
     let login = Login::v5("c").user("u", "p").persistent();
     let mut client = login.connect(broker.address()?).await?;
     client.subscribe("a/#", 1).await?;
     client.subscribe("b", 1).await?;
     client.disconnect().await?;
-    std::fs::write(broker.server.dir().join("mainstem.yaml"), users("b"))?;
+    std::fs::write(broker.server.dir().join("mainstem.yaml"), users_config("b"))?;
     broker.server.restart(Signal::TERM)?;
     broker
         .server
@@ -37,7 +37,7 @@ async fn a_revoked_permission_applies_to_stored_subscriptions() -> Result<()> {
         admin.publish(&Publish::new("a/1", "not this").qos(qos)).await?;
     }
     admin.publish(&Publish::new("b", "end").qos(1)).await?;
-    assert_eq!(client.take_until("end").await?, [""; 0]);
+    assert_eq!(client.receive_until("end").await?, [""; 0]);
     Ok(())
 }
 

@@ -21,7 +21,11 @@ async fn reconnecting_within_the_grace_period_cancels_the_will() -> Result<()> {
         let back = with_will("back").connect(broker.address()?).await?;
         let mut watching = watcher.connect(broker.address()?).await?;
         ensure!(watching.session_present, "no session");
-        assert_eq!(watching.take().await?.payload_text(), "stays away", "{signal:?}");
+        assert_eq!(
+            watching.receive_and_ack().await?.payload_text(),
+            "stays away",
+            "{signal:?}"
+        );
         back.disconnect().await?;
     }
     Ok(())
@@ -46,11 +50,11 @@ async fn a_held_will_does_not_replace_a_newer_retained_value() -> Result<()> {
         renamed.publish(&state("back", "online")).await?;
         renamed.subscribe("gone", 1).await?;
         for _ in 0..2 {
-            renamed.take_until("offline").await?;
+            renamed.receive_until("offline").await?;
         }
         broker.server.await_log("a newer value is retained")?;
         renamed.subscribe("back", 1).await?;
-        assert_eq!(renamed.take().await?.payload_text(), "online");
+        assert_eq!(renamed.receive_and_ack().await?.payload_text(), "online");
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use mainstem_tests::server::Server;
 use serde_json::Value;
 
 /// Builds a `mainstem mqtt` command for `server`.
-fn command(server: &Server, arguments: &[&str]) -> Result<Command> {
+fn mqtt_command(server: &Server, arguments: &[&str]) -> Result<Command> {
     subcommand("mqtt", server, arguments)
 }
 
@@ -31,7 +31,7 @@ fn subcommand(name: &str, server: &Server, arguments: &[&str]) -> Result<Command
 }
 
 fn run(server: &Server, arguments: &[&str]) -> Result<Output> {
-    Ok(command(server, arguments)?.output()?)
+    Ok(mqtt_command(server, arguments)?.output()?)
 }
 
 /// Runs a command that must succeed, and returns its stdout.

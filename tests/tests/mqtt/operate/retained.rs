@@ -47,7 +47,7 @@ async fn the_cli_lists_and_deletes_retained_messages() -> Result<()> {
     assert_eq!(deleted["deleted"], 2);
     client.subscribe("a/#", 1).await?;
     client.publish(&Publish::new("a/x", "end").qos(1)).await?;
-    assert_eq!(client.take_until("end").await?, [""; 0]);
+    assert_eq!(client.receive_until("end").await?, [""; 0]);
     // A deletion by a client leaves no tombstone in the stream either.
     client.publish(&Publish::new("b", "").qos(1).retained()).await?;
     watch::until(server, "/jsz?acc=$G&streams=true", |jsz| {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::time::timeout;
 
-use super::{command, subcommand};
+use super::{mqtt_command, subcommand};
 
 /// A running `mainstem mqtt trace` process.
 struct Trace {
@@ -29,7 +29,7 @@ impl Drop for Trace {
 }
 
 /// Forwards the lines of `pipe` to a channel as they arrive.
-fn follow(pipe: impl Read + Send + 'static) -> Receiver<String> {
+fn forward_lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, lines) = channel(1_000);
     thread::spawn(move || {
         let read = BufReader::new(pipe).lines().map_while(Result::ok);
@@ -40,38 +40,38 @@ fn follow(pipe: impl Read + Send + 'static) -> Receiver<String> {
     lines
 }
 
-async fn next(lines: &mut Receiver<String>) -> Result<String> {
+async fn next_line(lines: &mut Receiver<String>) -> Result<String> {
     timeout(WAIT_TIMEOUT, lines.recv()).await?.context("it has ended")
 }
 
 impl Trace {
     async fn start(server: &Server, arguments: &[&str]) -> Result<Self> {
-        Self::spawn(command(server, &[&["trace"], arguments].concat())?).await
+        Self::spawn(mqtt_command(server, &[&["trace"], arguments].concat())?).await
     }
 
     async fn spawn(mut command: Command) -> Result<Self> {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let lines = follow(child.stdout.take().context("stdout")?);
-        let mut stderr = follow(child.stderr.take().context("stderr")?);
+        let lines = forward_lines(child.stdout.take().context("stdout")?);
+        let mut stderr = forward_lines(child.stderr.take().context("stderr")?);
         let trace = Self { child, lines };
-        let first = next(&mut stderr).await?;
+        let first = next_line(&mut stderr).await?;
         ensure!(first.contains("Ctrl-C"), "{first}");
         Ok(trace)
     }
 
-    async fn line(&mut self) -> Result<String> {
-        next(&mut self.lines).await
+    async fn read_line(&mut self) -> Result<String> {
+        next_line(&mut self.lines).await
     }
 
     /// Returns the direction and type of the next `count` packets.
-    async fn packets(&mut self, count: usize) -> Result<Vec<String>> {
-        let mut packets = Vec::new();
+    async fn read_packets(&mut self, count: usize) -> Result<Vec<String>> {
+        let mut read_packets = Vec::new();
         for _ in 0..count {
-            let event: Value = serde_json::from_str(&self.line().await?)?;
+            let event: Value = serde_json::from_str(&self.read_line().await?)?;
             let text = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
-            packets.push(format!("{} {}", text("direction"), text("packet")));
+            read_packets.push(format!("{} {}", text("direction"), text("packet")));
         }
-        Ok(packets)
+        Ok(read_packets)
     }
 
     /// Sends SIGINT, like Ctrl-C, and expects a successful exit.
@@ -99,9 +99,9 @@ async fn packets_are_traced_in_both_directions() -> Result<()> {
     client.acknowledge(&message).await?;
     client.round_trip().await?;
     other.publish(&Publish::new("a", "live")).await?;
-    client.take().await?;
+    client.receive_and_ack().await?;
     client.disconnect().await?;
-    let mut seen = trace.packets(13).await?;
+    let mut seen = trace.read_packets(13).await?;
     // The PUBACK and the delivery may arrive in either order.
     seen[5..7].sort();
     let wanted = [
@@ -133,20 +133,20 @@ async fn an_already_connected_client_is_traced() -> Result<()> {
     let mut trace = Trace::start(&broker.server, &["c", "--payload"]).await?;
     let mut without_payload = Trace::start(&broker.server, &["c"]).await?;
     client.publish(&Publish::new("a/b", "hello\u{1b}").qos(1)).await?;
-    let line = trace.line().await?;
+    let line = trace.read_line().await?;
     ensure!(
         line.contains("<<- PUBLISH id 1, QoS 1, a/b") && line.ends_with(r"payload 6: hello\u{1b}"),
         "{line}"
     );
-    let line = without_payload.line().await?;
+    let line = without_payload.read_line().await?;
     ensure!(line.ends_with("payload 6"), "{line}");
-    ensure!(trace.line().await?.contains("->> PUBACK id 1"), "no answer");
+    ensure!(trace.read_line().await?.contains("->> PUBACK id 1"), "no answer");
     trace.interrupt().await?;
     // The second trace keeps running.
-    ensure!(without_payload.line().await?.contains("PUBACK"), "no answer");
+    ensure!(without_payload.read_line().await?.contains("PUBACK"), "no answer");
     drop(client);
     ensure!(
-        without_payload.line().await?.contains("closed: "),
+        without_payload.read_line().await?.contains("closed: "),
         "it is not said"
     );
     Ok(())
@@ -162,7 +162,7 @@ async fn trace_events_are_not_traced() -> Result<()> {
     client.publish(&Publish::new("a", "live")).await?;
     client.round_trip().await?;
     client.round_trip().await?;
-    let mut seen = trace.packets(6).await?;
+    let mut seen = trace.read_packets(6).await?;
     seen.sort();
     let wanted = [
         "in PINGREQ",
@@ -185,12 +185,12 @@ async fn a_client_on_another_node_is_traced() -> Result<()> {
         let client = Login::v5("c").connect(address(cluster.node(number))?).await?;
         let wanted = [format!("n{number} <<- CONNECT"), format!("n{number} ->> CONNACK")];
         for wanted in wanted {
-            let line = trace.line().await?;
+            let line = trace.read_line().await?;
             ensure!(line.contains(&wanted), "{line}: {wanted}");
         }
         client.disconnect().await?;
         for wanted in ["DISCONNECT", "closed"] {
-            let line = trace.line().await?;
+            let line = trace.read_line().await?;
             ensure!(line.contains(wanted), "{line}: {wanted}");
         }
     }

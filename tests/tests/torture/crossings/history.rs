@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_tests::protocols::{Message, Protocol};
 
+use crate::run_state::{Findings, Violation};
 use crate::timeline::ClientRow;
-use crate::world::{Findings, Violation};
 
 /// Writers whose messages must reach each destination exactly once: Kafka (through `mainstem.to`) and JetStream.
-const EXACTLY_ONCE: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];
+const EXACTLY_ONCE_WRITERS: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];
 
 /// Identifies a message by the protocol that wrote it and that writer's message number.
-type Id = (Protocol, u64);
+type MessageId = (Protocol, u64);
 
 pub struct CrossingHistory {
-    writers: BTreeMap<Protocol, Sent>,
-    pub readers: BTreeMap<Protocol, Received>,
+    writers: BTreeMap<Protocol, WriterHistory>,
+    pub readers: BTreeMap<Protocol, ReaderHistory>,
 }
 
 #[derive(Default)]
-struct Sent {
+struct WriterHistory {
     last: u64,
     /// Number and acknowledgement time (ms) of each acknowledged message.
     acknowledged: Vec<(u64, u64)>,
@@ -27,23 +27,23 @@ struct Sent {
 }
 
 #[derive(Default)]
-pub struct Received {
+pub struct ReaderHistory {
     /// Time of each message's first arrival, in ms.
-    arrivals: BTreeMap<Id, u64>,
-    on_this_connection: BTreeSet<Id>,
-    duplicates: Vec<Id>,
+    arrivals: BTreeMap<MessageId, u64>,
+    on_this_connection: BTreeSet<MessageId>,
+    duplicates: Vec<MessageId>,
     unknown: Vec<String>,
     /// The error that disconnected the reader; `None` while it is connected.
     error: Option<String>,
 }
 
 /// Snapshot of each writer's last sent message number, against which later progress is measured.
-pub struct Mark {
+pub struct ProgressMark {
     at_ms: u64,
-    last: Vec<Id>,
+    last: Vec<MessageId>,
 }
 
-fn parse(body: &str) -> Option<Id> {
+fn parse(body: &str) -> Option<MessageId> {
     let (name, number) = body.split_once(' ')?;
     let writer = Protocol::ALL
         .into_iter()
@@ -51,13 +51,14 @@ fn parse(body: &str) -> Option<Id> {
     Some((writer, number.parse().ok()?))
 }
 
-impl Received {
+impl ReaderHistory {
     pub fn add(&mut self, message: &Message, now_ms: u64) {
         let Some(id) = parse(&message.body) else {
             return self.unknown.push(message.body.clone());
         };
         self.arrivals.entry(id).or_insert(now_ms);
-        if !self.on_this_connection.insert(id) && !message.redelivered && EXACTLY_ONCE.contains(&id.0) {
+        if !self.on_this_connection.insert(id) && !message.redelivered && EXACTLY_ONCE_WRITERS.contains(&id.0)
+        {
             self.duplicates.push(id);
         }
     }
@@ -77,7 +78,7 @@ impl Received {
         }
     }
 
-    fn has_later(&self, (writer, number): Id) -> bool {
+    fn has_later(&self, (writer, number): MessageId) -> bool {
         self.arrivals
             .range((writer, number + 1)..=(writer, u64::MAX))
             .next()
@@ -90,17 +91,17 @@ impl CrossingHistory {
         Self {
             writers: protocols
                 .iter()
-                .map(|&protocol| (protocol, Sent::default()))
+                .map(|&protocol| (protocol, WriterHistory::default()))
                 .collect(),
             readers: protocols
                 .iter()
-                .map(|&protocol| (protocol, Received::default()))
+                .map(|&protocol| (protocol, ReaderHistory::default()))
                 .collect(),
         }
     }
 
     /// Returns the body of the writer's next message.
-    pub fn send(&mut self, writer: Protocol) -> String {
+    pub fn next_body(&mut self, writer: Protocol) -> String {
         let sent = self.writers.entry(writer).or_default();
         sent.last += 1;
         format!("{} {}", writer.name(), sent.last)
@@ -121,7 +122,7 @@ impl CrossingHistory {
     }
 
     /// Records a successful poll, which shows that the reader is connected even if no message arrived.
-    pub fn polled(&mut self, reader: Protocol, message: Option<&Message>, now_ms: u64) {
+    pub fn record_poll(&mut self, reader: Protocol, message: Option<&Message>, now_ms: u64) {
         let received = self.readers.entry(reader).or_default();
         received.error = None;
         if let Some(message) = message {
@@ -135,7 +136,7 @@ impl CrossingHistory {
         received.reconnect();
     }
 
-    pub fn acknowledged(&self) -> u64 {
+    pub fn acknowledged_count(&self) -> u64 {
         self.writers
             .values()
             .map(|sent| sent.acknowledged.len() as u64)
@@ -143,18 +144,18 @@ impl CrossingHistory {
     }
 
     /// Returns the acknowledged messages of `writer` that `received` lacks, newest first, as number and acknowledgement time.
-    fn missing(&self, writer: Protocol, received: &Received) -> impl Iterator<Item = (u64, u64)> {
-        let acknowledged = self.writers[&writer].acknowledged.iter().rev().copied();
-        acknowledged.filter(move |(number, _)| !received.arrivals.contains_key(&(writer, *number)))
+    fn missing(&self, writer: Protocol, received: &ReaderHistory) -> impl Iterator<Item = (u64, u64)> {
+        let acknowledged_count = self.writers[&writer].acknowledged.iter().rev().copied();
+        acknowledged_count.filter(move |(number, _)| !received.arrivals.contains_key(&(writer, *number)))
     }
 
-    pub fn is_complete(&self, received: &Received) -> bool {
+    pub fn is_complete(&self, received: &ReaderHistory) -> bool {
         self.writers
             .keys()
             .all(|&writer| self.missing(writer, received).next().is_none())
     }
 
-    pub fn check_delivery(&self, name: &str, received: &Received, findings: &Findings) {
+    pub fn check_delivery(&self, name: &str, received: &ReaderHistory, findings: &Findings) {
         for (&writer, sent) in &self.writers {
             if let Some((first, at_ms)) = self.missing(writer, received).last() {
                 let (lost, all) = (self.missing(writer, received).count(), sent.acknowledged.len());
@@ -174,9 +175,9 @@ impl CrossingHistory {
         }
     }
 
-    pub fn mark(&self, at_ms: u64) -> Mark {
+    pub fn mark(&self, at_ms: u64) -> ProgressMark {
         let last = self.writers.iter().map(|(&writer, sent)| (writer, sent.last));
-        Mark {
+        ProgressMark {
             at_ms,
             last: last.collect(),
         }
@@ -184,8 +185,8 @@ impl CrossingHistory {
 
     /// Returns a finding for each writer with no acknowledgement since the mark, and for each reader that has received nothing
     /// new from a writer that did get one.
-    pub fn without_progress(&self, Mark { at_ms, last }: &Mark) -> Vec<(Violation, String)> {
-        let (working, stuck): (Vec<Id>, Vec<Id>) = last.iter().partition(|(writer, last)| {
+    pub fn find_stalls(&self, ProgressMark { at_ms, last }: &ProgressMark) -> Vec<(Violation, String)> {
+        let (working, stuck): (Vec<MessageId>, Vec<MessageId>) = last.iter().partition(|(writer, last)| {
             self.writers[writer]
                 .acknowledged
                 .last()
@@ -249,13 +250,13 @@ mod tests {
     use super::*;
 
     fn store(history: &mut CrossingHistory, writer: Protocol) -> Message {
-        let body = history.send(writer);
+        let body = history.next_body(writer);
         history.acknowledge(writer, 7);
         Message::new(body)
     }
 
     fn check(history: &CrossingHistory, messages: &[&Message]) -> Vec<Violation> {
-        let (mut received, findings) = (Received::default(), Findings::default());
+        let (mut received, findings) = (ReaderHistory::default(), Findings::default());
         messages.iter().for_each(|message| received.add(message, 0));
         history.check_delivery("test", &received, &findings);
         received.check_duplicates("test", &findings);
@@ -266,9 +267,9 @@ mod tests {
         findings.kinds()
     }
 
-    fn progress(history: &CrossingHistory, mark: &Mark) -> Vec<Violation> {
+    fn progress(history: &CrossingHistory, mark: &ProgressMark) -> Vec<Violation> {
         history
-            .without_progress(mark)
+            .find_stalls(mark)
             .into_iter()
             .map(|(violation, _)| violation)
             .collect()
@@ -278,7 +279,7 @@ mod tests {
     fn only_acknowledged_messages_must_arrive() {
         let mut history = CrossingHistory::new(&[Mqtt, Kafka]);
         let (first, other) = (store(&mut history, Mqtt), store(&mut history, Kafka));
-        let (unanswered, last) = (Message::new(history.send(Mqtt)), store(&mut history, Mqtt));
+        let (unanswered, last) = (Message::new(history.next_body(Mqtt)), store(&mut history, Mqtt));
         assert_eq!(check(&history, &[&first, &other, &last]), []);
         assert_eq!(check(&history, &[&first, &other, &last, &unanswered]), []);
         assert_eq!(check(&history, &[&other, &unanswered, &last]), [Violation::Lost]);
@@ -306,7 +307,7 @@ mod tests {
         assert_eq!(check(&history, &[&record, &record]), [Violation::Twice]);
         assert_eq!(check(&history, &[&record, &again]), []);
 
-        let mut received = Received::default();
+        let mut received = ReaderHistory::default();
         received.add(&record, 0);
         received.reconnect();
         received.add(&record, 0);
@@ -322,9 +323,9 @@ mod tests {
         let new = store(&mut history, Mqtt);
         history.disconnect(Mqtt, "refused".to_owned());
         assert_eq!(progress(&history, &mark), [Violation::Stuck], "the reader");
-        history.polled(Mqtt, Some(&old), 0);
+        history.record_poll(Mqtt, Some(&old), 0);
         assert_eq!(progress(&history, &mark), [Violation::Stalled]);
-        history.polled(Mqtt, Some(&new), 0);
+        history.record_poll(Mqtt, Some(&new), 0);
         assert_eq!(progress(&history, &mark), []);
     }
 
@@ -334,7 +335,7 @@ mod tests {
         let mark = history.mark(0);
         let (message, record) = (store(&mut history, Mqtt), store(&mut history, Kafka));
         for (reader, message) in [(Mqtt, &message), (Kafka, &message), (Kafka, &record)] {
-            history.polled(reader, Some(message), 0);
+            history.record_poll(reader, Some(message), 0);
         }
         assert_eq!(progress(&history, &mark), [Violation::Stalled]);
     }

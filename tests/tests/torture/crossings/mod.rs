@@ -14,10 +14,10 @@ use anyhow::{Context, Result, anyhow};
 use mainstem_tests::protocols::{Client, Endpoint, Message, Protocol, pause, retry};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::history::{CrossingHistory, Received};
+use self::history::{CrossingHistory, ReaderHistory};
 use crate::nodes::Nodes;
+use crate::run_state::{RunState, Violation};
 use crate::timeline::ClientRow;
-use crate::world::{RunState, Violation};
 
 const NAMESPACE: &str = "crossing";
 const FILTER: &str = "crossing.>";
@@ -28,7 +28,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a reader may wait for its messages in a healthy cluster.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
 
-pub struct Crossings {
+pub struct CrossProtocolWorkload {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
     /// Errors from creating a protocol's destinations. They are reported only at the end, so that the other protocols are still
@@ -42,7 +42,7 @@ struct Shared {
     history: Mutex<CrossingHistory>,
 }
 
-impl Crossings {
+impl CrossProtocolWorkload {
     pub fn begin(nodes: &Nodes, world: &Arc<RunState>) -> Result<Self> {
         let endpoint = |node: usize| Endpoint {
             addresses: Protocol::ALL.map(|protocol| nodes.addresses(protocol.name())[node]),
@@ -57,7 +57,7 @@ impl Crossings {
                 timeout: STALL_TIMEOUT,
                 ..endpoint(0)
             };
-            match join(thread::spawn(move || set_up(&node, protocol)))? {
+            match join(thread::spawn(move || create_destinations(&node, protocol)))? {
                 Ok(()) => protocols.push(protocol),
                 Err(error) => {
                     setup_errors.push(format!("{protocol} took no part in the crossings: {error:#}"))
@@ -71,7 +71,11 @@ impl Crossings {
         });
         let mut clients = Vec::new();
         for protocol in protocols {
-            for work in [Shared::write, Shared::read, Shared::read_backlog] {
+            for work in [
+                Shared::run_writer,
+                Shared::run_online_reader,
+                Shared::read_backlog,
+            ] {
                 let shared = Arc::clone(&shared);
                 clients.push(thread::spawn(move || work(&shared, protocol)));
             }
@@ -87,10 +91,10 @@ impl Crossings {
     pub async fn check_progress(&self) {
         let (shared, start) = (&self.shared, Instant::now());
         let mark = shared.history().mark(shared.world.now_ms());
-        while !shared.history().without_progress(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
-            shared.world.pause().await;
+        while !shared.history().find_stalls(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
+            shared.world.sleep_before_retry().await;
         }
-        for (violation, description) in shared.history().without_progress(&mark) {
+        for (violation, description) in shared.history().find_stalls(&mark) {
             shared.world.findings.add(violation, description);
         }
     }
@@ -102,11 +106,11 @@ impl Crossings {
             self.shared.world.findings.add(Violation::Stuck, error);
         }
         let history = self.shared.history();
-        Ok((history.acknowledged(), history.timeline_rows()))
+        Ok((history.acknowledged_count(), history.timeline_rows()))
     }
 }
 
-impl Drop for Crossings {
+impl Drop for CrossProtocolWorkload {
     /// Stops the threads of a run that ended with an error.
     fn drop(&mut self) {
         self.shared.world.end();
@@ -117,7 +121,7 @@ fn join<T>(thread: JoinHandle<T>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("a client panicked"))
 }
 
-fn set_up(node: &Endpoint, protocol: Protocol) -> Result<()> {
+fn create_destinations(node: &Endpoint, protocol: Protocol) -> Result<()> {
     node.connect(protocol)?.prepare(NAMESPACE)?;
     node.connect(protocol)?
         .create_durable(&format!("{protocol}-online"), FILTER)?;
@@ -140,7 +144,7 @@ impl Shared {
         }
     }
 
-    fn write(&self, protocol: Protocol) {
+    fn run_writer(&self, protocol: Protocol) {
         let subject = format!("{NAMESPACE}.{protocol}");
         self.with_failover(protocol as usize, |node| {
             if self.world.is_over() {
@@ -148,7 +152,7 @@ impl Shared {
             }
             let mut client = node.connect(protocol)?;
             while !self.world.is_over() {
-                let body = self.history().send(protocol);
+                let body = self.history().next_body(protocol);
                 client.store(&subject, &Message::new(body))?;
                 self.history().acknowledge(protocol, self.world.now_ms());
                 pause(INTERVAL);
@@ -159,7 +163,7 @@ impl Shared {
     }
 
     /// Reads the protocol's `-online` destination throughout the run. Reconnects only after an error, never because it is idle.
-    fn read(&self, protocol: Protocol) {
+    fn run_online_reader(&self, protocol: Protocol) {
         let name = format!("{protocol}-online");
         let mut stopped = None;
         let mut is_done = || {
@@ -174,15 +178,16 @@ impl Shared {
             }
             let mut client = node
                 .resume(protocol, &name, FILTER)
-                .inspect_err(|error| self.failed(protocol, error))?;
+                .inspect_err(|error| self.record_reader_error(protocol, error))?;
             while !is_done() {
                 match client
                     .poll(POLL_TIMEOUT)
-                    .inspect_err(|error| self.failed(protocol, error))
+                    .inspect_err(|error| self.record_reader_error(protocol, error))
                 {
-                    Ok(message) => self
-                        .history()
-                        .polled(protocol, message.as_ref(), self.world.now_ms()),
+                    Ok(message) => {
+                        self.history()
+                            .record_poll(protocol, message.as_ref(), self.world.now_ms())
+                    }
                     // The Kafka client keeps its offset and reconnects by itself.
                     Err(_) if protocol == Protocol::Kafka => pause(INTERVAL),
                     Err(error) => return Err(error),
@@ -194,7 +199,7 @@ impl Shared {
         history.check_delivery(&name, &history.readers[&protocol], &self.world.findings);
     }
 
-    fn failed(&self, reader: Protocol, error: &anyhow::Error) {
+    fn record_reader_error(&self, reader: Protocol, error: &anyhow::Error) {
         self.history().disconnect(reader, format!("{error:#}"));
     }
 
@@ -203,7 +208,7 @@ impl Shared {
             pause(POLL_TIMEOUT);
         }
         let (name, findings) = (format!("{protocol}-offline"), &self.world.findings);
-        let mut received = Received::default();
+        let mut received = ReaderHistory::default();
         let drained = retry(STALL_TIMEOUT, || {
             received.reconnect();
             let mut client = self.nodes[0].resume(protocol, &name, FILTER)?;
@@ -216,7 +221,7 @@ impl Shared {
         received.check_duplicates(&name, findings);
     }
 
-    fn drain(&self, client: &mut dyn Client, received: &mut Received) -> Result<()> {
+    fn drain(&self, client: &mut dyn Client, received: &mut ReaderHistory) -> Result<()> {
         let mut last = Instant::now();
         loop {
             match client.poll(POLL_TIMEOUT)? {

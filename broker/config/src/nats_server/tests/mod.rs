@@ -36,7 +36,7 @@ fn options(config: &str, flags: &[&str]) -> Options {
 
 /// Returns the error for an invalid file, without the program name and the file's directory.
 #[track_caller]
-fn refusal(config: &str) -> String {
+fn config_error(config: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let failure = parse_config(dir.path(), config, &[]).unwrap_err();
     let message = failure.message.replace(&format!("{}/", dir.path().display()), "");

@@ -126,7 +126,7 @@ fn value() -> impl Strategy<Value = String> {
 proptest! {
     /// Any combination of keys and values yields either options or errors, and never a panic.
     #[test]
-    fn nothing_in_a_file_ends_the_process(
+    fn arbitrary_config_file_does_not_panic(
         entries in prop::collection::vec((prop::sample::select(KEYS), value()), 0..6),
     ) {
         let text: String = entries.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
@@ -135,7 +135,7 @@ proptest! {
         let mut report = Report::default();
         directives::read(&mut draft, &file, &mut report);
         prop_assert!(report.errors.iter().all(|line| line.starts_with("c.conf:")), "{:?}", report.errors);
-        if let Err(reason) = resolve::options(draft) {
+        if let Err(reason) = resolve::resolve_options(draft) {
             prop_assert!(!reason.is_empty());
         }
     }

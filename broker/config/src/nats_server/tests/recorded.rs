@@ -28,7 +28,7 @@ struct ExitOutcome {
     stderr: String,
 }
 
-fn outcome_of(case: &Case, dir: &Path) -> ExitOutcome {
+fn run_case(case: &Case, dir: &Path) -> ExitOutcome {
     let prefix = format!("{}/", dir.display());
     let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
     let command = match &case.config {
@@ -61,7 +61,7 @@ fn exit_codes_and_output_match_nats_server() {
     let different: Vec<String> = cases
         .iter()
         .filter_map(|case| {
-            let outcome = outcome_of(case, dir.path());
+            let outcome = run_case(case, dir.path());
             (outcome != case.end).then(|| format!("{}: {outcome:?} instead of {:?}", case.name, case.end))
         })
         .collect();

@@ -1,7 +1,7 @@
 //! Unsupported nats-server features: refused if ignoring them would be unsafe, and otherwise warned about.
 
 use super::super::{Command, parse};
-use super::{options, parse_config, refusal, run};
+use super::{config_error, options, parse_config, run};
 use crate::samples;
 
 #[test]
@@ -69,7 +69,7 @@ fn unsupported_security_directives_are_refused_with_their_location() {
     ] {
         let expected =
             format!("c.conf:{location}: {what} is not supported, and running without it would be unsafe");
-        let refusal = refusal(config);
+        let refusal = config_error(config);
         assert!(
             refusal.lines().any(|line| line == expected),
             "{config}: {refusal}"
@@ -163,7 +163,7 @@ fn an_empty_secret_fails_startup() {
         ),
     ] {
         assert_eq!(
-            refusal(config),
+            config_error(config),
             format!("c.conf:{location}: the {what} is empty: set a value or omit the key"),
             "{config}"
         );
@@ -224,7 +224,7 @@ fn authentication_is_never_disabled_silently() {
 fn invalid_single_subject_permission_reports_its_location() {
     let config = "authorization { users: [\n {user: a, pass: b, permissions: {publish: \"a..b\"}} ] }";
     assert_eq!(
-        refusal(config),
+        config_error(config),
         "c.conf:2:35: subject \"a..b\" is not a valid subject"
     );
 }
@@ -244,7 +244,7 @@ fn invalid_ports_are_refused_before_startup() {
             "Can't start monitoring: TLS cert and key required for HTTPS",
         ),
     ] {
-        assert_eq!(refusal(config), reason);
+        assert_eq!(config_error(config), reason);
     }
 }
 
@@ -308,7 +308,7 @@ fn unknown_password_hashes_are_refused() {
         "authorization { user: a, password: '$5$s3cret' }",
         "accounts { A { users: [{user: a, password: '$argon2id$s3cret'}] } }",
     ] {
-        let error = refusal(config);
+        let error = config_error(config);
         assert!(
             error.contains("unsupported password hash") && !error.contains("s3cret"),
             "{error}"

@@ -12,7 +12,7 @@ use self::imported::ImportedHash;
 use super::scram::{InvalidVerifier, MAX_ITERATIONS, Verifier, keyed_hash};
 
 /// bcrypt ignores input beyond this length.
-const BCRYPT_BYTES: usize = 72;
+const BCRYPT_MAX_INPUT_BYTES: usize = 72;
 /// Longer passwords are refused, because queued checks hold them in memory.
 pub const MAX_PASSWORD_BYTES: usize = 1_024;
 
@@ -76,7 +76,7 @@ fn is_bcrypt(stored: &str) -> bool {
 }
 
 /// Constant-time comparison. It may reveal the length, but not which bytes match.
-pub(super) fn is_equal(stored: &str, presented: &str) -> bool {
+pub(super) fn constant_time_eq(stored: &str, presented: &str) -> bool {
     stored.as_bytes().ct_eq(presented.as_bytes()).into()
 }
 
@@ -87,7 +87,7 @@ pub(super) struct VerifiedPassword(Arc<OnceLock<Tag>>);
 
 type Tag = [u8; 32];
 
-fn tag(presented: &str) -> Tag {
+fn password_tag(presented: &str) -> Tag {
     static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
     keyed_hash::<Hmac<Sha256>>(&*KEY, presented.as_bytes())
         .try_into()
@@ -97,7 +97,7 @@ fn tag(presented: &str) -> Tag {
 impl VerifiedPassword {
     pub(super) fn matches(&self, presented: &str) -> bool {
         let verified = self.0.get();
-        verified.is_some_and(|verified| verified.ct_eq(&tag(presented)).into())
+        verified.is_some_and(|verified| verified.ct_eq(&password_tag(presented)).into())
     }
 }
 
@@ -115,7 +115,7 @@ impl HashCheck {
     pub(super) fn new(stored: &str, presented: &str, verified: &VerifiedPassword) -> Option<Self> {
         let mut ends = presented.char_indices().map(|(at, _)| at);
         let end = match is_bcrypt(stored) {
-            true => ends.find(|at| *at >= BCRYPT_BYTES),
+            true => ends.find(|at| *at >= BCRYPT_MAX_INPUT_BYTES),
             false => None,
         };
         let presented = &presented[..end.unwrap_or(presented.len())];
@@ -142,7 +142,7 @@ impl HashCheck {
         };
         if is_correct {
             // The cache may already hold an equivalent form of the password, which is fine.
-            let _ = self.verified.0.set(tag(&self.presented));
+            let _ = self.verified.0.set(password_tag(&self.presented));
         }
         is_correct
     }

@@ -8,7 +8,7 @@ use rumqttc::v5::mqttbytes::QoS;
 
 use crate::wire::Publish;
 
-pub(crate) struct Item {
+pub(crate) struct FlowMessage {
     /// The message as the receiver will get it.
     pub(crate) message: Publish,
     pub(crate) source_topic: Bytes,
@@ -21,7 +21,7 @@ pub(crate) struct Item {
     pub(super) refusals: u32,
 }
 
-impl Item {
+impl FlowMessage {
     pub(crate) fn new(message: Publish, received: Instant) -> Self {
         Self {
             source_topic: message.topic.clone(),
@@ -46,7 +46,7 @@ impl Item {
     }
 
     /// The packet to send now; `None` if the message has expired while it waited.
-    pub(super) fn packet(&self) -> Option<Publish> {
+    pub(super) fn to_packet(&self) -> Option<Publish> {
         let mut message = self.message.clone();
         if let Some(remaining) = message
             .properties

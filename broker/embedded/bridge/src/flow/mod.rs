@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rumqttc::v5::mqttbytes::QoS;
 
-pub(crate) use self::item::Item;
-use self::suspects::{Suspects, Verdict};
+pub(crate) use self::item::FlowMessage;
+use self::suspects::{PoisonSuspects, SendDecision};
 use crate::connect::PEER;
-use crate::status::Counts;
-use crate::wire::{Ack, Limits, Step, code_name};
+use crate::status::FlowCounters;
+use crate::wire::{Ack, AckKind, Limits, code_name};
 use crate::writer::PacketWriter;
 
 /// Limits on the messages queued in the bridge, by count and by size. A queue is needed because MQTT 3.1.1 has no flow control.
-const MAX_WAITING: usize = 1_000;
-const MAX_WAITING_BYTES: usize = 128 << 20;
+const MAX_QUEUED_MESSAGES: usize = 1_000;
+const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// QoS 0 messages are dropped while the receiver's write buffer exceeds this.
 pub(crate) const MAX_UNSENT_BYTES: usize = 4 << 20;
 /// Initial retry delay of a refused message. It doubles with each refusal, up to 16 times this.
@@ -33,31 +33,31 @@ const MAX_RETRIES: u32 = 2;
 pub(crate) struct Flow {
     receiver: &'static str,
     pub(crate) limits: Limits,
-    waiting: VecDeque<Item>,
+    waiting: VecDeque<FlowMessage>,
     waiting_bytes: usize,
-    in_flight: VecDeque<Item>,
+    in_flight: VecDeque<FlowMessage>,
     /// QoS 2 messages between PUBREC and PUBCOMP, with the topics of retained ones.
     unreleased: HashMap<u16, Option<Bytes>>,
     /// Undeliverable messages with their reasons, to be stored as such and then [acknowledged](Self::acknowledge).
-    pub(crate) rejected: Vec<(Item, String)>,
+    pub(crate) rejected: Vec<(FlowMessage, String)>,
     /// Set if only the receiver kept its session: the QoS 2 packet IDs used since then. The receiver may still associate any
     /// other ID with an earlier message.
-    reused: Option<HashSet<u16>>,
+    reused_ids: Option<HashSet<u16>>,
     /// Packet IDs that the receiver remembers from earlier connections. A sender that resumed an older session reuses them,
     /// without DUP.
     pub(crate) leftover_ids: HashSet<u16>,
     /// Packet IDs for which the bridge itself sent PUBREL, to clear the receiver's state from an earlier session. Their PUBCOMP
     /// is not forwarded to the sender.
-    cleared: HashSet<u16>,
+    self_released_ids: HashSet<u16>,
     pub(crate) is_paused: bool,
     /// The receiver is full, and gets one message at a time until it accepts one.
     pub(crate) is_stalled: bool,
     pub(crate) retry_at: Option<Instant>,
-    pub(crate) suspects: Suspects,
+    pub(crate) suspects: PoisonSuspects,
     is_isolating: bool,
     last_sent: Instant,
     pub(crate) last_number: u64,
-    counts: Arc<Counts>,
+    counts: Arc<FlowCounters>,
 }
 
 impl Flow {
@@ -67,8 +67,8 @@ impl Flow {
         receiver: &'static str,
         mut limits: Limits,
         sender_lost_session: bool,
-        counts: Arc<Counts>,
-        suspects: Suspects,
+        counts: Arc<FlowCounters>,
+        suspects: PoisonSuspects,
     ) -> Self {
         limits.retain &= !suspects.refuses_retain();
         Self {
@@ -79,9 +79,9 @@ impl Flow {
             in_flight: VecDeque::new(),
             unreleased: HashMap::new(),
             rejected: Vec::new(),
-            reused: sender_lost_session.then(HashSet::new),
+            reused_ids: sender_lost_session.then(HashSet::new),
             leftover_ids: HashSet::new(),
-            cleared: HashSet::new(),
+            self_released_ids: HashSet::new(),
             is_paused: false,
             is_stalled: false,
             retry_at: None,
@@ -94,11 +94,11 @@ impl Flow {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MAX_WAITING || self.waiting_bytes >= MAX_WAITING_BYTES
+        self.waiting.len() >= MAX_QUEUED_MESSAGES || self.waiting_bytes >= MAX_QUEUED_BYTES
     }
 
     /// The messages that the receiver has not accepted yet.
-    pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Item> {
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = &FlowMessage> {
         self.in_flight.iter().chain(&self.waiting)
     }
 
@@ -116,7 +116,12 @@ impl Flow {
     }
 
     /// Accepts a message from the sender. Returns false if it has QoS 0 and was dropped.
-    pub(crate) fn publish(&mut self, mut item: Item, from: &mut PacketWriter, to: &mut PacketWriter) -> bool {
+    pub(crate) fn publish(
+        &mut self,
+        mut item: FlowMessage,
+        from: &mut PacketWriter,
+        to: &mut PacketWriter,
+    ) -> bool {
         let message = &mut item.message;
         // Some MQTT 3.1.1 brokers retransmit on a live connection.
         if message.dup
@@ -128,7 +133,7 @@ impl Flow {
         }
         message.retain &= self.limits.retain;
         if message.size() > self.limits.packet_bytes || message.topic.len() > usize::from(u16::MAX) {
-            self.counts.dropped();
+            self.counts.count_dropped();
             self.rejected
                 .push((item, format!("too large for {}", self.receiver)));
             return true;
@@ -139,11 +144,11 @@ impl Flow {
             let must_wait = message.retain
                 && (self.is_unreleased(topic) || self.waiting.iter().any(|other| other.retains(topic)));
             if to.out.len() > MAX_UNSENT_BYTES || (must_wait && self.is_full()) {
-                self.counts.dropped();
+                self.counts.count_dropped();
                 return false;
             }
             if !must_wait {
-                self.counts.sent();
+                self.counts.count_sent();
                 to.publish(item.message);
                 return true;
             }
@@ -154,11 +159,11 @@ impl Flow {
         self.last_number += 1;
         item.number = self.last_number;
         self.enqueue(item);
-        self.pump(from, to);
+        self.send_queued(from, to);
         true
     }
 
-    fn enqueue(&mut self, item: Item) {
+    fn enqueue(&mut self, item: FlowMessage) {
         self.waiting_bytes += item.message.size();
         let at = self.waiting.partition_point(|other| other.number < item.number);
         self.waiting.insert(at, item);
@@ -166,15 +171,15 @@ impl Flow {
 
     /// Acknowledges a message to its sender. The sender's PUBREL is forwarded in any case, since the receiver may know the ID
     /// from an earlier connection.
-    pub(crate) fn acknowledge(&mut self, item: &Item, from: &mut PacketWriter) {
+    pub(crate) fn acknowledge(&mut self, item: &FlowMessage, from: &mut PacketWriter) {
         let message = &item.message;
         match item.source_qos {
             QoS::AtMostOnce => {}
-            QoS::AtLeastOnce => from.ack(Step::Ack.with_id(message.pkid)),
+            QoS::AtLeastOnce => from.ack(AckKind::Ack.with_id(message.pkid)),
             QoS::ExactlyOnce => {
                 self.unreleased
                     .insert(message.pkid, message.retain.then(|| message.topic.clone()));
-                from.ack(Step::Rec.with_id(message.pkid));
+                from.ack(AckKind::Rec.with_id(message.pkid));
             }
         }
     }
@@ -182,14 +187,14 @@ impl Flow {
     /// Returns the QoS 2 messages between PUBREC and PUBCOMP if they count against the receiver's window, which applies only
     /// towards the peer. The local broker does not need this, and waiting for the peer's PUBRELs would deadlock: after a
     /// reconnect, Mosquitto sends its whole backlog ahead of them, which is more than the bridge reads.
-    fn blocking(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
+    fn blocking_unreleased(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
         (self.receiver == PEER).then_some(&self.unreleased)
     }
 
     /// Whether a retained QoS 2 message on `topic` awaits its release. Many brokers apply it only then, so a message with a
     /// lower QoS would overtake it.
     fn is_unreleased(&self, topic: &Bytes) -> bool {
-        self.blocking()
+        self.blocking_unreleased()
             .into_iter()
             .flat_map(HashMap::values)
             .flatten()
@@ -200,22 +205,22 @@ impl Flow {
                 .any(|item| item.message.qos == QoS::ExactlyOnce && item.retains(topic))
     }
 
-    fn is_in_use(&self, id: u16) -> bool {
+    fn is_packet_id_in_use(&self, id: u16) -> bool {
         self.in_flight.iter().any(|item| item.message.pkid == id)
     }
 
     /// Sends queued messages while the receiver's window and write buffer allow.
-    pub(crate) fn pump(&mut self, from: &mut PacketWriter, to: &mut PacketWriter) {
+    pub(crate) fn send_queued(&mut self, from: &mut PacketWriter, to: &mut PacketWriter) {
         while !self.is_paused
             && self.retry_at.is_none()
-            && self.in_flight.len() + self.blocking().map_or(0, HashMap::len) < self.limits.window
+            && self.in_flight.len() + self.blocking_unreleased().map_or(0, HashMap::len) < self.limits.window
             && to.out.len() < MAX_UNSENT_BYTES / 2
-            && let Some(Item { message, .. }) = self.waiting.front()
+            && let Some(FlowMessage { message, .. }) = self.waiting.front()
         {
             let verdict = self.suspects.verdict(message);
-            let sends_alone = self.is_stalled || self.is_isolating || verdict != Verdict::Send;
+            let sends_alone = self.is_stalled || self.is_isolating || verdict != SendDecision::Send;
             if (sends_alone && !self.in_flight.is_empty())
-                || self.is_in_use(message.pkid)
+                || self.is_packet_id_in_use(message.pkid)
                 || (message.retain && message.qos != QoS::ExactlyOnce && self.is_unreleased(&message.topic))
             {
                 return;
@@ -227,10 +232,16 @@ impl Flow {
         }
     }
 
-    fn send(&mut self, mut item: Item, verdict: Verdict, from: &mut PacketWriter, to: &mut PacketWriter) {
-        if verdict == Verdict::Undeliverable {
+    fn send(
+        &mut self,
+        mut item: FlowMessage,
+        verdict: SendDecision,
+        from: &mut PacketWriter,
+        to: &mut PacketWriter,
+    ) {
+        if verdict == SendDecision::Undeliverable {
             self.suspects.mark_poison(&item.message);
-            self.counts.refused();
+            self.counts.count_refused();
             return self.rejected.push((
                 item,
                 format!(
@@ -242,32 +253,35 @@ impl Flow {
         if item.source_qos == QoS::AtMostOnce {
             let mut ids = (1..=u16::MAX / 2).rev();
             item.message.pkid = ids
-                .find(|id| !self.is_in_use(*id) && !self.unreleased.contains_key(id))
+                .find(|id| !self.is_packet_id_in_use(*id) && !self.unreleased.contains_key(id))
                 .unwrap_or(1);
         }
-        let Some(mut packet) = item.packet() else {
-            self.counts.dropped();
+        let Some(mut packet) = item.to_packet() else {
+            self.counts.count_dropped();
             return self.acknowledge(&item, from);
         };
-        packet.retain &= self.limits.retain && verdict != Verdict::SendAloneUnretained;
+        packet.retain &= self.limits.retain && verdict != SendDecision::SendAloneUnretained;
         // With DUP, the local broker stores the retry only in the destinations that refused it.
         packet.dup |= item.refusals > 0 && self.receiver != PEER && packet.qos == QoS::AtLeastOnce;
         let id = packet.pkid;
         if packet.qos == QoS::ExactlyOnce
-            && (self.reused.as_mut().is_some_and(|reused| reused.insert(id))
+            && (self
+                .reused_ids
+                .as_mut()
+                .is_some_and(|reused_ids| reused_ids.insert(id))
                 || (self.leftover_ids.remove(&id) && !packet.dup))
         {
-            self.cleared.insert(id);
-            to.ack(Step::Rel.with_id(id));
+            self.self_released_ids.insert(id);
+            to.ack(AckKind::Rel.with_id(id));
         }
         if item.refusals == 0 {
-            self.counts.sent();
+            self.counts.count_sent();
         }
         if packet.qos == QoS::AtMostOnce {
             packet.dup = false;
             self.acknowledge(&item, from);
         } else {
-            (self.is_isolating, self.last_sent) = (verdict != Verdict::Send, Instant::now());
+            (self.is_isolating, self.last_sent) = (verdict != SendDecision::Send, Instant::now());
             self.in_flight.push_back(item);
         }
         to.publish(packet);
@@ -280,9 +294,9 @@ impl Flow {
         from: &mut PacketWriter,
         to: &mut PacketWriter,
     ) {
-        if step == Step::Comp {
-            if !self.cleared.remove(&id) && self.unreleased.remove(&id).is_some() {
-                from.ack(Step::Comp.with_id(id));
+        if step == AckKind::Comp {
+            if !self.self_released_ids.remove(&id) && self.unreleased.remove(&id).is_some() {
+                from.ack(AckKind::Comp.with_id(id));
             }
         } else if let Some(at) = self.in_flight.iter().position(|item| item.message.pkid == id)
             && let Some(item) = self.in_flight.remove(at)
@@ -290,10 +304,10 @@ impl Flow {
             self.limits.retain &= !self.suspects.on_acknowledged(&item.message);
             self.handle_outcome(item, code, from);
         }
-        self.pump(from, to);
+        self.send_queued(from, to);
     }
 
-    fn handle_outcome(&mut self, mut item: Item, code: u8, from: &mut PacketWriter) {
+    fn handle_outcome(&mut self, mut item: FlowMessage, code: u8, from: &mut PacketWriter) {
         // Always retry if the receiver is unavailable, busy, or over a window, rate or quota. Retry the peer's unspecific errors
         // a few times.
         if matches!(code, 0x88 | 0x89 | 0x93 | 0x96 | 0x97)
@@ -306,7 +320,7 @@ impl Flow {
         }
         self.is_stalled &= self.retry_at.is_some();
         if code >= 0x80 {
-            self.counts.refused();
+            self.counts.count_refused();
             return self
                 .rejected
                 .push((item, format!("refused by {}: {}", self.receiver, code_name(code))));
@@ -324,21 +338,22 @@ impl Flow {
     }
 
     /// Handles the sender's PUBREL.
-    pub(crate) fn release(&mut self, id: u16, from: &mut PacketWriter, to: &mut PacketWriter) {
+    pub(crate) fn on_pubrel(&mut self, id: u16, from: &mut PacketWriter, to: &mut PacketWriter) {
         if self.limits.qos == QoS::ExactlyOnce {
             self.unreleased.entry(id).or_default();
-            to.ack(Step::Rel.with_id(id));
+            to.ack(AckKind::Rel.with_id(id));
         } else {
             self.unreleased.remove(&id);
-            from.ack(Step::Comp.with_id(id));
+            from.ack(AckKind::Comp.with_id(id));
         }
     }
 
     /// Raises the poison-message score of each in-flight message after the receiver closed the connection. Returns whether the
     /// close came soon enough after a publish for one of them to be the likely cause.
-    pub(crate) fn blame(&mut self) -> bool {
+    pub(crate) fn suspect_in_flight(&mut self) -> bool {
         let in_flight: Vec<_> = self.in_flight.iter().map(|item| &item.message).collect();
         let unsent = self.waiting.iter().map(|item| &item.message);
-        self.suspects.blame(&in_flight, unsent, self.last_sent.elapsed())
+        self.suspects
+            .suspect_in_flight(&in_flight, unsent, self.last_sent.elapsed())
     }
 }

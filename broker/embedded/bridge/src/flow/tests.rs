@@ -18,7 +18,7 @@ impl Harness {
                 limits,
                 sender_lost_session,
                 Arc::default(),
-                Suspects::default(),
+                PoisonSuspects::default(),
             ),
             from: PacketWriter::new(Version::V5),
             to: PacketWriter::new(Version::V5),
@@ -28,21 +28,24 @@ impl Harness {
     fn publish(&mut self, id: u16, qos: QoS) {
         let mut message = Publish::new("a", qos, "m", None);
         message.pkid = id;
-        self.flow
-            .publish(Item::new(message, Instant::now()), &mut self.from, &mut self.to);
+        self.flow.publish(
+            FlowMessage::new(message, Instant::now()),
+            &mut self.from,
+            &mut self.to,
+        );
     }
 
-    fn ack(&mut self, step: Step, id: u16) {
+    fn ack(&mut self, step: AckKind, id: u16) {
         self.flow.on_ack(step.with_id(id), &mut self.from, &mut self.to);
     }
 
     /// Drains and describes the packets written to the sender and to the receiver.
-    fn written(&mut self) -> (Vec<String>, Vec<String>) {
-        (written(&mut self.from.out), written(&mut self.to.out))
+    fn drain_written(&mut self) -> (Vec<String>, Vec<String>) {
+        (drain_written(&mut self.from.out), drain_written(&mut self.to.out))
     }
 }
 
-fn written(out: &mut BytesMut) -> Vec<String> {
+fn drain_written(out: &mut BytesMut) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(packet) = read(Version::V5, out).unwrap() {
         all.push(match packet {
@@ -58,9 +61,9 @@ fn written(out: &mut BytesMut) -> Vec<String> {
 fn sender_is_acknowledged_only_after_the_receiver() {
     let mut harness = Harness::new(Limits::default(), false);
     harness.publish(7, QoS::AtLeastOnce);
-    assert_eq!(harness.written(), (vec![], vec!["publish 7 1".into()]));
-    harness.ack(Step::Ack, 7);
-    assert_eq!(harness.written(), (vec!["Ack 7".into()], vec![]));
+    assert_eq!(harness.drain_written(), (vec![], vec!["publish 7 1".into()]));
+    harness.ack(AckKind::Ack, 7);
+    assert_eq!(harness.drain_written(), (vec!["Ack 7".into()], vec![]));
 }
 
 #[test]
@@ -72,13 +75,13 @@ fn the_receivers_window_is_respected() {
     let mut harness = Harness::new(limits, false);
     harness.publish(1, QoS::ExactlyOnce);
     harness.publish(2, QoS::AtLeastOnce);
-    assert_eq!(harness.written().1, ["publish 1 2"]);
-    harness.ack(Step::Rec, 1);
-    assert!(harness.written().1.is_empty());
-    harness.flow.release(1, &mut harness.from, &mut harness.to);
-    harness.ack(Step::Comp, 1);
+    assert_eq!(harness.drain_written().1, ["publish 1 2"]);
+    harness.ack(AckKind::Rec, 1);
+    assert!(harness.drain_written().1.is_empty());
+    harness.flow.on_pubrel(1, &mut harness.from, &mut harness.to);
+    harness.ack(AckKind::Comp, 1);
     assert_eq!(
-        harness.written(),
+        harness.drain_written(),
         (vec!["Comp 1".into()], vec!["Rel 1".into(), "publish 2 1".into()])
     );
 }
@@ -91,10 +94,10 @@ fn a_receiver_without_qos_2_gets_qos_1() {
     };
     let mut harness = Harness::new(limits, false);
     harness.publish(1, QoS::ExactlyOnce);
-    harness.ack(Step::Ack, 1);
-    harness.flow.release(1, &mut harness.from, &mut harness.to);
+    harness.ack(AckKind::Ack, 1);
+    harness.flow.on_pubrel(1, &mut harness.from, &mut harness.to);
     assert_eq!(
-        harness.written(),
+        harness.drain_written(),
         (vec!["Rec 1".into(), "Comp 1".into()], vec!["publish 1 1".into()])
     );
 }
@@ -103,16 +106,16 @@ fn a_receiver_without_qos_2_gets_qos_1() {
 fn packet_ids_of_a_lost_session_are_released_before_reuse() {
     let mut harness = Harness::new(Limits::default(), true);
     harness.publish(1, QoS::ExactlyOnce);
-    harness.ack(Step::Comp, 1);
+    harness.ack(AckKind::Comp, 1);
     assert_eq!(
-        harness.written(),
+        harness.drain_written(),
         (vec![], vec!["Rel 1".into(), "publish 1 2".into()])
     );
-    harness.ack(Step::Rec, 1);
-    harness.ack(Step::Comp, 1);
-    assert_eq!(harness.written().0, ["Rec 1", "Comp 1"]);
+    harness.ack(AckKind::Rec, 1);
+    harness.ack(AckKind::Comp, 1);
+    assert_eq!(harness.drain_written().0, ["Rec 1", "Comp 1"]);
     harness.publish(1, QoS::ExactlyOnce);
-    assert_eq!(harness.written().1, ["publish 1 2"]);
+    assert_eq!(harness.drain_written().1, ["publish 1 2"]);
 }
 
 #[test]
@@ -123,10 +126,10 @@ fn an_oversized_message_is_rejected_and_acknowledged() {
     };
     let mut harness = Harness::new(limits, false);
     harness.publish(1, QoS::AtLeastOnce);
-    assert_eq!(harness.written(), (vec![], vec![]));
+    assert_eq!(harness.drain_written(), (vec![], vec![]));
     let (item, _) = harness.flow.rejected.pop().unwrap();
     harness.flow.acknowledge(&item, &mut harness.from);
-    assert_eq!(harness.written(), (vec!["Ack 1".into()], vec![]));
+    assert_eq!(harness.drain_written(), (vec!["Ack 1".into()], vec![]));
 }
 
 #[test]
@@ -134,24 +137,24 @@ fn a_full_receiver_is_retried_in_order_with_one_message() {
     let mut harness = Harness::new(Limits::default(), false);
     harness.publish(1, QoS::AtLeastOnce);
     harness.publish(2, QoS::AtLeastOnce);
-    harness.written();
+    harness.drain_written();
     for id in [1, 2] {
         harness.flow.on_ack(
             Ack {
                 code: 0x97,
-                ..Step::Ack.with_id(id)
+                ..AckKind::Ack.with_id(id)
             },
             &mut harness.from,
             &mut harness.to,
         );
     }
     harness.publish(3, QoS::AtLeastOnce);
-    assert_eq!(harness.written(), (vec![], vec![]));
+    assert_eq!(harness.drain_written(), (vec![], vec![]));
     harness.flow.retry_at = None;
-    harness.flow.pump(&mut harness.from, &mut harness.to);
-    assert_eq!(harness.written().1, ["publish 1 1"]);
-    harness.ack(Step::Ack, 1);
-    assert_eq!(harness.written().1, ["publish 2 1", "publish 3 1"]);
+    harness.flow.send_queued(&mut harness.from, &mut harness.to);
+    assert_eq!(harness.drain_written().1, ["publish 1 1"]);
+    harness.ack(AckKind::Ack, 1);
+    assert_eq!(harness.drain_written().1, ["publish 2 1", "publish 3 1"]);
 }
 
 #[test]
@@ -163,11 +166,11 @@ fn a_release_from_an_earlier_connection_occupies_the_window() {
         },
         false,
     );
-    harness.flow.release(1, &mut harness.from, &mut harness.to);
+    harness.flow.on_pubrel(1, &mut harness.from, &mut harness.to);
     harness.publish(2, QoS::ExactlyOnce);
-    assert_eq!(harness.written().1, ["Rel 1"]);
-    harness.ack(Step::Comp, 1);
-    assert_eq!(harness.written().1, ["publish 2 2"]);
+    assert_eq!(harness.drain_written().1, ["Rel 1"]);
+    harness.ack(AckKind::Comp, 1);
+    assert_eq!(harness.drain_written().1, ["publish 2 2"]);
 }
 
 #[test]
@@ -180,15 +183,15 @@ fn a_retained_value_does_not_overtake_an_unreleased_one() {
             ..Publish::new("a", qos, "m", None)
         };
         harness.flow.publish(
-            Item::new(message, Instant::now()),
+            FlowMessage::new(message, Instant::now()),
             &mut harness.from,
             &mut harness.to,
         );
     }
-    harness.ack(Step::Rec, 1);
-    assert_eq!(harness.written().1, ["publish 1 2"]);
-    harness.ack(Step::Comp, 1);
-    assert_eq!(harness.written().1, ["publish 0 0"]);
+    harness.ack(AckKind::Rec, 1);
+    assert_eq!(harness.drain_written().1, ["publish 1 2"]);
+    harness.ack(AckKind::Comp, 1);
+    assert_eq!(harness.drain_written().1, ["publish 0 0"]);
 }
 
 #[test]
@@ -199,12 +202,12 @@ fn time_in_the_bridge_counts_towards_expiry() {
         ..Publish::new("a", QoS::AtLeastOnce, "m", None)
     };
     message.properties.get_or_insert_default().message_expiry_interval = Some(2);
-    let item = Item::new(
+    let item = FlowMessage::new(
         message,
         Instant::now().checked_sub(Duration::from_secs(3)).unwrap(),
     );
     harness.flow.publish(item, &mut harness.from, &mut harness.to);
-    assert_eq!(harness.written(), (vec!["Ack 1".into()], vec![]));
+    assert_eq!(harness.drain_written(), (vec!["Ack 1".into()], vec![]));
 }
 
 #[test]
@@ -213,6 +216,6 @@ fn incoming_messages_do_not_wait_for_the_peers_releases() {
     (harness.flow.receiver, harness.flow.limits.window) = (crate::connect::LOCAL, 1);
     harness.publish(1, QoS::ExactlyOnce);
     harness.publish(2, QoS::ExactlyOnce);
-    harness.ack(Step::Rec, 1);
-    assert_eq!(harness.written().1, ["publish 1 2", "publish 2 2"]);
+    harness.ack(AckKind::Rec, 1);
+    assert_eq!(harness.drain_written().1, ["publish 1 2", "publish 2 2"]);
 }

@@ -19,18 +19,18 @@ use front_mqtt::BridgeStore;
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::sleep;
 
-pub(crate) use self::reader::Reader;
+pub(crate) use self::reader::RetainedReader;
 pub(crate) use self::remote::SnapshotFailures;
-use self::rows::Row;
-pub(crate) use self::snapshot::{Arrival, Observed};
-use self::snapshot::{Expected, Phase, Snapshot};
+use self::rows::SyncRecord;
+pub(crate) use self::snapshot::{Arrival, RetainedKind};
+use self::snapshot::{Phase, RetainedSnapshot, TopicComparison};
 pub(crate) use self::tracker::RetainedTracker;
-use self::tracker::{ABSENT, Action, Local, MAX_TOPICS};
+use self::tracker::{ABSENT_DIGEST, Action, LocalRetained, MAX_TOPICS};
 use crate::config::Version;
 use crate::error::Result;
-use crate::flow::Item;
+use crate::flow::FlowMessage;
 use crate::relay::Relay;
-use crate::subscribe::SMALL_WINDOW;
+use crate::subscribe::MIN_COMMON_WINDOW;
 use crate::topics::{FlowDirection, matches};
 use crate::wire::{Packet, Publish, digest, read};
 
@@ -41,34 +41,34 @@ const QUIET_PERIOD: Duration = Duration::from_millis(250);
 const TOPICS_PER_BATCH: usize = 64;
 
 impl Relay<'_> {
-    fn target(&self, topic: &str) -> Option<String> {
+    fn outbound_topic(&self, topic: &str) -> Option<String> {
         self.bridge
             .topics
             .retained_target(topic)
             .filter(|_| self.outward.limits.retain)
     }
 
-    fn is_shared(&self, topic: &str) -> bool {
+    fn is_bidirectional(&self, topic: &str) -> bool {
         self.bridge
             .topics
             .retained_source(topic)
-            .is_some_and(|(source, _)| Some(source) == self.target(topic))
+            .is_some_and(|(source, _)| Some(source) == self.outbound_topic(topic))
     }
 
     /// Reads the local retained messages that match `filters`. `keep` extracts the part of each message that the caller needs.
-    async fn read_local<T: Send>(
+    async fn read_local_retained<T: Send>(
         &mut self,
         store: &BridgeStore,
         filters: &[String],
         keep: fn(Publish) -> T,
-    ) -> Result<HashMap<String, (Local, T)>> {
+    ) -> Result<HashMap<String, (LocalRetained, T)>> {
         let (via, mapping, mut found) = (self.via, &self.bridge.topics, HashMap::new());
         let mut visit = |seq, packet: &[u8]| {
             if found.len() < MAX_TOPICS
                 && let Ok(Some(Packet::Publish(mut message))) = read(Version::V5, &mut BytesMut::from(packet))
             {
                 let topic = String::from_utf8_lossy(&message.topic).into_owned();
-                let local = Local {
+                let local = LocalRetained {
                     digest: digest(&message.payload),
                     seq,
                     is_from_peer: via.is_from_peer(&topic, &message),
@@ -79,17 +79,18 @@ impl Relay<'_> {
                 found.insert(topic, (local, keep(message)));
             }
         };
-        self.during(store.retained(filters, &mut visit)).await??;
+        self.relay_during(store.visit_retained(filters, &mut visit))
+            .await??;
         Ok(found)
     }
 
     /// Subscribes at the peer, and applies its retained values locally. Returns the filters whose retained values were compared.
-    async fn fetch_values(&mut self) -> Result<Vec<String>> {
+    async fn fetch_peer_retained(&mut self) -> Result<Vec<String>> {
         let is_new_session = self.peer_state.tracker.is_peer_reset;
         if !is_new_session && !self.snapshot_filters().is_empty() {
             // From here on a live message supersedes the snapshot. Drain the backlog first, because it may be older than a QoS 0
             // change made during the outage.
-            self.drain(Duration::MAX).await?;
+            self.wait_for_empty_queue(Duration::MAX).await?;
         }
         self.peer_state.tracker.stale_copies = HashMap::new();
         if let Some(store) = self.store {
@@ -113,15 +114,15 @@ impl Relay<'_> {
             HashMap::new()
         };
         let mirrored = self.subscribe_and_confirm(&read, is_new_session).await?;
-        self.open().await?;
+        self.start_outbound().await?;
         self.await_snapshot().await?;
         let count = self
             .peer_state
             .tracker
             .snapshot
             .as_ref()
-            .map_or(0, Snapshot::seen);
-        if !reads_first && count >= SMALL_WINDOW {
+            .map_or(0, RetainedSnapshot::seen_count);
+        if !reads_first && count >= MIN_COMMON_WINDOW {
             // With this many retained values the session's queue at the peer may have overflowed and dropped some, so also read
             // them on the snapshot connection.
             self.read_snapshot().await?;
@@ -130,7 +131,7 @@ impl Relay<'_> {
     }
 
     pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
-        let mirrored = self.fetch_values().await?;
+        let mirrored = self.fetch_peer_retained().await?;
         let snapshot = self.peer_state.tracker.snapshot.take().unwrap_or_default();
         // Without a persistent session, only a retained value that still matches proves that the peer has not lost all of its
         // retained values.
@@ -144,7 +145,7 @@ impl Relay<'_> {
             let source = self.bridge.topics.retained_source(&topic);
             let was_requested =
                 source.is_some_and(|(source, _)| mirrored.iter().any(|filter| matches(&source, filter)));
-            let is_shared = self.is_shared(&topic);
+            let is_shared = self.is_bidirectional(&topic);
             let tracker = &mut self.peer_state.tracker;
             let was_visible = tracker.rows.get(&topic).is_some_and(|row| row.is_visible)
                 || tracker
@@ -162,18 +163,18 @@ impl Relay<'_> {
             if was_requested && was_at_peer {
                 deleted.push(topic);
             } else if is_shared && !is_write_only {
-                tracker.repair(&topic);
+                tracker.schedule_resend(&topic);
             }
         }
-        self.delete_local(&deleted).await?;
-        self.log_repeats();
+        self.delete_local_retained(&deleted).await?;
+        self.log_repeated_retained();
         Ok(())
     }
 
     async fn find_local_changes(&mut self, store: &BridgeStore) -> Result<()> {
         let bridge = self.bridge;
         let mut values = self
-            .read_local(store, &bridge.topics.retained_filters(), drop)
+            .read_local_retained(store, &bridge.topics.retained_filters(), drop)
             .await?;
         let tracker = &self.peer_state.tracker;
         for topic in tracker.rows.keys().chain(tracker.changes.keys()) {
@@ -181,11 +182,14 @@ impl Relay<'_> {
         }
         let mut obsolete = Vec::new();
         for (topic, (local, ())) in values {
-            let (is_outbound, is_shared) = (self.target(&topic).is_some(), self.is_shared(&topic));
+            let (is_outbound, is_shared) = (
+                self.outbound_topic(&topic).is_some(),
+                self.is_bidirectional(&topic),
+            );
             let tracker = &mut self.peer_state.tracker;
-            let is_own = is_outbound && local.digest != ABSENT && !local.is_from_peer;
+            let is_own = is_outbound && local.digest != ABSENT_DIGEST && !local.is_from_peer;
             if bridge.config.resend_retained && is_own && !tracker.is_in_transit(&topic) {
-                tracker.repair(&topic);
+                tracker.schedule_resend(&topic);
             }
             let has_changed = tracker.has_changed(&topic, local);
             if tracker.is_peer_reset && !has_changed && bridge.config.keeps_session() {
@@ -195,16 +199,16 @@ impl Relay<'_> {
                 tracker.changes.remove(&topic);
             }
             if bridge.topics.retained_source(&topic).is_some() {
-                tracker.expect(&topic, local, is_shared);
+                tracker.expect_topic(&topic, local, is_shared);
             }
             let is_known = !tracker.is_peer_reset
                 && (tracker.rows.contains_key(&topic) || tracker.changes.contains_key(&topic));
             let is_new = !is_known && !is_shared && !local.is_from_peer;
             if is_outbound && (has_changed || is_new) && !tracker.is_in_transit(&topic) {
-                tracker.repair(&topic);
+                tracker.schedule_resend(&topic);
             }
         }
-        self.during(rows::remove(store, obsolete)).await
+        self.relay_during(rows::remove(store, obsolete)).await
     }
 
     /// Waits for the retained messages of the subscriptions just made.
@@ -214,17 +218,17 @@ impl Relay<'_> {
             .tracker
             .snapshot
             .as_ref()
-            .is_some_and(Snapshot::is_requested)
+            .is_some_and(RetainedSnapshot::is_requested)
         {
             return Ok(());
         }
-        self.drain(Duration::MAX).await?;
+        self.wait_for_empty_queue(Duration::MAX).await?;
         if let Some(snapshot) = &mut self.peer_state.tracker.snapshot
-            && snapshot.topics.values().any(Expected::is_missing)
+            && snapshot.topics.values().any(TopicComparison::is_missing)
         {
             snapshot.phase = Phase::Lingering;
-            self.during(sleep(QUIET_PERIOD)).await?;
-            self.drain(Duration::MAX).await?;
+            self.relay_during(sleep(QUIET_PERIOD)).await?;
+            self.wait_for_empty_queue(Duration::MAX).await?;
         }
         self.peer_state.tracker.end_requests();
         Ok(())
@@ -236,37 +240,44 @@ impl Relay<'_> {
         let Some(store) = self.store.filter(|_| !topics.is_empty()) else {
             return Ok(Vec::new());
         };
-        self.drain(Duration::MAX).await?;
+        self.wait_for_empty_queue(Duration::MAX).await?;
         let (mapping, mut probes) = (&self.bridge.topics, Vec::new());
-        let mut values = self.read_local(store, topics, drop).await?;
+        let mut values = self.read_local_retained(store, topics, drop).await?;
         for topic in topics {
             let (local, ()) = values.remove(topic).unwrap_or_default();
-            let is_shared = self.is_shared(topic);
+            let is_shared = self.is_bidirectional(topic);
             if is_shared || local.is_from_peer {
-                self.peer_state.tracker.expect(topic, local, is_shared).is_stored |=
-                    stored.contains(topic) && local.digest != ABSENT;
+                self.peer_state
+                    .tracker
+                    .expect_topic(topic, local, is_shared)
+                    .is_stored |= stored.contains(topic) && local.digest != ABSENT_DIGEST;
                 probes.extend(mapping.retained_source(topic));
             }
         }
         self.read_topics(&mut probes).await?;
-        let granted = self.probe(&probes).await?;
+        let granted = self.request_topic_values(&probes).await?;
         self.await_snapshot().await?;
         let snapshot = self.peer_state.tracker.snapshot.take().unwrap_or_default();
         let probed = granted
             .iter()
             .filter_map(|source| Some(mapping.map_topic(FlowDirection::In, source)?.0));
         Ok(probed
-            .filter(|topic| snapshot.topics.get(topic).is_some_and(Expected::is_missing))
+            .filter(|topic| {
+                snapshot
+                    .topics
+                    .get(topic)
+                    .is_some_and(TopicComparison::is_missing)
+            })
             .collect())
     }
 
     /// Deletes local values that the peer no longer has. Brokers truncate the results of wildcard subscriptions, so each absence
     /// is confirmed by a probe first.
-    async fn delete_local(&mut self, candidates: &[String]) -> Result<()> {
+    async fn delete_local_retained(&mut self, candidates: &[String]) -> Result<()> {
         let mut count = 0;
         for batch in candidates.chunks(TOPICS_PER_BATCH) {
             for topic in self.find_absent(batch, &[]).await? {
-                self.push(FlowDirection::In, &topic, topic.clone(), None);
+                self.publish_retained(FlowDirection::In, &topic, topic.clone(), None);
                 count += 1;
             }
             self.flush(FlowDirection::In).await?;
@@ -281,29 +292,35 @@ impl Relay<'_> {
     }
 
     /// Publishes `message` as a retained value to the receiver in `direction`, or deletes the retained value if it is `None`.
-    fn push(&mut self, direction: FlowDirection, topic: &str, target: String, message: Option<Publish>) {
+    fn publish_retained(
+        &mut self,
+        direction: FlowDirection,
+        topic: &str,
+        outbound_topic: String,
+        message: Option<Publish>,
+    ) {
         let mut message = message.unwrap_or_else(|| Publish::new(topic, QoS::AtMostOnce, "", None));
         self.via.stamp(direction, topic, &mut message);
         self.peer_state
             .tracker
             .record_forwarded(direction, topic, &message);
         let (flow, from, to) = self.flow(direction);
-        flow.publish(Item::repair(message, target), from, to);
+        flow.publish(FlowMessage::repair(message, outbound_topic), from, to);
     }
 
     /// Waits until retained messages have been forwarded, and then reconciles those of their topics that see no further change
     /// for [`QUIET_PERIOD`].
     pub(crate) async fn checkpoint(&mut self) -> Result<()> {
         let Some(store) = self.store else {
-            return self.until(|_| false).await;
+            return self.relay_until(|_| false).await;
         };
-        self.until(|relay| !relay.peer_state.tracker.changes.is_empty())
+        self.relay_until(|relay| !relay.peer_state.tracker.changes.is_empty())
             .await?;
         let (bridge, mut topics) = (self.bridge, self.peer_state.tracker.begin_round());
         for topic in topics.extract_if(.., |topic| bridge.topics.retained_target(topic).is_none()) {
             self.peer_state.tracker.changes.remove(&topic);
         }
-        self.during(sleep(QUIET_PERIOD)).await?;
+        self.relay_during(sleep(QUIET_PERIOD)).await?;
         topics.retain(|topic| self.peer_state.tracker.is_quiet(topic));
         if !topics.is_empty() {
             self.flush(FlowDirection::In).await?;
@@ -315,7 +332,7 @@ impl Relay<'_> {
     }
 
     async fn reconcile_batch(&mut self, store: &BridgeStore, topics: &[String]) -> Result<()> {
-        let mut values = self.read_local(store, topics, Some).await?;
+        let mut values = self.read_local_retained(store, topics, Some).await?;
         // If a value that was just read is still queued for the peer, delivering it marks its topic as no longer quiet.
         self.await_delivery(store).await?;
         self.flush(FlowDirection::Out).await?;
@@ -324,16 +341,18 @@ impl Relay<'_> {
             let (local, message) = values.remove(topic).unwrap_or_default();
             match (
                 self.peer_state.tracker.reconcile(topic, local, Instant::now()),
-                self.target(topic),
+                self.outbound_topic(topic),
             ) {
-                (Some(Action::Push), Some(target)) => self.push(FlowDirection::Out, topic, target, message),
+                (Some(Action::Push), Some(outbound_topic)) => {
+                    self.publish_retained(FlowDirection::Out, topic, outbound_topic, message)
+                }
                 (Some(Action::Remove(version)), _) => removed.push(version),
                 (Some(Action::Save), _) => saved.push(topic.clone()),
                 _ => {}
             }
         }
         for topic in &saved {
-            if self.is_shared(topic)
+            if self.is_bidirectional(topic)
                 && let Some(row) = self.peer_state.tracker.rows.get_mut(topic)
                 && !row.is_visible
                 && !replace(&mut row.is_probed, true)
@@ -344,18 +363,19 @@ impl Relay<'_> {
         self.save_new_topics().await;
         let saving = rows::save(self.bridge, store, self.rows_of(saved));
         let (versions, ()) = self
-            .during(async { tokio::join!(saving, rows::remove(store, removed)) })
+            .relay_during(async { tokio::join!(saving, rows::remove(store, removed)) })
             .await?;
         self.set_versions(versions);
         let mut contested = topics.to_vec();
         let tracker = &mut self.peer_state.tracker;
-        contested
-            .retain(|topic| !tracker.changes.contains_key(topic) && tracker.contested.contains_key(topic));
+        contested.retain(|topic| {
+            !tracker.changes.contains_key(topic) && tracker.crossed_topics.contains_key(topic)
+        });
         let mut stored = contested.clone();
-        stored.retain(|topic| tracker.contested.remove(topic) == Some(false));
-        contested.retain(|topic| self.is_shared(topic));
+        stored.retain(|topic| tracker.crossed_topics.remove(topic) == Some(false));
+        contested.retain(|topic| self.is_bidirectional(topic));
         for topic in self.find_absent(&contested, &stored).await? {
-            self.peer_state.tracker.repair(&topic);
+            self.peer_state.tracker.schedule_resend(&topic);
         }
         // Probe topics that the peer has never returned. Only after it has returned a topic does a later absence count as a
         // deletion.
@@ -366,15 +386,15 @@ impl Relay<'_> {
                 .entry(topic)
                 .and_modify(|row| row.is_hidden = true);
         }
-        self.log_repeats();
+        self.log_repeated_retained();
         Ok(())
     }
 
     /// Waits until the peer has acknowledged all messages that are currently in the local session.
     async fn await_delivery(&mut self, store: &BridgeStore) -> Result<()> {
         let bridge = self.bridge;
-        let last = self.during(store.last_message()).await??;
-        self.during(async {
+        let last = self.relay_during(store.last_message_seq()).await??;
+        self.relay_during(async {
             let mut delay = Duration::from_millis(2);
             while !bridge
                 .front
@@ -405,7 +425,7 @@ impl Relay<'_> {
         }
     }
 
-    fn rows_of(&self, topics: Vec<String>) -> Vec<(String, Row)> {
+    fn rows_of(&self, topics: Vec<String>) -> Vec<(String, SyncRecord)> {
         let rows = &self.peer_state.tracker.rows;
         topics
             .into_iter()

@@ -17,7 +17,7 @@ const MAX_LINGER: Duration = Duration::from_secs(60);
 const MAX_IDLE: Duration = Duration::from_secs(30);
 
 /// Reads the retained messages of one subscription at a time.
-pub(crate) struct Reader {
+pub(crate) struct RetainedReader {
     link: Link,
     /// The number of the ping that follows the SUBSCRIBE, and when it was answered.
     ping: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Reader {
     linger: Duration,
 }
 
-impl Reader {
+impl RetainedReader {
     pub(super) fn new(link: Link) -> Self {
         Self {
             link,
@@ -78,7 +78,7 @@ impl Reader {
 
     pub(super) async fn next(&mut self) -> Result<Option<Publish>> {
         loop {
-            while let Some(packet) = self.link.inbox.take()? {
+            while let Some(packet) = self.link.inbox.try_next()? {
                 match packet {
                     Packet::Publish(message) if message.qos != QoS::AtMostOnce => {
                         return Err(self.link.inbox.malformed("QoS above the subscription's"));
@@ -104,7 +104,7 @@ impl Reader {
                     return Err(BridgeError::Timeout("SUBSCRIBE"));
                 }
             }
-            self.link.keep_alive()?;
+            self.link.check_keep_alive()?;
             with_timeout("SUBSCRIBE", self.link.outbox.send_all()).await?;
             timeout(QUIET_PERIOD, self.link.inbox.fill())
                 .await

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::maybe_done;
 use tokio::time::sleep;
 
-use super::{Reader, TOPICS_PER_BATCH};
+use super::{RetainedReader, TOPICS_PER_BATCH};
 use crate::connect::{PEER, connect_snapshot};
 use crate::error::{BridgeError, Result};
-use crate::flow::Item;
+use crate::flow::FlowMessage;
 use crate::flow::suspects::RETEST_INTERVAL;
 use crate::relay::{Relay, Source};
 use crate::subscribe::FILTERS_PER_PACKET;
@@ -31,7 +31,7 @@ const PROBE_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The kind of subscription that a read uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum ReadScope {
     Filters,
     /// Single topics. The connection stays open, since new topics tend to appear in bursts.
     Topics,
@@ -51,11 +51,11 @@ pub(crate) struct SnapshotFailures {
 
 /// The result of one pass over the peer's values.
 #[derive(Default)]
-struct Pass {
+struct ReadPass {
     /// The number of values returned for each filter that had any. Access rules may hide the other filters' values from this
     /// client ID.
-    visible: HashMap<String, usize>,
-    changed: Vec<Item>,
+    counts_by_filter: HashMap<String, usize>,
+    changed: Vec<FlowMessage>,
     bytes: usize,
 }
 
@@ -69,7 +69,9 @@ impl Relay<'_> {
         }
         let filters = bridge.topics.filters(FlowDirection::In).into_iter();
         filters
-            .filter(|(filter, qos)| *qos > 0 && granted.contains(filter) && bridge.topics.mirrors(filter))
+            .filter(|(filter, qos)| {
+                *qos > 0 && granted.contains(filter) && bridge.topics.reconciles_retained(filter)
+            })
             .map(|(filter, _)| filter)
             .collect()
     }
@@ -81,8 +83,8 @@ impl Relay<'_> {
         if filters.is_empty() {
             return Ok(HashMap::new());
         }
-        self.open_soon();
-        let read = self.read_remote(&filters, Scope::Filters).await?;
+        self.schedule_outbound_start();
+        let read = self.read_remote(&filters, ReadScope::Filters).await?;
         self.peer_state.snapshot_failures.may_be_hidden = read.len() < filters.len();
         Ok(read)
     }
@@ -104,10 +106,10 @@ impl Relay<'_> {
             .map(|(topic, _)| topic.clone())
             .collect();
         if is_usable && !topics.is_empty() {
-            let read = Box::pin(self.read_remote(&topics, Scope::Topics)).await?;
+            let read = Box::pin(self.read_remote(&topics, ReadScope::Topics)).await?;
             probes.retain(|(topic, _)| !read.contains_key(topic));
             if !probes.is_empty() {
-                self.drain(Duration::MAX).await?;
+                self.wait_for_empty_queue(Duration::MAX).await?;
             }
         }
         Ok(())
@@ -115,9 +117,9 @@ impl Relay<'_> {
 
     /// Reads the peer's retained values on the snapshot connection, and applies the changed ones locally. Returns the number of
     /// values per filter, which is empty if that connection failed.
-    async fn read_remote(&mut self, filters: &[String], scope: Scope) -> Result<HashMap<String, usize>> {
+    async fn read_remote(&mut self, filters: &[String], scope: ReadScope) -> Result<HashMap<String, usize>> {
         loop {
-            let is_reused = self.reader.is_some();
+            let is_reused = self.snapshot_reader.is_some();
             let pass = match self.read_pass(filters, scope).await {
                 Err(BridgeError::Snapshot(_)) if is_reused => continue,
                 Err(BridgeError::Snapshot(cause)) => {
@@ -131,7 +133,7 @@ impl Relay<'_> {
             self.peer_state.snapshot_failures.last = None;
             if !pass.changed.is_empty() {
                 // Drain the session's backlog first, so that a change that is also queued there is not forwarded twice.
-                self.drain(Duration::MAX).await?;
+                self.wait_for_empty_queue(Duration::MAX).await?;
             }
             for (index, item) in pass.changed.into_iter().enumerate() {
                 self.forward(FlowDirection::In, item, Source::Snapshot);
@@ -140,7 +142,7 @@ impl Relay<'_> {
                 }
             }
             if pass.bytes < MAX_CHANGED_BYTES {
-                return Ok(pass.visible);
+                return Ok(pass.counts_by_filter);
             }
         }
     }
@@ -153,7 +155,7 @@ impl Relay<'_> {
             } else {
                 format!(
                     "Allow client ID {:?} on the peer, or set",
-                    self.bridge.snapshot_id()
+                    self.bridge.snapshot_client_id()
                 )
             };
             tracing::warn!(
@@ -165,8 +167,8 @@ impl Relay<'_> {
         failures.last = Some((cause, Instant::now()));
     }
 
-    pub(super) fn log_repeats(&mut self) {
-        let count @ 1.. = std::mem::take(&mut self.peer_state.tracker.unproven) else {
+    pub(super) fn log_repeated_retained(&mut self) {
+        let count @ 1.. = std::mem::take(&mut self.peer_state.tracker.repeated_count) else {
             return;
         };
         let failures = &self.peer_state.snapshot_failures;
@@ -175,7 +177,7 @@ impl Relay<'_> {
         } else if failures.may_be_hidden {
             format!(
                 "; if this recurs, check that client ID {:?} can read them on the peer",
-                self.bridge.snapshot_id()
+                self.bridge.snapshot_client_id()
             )
         } else {
             String::new()
@@ -186,29 +188,33 @@ impl Relay<'_> {
         );
     }
 
-    async fn read_pass(&mut self, filters: &[String], scope: Scope) -> Result<Pass> {
-        let mut reader = if let Some(reader) = self.reader.take() {
+    async fn read_pass(&mut self, filters: &[String], scope: ReadScope) -> Result<ReadPass> {
+        let mut reader = if let Some(reader) = self.snapshot_reader.take() {
             reader
         } else {
             self.check_takeover().await?;
-            Reader::new(self.on_snapshot(connect_snapshot(self.bridge, true)).await?.0)
+            RetainedReader::new(
+                self.await_snapshot_op(connect_snapshot(self.bridge, true))
+                    .await?
+                    .0,
+            )
         };
-        let mut pass = Pass::default();
-        let per_packet = if scope == Scope::Topics {
+        let mut pass = ReadPass::default();
+        let per_packet = if scope == ReadScope::Topics {
             FILTERS_PER_PACKET
         } else {
             1
         };
         for chunk in filters.chunks(per_packet) {
-            reader.subscribe(chunk, scope == Scope::Filters && filters.ends_with(chunk));
-            while let Some(mut message) = self.on_snapshot(reader.next()).await? {
+            reader.subscribe(chunk, scope == ReadScope::Filters && filters.ends_with(chunk));
+            while let Some(mut message) = self.await_snapshot_op(reader.next()).await? {
                 let Ok(source) = String::from_utf8(message.topic.to_vec()) else {
                     continue;
                 };
                 // A value that matches no filter is a late response to an earlier probe.
                 let mut is_requested = false;
                 for filter in filters.iter().filter(|filter| matches(&source, filter)) {
-                    *pass.visible.entry(filter.clone()).or_default() += 1;
+                    *pass.counts_by_filter.entry(filter.clone()).or_default() += 1;
                     is_requested = true;
                 }
                 if is_requested
@@ -216,18 +222,18 @@ impl Relay<'_> {
                     && self.peer_state.tracker.note_stored(&topic, &message.payload)
                     && pass.bytes < MAX_CHANGED_BYTES
                 {
-                    detach(&mut message);
-                    pass.bytes += message.size() + size_of::<Item>();
-                    pass.changed.push(Item::repair(message, source));
+                    copy_out_of_buffer(&mut message);
+                    pass.bytes += message.size() + size_of::<FlowMessage>();
+                    pass.changed.push(FlowMessage::repair(message, source));
                 }
             }
-            if scope == Scope::Topics {
-                self.on_snapshot(reader.unsubscribe(chunk)).await?;
+            if scope == ReadScope::Topics {
+                self.await_snapshot_op(reader.unsubscribe(chunk)).await?;
             }
         }
         match scope {
-            Scope::Filters => reader.close().await,
-            Scope::Topics => self.reader = Some(reader),
+            ReadScope::Filters => reader.close().await,
+            ReadScope::Topics => self.snapshot_reader = Some(reader),
         }
         Ok(pass)
     }
@@ -245,9 +251,9 @@ impl Relay<'_> {
         }
         let mut connecting = Box::pin(maybe_done(connect_snapshot(self.bridge, false)));
         let checked = async {
-            self.during(&mut connecting).await?;
+            self.relay_during(&mut connecting).await?;
             if matches!(connecting.as_mut().output_mut(), Some(Ok((_, welcome))) if welcome.session_present) {
-                self.during(sleep(TAKEOVER_DELAY)).await?;
+                self.relay_during(sleep(TAKEOVER_DELAY)).await?;
             }
             self.round_trip(FlowDirection::Out).await
         }
@@ -262,7 +268,7 @@ impl Relay<'_> {
             .take_output()
             .unwrap_or(Err(BridgeError::Timeout("CONNECT")));
         let (second, failures) = (
-            second.map(|(link, _)| Reader::new(link)),
+            second.map(|(link, _)| RetainedReader::new(link)),
             &mut self.peer_state.snapshot_failures,
         );
         let Some(ended) = ended else {
@@ -286,15 +292,15 @@ impl Relay<'_> {
 
     /// Awaits an operation on the snapshot connection while the main connections keep relaying. Its errors become
     /// [`BridgeError::Snapshot`].
-    async fn on_snapshot<T>(&mut self, step: impl Future<Output = Result<T>>) -> Result<T> {
-        self.during(step)
+    async fn await_snapshot_op<T>(&mut self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        self.relay_during(step)
             .await?
             .map_err(|error| BridgeError::Snapshot(error.to_string()))
     }
 }
 
 /// Copies a message out of the read buffer, which it would otherwise keep allocated.
-fn detach(message: &mut Publish) {
+fn copy_out_of_buffer(message: &mut Publish) {
     let correlation = message
         .properties
         .as_mut()

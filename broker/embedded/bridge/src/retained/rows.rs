@@ -21,7 +21,7 @@ pub(crate) type Filters = BTreeMap<String, Option<u8>>;
 
 /// A topic's sync record: the last retained value that both brokers had. All zero while the topic's first value is in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct SyncRecord {
     pub(super) digest: u64,
     /// The value's sequence among the local retained messages.
     pub(super) seq: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Row {
     pub(super) version: u64,
 }
 
-impl Row {
+impl SyncRecord {
     fn encode(&self, topic: &str, destination: u64) -> Vec<u8> {
         let mut out = vec![VERSION, u8::from(self.is_visible)];
         for number in [self.digest, self.seq, destination] {
@@ -57,7 +57,7 @@ impl Row {
 }
 
 /// Returns a digest of the topic's peer address and remote topic, so that a row becomes obsolete when either changes.
-fn destination(bridge: &Bridge, topic: &str) -> Option<u64> {
+fn destination_digest(bridge: &Bridge, topic: &str) -> Option<u64> {
     let target = bridge.topics.retained_target(topic)?;
     Some(digest(format!("{} {target}", bridge.config.address).as_bytes()))
 }
@@ -110,18 +110,18 @@ pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: 
 pub(crate) async fn load(
     bridge: &Bridge,
     store: &BridgeStore,
-) -> Result<(HashMap<String, Row>, Filters), StoreError> {
+) -> Result<(HashMap<String, SyncRecord>, Filters), StoreError> {
     let (mut rows, mut filters, mut obsolete) = (HashMap::new(), Filters::new(), Vec::new());
-    let mut visit = |version, bytes: &[u8]| match Row::decode(bytes) {
-        Some((row, topic, to)) if destination(bridge, topic) == Some(to) => {
-            rows.insert(topic.to_owned(), Row { version, ..row });
+    let mut visit = |version, bytes: &[u8]| match SyncRecord::decode(bytes) {
+        Some((row, topic, to)) if destination_digest(bridge, topic) == Some(to) => {
+            rows.insert(topic.to_owned(), SyncRecord { version, ..row });
         }
         _ => match decode_filters(bridge, bytes) {
             Some(list) => filters = list,
             None => obsolete.push(version),
         },
     };
-    store.rows(&mut visit).await?;
+    store.visit_rows(&mut visit).await?;
     remove(store, obsolete).await;
     Ok((rows, filters))
 }
@@ -131,7 +131,7 @@ pub(crate) async fn load(
 async fn put(bridge: &Bridge, store: &BridgeStore, key: &str, value: &[u8]) -> Option<u64> {
     let saved = store.put_row(key, value).await;
     if let Err(error) = &saved
-        && bridge.status.is_first_save_failure()
+        && bridge.status.record_save_failure()
     {
         tracing::warn!(
             "bridge {}: cannot store its state, so a restart may repeat retained messages or undo a deletion: {error}",
@@ -145,10 +145,10 @@ async fn put(bridge: &Bridge, store: &BridgeStore, key: &str, value: &[u8]) -> O
 pub(super) async fn save(
     bridge: &Bridge,
     store: &BridgeStore,
-    rows: Vec<(String, Row)>,
+    rows: Vec<(String, SyncRecord)>,
 ) -> Vec<(String, u64)> {
     let saving = rows.into_iter().map(|(topic, row)| async move {
-        let value = row.encode(&topic, destination(bridge, &topic)?);
+        let value = row.encode(&topic, destination_digest(bridge, &topic)?);
         let version = put(bridge, store, &topic, &value).await?;
         Some((topic, version))
     });
@@ -187,10 +187,10 @@ mod tests {
 
         #[test]
         fn a_row_survives_encoding(digest: u64, seq: u64, is_visible: bool, topic: String, to: u64, cut in 0..26_usize) {
-            let row = Row { digest, seq, is_visible, ..Row::default() };
+            let row = SyncRecord { digest, seq, is_visible, ..SyncRecord::default() };
             let bytes = row.encode(&topic, to);
-            assert_eq!(Row::decode(&bytes), Some((row, &*topic, to)));
-            assert_eq!(Row::decode(&bytes[..cut]), None);
+            assert_eq!(SyncRecord::decode(&bytes), Some((row, &*topic, to)));
+            assert_eq!(SyncRecord::decode(&bytes[..cut]), None);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::QoS;
 
-use super::rows::Row;
-use super::snapshot::Snapshot;
+use super::rows::SyncRecord;
+use super::snapshot::RetainedSnapshot;
 use crate::flow::suspects::RETEST_INTERVAL;
 use crate::topics::FlowDirection;
 use crate::wire::{Publish, digest};
@@ -14,9 +14,9 @@ use crate::wire::{Publish, digest};
 /// Maximum number of tracked topics. Further topics are forwarded, but not reconciled.
 pub(super) const MAX_TOPICS: usize = 1_000_000;
 /// The digest of an empty payload, which is a deletion.
-pub(super) const ABSENT: u64 = 0;
+pub(super) const ABSENT_DIGEST: u64 = 0;
 /// A digest that matches no payload, used when the receiver may have any of several values.
-const AMBIGUOUS: u64 = u64::MAX;
+const AMBIGUOUS_DIGEST: u64 = u64::MAX;
 /// The local broker stores a retained value before it routes the message. The bridge waits this long for that message before it
 /// sends the value itself, to avoid a duplicate.
 const ROUTING_DELAY: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const QOS_2_ROUTING_DELAY: Duration = Duration::from_secs(15);
 
 /// A local retained value; the default if there is none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Local {
+pub(super) struct LocalRetained {
     pub(super) digest: u64,
     pub(super) seq: u64,
     pub(super) is_from_peer: bool,
@@ -53,7 +53,7 @@ pub(super) struct Change {
     /// A resent QoS 2 message, which its receiver does not apply a second time.
     pub(super) may_be_ignored: bool,
     /// The digest of the value that the peer was known to have before this change; see [`Change::digest_at_peer`].
-    earlier: Option<u64>,
+    earlier_digest: Option<u64>,
     /// The sequence of the local value whose repair is deferred, and the start of the deferral.
     deferred: Option<(u64, Instant)>,
     round: u64,
@@ -61,10 +61,10 @@ pub(super) struct Change {
 
 impl Change {
     /// Returns the digest of the last value that the peer is known to have had since the topic was last reconciled.
-    pub(super) fn at_peer(&self) -> Option<u64> {
+    pub(super) fn digest_at_peer(&self) -> Option<u64> {
         (self.direction == FlowDirection::In || self.progress == Progress::Confirmed)
             .then_some(self.digest)
-            .or(self.earlier)
+            .or(self.earlier_digest)
     }
 }
 
@@ -78,25 +78,25 @@ pub(super) enum Action {
 
 #[derive(Debug, Default)]
 pub(crate) struct RetainedTracker {
-    pub(crate) rows: HashMap<String, Row>,
+    pub(crate) rows: HashMap<String, SyncRecord>,
     pub(crate) is_loaded: bool,
     /// The peer has lost its session since the last comparison, and perhaps its retained values too.
     pub(crate) is_peer_reset: bool,
     /// The peer has been seen to put the subscription identifier on retained messages.
-    pub(crate) peer_marks: bool,
+    pub(crate) peer_sends_subscription_ids: bool,
     /// The snapshot connection is disabled, so a stored value is assumed to exist without proof.
     pub(super) assumes_stored: bool,
     /// Number of unchanged values that were forwarded because they may have been live messages.
-    pub(super) unproven: usize,
+    pub(super) repeated_count: usize,
     pub(super) changes: HashMap<String, Change>,
     /// Topics whose rows must be stored before their first values are sent, or a crash could hide that the peer has them.
     pub(super) new_topics: Vec<String>,
     /// Topics forwarded in both directions at about the same time, so the brokers may have swapped values. True if the outbound
     /// one was a deletion.
-    pub(super) contested: HashMap<String, bool>,
+    pub(super) crossed_topics: HashMap<String, bool>,
     /// Values that the peer refused. They are not repaired for a while, since each attempt may cost the connection.
     pub(super) refusals: HashMap<String, (u64, Instant)>,
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<RetainedSnapshot>,
     /// Digests, by topic, of bidirectional retained values that an interrupted SUBSCRIBE may have left in the peer's queue.
     pub(super) stale_copies: HashMap<String, u64>,
     round: u64,
@@ -121,13 +121,13 @@ impl RetainedTracker {
             progress,
             was_queued,
             may_be_ignored: false,
-            earlier: None,
+            earlier_digest: None,
             deferred: None,
             round: self.round,
         };
         if let Some(known) = self.changes.get_mut(topic) {
             *known = Change {
-                earlier: known.at_peer(),
+                earlier_digest: known.digest_at_peer(),
                 deferred: known.deferred.filter(|_| progress == Progress::Unknown),
                 ..change
             };
@@ -148,7 +148,8 @@ impl RetainedTracker {
             } else {
                 change.digest
             };
-            self.contested.insert(topic.to_owned(), outbound == ABSENT);
+            self.crossed_topics
+                .insert(topic.to_owned(), outbound == ABSENT_DIGEST);
         }
         let is_resent = message.dup && message.qos == QoS::ExactlyOnce;
         // An older QoS 1 value that was resent ahead of this one is applied again, so the peer may end up with either.
@@ -166,17 +167,17 @@ impl RetainedTracker {
         );
         if is_resent && let Some(change) = self.changes.get_mut(topic) {
             if is_ambiguous {
-                change.digest = AMBIGUOUS;
+                change.digest = AMBIGUOUS_DIGEST;
             } else {
                 change.may_be_ignored = true;
             }
         }
         if direction == FlowDirection::Out
-            && digest != ABSENT
+            && digest != ABSENT_DIGEST
             && self.rows.len() < MAX_TOPICS
             && !self.rows.contains_key(topic)
         {
-            self.rows.insert(topic.to_owned(), Row::default());
+            self.rows.insert(topic.to_owned(), SyncRecord::default());
             self.new_topics.push(topic.to_owned());
         }
         if let Some(snapshot) = &mut self.snapshot {
@@ -200,8 +201,8 @@ impl RetainedTracker {
     }
 
     /// Marks a topic so that the next reconciliation sends its local retained value to the peer.
-    pub(crate) fn repair(&mut self, topic: &str) {
-        self.record(topic, FlowDirection::Out, ABSENT, Progress::Unknown, false);
+    pub(crate) fn schedule_resend(&mut self, topic: &str) {
+        self.record(topic, FlowDirection::Out, ABSENT_DIGEST, Progress::Unknown, false);
     }
 
     pub(super) fn is_in_transit(&self, topic: &str) -> bool {
@@ -211,7 +212,7 @@ impl RetainedTracker {
     }
 
     /// Records that the connection ended with these messages unacknowledged.
-    pub(crate) fn interrupt<'a>(&mut self, unfinished: impl Iterator<Item = &'a Publish>) {
+    pub(crate) fn on_disconnect<'a>(&mut self, unfinished: impl Iterator<Item = &'a Publish>) {
         let unfinished: HashSet<_> = unfinished
             .filter(|message| message.retain)
             .map(|message| digest(&message.payload))
@@ -228,13 +229,13 @@ impl RetainedTracker {
                 Progress::Unknown
             };
         }
-        if let Some(snapshot) = self.snapshot.take().filter(Snapshot::is_requested) {
+        if let Some(snapshot) = self.snapshot.take().filter(RetainedSnapshot::is_requested) {
             self.stale_copies = snapshot.into_shared_values();
         }
     }
 
     /// Whether a local client has changed the value since the peer last had it.
-    pub(super) fn has_changed(&self, topic: &str, local: Local) -> bool {
+    pub(super) fn has_changed(&self, topic: &str, local: LocalRetained) -> bool {
         match self.changes.get(topic) {
             Some(change) if change.progress == Progress::Confirmed => {
                 !local.is_from_peer && change.digest != local.digest
@@ -263,7 +264,7 @@ impl RetainedTracker {
     }
 
     /// Keeps a change for the next round while the local value's own message may still come. Returns whether it did.
-    fn defer(&mut self, topic: &str, mut change: Change, local: Local, now: Instant) -> bool {
+    fn defer(&mut self, topic: &str, mut change: Change, local: LocalRetained, now: Instant) -> bool {
         let has_changed = self.rows.get(topic).is_some_and(|row| row.seq != local.seq);
         let delay = match change.progress {
             _ if local.is_from_peer => return false,
@@ -280,7 +281,7 @@ impl RetainedTracker {
     }
 
     /// Compares a quiet topic's last change, which has arrived by now, with the local value.
-    pub(super) fn reconcile(&mut self, topic: &str, local: Local, now: Instant) -> Option<Action> {
+    pub(super) fn reconcile(&mut self, topic: &str, local: LocalRetained, now: Instant) -> Option<Action> {
         let change = self.is_quiet(topic).then(|| self.changes.remove(topic))??;
         if self
             .refusals
@@ -301,7 +302,7 @@ impl RetainedTracker {
             // A live message can be forwarded before its value is stored locally. Sequence 0 makes the next connection compare
             // the values again.
             FlowDirection::Out if !is_equal => (change.digest, 0),
-            _ if local.digest == ABSENT => {
+            _ if local.digest == ABSENT_DIGEST => {
                 return self.rows.remove(topic).map(|row| Action::Remove(row.version));
             }
             _ => (local.digest, local.seq),
@@ -319,16 +320,16 @@ impl RetainedTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::retained::{Arrival, Observed};
+    use crate::retained::{Arrival, RetainedKind};
 
-    fn local(payload: &str) -> Local {
-        Local {
+    fn local(payload: &str) -> LocalRetained {
+        LocalRetained {
             digest: digest(payload.as_bytes()),
-            ..Local::default()
+            ..LocalRetained::default()
         }
     }
 
-    fn reconcile(tracker: &mut RetainedTracker, topic: &str, local: Local) -> Option<Action> {
+    fn reconcile(tracker: &mut RetainedTracker, topic: &str, local: LocalRetained) -> Option<Action> {
         let now = Instant::now();
         tracker
             .reconcile(topic, local, now)
@@ -340,7 +341,7 @@ mod tests {
         for (is_routed, expected) in [(true, Action::Save), (false, Action::Push)] {
             let (mut tracker, start) = (RetainedTracker::default(), Instant::now());
             let message = |payload| Publish::new("a", QoS::ExactlyOnce, payload, None);
-            let stored = Local {
+            let stored = LocalRetained {
                 seq: 2,
                 is_exactly_once: true,
                 ..local("new")
@@ -350,7 +351,7 @@ mod tests {
                 tracker.begin_round();
                 assert_eq!(tracker.reconcile("a", stored, now), None);
                 // A reconnect neither ends nor restarts the wait.
-                tracker.repair("a");
+                tracker.schedule_resend("a");
             }
             if is_routed {
                 tracker.record_forwarded(FlowDirection::Out, "a", &message("new"));
@@ -372,12 +373,12 @@ mod tests {
             tracker.record_forwarded(FlowDirection::In, "in", &message);
             tracker.record_forwarded(FlowDirection::Out, "out", &message);
         }
-        tracker.expect("in", local("old"), false);
-        tracker.subscribing(["#"], true, 1);
-        tracker.subscribed();
+        tracker.expect_topic("in", local("old"), false);
+        tracker.on_subscribe_sent(["#"], true, 1);
+        tracker.on_suback();
         assert_eq!(
             tracker.observe("in", "in", b"new", Arrival::default()),
-            Observed::Current
+            RetainedKind::Current
         );
         tracker.begin_round();
         assert_eq!(reconcile(&mut tracker, "out", local("new")), Some(Action::Push));
@@ -391,12 +392,12 @@ mod tests {
         }
         tracker.begin_round();
         assert_eq!(reconcile(&mut tracker, "a", local("")), Some(Action::Save));
-        tracker.expect("a", local(""), true);
-        tracker.subscribing(["a"], true, 1);
-        tracker.subscribed();
+        tracker.expect_topic("a", local(""), true);
+        tracker.on_subscribe_sent(["a"], true, 1);
+        tracker.on_suback();
         assert_eq!(
             tracker.observe("a", "a", b"ours", Arrival::default()),
-            Observed::Redundant
+            RetainedKind::Redundant
         );
         tracker.begin_round();
         assert_eq!(reconcile(&mut tracker, "a", local("")), Some(Action::Push));
@@ -404,10 +405,10 @@ mod tests {
 
     #[test]
     fn only_a_value_that_the_peer_may_lack_is_pushed() {
-        let local = Local {
+        let local = LocalRetained {
             digest: digest(b"new"),
             seq: 2,
-            ..Local::default()
+            ..LocalRetained::default()
         };
         for (direction, qos, payload, is_interrupted, expected) in [
             (FlowDirection::Out, QoS::AtLeastOnce, "old", false, Action::Push),
@@ -426,7 +427,7 @@ mod tests {
             tracker.record_forwarded(direction, "a", &Publish::new("a", qos, payload, None));
             assert_eq!(reconcile(&mut tracker, "a", local), None);
             if is_interrupted {
-                tracker.interrupt(std::iter::empty());
+                tracker.on_disconnect(std::iter::empty());
             }
             tracker.begin_round();
             assert_eq!(

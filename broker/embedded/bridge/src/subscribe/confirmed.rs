@@ -33,7 +33,7 @@ impl Confirmed {
 
     /// Drops the filters that are no longer `wanted`, or all of them if the session at the peer may not be the one in which they
     /// were confirmed.
-    pub(super) fn review(
+    pub(super) fn retain_valid(
         &mut self,
         wanted: &[(String, u8)],
         is_working: impl Fn(&String) -> bool,
@@ -79,7 +79,7 @@ mod tests {
                 is_current,
                 extended_at: None,
             };
-            confirmed.review(&filters(qos), |filter| filter == working, may_be_lost);
+            confirmed.retain_valid(&filters(qos), |filter| filter == working, may_be_lost);
             assert_eq!(confirmed.filters.contains_key("b"), expected, "{case:?}");
         }
     }

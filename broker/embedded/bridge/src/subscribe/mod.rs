@@ -18,22 +18,22 @@ use crate::topics::{FlowDirection, is_filter, matches};
 use crate::wire::{Publish, code_name};
 
 /// The subscription identifier that marks requested retained messages.
-pub(crate) const SNAPSHOT_ID: usize = 1;
+pub(crate) const SNAPSHOT_SUBSCRIPTION_ID: usize = 1;
 /// Number of connections that may end during a request before the close is treated as a refusal of that request.
-const MAX_STRIKES: u8 = 3;
+const MAX_FAILED_REQUESTS: u8 = 3;
 /// Maximum filters in one SUBSCRIBE packet; this is the limit of AWS IoT Core.
 pub(crate) const FILTERS_PER_PACKET: usize = 8;
 /// The key in [`Subscriptions::failed_requests`] shared by all single-topic lookups of retained values. No filter is empty, so
 /// it cannot collide.
-const PROBE: &str = "";
+const PROBE_KEY: &str = "";
 /// Maximum time that the peer's backlog may delay the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest default in-flight window among common brokers.
-pub(crate) const SMALL_WINDOW: usize = 10;
+pub(crate) const MIN_COMMON_WINDOW: usize = 10;
 /// The smallest default queue length among common brokers. A filter with fewer retained values than this is subscribed again
 /// even if it is confirmed, since they cannot overflow the queue.
-const SMALL_QUEUE: usize = 100;
-const MOSQUITTO_QUEUE: usize = 1_000;
+const MIN_COMMON_QUEUE_LEN: usize = 100;
+const MOSQUITTO_DEFAULT_QUEUE_LEN: usize = 1_000;
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum wait between two probes for space in the peer's window.
 const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ pub(crate) struct Subscriptions {
     pub(crate) granted: BTreeSet<String>,
     stored: rows::Filters,
     pub(crate) confirmed: Confirmed,
-    pub(crate) strikes: HashMap<String, (u8, Instant)>,
+    pub(crate) failed_requests: HashMap<String, (u8, Instant)>,
     /// The request in flight, and the number of responses that it still awaits.
     request: Option<(String, u8)>,
     codes: Vec<u8>,
@@ -114,50 +114,50 @@ impl Subscriptions {
     /// Whether `filter`, which has `values` retained values at the peer, need not be subscribed again.
     fn skips_renewal(&self, filter: &str, values: usize) -> bool {
         self.working.contains(filter)
-            || (values >= SMALL_QUEUE && self.confirmed.filters.contains_key(filter))
+            || (values >= MIN_COMMON_QUEUE_LEN && self.confirmed.filters.contains_key(filter))
     }
 
     pub(crate) fn on_response(&mut self) {
         if let Some((key, missing)) = self.request.take() {
             match missing {
                 2.. => self.request = Some((key, missing - 1)),
-                _ => drop(self.strikes.remove(&key)),
+                _ => drop(self.failed_requests.remove(&key)),
             }
         }
     }
 
-    pub(crate) fn interrupt(&mut self, is_blamed: bool) {
+    pub(crate) fn on_disconnect(&mut self, is_blamed: bool) {
         if let Some((key, _)) = self.request.take().filter(|_| is_blamed) {
-            let count = self.strikes.get(&key).map_or(0, |(count, _)| *count);
-            self.strikes
+            let count = self.failed_requests.get(&key).map_or(0, |(count, _)| *count);
+            self.failed_requests
                 .insert(key, (count.saturating_add(1), Instant::now()));
         }
     }
 
-    fn is_struck_out(&self, key: &str) -> bool {
-        self.strikes
+    fn has_failed_repeatedly(&self, key: &str) -> bool {
+        self.failed_requests
             .get(key)
-            .is_some_and(|(count, at)| *count >= MAX_STRIKES && at.elapsed() < RETEST_INTERVAL)
+            .is_some_and(|(count, at)| *count >= MAX_FAILED_REQUESTS && at.elapsed() < RETEST_INTERVAL)
     }
 }
 
 impl Relay<'_> {
-    pub(crate) fn subscribed(&mut self, codes: Vec<u8>) {
+    pub(crate) fn on_suback(&mut self, codes: Vec<u8>) {
         // Keep the codes of the first SUBACK. A second one answers the immediate resubscription that removes the subscription
         // identifier.
         if self.peer_state.subscriptions.codes.is_empty() {
             self.peer_state.subscriptions.codes = codes;
         }
         self.peer_state.subscriptions.on_response();
-        self.peer_state.tracker.subscribed();
+        self.peer_state.tracker.on_suback();
     }
 
     /// Waits for the responses to what was just written, and returns the codes of its SUBACK.
-    async fn responses(&mut self, key: &str, count: u8) -> Result<Vec<u8>> {
+    async fn await_responses(&mut self, key: &str, count: u8) -> Result<Vec<u8>> {
         self.peer_state.subscriptions.request = Some((key.to_owned(), count));
         self.peer_state.subscriptions.codes.clear();
         let start = Instant::now();
-        self.until(|relay| {
+        self.relay_until(|relay| {
             relay.peer_state.subscriptions.request.is_none() || start.elapsed() > STEP_TIMEOUT
         })
         .await?;
@@ -188,18 +188,18 @@ impl Relay<'_> {
     /// subscription identifier, so that live messages lack it. Returns the number of SUBSCRIBE packets written.
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
         let (writer, has_ids) = (&mut self.peer.outbox.writer, self.outward.limits.subscription_ids);
-        self.peer_state.tracker.peer_marks &= has_ids;
+        self.peer_state.tracker.peer_sends_subscription_ids &= has_ids;
         writer.subscribe(
             filters,
             &RetainForwardRule::OnEverySubscribe,
-            has_ids.then_some(SNAPSHOT_ID),
+            has_ids.then_some(SNAPSHOT_SUBSCRIPTION_ID),
         );
         let is_renewed = has_ids && !permanent.is_empty();
         if is_renewed {
             writer.subscribe(permanent, &RetainForwardRule::Never, None);
         }
         let tracker = &mut self.peer_state.tracker;
-        tracker.subscribing(
+        tracker.on_subscribe_sent(
             filters.iter().map(|(filter, _)| filter.as_str()),
             self.inward.outstanding() == 0,
             self.peer.ping(),
@@ -214,9 +214,9 @@ impl Relay<'_> {
         let wanted = self.bridge.topics.filters(FlowDirection::In);
         for filter in self.peer_state.subscriptions.active.clone().into_keys() {
             if wanted.iter().all(|(wanted, _)| *wanted != filter) {
-                if !self.peer_state.subscriptions.is_struck_out(&filter) {
+                if !self.peer_state.subscriptions.has_failed_repeatedly(&filter) {
                     self.peer.outbox.writer.unsubscribe(vec![filter.clone()]);
-                    self.responses(&filter, 1).await?;
+                    self.await_responses(&filter, 1).await?;
                 }
                 self.peer_state.subscriptions.active.remove(&filter);
                 self.peer_state.subscriptions.granted.remove(&filter);
@@ -236,13 +236,13 @@ impl Relay<'_> {
             self.bridge.topics.filters(FlowDirection::In),
             &mut self.peer_state.subscriptions,
         );
-        known.confirmed.review(
+        known.confirmed.retain_valid(
             &wanted,
             |filter| known.working.contains(filter),
             known.may_be_lost,
         );
         for (filter, &values) in read {
-            if values >= MOSQUITTO_QUEUE && !known.skips_renewal(filter, values) {
+            if values >= MOSQUITTO_DEFAULT_QUEUE_LEN && !known.skips_renewal(filter, values) {
                 tracing::warn!(
                     "bridge {}: renewing {filter:?} queues up to {values} retained messages on the peer, which drops live ones \
                      if its queue is smaller (Mosquitto: max_queued_messages); MQTT 5 avoids this",
@@ -269,7 +269,7 @@ impl Relay<'_> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
         let (start, is_v5, mut has_requested) = (Instant::now(), bridge.config.version == Version::V5, false);
         for (filter, qos) in bridge.topics.filters(FlowDirection::In) {
-            let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
+            let is_mirrored = self.store.is_some() && bridge.topics.reconciles_retained(&filter);
             let known = &self.peer_state.subscriptions;
             // A resumed session may lack a filter, so it is renewed. MQTT 3.1.1 cannot do that without getting the retained messages.
             let is_renewed = match round {
@@ -286,10 +286,10 @@ impl Relay<'_> {
                 Round::Compare { is_new_session, .. } if is_mirrored => {
                     if std::mem::replace(&mut has_requested, true)
                         && !is_new_session
-                        && !self.peer_state.tracker.peer_marks
+                        && !self.peer_state.tracker.peer_sends_subscription_ids
                     {
                         // Live messages that wait behind the previous snapshot would arrive after SUBACK.
-                        self.drain(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
+                        self.wait_for_empty_queue(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
                             .await?;
                     }
                     true
@@ -302,7 +302,7 @@ impl Relay<'_> {
             );
             let refusal = if !is_filter(&filter) {
                 Some("prefix and filter do not form a valid filter".to_owned())
-            } else if known.is_struck_out(&filter) {
+            } else if known.has_failed_repeatedly(&filter) {
                 Some("it closes the connection or does not respond".to_owned())
             } else if is_renewed || known.active.get(&filter) != Some(&Some(qos)) {
                 known.active.insert(filter.clone(), None);
@@ -318,7 +318,7 @@ impl Relay<'_> {
                     self.peer.outbox.writer.subscribe(&request, &rule, None);
                     1
                 };
-                let codes = self.responses(&filter, packets).await?;
+                let codes = self.await_responses(&filter, packets).await?;
                 let refusal = codes.into_iter().find(|code| *code >= 0x80).map(code_name);
                 self.peer_state
                     .subscriptions
@@ -341,7 +341,7 @@ impl Relay<'_> {
                 }
                 mirrored.extend(is_compared.then(|| filter.clone()));
             }
-            bridge.note_filter(PEER, &filter, refusal);
+            bridge.record_filter_refusal(PEER, &filter, refusal);
         }
         // Unsubscribe last, so that replacing a filter with an overlapping one leaves no gap.
         self.unsubscribe_unwanted().await?;
@@ -350,19 +350,19 @@ impl Relay<'_> {
 
     /// Requests the retained messages of single topics, by subscribing to them briefly. Returns the topics whose subscription
     /// was granted.
-    pub(crate) async fn probe(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
+    pub(crate) async fn request_topic_values(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
         let (wanted, mut granted) = (self.bridge.topics.filters(FlowDirection::In), Vec::new());
         for (index, chunk) in topics.chunks(FILTERS_PER_PACKET).enumerate() {
-            if self.peer_state.subscriptions.is_struck_out(PROBE) {
+            if self.peer_state.subscriptions.has_failed_repeatedly(PROBE_KEY) {
                 break;
             }
-            if index > 0 && !self.peer_state.tracker.peer_marks {
-                self.drain(MAX_PROBE_WAIT).await?;
+            if index > 0 && !self.peer_state.tracker.peer_sends_subscription_ids {
+                self.wait_for_empty_queue(MAX_PROBE_WAIT).await?;
             }
             let (mut filters, mut kept, mut temporary) = (Vec::new(), Vec::new(), Vec::new());
-            for probe @ (topic, _) in chunk {
+            for request_topic_values @ (topic, _) in chunk {
                 let permanent = wanted.iter().find(|(filter, _)| filter == topic);
-                filters.push(permanent.unwrap_or(probe).clone());
+                filters.push(permanent.unwrap_or(request_topic_values).clone());
                 temporary.extend(permanent.is_none().then(|| topic.clone()));
                 self.peer_state
                     .subscriptions
@@ -376,7 +376,7 @@ impl Relay<'_> {
                 self.peer.outbox.writer.unsubscribe(temporary.clone());
             }
             let codes = self
-                .responses(PROBE, packets + u8::from(!temporary.is_empty()))
+                .await_responses(PROBE_KEY, packets + u8::from(!temporary.is_empty()))
                 .await?;
             self.peer_state
                 .subscriptions
@@ -405,26 +405,28 @@ impl Relay<'_> {
         }
         // Retry a suspected poison message only on a connection that is known to work.
         if may_have_backlog || !self.outward.suspects.is_empty() {
-            self.drain(MAX_BACKLOG_WAIT).await?;
+            self.wait_for_empty_queue(MAX_BACKLOG_WAIT).await?;
         }
         Ok(())
     }
 
     /// Waits, for at most `limit`, until the peer has no messages queued for the bridge. It has some only while its in-flight
     /// window is full; the window's size is unknown, but a ping shows how much of it is in use.
-    pub(crate) async fn drain(&mut self, limit: Duration) -> Result<()> {
+    pub(crate) async fn wait_for_empty_queue(&mut self, limit: Duration) -> Result<()> {
         let (start, mut peak) = (Instant::now(), 0);
         while start.elapsed() < limit {
             let in_use = self.measure_inflight().await?;
             // Mosquitto exceeds its in-flight window after a reconnect, so a drop from a high peak does not at first prove that
             // its queue is empty.
-            if in_use * 2 <= peak.min(SMALL_WINDOW) || (in_use < peak && start.elapsed() > MAX_BACKLOG_WAIT) {
+            if in_use * 2 <= peak.min(MIN_COMMON_WINDOW)
+                || (in_use < peak && start.elapsed() > MAX_BACKLOG_WAIT)
+            {
                 break;
             }
             peak = peak.max(in_use);
-            self.open().await?;
+            self.start_outbound().await?;
             self.flush(FlowDirection::In).await?;
-            self.during(tokio::time::sleep(DRAIN_POLL_INTERVAL)).await?;
+            self.relay_during(tokio::time::sleep(DRAIN_POLL_INTERVAL)).await?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use front_common::Pair;
+use front_common::ConnectionPair;
 use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
 use serde::Serialize;
 
@@ -86,7 +86,7 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
             Reply::json(&Amqpz {
                 node,
                 now: jiff::Timestamp::now().to_string(),
-                connected: front.open.count(),
+                connected: front.open_connections.count(),
                 next: connections
                     .last()
                     .filter(|_| has_more)
@@ -121,7 +121,7 @@ fn list_on_worker(options: &ConnectionQuery) -> Vec<ConnectionInfo> {
     info.take(options.limit + 1).collect()
 }
 
-fn describe(pair: &Pair<Session>, options: &ConnectionQuery) -> Option<ConnectionInfo> {
+fn describe(pair: &ConnectionPair<Session>, options: &ConnectionQuery) -> Option<ConnectionInfo> {
     let facts = &pair.connection.info;
     let info = pair.connection.with_client(|client| {
         let account = &client.principal.account().name;

@@ -72,7 +72,7 @@ impl InspectSession for Session {
             .collect()
     }
 
-    fn kicked() -> CloseReason {
+    fn kick_reason() -> CloseReason {
         CloseReason::exception(ReplyCode::CONNECTION_FORCED, "disconnected by an operator")
     }
 }

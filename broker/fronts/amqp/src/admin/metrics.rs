@@ -15,7 +15,7 @@ struct Metrics(Arc<Front>);
 
 /// Registers the metrics and `/amqpz`.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
-    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(front))));
     registry.route("/amqpz", admin::handler(front, node_name));
 }
 
@@ -65,7 +65,7 @@ impl MetricSource for Metrics {
         let mut families: Vec<Family> = counters.into_iter().map(counter).collect();
         let gauge =
             |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
-        let connections = self.0.open.count() as u64;
+        let connections = self.0.open_connections.count() as u64;
         families.push(gauge(
             "mainstem_amqp_connections",
             "Open client connections.",
@@ -112,7 +112,8 @@ fn counts_on_worker() -> [u64; 3] {
             .sum();
         [client.channels.len(), consumers, unacked].map(|count| count as u64)
     };
-    let count_connection =
-        |pair: &front_common::Pair<_>| pair.connection.with_client(count_client).unwrap_or_default();
+    let count_connection = |pair: &front_common::ConnectionPair<_>| {
+        pair.connection.with_client(count_client).unwrap_or_default()
+    };
     pairs.iter().map(count_connection).fold([0; 3], add)
 }

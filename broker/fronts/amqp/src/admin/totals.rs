@@ -25,7 +25,7 @@ struct Totals {
 }
 
 pub(crate) async fn families(store: &Backend) -> Vec<Family> {
-    let totals = totals(store).await;
+    let totals = collect_totals(store).await;
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
     let suspended = Family::gauge(
@@ -87,7 +87,7 @@ fn per_queue(mut queues: Vec<(StreamRef, Counts)>) -> [Family; 3] {
     [ready, inflight, consumers]
 }
 
-async fn totals(store: &Backend) -> Totals {
+async fn collect_totals(store: &Backend) -> Totals {
     let mut totals = Totals::default();
     for account in store.streams.accounts() {
         let mut offset = 0;

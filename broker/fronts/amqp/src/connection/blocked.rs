@@ -55,7 +55,7 @@ pub(crate) fn publish(
     };
     run_task(
         connection,
-        (number, publish::METHOD),
+        (number, publish::BASIC_PUBLISH),
         work,
         move |connection, conn, ()| {
             if supports_blocked {

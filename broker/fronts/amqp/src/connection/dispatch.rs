@@ -18,7 +18,7 @@ use crate::connection::{Connection, send_method};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::session::channel;
-use crate::session::client::{Client, Tuned};
+use crate::session::client::{Client, NegotiatedParams};
 
 /// Maximum frame size until the connection is tuned.
 const MAX_HANDSHAKE_FRAME_BYTES: usize = 64 << 10;
@@ -48,8 +48,8 @@ pub(crate) enum Phase {
     #[default]
     Header,
     StartOk,
-    TuneOk(Box<Tuned>),
-    Open(Box<Tuned>),
+    TuneOk(Box<NegotiatedParams>),
+    Open(Box<NegotiatedParams>),
     Running,
 }
 
@@ -156,7 +156,7 @@ fn handle_frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> 
     match (phase, method) {
         (_, Method::ConnectionClose(ConnectionClose { .. })) => {
             for reader in consumers::closable_readers(connection) {
-                deliver::end(connection, conn, reader);
+                deliver::stop_queue_reader(connection, conn, reader);
             }
             send_method(connection, conn, 0, ConnectionCloseOk {});
             connection.close(CloseReason::Closed);
@@ -218,7 +218,7 @@ pub(crate) fn with_streams<R>(connection: &Connection, access: impl FnOnce(&Stre
 }
 
 /// Sends the final output: the supported protocol header, or `connection.close`.
-pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+pub(crate) fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     match reason {
         CloseReason::OtherProtocol => {
             let worker = &connection.local.worker;

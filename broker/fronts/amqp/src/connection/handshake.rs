@@ -16,7 +16,7 @@ use crate::connection::heartbeat;
 use crate::connection::sasl::{self, Login};
 use crate::connection::{Connection, WithClient, send_method};
 use crate::error::{CloseReason, Refusal};
-use crate::session::client::{Client, Tuned};
+use crate::session::client::{Client, NegotiatedParams};
 
 /// The smallest `frame_max` that the specification allows.
 const MIN_FRAME_BYTES: u32 = 4096;
@@ -112,7 +112,7 @@ pub(crate) fn start_ok(
     sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
         let principal = principal.ok_or_else(|| refused(connection))?;
         let config = connection.local.front.config.load();
-        let tuned = Tuned {
+        let tuned = NegotiatedParams {
             principal,
             supports_cancel,
             supports_blocked,
@@ -134,7 +134,7 @@ pub(crate) fn start_ok(
 pub(crate) fn tune_ok(
     connection: &Connection,
     conn: &Rc<Conn>,
-    mut tuned: Tuned,
+    mut tuned: NegotiatedParams,
     tune: ConnectionTuneOk,
 ) -> Result<(), CloseReason> {
     let negotiate = |parameter, min, max: u32, requested: u32| {
@@ -171,7 +171,7 @@ pub(crate) fn tune_ok(
 pub(crate) fn open(
     connection: &Connection,
     conn: &Rc<Conn>,
-    tuned: Tuned,
+    tuned: NegotiatedParams,
     open: &ConnectionOpen<'_>,
 ) -> Result<(), CloseReason> {
     let vhost = open.virtual_host;
@@ -186,7 +186,7 @@ pub(crate) fn open(
         .access
         .in_account(&tuned.principal, account)
         .ok()
-        .or_else(|| front.store()?.queues.enter_vhost(account));
+        .or_else(|| front.store()?.queues.vhost_principal(account));
     let principal = principal.ok_or_else(|| {
         let user = tuned.principal.user().unwrap_or("guest");
         refuse(

@@ -24,7 +24,7 @@ pub(crate) fn handle_method(
     let id = method.id();
     let settle = |ack, kind: &AckKind| acks::settle(connection, conn, number, ack, kind);
     match method {
-        Method::BasicPublish(publish) => publish::begin(connection, number, publish),
+        Method::BasicPublish(publish) => publish::on_basic_publish(connection, number, publish),
         Method::BasicAck(ack) => settle((ack.delivery_tag, ack.multiple), &AckKind::Ack),
         Method::BasicNack(nack) => settle(
             (nack.delivery_tag, nack.multiple),
@@ -37,7 +37,7 @@ pub(crate) fn handle_method(
         Method::BasicRecoverAsync(recover) => {
             acks::recover(connection, conn, number, (recover.requeue, false))
         }
-        Method::BasicQos(qos) => consume::qos::set(connection, conn, number, *qos),
+        Method::BasicQos(qos) => consume::qos::on_basic_qos(connection, conn, number, *qos),
         Method::BasicConsume(consume) => consume::consume(connection, conn, number, consume, id),
         Method::BasicCancel(cancel) => {
             consume::cancel(connection, conn, number, cancel);
@@ -56,7 +56,7 @@ pub(crate) fn handle_method(
             channel::close(connection, conn, number);
             Ok(())
         }
-        Method::ChannelFlow(flow) => channel::flow(connection, conn, number, flow.active),
+        Method::ChannelFlow(flow) => channel::on_channel_flow(connection, conn, number, flow.active),
         Method::ChannelFlowOk(_) => Ok(()),
         Method::ChannelOpen(_) => Err(Refusal::new(
             ReplyCode::CHANNEL_ERROR,

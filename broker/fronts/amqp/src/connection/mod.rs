@@ -40,19 +40,19 @@ pub type Local = front_common::Local<Session>;
 pub struct WorkerState {
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
-    pub(crate) consumers: Maintenance,
+    pub(crate) consumer_maintenance: Maintenance,
     /// Caches of the most recent header conversions, for publishes (`encode_cache`) and for deliveries (`decode_cache`).
-    pub(crate) written: RefCell<EncodeCache>,
-    pub(crate) read: RefCell<DecodeCache>,
+    pub(crate) encode_cache: RefCell<EncodeCache>,
+    pub(crate) decode_cache: RefCell<DecodeCache>,
 }
 
 impl Default for WorkerState {
     fn default() -> Self {
         Self {
             batch: RefCell::new(PublishBatch::for_front(FrontId::AMQP)),
-            consumers: Maintenance::default(),
-            written: RefCell::default(),
-            read: RefCell::default(),
+            consumer_maintenance: Maintenance::default(),
+            encode_cache: RefCell::default(),
+            decode_cache: RefCell::default(),
         }
     }
 }
@@ -92,10 +92,10 @@ impl front_common::Session for Session {
     }
 
     fn encoder() -> &'static dyn Encoder {
-        &encoder::NONE
+        &encoder::NO_ENCODER
     }
 
-    fn kind(_is_websocket: bool) -> &'static str {
+    fn log_id_prefix(_is_websocket: bool) -> &'static str {
         "aid"
     }
 
@@ -110,14 +110,14 @@ impl front_common::Session for Session {
         count(&front.counts.connections);
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
-        if config.max_connections > 0 && front.open.count() > config.max_connections {
+        if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
             tracing::error!(
                 "{} - maximum connections exceeded (amqp.max_connections)",
                 connection.label(conn)
             );
             return connection.close(CloseReason::Refused);
         }
-        conn.set_selects(true);
+        conn.set_filters_runs(true);
         let timeout = Duration::from_millis(config.connect_timeout_ms);
         connection
             .local
@@ -149,7 +149,7 @@ impl front_common::Session for Session {
         dispatch::poll_resume(connection, conn, cx)
     }
 
-    fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
+    fn on_sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
         consumers::on_sent(connection);
     }
 
@@ -158,10 +158,10 @@ impl front_common::Session for Session {
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
-        dispatch::farewell(connection, conn, reason);
+        dispatch::write_close_message(connection, conn, reason);
     }
 
-    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
         if reason.is_slow_consumer() {
             count(&counts.slow_consumers);
@@ -182,7 +182,7 @@ impl front_common::Session for Session {
         }
     }
 
-    fn pick(
+    fn select_deliveries(
         connection: &Connection,
         run: &Run<'_>,
         id: &[u8],

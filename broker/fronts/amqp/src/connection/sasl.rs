@@ -92,7 +92,7 @@ pub(crate) fn authenticate(
     let endpoint = Session::endpoint(&config, &connection.info);
     match endpoint.authenticate(&front.access, &connection.label(conn), credentials) {
         auth::Login::Done(outcome) => conclude(connection, conn, outcome),
-        auth::Login::Pending(pending) => {
+        auth::Login::PendingLogin(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
                 let outcome = pending.await;
                 let then: Continuation =

@@ -18,11 +18,11 @@ pub(crate) fn release_client(connection: &Connection, conn: &Rc<Conn>, client: &
             .local
             .front
             .state
-            .returning
+            .recent_requeues
             .record(&store, reader.queue_reader.stream());
     }
-    for name in &client.exclusive {
-        store.owner_left(
+    for name in &client.exclusive_queues {
+        store.on_owner_disconnected(
             &client.principal.account().name,
             name,
             &connection.local.front.owner(conn),

@@ -44,7 +44,7 @@ pub(crate) enum DeliveryKind {
 }
 
 /// Starts reading a queue for a consumer or for `basic.get`, and returns the reader's number.
-pub(crate) fn begin(
+pub(crate) fn start_queue_reader(
     connection: &Connection,
     conn: &Rc<Conn>,
     (queue, stream): (&str, StreamRef),
@@ -82,7 +82,7 @@ pub(crate) fn begin(
         wrap,
     );
     started.map_err(|error| match error {
-        ConsumeError::Denied(denied) => authorization::refused(connection, &denied),
+        ConsumeError::Denied(denied) => authorization::denied_to_refusal(connection, &denied),
         error => Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
     })
 }
@@ -97,7 +97,7 @@ impl ConsumerHost for Session {
     type Reader = Reader;
 
     fn maintenance(own: &WorkerState) -> &Maintenance {
-        &own.consumers
+        &own.consumer_maintenance
     }
 
     fn inbox_id(reader: u32) -> Vec<u8> {
@@ -145,9 +145,9 @@ impl ConsumerHost for Session {
         let fail = |text| connection.close(CloseReason::exception(ReplyCode::INTERNAL_ERROR, text));
         match event {
             Event::Empty(reader) => get::on_empty(connection, conn, reader),
-            Event::Drained(reader) => end(connection, conn, reader),
+            Event::Drained(reader) => stop_queue_reader(connection, conn, reader),
             Event::Deleted(reader) => consume::on_queue_deleted(connection, conn, reader),
-            Event::TimedOut(reader, timeout) => time_out(connection, conn, reader, timeout),
+            Event::TimedOut(reader, timeout) => on_consumer_timeout(connection, conn, reader, timeout),
             Event::Confirmed(frame) => outcomes::on_outcome(connection, conn, frame, false),
             Event::Unconfirmed(_) => fail("transaction outcome is unknown: its messages may be redelivered"),
             Event::Undeliverable => fail("delivery failed: session is busy"),
@@ -222,12 +222,15 @@ impl Reader {
         (delivery_tag, delivery): (u64, &Delivery<'_>),
         max_frame_bytes: usize,
     ) {
-        let stored = own.read.borrow_mut().stored(delivery.headers, &self.queue);
-        principal.account().exchanges.consumed(&stored.exchange, 1);
-        let previous_deliveries = delivery.delivery_id.delivered.saturating_sub(1);
+        let stored = own
+            .decode_cache
+            .borrow_mut()
+            .get_or_decode(delivery.headers, &self.queue);
+        principal.account().exchanges.count_consumed(&stored.exchange, 1);
+        let previous_deliveries = delivery.delivery_id.delivery_count.saturating_sub(1);
         let redelivered = previous_deliveries > 0;
         if redelivered {
-            principal.account().redeliveries.consumed(&*self.queue, 1);
+            principal.account().redeliveries.count_consumed(&*self.queue, 1);
         }
         let counted =
             (redelivered && self.counts_deliveries).then(|| stored.with_delivery_count(previous_deliveries));
@@ -276,7 +279,7 @@ pub(crate) fn write_message(
 }
 
 /// Ends a reader, and requeues its unacknowledged messages.
-pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+pub(crate) fn stop_queue_reader(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     unsubscribe(connection, conn, SubscriptionId::ExclusiveConsumer(number));
     let reader = consumers::stop_reader(connection, conn, number);
     if let (Some(reader), Some(store)) = (reader, connection.local.front.store()) {
@@ -284,7 +287,7 @@ pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
             .local
             .front
             .state
-            .returning
+            .recent_requeues
             .record(&store, reader.queue_reader.stream());
     }
 }
@@ -297,7 +300,7 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Conn, id: Subscription
 }
 
 /// Closes the channel of a reader that has exceeded the consumer timeout.
-fn time_out(connection: &Connection, conn: &Rc<Conn>, reader: u32, timeout: Duration) {
+fn on_consumer_timeout(connection: &Connection, conn: &Rc<Conn>, reader: u32, timeout: Duration) {
     // Do not close the channel while the session is in the middle of a method. The next timer tick tries again.
     if connection.session.borrow().is_busy() {
         return;

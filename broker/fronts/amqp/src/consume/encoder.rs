@@ -7,7 +7,7 @@ use mainstem_core::{Encoder, Entry, Run};
 pub(crate) struct NoEncoder(u8);
 
 /// The field makes the type non-zero-sized, so that the static has a unique address.
-pub(crate) static NONE: NoEncoder = NoEncoder(0);
+pub(crate) static NO_ENCODER: NoEncoder = NoEncoder(0);
 
 impl Encoder for NoEncoder {
     fn run(&self, _out: &mut Vec<u8>, _run: &Run<'_>, _id: &[u8]) {

@@ -90,9 +90,9 @@ pub(crate) fn get(
     get: &BasicGet<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let name = queue::name_of(connection, number, get.queue)?;
+    let name = queue::resolve_queue_name(connection, number, get.queue)?;
     let requester = queue::requester_of(connection, conn)?;
-    requester.check(|principal| permissions::read_queue(principal, &name))?;
+    requester.check_permission(|principal| permissions::read_queue(principal, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (no_ack, queue_name) = (get.no_ack, name.clone());
     let work = async move {
@@ -123,10 +123,10 @@ pub(crate) fn get(
                 Some((reader, true)) => reader,
                 known => {
                     if let Some((stale, _)) = known {
-                        deliver::end(connection, conn, stale);
+                        deliver::stop_queue_reader(connection, conn, stale);
                     }
                     let max_prefetch = connection.local.front.config.load().max_prefetch;
-                    deliver::begin(
+                    deliver::start_queue_reader(
                         connection,
                         conn,
                         (&name, stream),
@@ -187,7 +187,7 @@ pub(crate) fn on_empty(connection: &Connection, conn: &Rc<Conn>, number: u32) {
             .local
             .front
             .state
-            .returning
+            .recent_requeues
             .contains(reader.queue_reader.stream());
         let pending = client
             .pending_get

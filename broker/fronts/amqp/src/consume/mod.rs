@@ -53,17 +53,21 @@ pub(crate) fn consume(
     if consume.queue == replies::PSEUDO_QUEUE {
         return replies::consume(connection, conn, number, (tag, consume.no_ack, consume.no_wait));
     }
-    let offset = consume.arguments.get(OFFSET).map(offset_of).transpose()?;
-    let filter = filter_of(&consume.arguments)?;
+    let offset = consume
+        .arguments
+        .get(OFFSET)
+        .map(parse_stream_offset)
+        .transpose()?;
+    let filter = parse_stream_filter(&consume.arguments)?;
     let priority = match consume.arguments.get("x-priority") {
         None => 0,
         Some(value) => value
             .integer()
             .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
     };
-    let name = queue::name_of(connection, number, consume.queue)?;
+    let name = queue::resolve_queue_name(connection, number, consume.queue)?;
     let requester = queue::requester_of(connection, conn)?;
-    requester.check(|principal| permissions::read_queue(principal, &name))?;
+    requester.check_permission(|principal| permissions::read_queue(principal, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let queue_name = name.clone();
     let is_exclusive = consume.exclusive;
@@ -123,7 +127,8 @@ pub(crate) fn consume(
                 selector: "",
                 filter: Some(&filter),
             };
-            let reader = deliver::begin(connection, conn, (&name, stream), (number, kind), options)?;
+            let reader =
+                deliver::start_queue_reader(connection, conn, (&name, stream), (number, kind), options)?;
             if is_exclusive {
                 presence::announce_exclusive_consumer(connection, conn, &name, reader)?;
             }
@@ -141,7 +146,7 @@ pub(crate) fn consume(
     )
 }
 
-fn filter_of(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
+fn parse_stream_filter(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
     let values = match arguments.get(StreamFilter::VALUES) {
         None => Some(Vec::new()),
         Some(Value::Array(values)) => values.iter().map(|value| value.text().map(Box::from)).collect(),
@@ -155,7 +160,7 @@ fn filter_of(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
 }
 
 /// Parses the start offset of a stream queue's consumer.
-fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
+fn parse_stream_offset(value: Value<'_>) -> Result<Offset, Refusal> {
     let offset = match value {
         Value::Timestamp(seconds) => Some(Offset::since_seconds(seconds)),
         value => match value.integer() {
@@ -226,7 +231,7 @@ pub(crate) fn on_queue_deleted(connection: &Connection, conn: &Rc<Conn>, number:
             _ => None,
         }
     });
-    deliver::end(connection, conn, number);
+    deliver::stop_queue_reader(connection, conn, number);
     if let Some((channel, tag)) = to_notify.flatten() {
         let cancel = BasicCancel {
             consumer_tag: &tag,

@@ -18,7 +18,7 @@ use crate::error::Refusal;
 /// immediately.
 const CONSUME_WAIT: Duration = Duration::from_secs(1);
 
-pub(crate) fn set(
+pub(crate) fn on_basic_qos(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,

@@ -17,7 +17,7 @@ pub(crate) fn check(
     let decision = connection
         .with_client(|client| rule(&client.principal))
         .ok_or_else(Refusal::not_open)?;
-    decision.map_err(|denied| refused(connection, &denied))
+    decision.map_err(|denied| denied_to_refusal(connection, &denied))
 }
 
 /// Checks the routing key, and those in `CC` and `BCC`.
@@ -40,7 +40,7 @@ pub(crate) fn admit_response(conn: &Conn, content: &Content) -> bool {
         _ => None,
     };
     conn.restricts_publish()
-        && content.more_keys.is_empty()
+        && content.extra_routing_keys.is_empty()
         && subject.is_some_and(|subject| conn.admit_publish(&subject))
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn check_payload(connection: &Connection, bytes: usize) -> Result<(),
     checked.map_err(|error| Refusal::precondition(error.to_string()))
 }
 
-pub(crate) fn refused(connection: &Connection, denied: &Denied) -> Refusal {
+pub(crate) fn denied_to_refusal(connection: &Connection, denied: &Denied) -> Refusal {
     connection
         .with_client(|client| OperationError::denied(denied, &client.vhost, &client.principal).into())
         .unwrap_or_else(Refusal::not_open)

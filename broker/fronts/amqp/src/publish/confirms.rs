@@ -6,7 +6,7 @@ use wire_amqp::{BasicAck, BasicNack, encode};
 
 #[derive(Default)]
 pub(crate) struct Confirms {
-    last: u64,
+    last_sequence: u64,
     /// Publishes without an outcome.
     pending: BTreeSet<u64>,
     /// Sequence numbers of stored publishes whose ack has not been sent yet. `failed` holds those that await a nack.
@@ -16,17 +16,17 @@ pub(crate) struct Confirms {
 
 impl Confirms {
     /// Registers a publish and returns its sequence number.
-    pub(crate) fn next(&mut self) -> u64 {
-        self.last += 1;
-        self.pending.insert(self.last);
-        self.last
+    pub(crate) fn register_publish(&mut self) -> u64 {
+        self.last_sequence += 1;
+        self.pending.insert(self.last_sequence);
+        self.last_sequence
     }
 
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    pub(crate) fn done(&mut self, number: u64, is_failed: bool) {
+    pub(crate) fn record_outcome(&mut self, number: u64, is_failed: bool) {
         if self.pending.remove(&number) {
             match is_failed {
                 true => self.failed.push(number),
@@ -50,7 +50,7 @@ impl Confirms {
         let first_pending = self.pending.first().copied().unwrap_or(u64::MAX);
         let below = self.stored.partition_point(|&number| number < first_pending);
         let (batched, single) = self.stored.split_at(below);
-        let batched = batched.last().map(|&last| (last, below > 1));
+        let batched = batched.last().map(|&last_sequence| (last_sequence, below > 1));
         let single = single.iter().map(|&number| (number, false));
         for (delivery_tag, multiple) in batched.into_iter().chain(single) {
             encode::method(
@@ -94,23 +94,23 @@ mod tests {
     #[test]
     fn each_publish_is_confirmed_once() {
         let mut confirms = Confirms::default();
-        (1..=6).for_each(|number| assert_eq!(confirms.next(), number));
-        confirms.done(2, false);
-        confirms.done(5, false);
+        (1..=6).for_each(|number| assert_eq!(confirms.register_publish(), number));
+        confirms.record_outcome(2, false);
+        confirms.record_outcome(5, false);
         assert_eq!(
             written_confirms(&mut confirms),
             [(2, false, true), (5, false, true)]
         );
-        confirms.done(3, true);
-        confirms.done(1, false);
-        confirms.done(4, false);
-        confirms.done(4, false);
+        confirms.record_outcome(3, true);
+        confirms.record_outcome(1, false);
+        confirms.record_outcome(4, false);
+        confirms.record_outcome(4, false);
         assert_eq!(
             written_confirms(&mut confirms),
             [(3, false, false), (4, true, true)]
         );
         assert!(written_confirms(&mut confirms).is_empty());
-        confirms.done(6, false);
+        confirms.record_outcome(6, false);
         assert_eq!(written_confirms(&mut confirms), [(6, false, true)]);
     }
 }

@@ -48,11 +48,11 @@ pub(crate) fn publish(
             .queues
             .get_or_create_delay_queue(requester.account(), delay_ms)
             .await;
-        created.map_err(|error| requester.refusal(&error, "amq.delay").into())
+        created.map_err(|error| requester.to_operation_error(&error, "amq.delay").into())
     };
     run_task(
         connection,
-        (number, publish::METHOD),
+        (number, publish::BASIC_PUBLISH),
         work,
         move |connection, conn, queue| publish::on_routed(connection, conn, number, content, vec![queue]),
     )

@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use mainstem_message::amqp::{ExchangeRoute, Stored, encode};
+use mainstem_message::amqp::{DecodedMessage, ExchangeRoute, encode};
 
 /// The header block most recently encoded for a publish.
 #[derive(Default)]
-pub(crate) struct EncodeCache(Option<Block>);
+pub(crate) struct EncodeCache(Option<EncodedBlock>);
 
-struct Block {
+struct EncodedBlock {
     address: Option<(Box<str>, Box<[u8]>)>,
     raw: Box<[u8]>,
     block: Rc<[u8]>,
@@ -16,7 +16,7 @@ struct Block {
 
 impl EncodeCache {
     /// Returns the header block that [`encode`] produces, reusing the last result if the arguments are the same.
-    pub(crate) fn block(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
+    pub(crate) fn get_or_encode(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
             let last_address = last.address.as_ref().map(|(exchange, key)| (&**exchange, &**key));
             *last.raw == *raw && last_address == address
@@ -25,7 +25,7 @@ impl EncodeCache {
             return Rc::clone(&last.block);
         }
         let block: Rc<[u8]> = encode(address, raw).into();
-        self.0 = Some(Block {
+        self.0 = Some(EncodedBlock {
             address: address.map(|(exchange, key)| (exchange.into(), key.into())),
             raw: raw.into(),
             block: Rc::clone(&block),
@@ -39,17 +39,17 @@ impl EncodeCache {
 pub(crate) struct DecodeCache {
     queue: Box<str>,
     block: Box<[u8]>,
-    stored: Option<Rc<Stored>>,
+    stored: Option<Rc<DecodedMessage>>,
 }
 
 impl DecodeCache {
     /// Decodes a stored header block with [`Stored::read`], reusing the last result if the arguments are the same.
-    pub(crate) fn stored(&mut self, block: &[u8], queue: &str) -> Rc<Stored> {
+    pub(crate) fn get_or_decode(&mut self, block: &[u8], queue: &str) -> Rc<DecodedMessage> {
         let is_last = *self.queue == *queue && *self.block == *block;
         if let Some(stored) = self.stored.as_ref().filter(|_| is_last) {
             return Rc::clone(stored);
         }
-        let stored = Rc::new(Stored::read(block, queue));
+        let stored = Rc::new(DecodedMessage::read(block, queue));
         *self = Self {
             queue: queue.into(),
             block: block.into(),
@@ -73,10 +73,13 @@ mod tests {
             [None, Some(("e", b"k")), Some(("e", b"l")), Some(("f", b"l"))];
         for address in addresses {
             for raw in [PERSISTENT, PERSISTENT, TRANSIENT] {
-                let block = written.block(address, raw);
+                let block = written.get_or_encode(address, raw);
                 assert_eq!(*block, *encode(address, raw));
                 for queue in ["q", "q", "r"] {
-                    assert_eq!(*read.stored(&block, queue), Stored::read(&block, queue));
+                    assert_eq!(
+                        *read.get_or_decode(&block, queue),
+                        DecodedMessage::read(&block, queue)
+                    );
                 }
             }
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use front_queues::count;
 use mainstem_core::Conn;
 use mainstem_queues::topics::Subjects;
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, subject_by_priority, with_delay};
 use mainstem_record::Origin;
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
@@ -30,7 +30,7 @@ use crate::error::Refusal;
 use crate::publish::pending::PendingKind;
 use crate::session::channel::{Channel, Mode};
 
-pub(crate) const METHOD: MethodId = MethodId {
+pub(crate) const BASIC_PUBLISH: MethodId = MethodId {
     class: 60,
     method: 40,
 };
@@ -48,7 +48,7 @@ pub(crate) struct Content {
     pub(crate) exchange: Box<str>,
     pub(crate) key: Box<[u8]>,
     /// Additional routing keys from the `CC` and `BCC` headers.
-    pub(crate) more_keys: Vec<Box<[u8]>>,
+    pub(crate) extra_routing_keys: Vec<Box<[u8]>>,
     /// Number of `more_keys` that come from `CC`. They precede those from `BCC`.
     cc_count: usize,
     pub(crate) is_mandatory: bool,
@@ -84,17 +84,21 @@ impl Content {
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(&self.key)
-            .chain(&self.more_keys)
+            .chain(&self.extra_routing_keys)
             .map(|key| &**key)
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn received_bytes(&self) -> usize {
         self.key.len() + self.properties.len() + self.body.len()
     }
 }
 
 /// Handles `basic.publish`. The header and body frames follow.
-pub(crate) fn begin(connection: &Connection, number: u16, publish: &BasicPublish<'_>) -> Result<(), Refusal> {
+pub(crate) fn on_basic_publish(
+    connection: &Connection,
+    number: u16,
+    publish: &BasicPublish<'_>,
+) -> Result<(), Refusal> {
     if publish.immediate {
         return Err(Refusal::not_implemented("immediate=true"));
     }
@@ -112,7 +116,7 @@ pub(crate) fn begin(connection: &Connection, number: u16, publish: &BasicPublish
     Ok(())
 }
 
-pub(crate) fn header(
+pub(crate) fn on_content_header(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
@@ -168,7 +172,7 @@ fn check_buffer_limit(connection: &Connection, number: u16, len: usize) -> Resul
     }
 }
 
-pub(crate) fn body(
+pub(crate) fn on_content_body(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
@@ -227,9 +231,9 @@ pub(crate) fn on_routed(
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
     let max_bytes = connection.local.front.config.load().max_transaction_bytes;
-    let copied =
-        copied_bytes(connection, &content, &queues) + content.subjects.copies.len() * content.bytes();
-    check_copied(copied)?;
+    let copied = copied_bytes(connection, &content, &queues)
+        + content.subjects.copies.len() * content.received_bytes();
+    check_copy_limit(copied)?;
     let parts = content.outcome_count(&queues);
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {
@@ -243,12 +247,14 @@ pub(crate) fn on_routed(
                 taken.map(|taken| taken.map(|()| None))
             }
             Mode::Confirm(confirms) => {
-                let publish = confirms.next();
+                let publish = confirms.register_publish();
                 if parts == 0 {
                     return Some(Ok(Some(Err(publish))));
                 }
-                let size = (parts, content.as_ref().map_or(0, Content::bytes));
-                let pending = client.pending.expect(number, PendingKind::Confirm(publish), size);
+                let size = (parts, content.as_ref().map_or(0, Content::received_bytes));
+                let pending = client
+                    .pending
+                    .register(number, PendingKind::Confirm(publish), size);
                 Some(Ok(Some(Ok(pending))))
             }
         }
@@ -269,7 +275,7 @@ pub(crate) fn on_routed(
             if let Some(channel) = client.channels.get_mut(&number)
                 && let Mode::Confirm(confirms) = &mut channel.mode
             {
-                confirms.done(publish, false);
+                confirms.record_outcome(publish, false);
             }
         });
     }
@@ -283,10 +289,10 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
     };
     let is_shared = store.streams.try_format_2().is_some();
     let needs_copy = |queue: &&StreamRef| !is_shared || store.queues.dead_letters_rejected(queue);
-    queues.iter().filter(needs_copy).count().min(queues.len() - 1) * content.bytes()
+    queues.iter().filter(needs_copy).count().min(queues.len() - 1) * content.received_bytes()
 }
 
-pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
+pub(crate) fn check_copy_limit(bytes: usize) -> Result<(), Refusal> {
     match bytes > MAX_COPIED_BYTES {
         true => Err(Refusal::precondition(format!(
             "per-queue message copies and those for CC and BCC keys exceed the limit of {MAX_COPIED_BYTES} bytes"
@@ -305,13 +311,13 @@ pub(crate) fn send(
     queues: &[StreamRef],
     awaited: Option<u64>,
 ) {
-    connection.count(|traffic| traffic.in_msgs += 1);
+    connection.count_traffic(|traffic| traffic.in_msgs += 1);
     connection.with_client(|client| {
         client
             .principal
             .account()
             .exchanges
-            .routed(&*content.exchange, queues.len())
+            .count_routed(&*content.exchange, queues.len())
     });
     if queues.is_empty() && !content.has_receiver {
         count(&connection.local.front.state.unroutable);
@@ -335,25 +341,25 @@ pub(crate) fn send(
     if queues.is_empty() {
         return;
     }
-    let is_direct = content.exchange.is_empty() && content.more_keys.is_empty();
+    let is_direct = content.exchange.is_empty() && content.extra_routing_keys.is_empty();
     let address = (!is_direct).then_some((&*content.exchange, &*content.key));
     let headers = {
-        let mut cache = connection.local.state.written.borrow_mut();
-        cache.block(address, &content.properties)
+        let mut cache = connection.local.state.encode_cache.borrow_mut();
+        cache.get_or_encode(address, &content.properties)
     };
     let headers = match content.delay_ms {
-        Some(delay_ms) => delayed(&headers, delay_ms).into(),
+        Some(delay_ms) => with_delay(&headers, delay_ms).into(),
         None => headers,
     };
     let store = connection.local.front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
     let headers: Rc<[u8]> = match store
         .as_ref()
-        .filter(|_| !content.more_keys.is_empty())
+        .filter(|_| !content.extra_routing_keys.is_empty())
         .and_then(|store| store.streams.try_format_5())
     {
         Some(_) => {
-            let (cc, bcc) = content.more_keys.split_at(content.cc_count);
+            let (cc, bcc) = content.extra_routing_keys.split_at(content.cc_count);
             mainstem_message::with_cc_keys(&headers, cc, bcc).into()
         }
         None => headers,
@@ -364,12 +370,12 @@ pub(crate) fn send(
         .filter(|_| queues.len() > 1)
         .and_then(|store| store.streams.try_format_2());
     let id = connection.info.message_id();
-    let sharing = format
-        .zip(store.as_ref())
-        .map(|(format, store)| store.share(&mut connection.local.state.batch.borrow_mut(), format, &id));
+    let sharing = format.zip(store.as_ref()).map(|(format, store)| {
+        store.begin_shared_message(&mut connection.local.state.batch.borrow_mut(), format, &id)
+    });
     for stream in queues {
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
-        let mut message = mainstem_queues::record(
+        let mut message = mainstem_queues::build_publish(
             store.as_ref().map(|store| &store.streams),
             Origin::AMQP,
             &subject,

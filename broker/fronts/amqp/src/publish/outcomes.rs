@@ -53,7 +53,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, 
             && let Some(channel) = client.channels.get_mut(&done.channel)
             && let Mode::Confirm(confirms) = &mut channel.mode
         {
-            confirms.done(publish, done.is_failed);
+            confirms.record_outcome(publish, done.is_failed);
         }
         Some(done)
     });

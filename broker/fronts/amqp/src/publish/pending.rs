@@ -42,7 +42,12 @@ struct PendingEntry {
 
 impl PendingOperations {
     /// Registers an operation that needs `parts` outcomes, and returns its ID.
-    pub(crate) fn expect(&mut self, channel: u16, kind: PendingKind, (parts, bytes): (usize, usize)) -> u64 {
+    pub(crate) fn register(
+        &mut self,
+        channel: u16,
+        kind: PendingKind,
+        (parts, bytes): (usize, usize),
+    ) -> u64 {
         self.last_id += 1;
         self.bytes += bytes;
         self.commits += usize::from(kind == PendingKind::Commit);
@@ -111,7 +116,7 @@ mod tests {
     #[test]
     fn completes_on_the_last_outcome_and_keeps_any_failure() {
         let mut pending = PendingOperations::default();
-        let two = pending.expect(1, PendingKind::Confirm(7), (2, 1));
+        let two = pending.register(1, PendingKind::Confirm(7), (2, 1));
         assert_eq!(pending.on_outcome(two, true), None);
         let completion = pending.on_outcome(two, false).unwrap();
         assert_eq!(
@@ -124,8 +129,8 @@ mod tests {
     #[test]
     fn closing_a_channel_releases_its_pending_operations() {
         let mut pending = PendingOperations::default();
-        let number = pending.expect(1, PendingKind::Confirm(1), (1, MAX_PENDING_BYTES));
-        pending.expect(1, PendingKind::Commit, (1, 0));
+        let number = pending.register(1, PendingKind::Confirm(1), (1, MAX_PENDING_BYTES));
+        pending.register(1, PendingKind::Commit, (1, 0));
         assert!(pending.should_pause());
         pending.remove_channel(1);
         assert!(!pending.should_pause());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::{Conn, Injection, Run, RunSelection};
-use mainstem_message::amqp::{self, Stored};
-use mainstem_message::reply::{self, DIRECT_INBOX};
+use mainstem_message::amqp::{self, DecodedMessage};
+use mainstem_message::reply::{self, DIRECT_REPLY_INBOX_PREFIX};
 use mainstem_queues::{permissions, topics};
 use wire_amqp::{BasicConsumeOk, BasicDeliver, Properties, ReplyCode, ShortBytes, encode};
 
@@ -22,7 +22,7 @@ use crate::session::channel::Mode;
 pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
 fn subject_of(inbox_id: &str) -> String {
-    format!("{DIRECT_INBOX}{inbox_id}")
+    format!("{DIRECT_REPLY_INBOX_PREFIX}{inbox_id}")
 }
 
 pub(crate) fn consume(
@@ -65,12 +65,12 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, tag:
         channel.replies.take_if(|current| **current == *tag)
     });
     if removed.flatten().is_some() {
-        end(connection, conn, number);
+        unsubscribe_replies(connection, conn, number);
     }
 }
 
 /// Removes the channel's reply subscription.
-pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u16) {
+pub(crate) fn unsubscribe_replies(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     if let Some(subscription) = conn.subscription(&SubscriptionId::Replies(number).encode()) {
         connection.local.worker.unsubscribe(&subscription);
     }
@@ -85,7 +85,7 @@ pub(crate) fn set_reply_address(conn: &Rc<Conn>, number: u16, content: &mut Cont
     let inbox = conn.subscription(&SubscriptionId::Replies(number).encode());
     let Some(inbox_id) = inbox
         .as_ref()
-        .and_then(|inbox| inbox.filter().strip_prefix(DIRECT_INBOX.as_bytes()))
+        .and_then(|inbox| inbox.filter().strip_prefix(DIRECT_REPLY_INBOX_PREFIX.as_bytes()))
     else {
         return Err(Refusal::precondition("fast reply consumer does not exist"));
     };
@@ -122,7 +122,7 @@ fn inbox_id_of(key: &[u8]) -> Option<&str> {
 
 /// Whether `name` is a direct reply-to address that `queue.declare` reports as existing. Clients declare the pseudo-queue to
 /// detect the feature, and responders declare a reply address to check that the requester is still there.
-pub(crate) fn exists(account: &Account, name: &str) -> bool {
+pub(crate) fn reply_queue_exists(account: &Account, name: &str) -> bool {
     name == PSEUDO_QUEUE
         || reply::topic_key(name.as_bytes()).is_some()
         || inbox_id_of(name.as_bytes())
@@ -161,7 +161,7 @@ pub(crate) fn publish_reply(
                 &content.body,
             );
             connection.local.front.node.inject(injection);
-            connection.count(|traffic| traffic.in_msgs += 1);
+            connection.count_traffic(|traffic| traffic.in_msgs += 1);
         }
         false => publish::send(connection, conn, number, content, &[], None),
     }
@@ -169,8 +169,8 @@ pub(crate) fn publish_reply(
         if let Some(channel) = client.channels.get_mut(&number)
             && let Mode::Confirm(confirms) = &mut channel.mode
         {
-            let publish = confirms.next();
-            confirms.done(publish, false);
+            let publish = confirms.register_publish();
+            confirms.record_outcome(publish, false);
         }
     });
     Ok(())
@@ -198,7 +198,7 @@ pub(crate) fn on_replies(
     for entry in run.entries {
         channel.last_tag += 1;
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-        let stored = Stored::read(block, "");
+        let stored = DecodedMessage::read(block, "");
         let method = BasicDeliver {
             consumer_tag,
             delivery_tag: channel.last_tag,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Topology};
-use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, operations, stream_of, topics};
+use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, operations, stream_name_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
@@ -21,7 +21,7 @@ const CC: &str = "CC";
 const BCC: &str = "BCC";
 /// Limit on the total size of the `CC` and `BCC` routing keys. Each counts one extra byte, so that empty keys are limited too,
 /// since every key is routed separately.
-const MAX_MORE_KEYS_BYTES: usize = 16 << 10;
+const MAX_EXTRA_KEYS_BYTES: usize = 16 << 10;
 
 /// Finds the queues of a message, and continues with [`publish::on_routed`].
 pub(crate) fn publish(
@@ -36,7 +36,7 @@ pub(crate) fn publish(
         return replies::publish_reply(connection, conn, number, &content);
     }
     if content.has_headers {
-        content.more_keys = more_keys(&mut content)?;
+        content.extra_routing_keys = extract_extra_keys(&mut content)?;
     }
     if let Err(refusal) = authorization::check_publish(connection, &content) {
         if !authorization::admit_response(conn, &content) {
@@ -46,7 +46,7 @@ pub(crate) fn publish(
     }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let needs_format_4 = has_long_headers(&content) && store.streams.try_format_4().is_none();
-    let wants_format_5 = !content.more_keys.is_empty() && store.streams.try_format_5().is_none();
+    let wants_format_5 = !content.extra_routing_keys.is_empty() && store.streams.try_format_5().is_none();
     if !needs_format_4 && !wants_format_5 {
         return route(connection, conn, number, content, store);
     }
@@ -71,7 +71,7 @@ pub(crate) fn publish(
     };
     run_task(
         connection,
-        (number, publish::METHOD),
+        (number, publish::BASIC_PUBLISH),
         work,
         move |connection, conn, store| route(connection, conn, number, content, store),
     )
@@ -95,24 +95,24 @@ fn route(
     if content.exchange.is_empty() {
         let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
         let names = names.collect();
-        return to_queues(connection, conn, number, content, (store, names));
+        return send_to_queues(connection, conn, number, content, (store, names));
     }
     match connection.with_client(|client| client.topology.clone()).flatten() {
-        Some(topology) => by_exchange(connection, conn, number, content, &topology),
+        Some(topology) => route_by_exchange(connection, conn, number, content, &topology),
         None => {
             let account = queue::account(connection);
             let work = async move { Ok(operations::topology(&store, &account).await?) };
             let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
                 connection.with_client(|client| client.topology = Some(Arc::clone(&topology)));
-                by_exchange(connection, conn, number, content, &topology)
+                route_by_exchange(connection, conn, number, content, &topology)
             };
-            run_task(connection, (number, publish::METHOD), work, then)
+            run_task(connection, (number, publish::BASIC_PUBLISH), work, then)
         }
     }
 }
 
 /// Returns the routing keys in the `CC` and `BCC` headers, and removes `BCC` from the message.
-fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
+fn extract_extra_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
     let properties = Properties::parse(&content.properties).unwrap_or_default();
     let Some(table) = properties.headers else {
         return Ok(Vec::new());
@@ -126,8 +126,8 @@ fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
                 for key in keys.iter() {
                     let Value::Text(key) = key else { return Err(bad()) };
                     bytes += key.len() + 1;
-                    if bytes > MAX_MORE_KEYS_BYTES {
-                        let text = format!("CC and BCC exceed the limit of {MAX_MORE_KEYS_BYTES} bytes");
+                    if bytes > MAX_EXTRA_KEYS_BYTES {
+                        let text = format!("CC and BCC exceed the limit of {MAX_EXTRA_KEYS_BYTES} bytes");
                         return Err(Refusal::precondition(text));
                     }
                     more.push(key.into());
@@ -158,7 +158,7 @@ fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
     Ok(more)
 }
 
-fn by_exchange(
+fn route_by_exchange(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
@@ -198,13 +198,13 @@ fn by_exchange(
                 .then(|| topics::routed_subject(&content.key))
                 .flatten();
             let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-            if !reaches_topic || content.more_keys.is_empty() {
-                return to_queues(connection, conn, number, content, (store, names));
+            if !reaches_topic || content.extra_routing_keys.is_empty() {
+                return send_to_queues(connection, conn, number, content, (store, names));
             }
             let account = queue::account(connection);
             let keys: Vec<Box<[u8]>> = content.keys().map(Box::from).collect();
             let work = async move {
-                let found = store.queues.route_copies(&account, &keys, &mut names).await;
+                let found = store.queues.route_cc_keys(&account, &keys, &mut names).await;
                 content.subjects.copies = found.map_err(|error| {
                     Refusal::new(
                         ReplyCode::RESOURCE_ERROR,
@@ -215,29 +215,31 @@ fn by_exchange(
             };
             run_task(
                 connection,
-                (number, publish::METHOD),
+                (number, publish::BASIC_PUBLISH),
                 work,
-                move |connection, conn, (content, found)| to_queues(connection, conn, number, content, found),
+                move |connection, conn, (content, found)| {
+                    send_to_queues(connection, conn, number, content, found)
+                },
             )
         }
         // This node's topology may be stale after a partition. Refresh it and route again.
         Err(mainstem_exchanges::Refusal::Stale) => {
             let topology = Arc::clone(topology);
             let work = async move {
-                topology.refreshed().await;
+                topology.wait_until_current().await;
                 Ok(topology)
             };
             let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
-                by_exchange(connection, conn, number, content, &topology)
+                route_by_exchange(connection, conn, number, content, &topology)
             };
-            run_task(connection, (number, publish::METHOD), work, then)
+            run_task(connection, (number, publish::BASIC_PUBLISH), work, then)
         }
-        Err(refusal) => Err(operations::refused(&refusal, &vhost()).into()),
+        Err(refusal) => Err(operations::from_topology_refusal(&refusal, &vhost()).into()),
     }
 }
 
 /// Sends the message to those of the named queues that exist.
-fn to_queues(
+fn send_to_queues(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
@@ -247,7 +249,7 @@ fn to_queues(
     let account = queue::account(connection);
     let (mut queues, mut missing) = (Vec::new(), Vec::new());
     for name in &names {
-        let stream = stream_of(name);
+        let stream = stream_name_of(name);
         match store.streams.find(&account, &stream) {
             Ok(stream) => queues.push(stream),
             Err(_) => missing.push(stream),
@@ -281,7 +283,7 @@ fn to_queues(
     };
     run_task(
         connection,
-        (number, publish::METHOD),
+        (number, publish::BASIC_PUBLISH),
         work,
         move |connection, conn, queues| topic::find_receivers(connection, conn, number, content, queues),
     )

@@ -70,7 +70,7 @@ pub(crate) fn find_receivers(
             };
             return run_task(
                 connection,
-                (number, publish::METHOD),
+                (number, publish::BASIC_PUBLISH),
                 work,
                 move |connection, conn, content| {
                     publish::on_routed(connection, conn, number, content, queues)

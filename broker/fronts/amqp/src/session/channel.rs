@@ -74,10 +74,9 @@ impl Channel {
     /// message's body.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.held_bytes()
-            - self
-                .content
-                .as_ref()
-                .map_or(0, |content| content.total_bytes().saturating_sub(content.bytes()))
+            - self.content.as_ref().map_or(0, |content| {
+                content.total_bytes().saturating_sub(content.received_bytes())
+            })
     }
 
     /// Size of the partly received message and the open transaction.
@@ -127,12 +126,12 @@ pub(crate) fn handle_frame(
         FrameAction::Part(part) => {
             let method = match &part {
                 Part::Method(method) => method.id(),
-                _ => publish::METHOD,
+                _ => publish::BASIC_PUBLISH,
             };
             let result = match part {
                 Part::Method(method) => methods::handle_method(connection, conn, number, &method),
-                Part::Header(header) => publish::header(connection, conn, number, &header),
-                Part::Body(chunk) => publish::body(connection, conn, number, chunk),
+                Part::Header(header) => publish::on_content_header(connection, conn, number, &header),
+                Part::Body(chunk) => publish::on_content_body(connection, conn, number, chunk),
             };
             result.or_else(|refusal| refuse(connection, conn, number, refusal, method))
         }
@@ -186,7 +185,7 @@ fn open(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Clo
     }
 }
 
-pub(crate) fn flow(
+pub(crate) fn on_channel_flow(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
@@ -268,9 +267,9 @@ fn release(connection: &Connection, conn: &Rc<Conn>, number: u16) {
         let worker = &connection.local.worker;
         worker.enqueue(conn, |to| to.extend_from_slice(&out));
     }
-    replies::end(connection, conn, number);
+    replies::unsubscribe_replies(connection, conn, number);
     for reader in readers {
-        deliver::end(connection, conn, reader);
+        deliver::stop_queue_reader(connection, conn, reader);
     }
 }
 

@@ -34,12 +34,12 @@ pub(crate) struct Client {
     pub(crate) topology: Option<Arc<Topology>>,
     pub(crate) routes: Option<Arc<Routes>>,
     /// Exclusive queues, which are deleted with the connection.
-    pub(crate) exclusive: Vec<Box<str>>,
+    pub(crate) exclusive_queues: Vec<Box<str>>,
 }
 
 /// The parameters negotiated before `connection.open`.
 #[derive(Clone)]
-pub(crate) struct Tuned {
+pub(crate) struct NegotiatedParams {
     pub(crate) principal: Principal,
     pub(crate) supports_cancel: bool,
     pub(crate) supports_blocked: bool,
@@ -49,7 +49,7 @@ pub(crate) struct Tuned {
 }
 
 impl Client {
-    pub(crate) fn new(principal: Connected, tuned: &Tuned, vhost: &str) -> Self {
+    pub(crate) fn new(principal: Connected, tuned: &NegotiatedParams, vhost: &str) -> Self {
         Self {
             principal,
             vhost: vhost.into(),
@@ -63,7 +63,7 @@ impl Client {
             pending_get: None,
             topology: None,
             routes: None,
-            exclusive: Vec::new(),
+            exclusive_queues: Vec::new(),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::error::Refusal;
 use crate::session::queue::{self, run_task};
 
 /// Runs a change to exchanges or bindings, and sends `response` once every node routes by it.
-fn change<W>(
+fn run_topology_change<W>(
     connection: &Connection,
     conn: &Rc<Conn>,
     (number, method): (u16, MethodId),
@@ -88,11 +88,11 @@ pub(crate) fn declare(
         result.map_err(|error| {
             let current = topology.exchange(&name).ok();
             declaration_error(&error, &requester.vhost, (&exchange, current))
-                .unwrap_or_else(|| requester.refusal(&error, &name).into())
+                .unwrap_or_else(|| requester.to_operation_error(&error, &name).into())
         })
     };
     let response = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
-    change(connection, conn, (number, method), work, response)
+    run_topology_change(connection, conn, (number, method), work, response)
 }
 
 pub(crate) fn delete(
@@ -109,10 +109,10 @@ pub(crate) fn delete(
             .queues
             .delete_exchange(&requester.principal, &name, if_unused)
             .await;
-        deleted.map_err(|error| requester.refusal(&error, &name).into())
+        deleted.map_err(|error| requester.to_operation_error(&error, &name).into())
     };
     let response = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
-    change(connection, conn, (number, method), work, response)
+    run_topology_change(connection, conn, (number, method), work, response)
 }
 
 /// A binding to add or remove.
@@ -140,7 +140,7 @@ async fn change_binding(
         } else {
             permissions::unbind
         };
-        requester.check(|principal| rule(principal, link))?;
+        requester.check_permission(|principal| rule(principal, link))?;
         // The queue must exist to be bound, and must not be exclusive to another connection.
         match requester.find(store, queue).await {
             Err(refusal) if !is_bind && refusal.code == ReplyCode::NOT_FOUND => {}
@@ -151,7 +151,7 @@ async fn change_binding(
         true => store.queues.bind(&requester.principal, link, arguments).await,
         false => store.queues.unbind(&requester.principal, link, arguments).await,
     };
-    changed.map_err(|error| requester.refusal(&error, link.source).into())
+    changed.map_err(|error| requester.to_operation_error(&error, link.source).into())
 }
 
 impl BindingChange {
@@ -179,12 +179,12 @@ impl BindingChange {
             let arguments = Table::new(&self.arguments).unwrap_or_default();
             change_binding(&store, &requester, link, &arguments, self.is_bind).await
         };
-        change(connection, conn, origin, work, response)
+        run_topology_change(connection, conn, origin, work, response)
     }
 }
 
 /// The binding key. If both the queue name and the key are empty, it is the name of the last declared queue.
-fn key_of(connection: &Connection, number: u16, queue: &str, key: &[u8]) -> Box<[u8]> {
+fn binding_key(connection: &Connection, number: u16, queue: &str, key: &[u8]) -> Box<[u8]> {
     let last = || connection.with_client(|client| Some(client.channels.get(&number)?.last_queue.clone()));
     match (queue, key) {
         ("", b"") => last().flatten().unwrap_or_default().into_boxed_bytes(),
@@ -201,9 +201,9 @@ pub(crate) fn bind_queue(
 ) -> Result<(), Refusal> {
     let binding = BindingChange {
         source: bind.exchange.into(),
-        destination: queue::name_of(connection, number, bind.queue)?,
+        destination: queue::resolve_queue_name(connection, number, bind.queue)?,
         leads_to_exchange: false,
-        key: key_of(connection, number, bind.queue, bind.routing_key.as_bytes()),
+        key: binding_key(connection, number, bind.queue, bind.routing_key.as_bytes()),
         arguments: bind.arguments.as_bytes().into(),
         is_bind: true,
     };
@@ -220,9 +220,9 @@ pub(crate) fn unbind_queue(
 ) -> Result<(), Refusal> {
     let binding = BindingChange {
         source: unbind.exchange.into(),
-        destination: queue::name_of(connection, number, unbind.queue)?,
+        destination: queue::resolve_queue_name(connection, number, unbind.queue)?,
         leads_to_exchange: false,
-        key: key_of(connection, number, unbind.queue, unbind.routing_key.as_bytes()),
+        key: binding_key(connection, number, unbind.queue, unbind.routing_key.as_bytes()),
         arguments: unbind.arguments.as_bytes().into(),
         is_bind: false,
     };

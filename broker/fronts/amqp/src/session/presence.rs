@@ -24,7 +24,7 @@ pub(crate) fn has_exclusive_consumer(account: &Account, queue: &str) -> bool {
 
 /// Announces the connection as an owner of exclusive queues.
 pub(crate) fn announce_owner(connection: &Connection, conn: &Rc<Conn>, owner: &str) -> Result<(), Refusal> {
-    listen(connection, conn, &owner_subject(owner), SubscriptionId::Owner)
+    subscribe_marker(connection, conn, &owner_subject(owner), SubscriptionId::Owner)
 }
 
 /// Announces the reader as its queue's exclusive consumer.
@@ -34,7 +34,7 @@ pub(crate) fn announce_exclusive_consumer(
     queue: &str,
     reader: u32,
 ) -> Result<(), Refusal> {
-    listen(
+    subscribe_marker(
         connection,
         conn,
         &exclusive_consumer_subject(queue),
@@ -42,7 +42,7 @@ pub(crate) fn announce_exclusive_consumer(
     )
 }
 
-fn listen(
+fn subscribe_marker(
     connection: &Connection,
     conn: &Rc<Conn>,
     subject: &str,

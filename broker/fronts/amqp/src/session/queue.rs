@@ -10,7 +10,7 @@ use mainstem_queues::operations::{
     OperationError, QueueRequester, counts, declare_queue, delete_queue, purge_queue,
 };
 use mainstem_queues::permissions;
-use mainstem_queues::{Arguments, Counts, Lifetime, QueueDeclaration, Value, stream_of};
+use mainstem_queues::{Arguments, Counts, Lifetime, QueueDeclaration, Value, stream_name_of};
 use wire_amqp::{
     MethodId, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, ReplyCode,
     Table,
@@ -65,7 +65,11 @@ pub(crate) fn run_task<T: Send + 'static>(
 }
 
 /// Resolves a method's queue name. An empty one means the queue last declared on the channel.
-pub(crate) fn name_of(connection: &Connection, number: u16, name: &str) -> Result<Box<str>, Refusal> {
+pub(crate) fn resolve_queue_name(
+    connection: &Connection,
+    number: u16,
+    name: &str,
+) -> Result<Box<str>, Refusal> {
     if !name.is_empty() {
         return Ok(name.into());
     }
@@ -74,7 +78,7 @@ pub(crate) fn name_of(connection: &Connection, number: u16, name: &str) -> Resul
     last.ok_or_else(|| Refusal::new(ReplyCode::NOT_FOUND, "no previously declared queue"))
 }
 
-fn new_name() -> String {
+fn generate_queue_name() -> String {
     let random: [u8; 16] = rand::random();
     format!("{RESERVED_PREFIX}gen-{}", URL_SAFE_NO_PAD.encode(random))
 }
@@ -92,8 +96,8 @@ pub(crate) fn declare(
 ) -> Result<(), Refusal> {
     let requester = requester_of(connection, conn)?;
     if declare.queue.starts_with(replies::PSEUDO_QUEUE) {
-        if !replies::exists(requester.principal.account(), declare.queue) {
-            return Err(OperationError::no_queue(declare.queue, &requester.vhost).into());
+        if !replies::reply_queue_exists(requester.principal.account(), declare.queue) {
+            return Err(OperationError::queue_not_found(declare.queue, &requester.vhost).into());
         }
         if !declare.no_wait {
             send_method(
@@ -112,12 +116,12 @@ pub(crate) fn declare(
     let arguments = if declare.passive {
         Arguments::default()
     } else {
-        arguments(&declare.arguments)?
+        parse_arguments(&declare.arguments)?
     };
     let owner = requester.owner.clone();
     let name: Box<str> = match declare.queue {
-        "" if declare.passive => name_of(connection, number, "")?,
-        "" => new_name().into(),
+        "" if declare.passive => resolve_queue_name(connection, number, "")?,
+        "" => generate_queue_name().into(),
         name => name.into(),
     };
     if !declare.passive {
@@ -174,8 +178,8 @@ pub(crate) fn declare(
         work,
         move |connection, conn, counts: Counts| {
             connection.with_client(|client| {
-                if is_exclusive && !client.exclusive.contains(&name) {
-                    client.exclusive.push(name.clone());
+                if is_exclusive && !client.exclusive_queues.contains(&name) {
+                    client.exclusive_queues.push(name.clone());
                     prune_exclusive(connection, client);
                 }
                 if let Some(channel) = client.channels.get_mut(&number) {
@@ -198,17 +202,17 @@ pub(crate) fn declare(
 /// Prunes the names of exclusive queues that were already auto-deleted or have expired. Runs only when the list is full, to
 /// amortize the cost.
 fn prune_exclusive(connection: &Connection, client: &mut Client) {
-    let is_due = client.exclusive.len() == client.exclusive.capacity();
+    let is_due = client.exclusive_queues.len() == client.exclusive_queues.capacity();
     if let Some(store) = connection.local.front.store().filter(|_| is_due) {
         let account = &client.principal.account().name;
         client
-            .exclusive
-            .retain(|name| store.streams.find(account, &stream_of(name)).is_ok());
+            .exclusive_queues
+            .retain(|name| store.streams.find(account, &stream_name_of(name)).is_ok());
     }
 }
 
 /// Extracts the known queue arguments. Others are ignored.
-fn arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
+fn parse_arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
     let known = table
         .iter()
         .filter(|(name, _)| std::str::from_utf8(name.0).is_ok_and(Arguments::is_known));
@@ -232,7 +236,7 @@ pub(crate) fn delete(
     delete: &QueueDelete<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let name = name_of(connection, number, delete.queue)?;
+    let name = resolve_queue_name(connection, number, delete.queue)?;
     let requester = requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (conditions, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
@@ -243,7 +247,7 @@ pub(crate) fn delete(
         (number, method),
         work,
         move |connection, conn, ready| {
-            connection.with_client(|client| client.exclusive.retain(|own| *own != name));
+            connection.with_client(|client| client.exclusive_queues.retain(|own| *own != name));
             let deleted = QueueDeleteOk {
                 message_count: saturate_u32(ready),
             };
@@ -262,15 +266,15 @@ pub(crate) fn purge(
     purge: &QueuePurge<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let name = name_of(connection, number, purge.queue)?;
+    let name = resolve_queue_name(connection, number, purge.queue)?;
     let requester = requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    requester.check(|principal| permissions::read_queue(principal, &name))?;
+    requester.check_permission(|principal| permissions::read_queue(principal, &name))?;
     let no_wait = purge.no_wait;
     let front = Arc::clone(&connection.local.front);
     let work = async move {
         let stream = requester.find(&store, &name).await?;
-        front.state.returning.wait(&store, &stream).await;
+        front.state.recent_requeues.wait(&store, &stream).await;
         Ok(purge_queue(&requester, &store, &name).await?)
     };
     run_task(

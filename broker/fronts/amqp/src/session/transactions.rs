@@ -63,8 +63,8 @@ impl Transaction {
         max_bytes: usize,
     ) -> Result<(), Refusal> {
         self.copied_bytes += copied_bytes;
-        publish::check_copied(self.copied_bytes)?;
-        let bytes = content.bytes();
+        publish::check_copy_limit(self.copied_bytes)?;
+        let bytes = content.received_bytes();
         self.add(TxOperation::Publish(content, queues), bytes, max_bytes)
     }
 
@@ -142,7 +142,7 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     };
     let parts = operations.iter().map(parts).sum();
     let awaited = (parts > 0).then(|| {
-        connection.with_client(|client| client.pending.expect(number, PendingKind::Commit, (parts, 0)))
+        connection.with_client(|client| client.pending.register(number, PendingKind::Commit, (parts, 0)))
     });
     let awaited = awaited.flatten();
     if operations

@@ -41,25 +41,30 @@ pub struct Counts {
 }
 
 impl Client {
-    pub async fn declare_queue(&mut self, name: &str, queue: &Queue) -> Result<Counts> {
-        self.queue(name, queue, false).await
+    pub async fn declare_queue(&mut self, name: &str, send_queue_declare: &Queue) -> Result<Counts> {
+        self.send_queue_declare(name, send_queue_declare, false).await
     }
 
     /// Returns the counts of an existing queue, using a passive declare.
     pub async fn inspect_queue(&mut self, name: &str) -> Result<Counts> {
-        self.queue(name, &Queue::default(), true).await
+        self.send_queue_declare(name, &Queue::default(), true).await
     }
 
-    async fn queue(&mut self, name: &str, queue: &Queue, passive: bool) -> Result<Counts> {
-        let arguments = table(&queue.arguments)?;
+    async fn send_queue_declare(
+        &mut self,
+        name: &str,
+        send_queue_declare: &Queue,
+        passive: bool,
+    ) -> Result<Counts> {
+        let arguments = table(&send_queue_declare.arguments)?;
         self.call(
             QueueDeclare {
                 ticket: 0,
                 queue: check_short_string(name)?,
                 passive,
-                durable: queue.durable,
+                durable: send_queue_declare.durable,
                 exclusive: false,
-                auto_delete: queue.auto_delete,
+                auto_delete: send_queue_declare.auto_delete,
                 no_wait: false,
                 arguments: Table::new(&arguments)?,
             }

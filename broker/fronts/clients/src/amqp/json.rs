@@ -28,7 +28,9 @@ fn encode_table(fields: &Map<String, Value>, depth: usize) -> Result<Vec<u8>> {
 
 fn encode<'a>(value: &'a Value, buffer: &'a mut Vec<u8>, depth: usize) -> Result<Field<'a>> {
     Ok(match value {
-        _ if depth >= MAX_DEPTH => return Err(Kind::Invalid.with("tables and arrays are nested too deeply")),
+        _ if depth >= MAX_DEPTH => {
+            return Err(Kind::Invalid.with_message("tables and arrays are nested too deeply"));
+        }
         Value::Null => Field::Void,
         Value::Bool(value) => Field::Bool(*value),
         Value::String(text) => Field::Text(text.as_bytes()),
@@ -98,19 +100,19 @@ pub(super) fn properties(props: &Properties<'_>) -> Value {
 }
 
 /// Copies AMQP properties and headers into `message`. Non-text header values are converted to JSON text.
-pub fn describe(message: &mut Message, props: &Properties<'_>) {
+pub fn copy_properties(message: &mut Message, props: &Properties<'_>) {
     message.reply = props.reply_to.map(|to| text(to.0));
     for (name, value) in string_properties(props) {
-        message.set(name, value.map(|value| text(value.0)));
+        message.set_property(name, value.map(|value| text(value.0)));
     }
     let binary_id = props.correlation_id.filter(|id| str::from_utf8(id.0).is_err());
-    message.set(
+    message.set_property(
         "correlation_id_base64",
         binary_id.map(|id| base64::Engine::encode(&base64::prelude::BASE64_STANDARD, id.0)),
     );
-    message.set("persistent", props.delivery_mode.map(|mode| mode == 2));
-    message.set("priority", props.priority);
-    message.set("timestamp", props.timestamp);
+    message.set_property("persistent", props.delivery_mode.map(|mode| mode == 2));
+    message.set_property("priority", props.priority);
+    message.set_property("timestamp", props.timestamp);
     for (name, field) in props.headers.unwrap_or_default().iter() {
         let value = match decode(field) {
             Value::String(text) => text,

@@ -15,7 +15,7 @@ use wire_amqp::{
 };
 
 pub use self::declare::{Binding, Counts, Exchange, Queue};
-pub use self::json::{describe, table};
+pub use self::json::{copy_properties, table};
 use crate::link::{Link, MAX_UNCONFIRMED};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, text, with_timeout};
 
@@ -309,10 +309,10 @@ impl Client {
 impl State {
     fn handle(&mut self, frame: &wire::Frame<'_>, inbox: &Inbox) -> Result<()> {
         match self.expected.read(frame).map_err(Error::malformed)? {
-            Part::Method(method) => return self.method(method),
+            Part::Method(on_method) => return self.on_method(on_method),
             Part::Header(header) => {
-                json::describe(&mut self.incoming, &header.properties);
-                self.incoming.set(
+                json::copy_properties(&mut self.incoming, &header.properties);
+                self.incoming.set_property(
                     "amqp",
                     self.has_fetched.then(|| json::properties(&header.properties)),
                 );
@@ -327,8 +327,8 @@ impl State {
         Ok(())
     }
 
-    fn method(&mut self, method: Method<'_>) -> Result<()> {
-        match method {
+    fn on_method(&mut self, on_method: Method<'_>) -> Result<()> {
+        match on_method {
             Method::ConnectionClose(wire::ConnectionClose {
                 reply_code,
                 reply_text,
@@ -338,16 +338,18 @@ impl State {
                 reply_code,
                 reply_text,
                 ..
-            }) => return Err(refusal(reply_code, reply_text)),
+            }) => return Err(close_to_error(reply_code, reply_text)),
             Method::BasicReturn(_) => {
-                return Err(Kind::NotFound.with("NO_ROUTE - no queue or subscriber receives the message"));
+                return Err(
+                    Kind::NotFound.with_message("NO_ROUTE - no queue or subscriber receives the message")
+                );
             }
             Method::BasicNack(_) => {
-                return Err(Kind::Unavailable.with(
+                return Err(Kind::Unavailable.with_message(
                     "the message was not confirmed: a destination is full, unavailable or refuses it",
                 ));
             }
-            Method::BasicCancel(_) => return Err(Kind::NotFound.with("the queue was deleted")),
+            Method::BasicCancel(_) => return Err(Kind::NotFound.with_message("the queue was deleted")),
             Method::BasicAck(ack) if ack.multiple => {
                 self.unconfirmed = self.unconfirmed.split_off(&(ack.delivery_tag + 1))
             }
@@ -361,7 +363,8 @@ impl State {
                     redelivered: deliver.redelivered,
                     ..Message::default()
                 };
-                self.incoming.set("exchange", Some(text(deliver.exchange.0)));
+                self.incoming
+                    .set_property("exchange", Some(text(deliver.exchange.0)));
             }
             response => {
                 self.pending_responses = self.pending_responses.saturating_sub(1);
@@ -371,8 +374,9 @@ impl State {
                         (self.incoming.address, self.incoming.tag) =
                             (text(ok.routing_key.0), Some(ok.delivery_tag));
                         self.incoming.redelivered = ok.redelivered;
-                        self.incoming.set("exchange", Some(text(ok.exchange.0)));
-                        self.incoming.set("message_count", Some(ok.message_count));
+                        self.incoming.set_property("exchange", Some(text(ok.exchange.0)));
+                        self.incoming
+                            .set_property("message_count", Some(ok.message_count));
                     }
                     Method::ConnectionTune(tune) => self.frame_max = tune.frame_max,
                     Method::QueueDeclareOk(ok) => {
@@ -391,11 +395,11 @@ impl State {
 
 impl From<ProtocolError> for Error {
     fn from(error: ProtocolError) -> Self {
-        Kind::Invalid.with(error)
+        Kind::Invalid.with_message(error)
     }
 }
 
-fn refusal(code: u16, text: &str) -> Error {
+fn close_to_error(code: u16, text: &str) -> Error {
     let reason = text.split_once(" - ").map_or(text, |(_, reason)| reason);
     let kind = match code {
         403 | 530 => Kind::Forbidden,
@@ -408,5 +412,5 @@ fn refusal(code: u16, text: &str) -> Error {
         320 | 506 | 541 => Kind::Unavailable,
         _ => Kind::Invalid,
     };
-    kind.with(text)
+    kind.with_message(text)
 }

@@ -40,10 +40,10 @@ pub(super) fn status(message: &Message) -> Option<&str> {
     message.properties.get("status")?.as_str()
 }
 
-pub(super) struct Io(pub(super) Arc<Shared>);
+pub(super) struct ClientIo(pub(super) Arc<Shared>);
 
-impl Io {
-    fn respond(&self, to: &[u8], message: Message) {
+impl ClientIo {
+    fn complete_request(&self, to: &[u8], message: Message) {
         let is_pub_ack = || {
             status(&message).is_some()
                 || serde_json::from_slice::<Value>(&message.payload).is_ok_and(|ack| {
@@ -66,14 +66,14 @@ impl Io {
     }
 }
 
-impl ConnIo for Io {
+impl ConnIo for ClientIo {
     fn select(&self, run: &Run<'_>, id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
         for entry in run.entries {
             let message = decode(run, entry);
             match id {
-                [RESPONSE_PREFIX, .., b'*'] => self.respond(run.subject, message),
+                [RESPONSE_PREFIX, .., b'*'] => self.complete_request(run.subject, message),
                 // A stored message arrives under its original subject, so take the inbox from the subscription ID.
-                [RESPONSE_PREFIX, inbox @ ..] => self.respond(inbox, message),
+                [RESPONSE_PREFIX, inbox @ ..] => self.complete_request(inbox, message),
                 [PULL_PREFIX, ..] => self.deliver(Message {
                     sequence: Some(0),
                     ..message
@@ -86,8 +86,8 @@ impl ConnIo for Io {
 
     fn no_responders(&self, _subject: &[u8], reply: &[u8]) {
         let mut message = Message::default();
-        message.set("status", Some(NO_RESPONDERS));
-        self.respond(reply, message);
+        message.set_property("status", Some(NO_RESPONDERS));
+        self.complete_request(reply, message);
     }
 
     // `select` takes every message, so the core never buffers output for this connection.
@@ -126,7 +126,7 @@ fn decode(run: &Run<'_>, entry: &Entry) -> Message {
         payload: Bytes::copy_from_slice(payload),
         ..Message::default()
     };
-    message.set(
+    message.set_property(
         "status",
         headers
             .strip_prefix(b"NATS/1.0 ")

@@ -14,8 +14,8 @@ use mainstem_core::{Conn, Worker, subject};
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
-use self::conn::{Io, LIVE_PREFIX, NO_RESPONDERS, NoFrames, RESPONSE_PREFIX, Request, Shared, status};
-pub use self::publish::{Pending, Publish, Receipt};
+use self::conn::{ClientIo, LIVE_PREFIX, NO_RESPONDERS, NoFrames, RESPONSE_PREFIX, Request, Shared, status};
+pub use self::publish::{PendingReceipt, Publish, Receipt};
 pub use self::pull::{Pull, Start};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length};
 
@@ -63,20 +63,20 @@ impl ConnHandle {
 }
 
 /// A request in flight.
-struct Response {
+struct PendingResponse {
     handle: ConnHandle,
     shared: Arc<Shared>,
     inbox: String,
     receiver: oneshot::Receiver<Message>,
 }
 
-impl Response {
+impl PendingResponse {
     async fn wait(mut self, timeout: Duration) -> Result<Message> {
         Ok(tokio::time::timeout(timeout, &mut self.receiver).await??)
     }
 }
 
-impl Drop for Response {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.shared.requests.lock().remove(self.inbox.as_bytes());
         self.handle
@@ -94,15 +94,15 @@ impl Client {
         let (handle, shared) = (
             ConnHandle {
                 node: Arc::clone(node),
-                worker: node.assign(),
+                worker: node.assign_worker(),
                 conn: node.next_conn_id(),
             },
             Arc::default(),
         );
-        let (id, io, conn_principal) = (handle.conn, Io(Arc::clone(&shared)), principal.clone());
+        let (id, io, conn_principal) = (handle.conn, ClientIo(Arc::clone(&shared)), principal.clone());
         node.call(handle.worker, move |worker| {
             let conn = Conn::new(id, conn_principal.account().id, &NoFrames, Box::new(io));
-            conn.set_selects(true);
+            conn.set_filters_runs(true);
             worker.add(&conn);
             worker.set_principal(&conn, &conn_principal);
         });
@@ -135,7 +135,7 @@ impl Client {
             worker.subscribe(conn, filter.as_bytes(), queue.as_deref().map(str::as_bytes), &id)?;
             conn.subscription(&id)
                 .iter()
-                .for_each(|subscription| subscription.set_max(limit));
+                .for_each(|subscription| subscription.set_max_deliveries(limit));
             Ok(())
         })
         .await
@@ -188,12 +188,12 @@ impl Client {
     pub async fn request(&self, message: &Publish<'_>, timeout: Duration) -> Result<Arc<Message>> {
         // The broker's own APIs can return stored messages, so require permission to receive on the inbox.
         if message.subject.starts_with('$') && !self.principal.may_receive(self.new_inbox().as_bytes()) {
-            return Err(Kind::Forbidden.with("permission denied to subscribe to \"_INBOX.>\""));
+            return Err(Kind::Forbidden.with_message("permission denied to subscribe to \"_INBOX.>\""));
         }
         let response = self.begin_request(message, false).await?.wait(timeout).await?;
         match status(&response) {
             Some(NO_RESPONDERS) => {
-                Err(Kind::NotFound.with(format!("no responders on {:?}", message.subject)))
+                Err(Kind::NotFound.with_message(format!("no responders on {:?}", message.subject)))
             }
             _ => Ok(Arc::new(response)),
         }
@@ -220,7 +220,7 @@ impl Client {
         )
     }
 
-    async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<Response> {
+    async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<PendingResponse> {
         let (inbox, (response, receiver)) = (self.new_inbox(), oneshot::channel());
         self.shared.requests.lock().insert(
             inbox.clone().into_bytes(),
@@ -229,7 +229,7 @@ impl Client {
                 expects_pub_ack,
             },
         );
-        let response = Response {
+        let response = PendingResponse {
             handle: self.handle.clone(),
             shared: Arc::clone(&self.shared),
             inbox,
@@ -242,7 +242,7 @@ impl Client {
         } else {
             response.inbox.clone()
         };
-        self.listen(RESPONSE_PREFIX, filter).await?;
+        self.subscribe_inbox(RESPONSE_PREFIX, filter).await?;
         self.send(&Publish {
             reply: &response.inbox,
             ..*message
@@ -255,7 +255,7 @@ impl Client {
         format!("{}.{}", self.inbox_prefix, self.last_inbox.fetch_add(1, Relaxed))
     }
 
-    async fn listen(&self, kind: u8, inbox: String) -> Result<()> {
+    async fn subscribe_inbox(&self, kind: u8, inbox: String) -> Result<()> {
         self.on_worker(move |worker, conn| {
             Ok(worker.subscribe_internal(conn, inbox.as_bytes(), None, &subscription_id(kind, &inbox))?)
         })
@@ -269,7 +269,7 @@ impl Client {
             .principal
             .may_subscribe(filter.as_bytes(), queue.map(str::as_bytes))
         {
-            return Err(Kind::Forbidden.with(format!("permission denied to subscribe to {filter:?}")));
+            return Err(Kind::Forbidden.with_message(format!("permission denied to subscribe to {filter:?}")));
         }
         self.filters.push((filter.to_owned(), queue.map(str::to_owned)));
         Ok(())
@@ -304,13 +304,13 @@ fn check_filter(filter: &str) -> Result<()> {
     check_length("the subject", filter.len(), MAX_SUBJECT_BYTES)?;
     match subject::is_valid_filter(filter.as_bytes()) && !filter.contains('\0') {
         true => Ok(()),
-        false => Err(Kind::Invalid.with(format!("invalid subject or queue group {filter:?}"))),
+        false => Err(Kind::Invalid.with_message(format!("invalid subject or queue group {filter:?}"))),
     }
 }
 
 fn parse_response(response: &Message) -> Result<Value> {
     if status(response).is_some() {
-        return Err(Kind::Unavailable.with("JetStream is disabled or temporarily unavailable"));
+        return Err(Kind::Unavailable.with_message("JetStream is disabled or temporarily unavailable"));
     }
     let body: Value = serde_json::from_slice(&response.payload).map_err(Error::malformed)?;
     let Some(error) = body.get("error") else {
@@ -328,5 +328,5 @@ fn parse_response(response: &Message) -> Result<Value> {
         (Some(503), _) => Kind::Unavailable,
         _ => Kind::Invalid,
     };
-    Err(kind.with(error["description"].as_str().unwrap_or("JetStream error")))
+    Err(kind.with_message(error["description"].as_str().unwrap_or("JetStream error")))
 }

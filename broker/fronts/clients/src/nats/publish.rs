@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstem_core::{Publisher, subject};
-use mainstem_message::reply::Correlated;
+use mainstem_message::reply::CorrelatedReply;
 use mainstem_message::{nats, with_reply};
 use mainstem_routing::{Message, Sender, publish_live};
 
@@ -33,10 +33,10 @@ pub struct Receipt {
     pub duplicate: bool,
 }
 
-pub type Pending = BoxFuture<'static, Result<Receipt>>;
+pub type PendingReceipt = BoxFuture<'static, Result<Receipt>>;
 
 fn denied(subject: &[u8]) -> Error {
-    Kind::Forbidden.with(format!("permission denied to publish to {:?}", text(subject)))
+    Kind::Forbidden.with_message(format!("permission denied to publish to {:?}", text(subject)))
 }
 
 impl Client {
@@ -68,7 +68,7 @@ impl Client {
 
     /// Publishes a message, in order with earlier ones. The returned future completes when every durable destination has
     /// committed it.
-    pub async fn publish(&self, message: &Publish<'_>) -> Result<Pending> {
+    pub async fn publish(&self, message: &Publish<'_>) -> Result<PendingReceipt> {
         let (subject, block) = self.encode(message)?;
         let account = &self.principal.account().name;
         let routes = self
@@ -83,9 +83,11 @@ impl Client {
                 .client_only
                 .load()
                 .as_ref()
-                .is_some_and(|client_only| !client_only.is_live_only(account)) =>
+                .is_some_and(|client_only| !client_only.has_no_durable_destination(account)) =>
             {
-                return Err(Kind::Unavailable.with("cannot confirm the message: use a node that has streams"));
+                return Err(
+                    Kind::Unavailable.with_message("cannot confirm the message: use a node that has streams")
+                );
             }
             _ => {}
         }
@@ -128,7 +130,7 @@ impl Client {
     }
 
     /// Sends a JetStream publish, so that the stream applies the `Nats-*` headers.
-    async fn publish_to_stream(&self, message: &Publish<'_>) -> Result<Pending> {
+    async fn publish_to_stream(&self, message: &Publish<'_>) -> Result<PendingReceipt> {
         let mut headers = message.headers.to_vec();
         if !message.id.is_empty() {
             headers.push(("Nats-Msg-Id".to_owned(), message.id.to_owned()));
@@ -161,10 +163,10 @@ impl Client {
             check_filter(name)?;
             // An API subject may end in a filter.
             if !subject::is_literal(name.as_bytes()) && !name.starts_with("$JS.") {
-                return Err(Kind::Invalid.with(format!("cannot publish to the wildcard {name:?}")));
+                return Err(Kind::Invalid.with_message(format!("cannot publish to the wildcard {name:?}")));
             }
         }
-        let correlated = Correlated::of_subject(message.subject.as_bytes());
+        let correlated = CorrelatedReply::from_subject(message.subject.as_bytes());
         let subject = correlated
             .as_ref()
             .map_or(message.subject.as_bytes(), |correlated| &correlated.subject);
@@ -182,7 +184,7 @@ impl Client {
                 .min((self.clients.nats_max_payload)()),
         );
         if bytes > limit {
-            return Err(Kind::TooLarge.with(format!(
+            return Err(Kind::TooLarge.with_message(format!(
                 "message size {bytes} exceeds max_payload of {limit} bytes"
             )));
         }
@@ -210,7 +212,7 @@ fn header_block(headers: &[(String, String)]) -> Result<Vec<u8>> {
             || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
             || value.contains(['\r', '\n'])
         {
-            return Err(Kind::Invalid.with(format!("invalid NATS header {name:?}: a name is printable ASCII without a colon, and a value is one line")));
+            return Err(Kind::Invalid.with_message(format!("invalid NATS header {name:?}: a name is printable ASCII without a colon, and a value is one line")));
         }
         block.extend([name, ": ", value, "\r\n"]);
     }

@@ -37,7 +37,7 @@ pub struct Pull {
     client: Client,
     pub inbox: Inbox,
     /// For a replay, the stream sequence before its first message.
-    pub position: Option<u64>,
+    pub replay_position: Option<u64>,
     /// The consumer as `STREAM.CONSUMER`, for use in API subjects.
     consumer: String,
     limits: Limits,
@@ -67,13 +67,13 @@ struct Request {
 impl Client {
     /// Deletes a durable consumer of the stream that captures `filter`, or of the named one.
     pub async fn delete_durable(&mut self, filter: &str, stream: Option<&str>, durable: &str) -> Result<()> {
-        let (durable, stream) = (check_name(durable)?, self.stream_of(filter, stream).await?);
+        let (durable, stream) = (check_name(durable)?, self.resolve_stream(filter, stream).await?);
         self.api(&format!("CONSUMER.DELETE.{stream}.{durable}"), &Value::Null)
             .await
             .map(drop)
     }
 
-    async fn stream_of(&mut self, filter: &str, named: Option<&str>) -> Result<String> {
+    async fn resolve_stream(&mut self, filter: &str, named: Option<&str>) -> Result<String> {
         self.authorize_filter(filter, None)?;
         if let Some(stream) = named {
             return check_name(stream).map(str::to_owned);
@@ -88,9 +88,9 @@ impl Client {
             .filter(|name| filter.starts_with('$') || !name.starts_with('$'))
             .collect::<Vec<_>>()[..]
         {
-            [] => Err(Kind::NotFound.with(format!("no stream captures {filter:?}"))),
+            [] => Err(Kind::NotFound.with_message(format!("no stream captures {filter:?}"))),
             [stream] => Ok(stream.to_owned()),
-            _ => Err(Kind::Conflict.with(format!("several streams capture {filter:?}: name one"))),
+            _ => Err(Kind::Conflict.with_message(format!("several streams capture {filter:?}: name one"))),
         }
     }
 }
@@ -108,7 +108,7 @@ impl Pull {
             .map(check_name)
             .transpose()?
             .map_or_else(|| format!("replay-{:016x}", rand::random::<u64>()), str::to_owned);
-        let stream = client.stream_of(filter, stream).await?;
+        let stream = client.resolve_stream(filter, stream).await?;
         let consumer = format!("{stream}.{name}");
         let existing = match durable {
             Some(_) => match client
@@ -123,7 +123,7 @@ impl Pull {
         let info = match existing {
             Some(info) => info,
             None => {
-                let request = json!({ "stream_name": stream, "config": config(&name, filter, durable.is_some(), start) });
+                let request = json!({ "stream_name": stream, "config": consumer_config(&name, filter, durable.is_some(), start) });
                 client
                     .api(&format!("CONSUMER.CREATE.{consumer}.{filter}"), &request)
                     .await?
@@ -143,19 +143,19 @@ impl Pull {
             expires: PULL_EXPIRY.min(Duration::from_nanos(limit("max_expires"))),
             ack_wait: (config["ack_policy"] != "none").then(|| Duration::from_nanos(limit("ack_wait"))),
         };
-        let (inbox, position) = (
+        let (inbox, replay_position) = (
             Inbox::default(),
             info["delivered"]["stream_seq"]
                 .as_u64()
                 .filter(|_| durable.is_none()),
         );
-        if matches!(start, Start::Sequence(first) if position >= Some(*first)) {
+        if matches!(start, Start::Sequence(first) if replay_position >= Some(*first)) {
             inbox.note_gap();
         }
         Ok(Self {
             client,
             inbox,
-            position,
+            replay_position,
             consumer,
             limits,
             reply: None,
@@ -174,7 +174,7 @@ impl Pull {
         }
         if self.reply.is_none() {
             let inbox = self.client.new_inbox();
-            self.client.listen(PULL_PREFIX, inbox.clone()).await?;
+            self.client.subscribe_inbox(PULL_PREFIX, inbox.clone()).await?;
             self.reply = Some(inbox);
         }
         let (waits, limits) = (self.is_drained, &self.limits);
@@ -229,7 +229,7 @@ impl Pull {
         let is_delay = request.remaining == 0;
         match timeout_at(request.deadline, self.client.receive()).await {
             Ok(received) => return received,
-            Err(_) if self.position.is_some() && !is_delay => return Err(interrupted()),
+            Err(_) if self.replay_position.is_some() && !is_delay => return Err(interrupted_error()),
             Err(_) => self.request = None,
         }
         Ok(())
@@ -244,8 +244,8 @@ impl Pull {
             return status(&message).map_or(Ok(()), |status| self.end_request(status));
         };
         // A replay has no acknowledgements, so a lost delivery would never be redelivered.
-        if self.position.is_some() && delivered != self.delivered + 1 {
-            return Err(interrupted());
+        if self.replay_position.is_some() && delivered != self.delivered + 1 {
+            return Err(interrupted_error());
         }
         (self.delivered, self.is_drained) = (delivered, false);
         self.request.take_if(|request| {
@@ -259,9 +259,9 @@ impl Pull {
             }
             message.tag = Some(sequence);
         }
-        message.set("stream", self.consumer.split('.').next());
-        message.set("sequence", Some(sequence));
-        message.set("timestamp_ms", Some(timestamp_ns / 1_000_000));
+        message.set_property("stream", self.consumer.split('.').next());
+        message.set_property("sequence", Some(sequence));
+        message.set_property("timestamp_ms", Some(timestamp_ns / 1_000_000));
         self.inbox.push(Message {
             sequence: Some(sequence),
             redelivered: deliveries > 1,
@@ -274,18 +274,20 @@ impl Pull {
         self.is_drained = true;
         self.request = match status.split_once(' ').unwrap_or((status, "")) {
             ("404" | "408", _) | ("409", "Batch Completed" | "Message Size Exceeds MaxBytes") => None,
-            ("409", "Leadership Change" | "Server Shutdown") if self.position.is_some() => {
-                return Err(interrupted());
+            ("409", "Leadership Change" | "Server Shutdown") if self.replay_position.is_some() => {
+                return Err(interrupted_error());
             }
             ("409", "Leadership Change" | "Server Shutdown" | "Exceeded MaxWaiting") => Some(Request {
                 remaining: 0,
                 waits: true,
                 deadline: Instant::now() + RETRY_DELAY,
             }),
-            ("409", "Consumer Deleted") => return Err(Kind::NotFound.with("the consumer was deleted")),
-            ("403", reason) => return Err(Kind::Forbidden.with(reason)),
-            ("503", _) => return Err(interrupted()),
-            (_, reason) => return Err(Kind::Conflict.with(reason)),
+            ("409", "Consumer Deleted") => {
+                return Err(Kind::NotFound.with_message("the consumer was deleted"));
+            }
+            ("403", reason) => return Err(Kind::Forbidden.with_message(reason)),
+            ("503", _) => return Err(interrupted_error()),
+            (_, reason) => return Err(Kind::Conflict.with_message(reason)),
         };
         Ok(())
     }
@@ -323,7 +325,7 @@ impl Pull {
                 .wait(ACK_TIMEOUT)
                 .await
             {
-                return status(&response).map_or(Ok(()), |_| Err(interrupted()));
+                return status(&response).map_or(Ok(()), |_| Err(interrupted_error()));
             }
         }
     }
@@ -364,7 +366,7 @@ impl Pull {
                 })
                 .await;
         }
-        if self.position.is_some() {
+        if self.replay_position.is_some() {
             let _ = self
                 .client
                 .api(&format!("CONSUMER.DELETE.{}", self.consumer), &Value::Null)
@@ -373,13 +375,13 @@ impl Pull {
     }
 }
 
-fn interrupted() -> Error {
-    Kind::Unavailable.with("the consumer is unavailable or its leader changed: read again")
+fn interrupted_error() -> Error {
+    Kind::Unavailable.with_message("the consumer is unavailable or its leader changed: read again")
 }
 
 fn check_name(name: &str) -> Result<&str> {
     match check_filter(name).is_err() || name.contains(['.', '*', '>']) {
-        true => Err(Kind::Invalid.with(format!("invalid stream or consumer name {name:?}"))),
+        true => Err(Kind::Invalid.with_message(format!("invalid stream or consumer name {name:?}"))),
         false => Ok(name),
     }
 }
@@ -412,17 +414,17 @@ fn check_usable(client: &Client, stream: &str, config: &Value, filter: &str) -> 
         .iter()
         .all(|other| mainstem_core::subject::is_subset(other.as_bytes(), filter.as_bytes()))
     {
-        return Err(Kind::Conflict.with(format!(
+        return Err(Kind::Conflict.with_message(format!(
             "the consumer reads {filters:?}, which {filter:?} does not cover"
         )));
     }
     match config["ack_policy"] == "all" {
-        true => Err(Kind::Conflict.with("the consumer's ack policy must be explicit or none")),
+        true => Err(Kind::Conflict.with_message("the consumer's ack policy must be explicit or none")),
         false => Ok(()),
     }
 }
 
-fn config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
+fn consumer_config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
     let mut config = match is_durable {
         true => json!({ "durable_name": name, "filter_subject": filter, "ack_policy": "explicit" }),
         false => {

@@ -23,7 +23,7 @@ use tokio::time::Sleep;
 use self::read::Input;
 use self::write::IoHandle;
 use crate::embedded::Embedded;
-use crate::local::{Local, Pair};
+use crate::local::{ConnectionPair, Local};
 use crate::session::{Close, CommonClose, Front, InputDrain, Session};
 
 /// Maximum reads before a connection yields to the worker's other tasks.
@@ -70,7 +70,7 @@ pub struct Connection<S: Session> {
     inbox_target: Cell<Option<usize>>,
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
-    counted: Cell<Traffic>,
+    own_traffic: Cell<Traffic>,
 }
 
 impl<S: Session> Connection<S> {
@@ -83,7 +83,7 @@ impl<S: Session> Connection<S> {
             Ok(transport) => transport,
             Err(error) => {
                 tracing::error!(peer = %accepted.peer, "failed to register a connection for polling: {error}");
-                node.release(local.worker.index());
+                node.unassign_worker(local.worker.index());
                 local.front.connection_count().decrement();
                 return;
             }
@@ -98,7 +98,7 @@ impl<S: Session> Connection<S> {
             ws: accepted.ws.map(Box::new),
             embedded: None,
         };
-        Self::serve(local, transport, info, greeting, accepted.early);
+        Self::serve(local, transport, info, greeting, accepted.early_data);
     }
 
     pub(crate) fn serve(
@@ -134,7 +134,7 @@ impl<S: Session> Connection<S> {
             inbox_target: Cell::new(None),
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
-            counted: Cell::default(),
+            own_traffic: Cell::default(),
         });
         let account = node.accounts.global();
         let io = Box::new(IoHandle(Rc::downgrade(&connection)));
@@ -145,7 +145,7 @@ impl<S: Session> Connection<S> {
         local
             .worker
             .set_principal(&conn, &Principal::unauthenticated(account));
-        local.insert(Pair {
+        local.insert(ConnectionPair {
             conn: Rc::clone(&conn),
             connection: Rc::clone(&connection),
         });
@@ -155,7 +155,7 @@ impl<S: Session> Connection<S> {
 
     /// Log label: the peer address and connection ID, followed by the client's identity once known.
     pub fn label(&self, conn: &Conn) -> String {
-        let kind = S::kind(self.info.ws.is_some());
+        let kind = S::log_id_prefix(self.info.ws.is_some());
         let prefix = format!("{} - {kind}:{}", self.info.peer, conn.id());
         match self.session.try_borrow() {
             Ok(session) => prefix + &session.label(),
@@ -184,17 +184,17 @@ impl<S: Session> Connection<S> {
     /// Updates the connection's traffic counters. Sessions call it for the messages that their client publishes, and for
     /// deliveries that bypass the core.
     #[inline]
-    pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
-        let mut counted = self.counted.get();
-        add(&mut counted);
-        self.counted.set(counted);
+    pub fn count_traffic(&self, add: impl FnOnce(&mut Traffic)) {
+        let mut own_traffic = self.own_traffic.get();
+        add(&mut own_traffic);
+        self.own_traffic.set(own_traffic);
     }
 
     pub(crate) fn traffic(&self, conn: &Conn) -> Traffic {
-        let counted = self.counted.get();
+        let own_traffic = self.own_traffic.get();
         Traffic {
-            out_msgs: counted.out_msgs + conn.traffic().out_msgs,
-            ..counted
+            out_msgs: own_traffic.out_msgs + conn.traffic().out_msgs,
+            ..own_traffic
         }
     }
 
@@ -283,7 +283,7 @@ impl<S: Session> Connection<S> {
     fn poll_stall(&self, stall: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -> Poll<()> {
         let sleep = stall.get_or_insert_with(|| {
             self.stalls.set(self.stalls.get() + 1);
-            self.local.front.stalled();
+            self.local.front.on_publisher_stalled();
             Box::pin(tokio::time::sleep(STALL_POLL_INTERVAL))
         });
         ready!(sleep.as_mut().poll(cx));
@@ -293,7 +293,7 @@ impl<S: Session> Connection<S> {
     }
 
     /// Queues the session's final message to the client and detaches the connection from the core.
-    fn send_close_reason(&self, conn: &Rc<Conn>) {
+    fn write_close_and_detach(&self, conn: &Rc<Conn>) {
         S::write_close_message(self, conn, &self.close_reason());
         self.local.worker.detach(conn);
         self.local.worker.finish_batch();
@@ -329,7 +329,7 @@ impl<S: Session> Connection<S> {
     /// still read the close reason.
     fn close_transport(&self) -> Option<(TcpStream, Option<SocketPermit>)> {
         let reason = self.close_reason();
-        let (code, why) = reason.websocket();
+        let (code, why) = reason.websocket_close();
         let mut transport = self.transport.borrow_mut();
         let open = transport.close(code, why);
         open.filter(|_| reason.expects_client_to_read() && !self.broken.get())
@@ -339,7 +339,7 @@ impl<S: Session> Connection<S> {
     fn end(&self, conn: &Rc<Conn>) {
         drop(self.close_transport());
         let reason = self.close_reason();
-        S::closed(self, conn, &reason);
+        S::on_closed(self, conn, &reason);
         conn.discard_pending();
         self.local.remove(conn.id());
         self.local.front.connection_count().decrement();
@@ -366,7 +366,7 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, cx));
     // Input that is not processed before the timeout is discarded.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
-    connection.send_close_reason(&conn);
+    connection.write_close_and_detach(&conn);
     // The timeout keeps a peer that does not read from holding the connection open.
     let _ = tokio::time::timeout(
         CLOSE_TIMEOUT,

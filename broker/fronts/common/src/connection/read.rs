@@ -62,7 +62,7 @@ impl<S: Session> Connection<S> {
 
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
         let progress = S::process(self, conn, data, shared)?;
-        self.count(|traffic| traffic.in_bytes += progress.used as u64);
+        self.count_traffic(|traffic| traffic.in_bytes += progress.used as u64);
         self.has_unprocessed_input
             .set(progress.used < data.len() && self.session.borrow().is_paused());
         Ok(progress)
@@ -137,7 +137,7 @@ impl<S: Session> Connection<S> {
     fn poll_read_layered(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
         let mut plain = match self.input.take() {
             Input::Small(kept) => kept,
-            _ => self.local.plain.take(),
+            _ => self.local.plaintext_buffer.take(),
         };
         let kept = plain.len();
         let read = {
@@ -153,7 +153,7 @@ impl<S: Session> Connection<S> {
         if !plain.is_empty() {
             *self.input.borrow_mut() = Input::Small(plain);
         } else if plain.capacity() <= 4 * READ_BYTES {
-            *self.local.plain.borrow_mut() = plain;
+            *self.local.plaintext_buffer.borrow_mut() = plain;
         }
         result
     }

@@ -72,14 +72,14 @@ impl<S: Session> Connection<S> {
                 let mut slices = [IoSlice::new(&[]); MAX_SLICES];
                 let count = out.slices(&mut slices);
                 let written = transport.try_write(&slices[..count])?;
-                S::sent(self, &slices[..count], written);
+                S::on_sent(self, &slices[..count], written);
                 if tracing::enabled!(tracing::Level::TRACE) {
                     S::trace_sent(self, &slices[..count], written);
                 }
                 written
             };
             out.advance(count, pool);
-            self.count(|traffic| traffic.out_bytes += count as u64);
+            self.count_traffic(|traffic| traffic.out_bytes += count as u64);
         }
         // Bytes that TLS or WebSocket has encoded but not sent already count as written. Report `WouldBlock`, so that the
         // connection waits for the socket and sends them.
@@ -129,7 +129,7 @@ impl<S: Session> ConnIo for IoHandle<S> {
 
     fn select(&self, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> RunSelection {
         match self.0.upgrade() {
-            Some(connection) => S::pick(&connection, run, id, own, out),
+            Some(connection) => S::select_deliveries(&connection, run, id, own, out),
             None => RunSelection::Written(0),
         }
     }

@@ -11,7 +11,7 @@ use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node, Traffic};
 
 pub use self::tasks::{Registration, Registry};
-use crate::{Local, Pair, Session};
+use crate::{ConnectionPair, Local, Session};
 
 /// Client-supplied names are truncated to this many characters.
 const MAX_NAME_CHARS: usize = 256;
@@ -30,9 +30,9 @@ pub trait InspectSession: Session {
     }
 
     /// The reason for a disconnect by an operator.
-    fn kicked() -> Self::Close;
+    fn kick_reason() -> Self::Close;
 
-    fn traffic(pair: &Pair<Self>) -> Traffic {
+    fn traffic(pair: &ConnectionPair<Self>) -> Traffic {
         pair.connection.traffic(&pair.conn)
     }
 }
@@ -131,15 +131,15 @@ impl<S: InspectSession> Local<S> {
             },
             kick: |id| {
                 if let Some(pair) = Self::current().and_then(|local| local.pair(id)) {
-                    pair.connection.close(S::kicked());
+                    pair.connection.close(S::kick_reason());
                 }
             },
         }
     }
 
     fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
-        let visit_pair = |pair: &Pair<S>| {
-            let Pair { conn, connection } = pair;
+        let visit_pair = |pair: &ConnectionPair<S>| {
+            let ConnectionPair { conn, connection } = pair;
             let (session, facts) = (connection.session.borrow(), &connection.info);
             if let Some(principal) = session.principal().filter(|_| !connection.is_closing()) {
                 visit(&Client {
@@ -172,7 +172,7 @@ impl<S: InspectSession> Local<S> {
             .iter()
             .filter(|(id, _)| is_wanted(**id))
             .for_each(|(_, closed)| sum.add(closed));
-        for Pair { conn, connection } in self.pairs.borrow().values() {
+        for ConnectionPair { conn, connection } in self.pairs.borrow().values() {
             // Skip unauthenticated clients: their traffic may yet be attributed to another account.
             let is_closing = connection.is_closing();
             if is_wanted(conn.account()) && (is_closing || connection.session.borrow().principal().is_some())

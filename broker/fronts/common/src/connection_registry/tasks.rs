@@ -130,11 +130,11 @@ impl Registration {
     /// account.
     pub fn identify(&self, principal: &Principal, name: &str) {
         let mut connections = self.registry.0.lock();
-        let mut state = self.retire(&mut connections);
+        let mut state = self.move_traffic_to_closed(&mut connections);
         (state.principal, state.name) = (Some(principal.clone()), truncate_name(name).to_owned());
     }
 
-    pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
+    pub fn count_traffic(&self, add: impl FnOnce(&mut Traffic)) {
         add(&mut self.entry.state.lock().traffic);
     }
 
@@ -143,7 +143,7 @@ impl Registration {
         self.entry.kicked.notified().await;
     }
 
-    fn retire(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
+    fn move_traffic_to_closed(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
         let mut state = self.entry.state.lock();
         if let Some(principal) = state.principal.take() {
             connections
@@ -159,7 +159,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = self.registry.0.lock();
-        drop(self.retire(&mut connections));
+        drop(self.move_traffic_to_closed(&mut connections));
         connections.open.remove(&self.id);
     }
 }

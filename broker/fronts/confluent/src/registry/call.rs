@@ -18,7 +18,7 @@ use crate::registry::render::{Failure, MEDIA_TYPES, Reply};
 
 const MAX_METADATA_BYTES: usize = 64 << 10;
 
-pub struct Call {
+pub struct RegistryRequest {
     pub scope: Scope,
     path: HashMap<String, String>,
     query: Vec<(String, String)>,
@@ -38,7 +38,7 @@ struct SchemaBody {
     version: Option<i32>,
 }
 
-impl FromRequest<Registry> for Call {
+impl FromRequest<Registry> for RegistryRequest {
     type Rejection = Response;
 
     async fn from_request(request: Request, registry: &Registry) -> Result<Self, Response> {
@@ -57,7 +57,7 @@ impl FromRequest<Registry> for Call {
     }
 }
 
-impl Call {
+impl RegistryRequest {
     /// Runs `render` on a current snapshot, off the async runtime.
     pub async fn read(self, render: fn(&Self, &View) -> Reply) -> Reply {
         let view = self.scope.view().await?;
@@ -73,7 +73,7 @@ impl Call {
         self.path("subject")
     }
 
-    pub fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+    pub fn query_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.query
             .iter()
             .filter(move |(key, _)| key == name)
@@ -81,7 +81,7 @@ impl Call {
     }
 
     pub fn query(&self, name: &'static str) -> Option<&str> {
-        self.all(name).next()
+        self.query_values(name).next()
     }
 
     pub fn flag(&self, name: &'static str) -> bool {
@@ -89,7 +89,7 @@ impl Call {
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    pub fn deleted(&self) -> Deleted {
+    pub fn deleted_filter(&self) -> Deleted {
         match (self.flag("deletedOnly"), self.flag("deleted")) {
             (true, _) => Deleted::Only,
             (_, true) => Deleted::Include,
@@ -103,7 +103,7 @@ impl Call {
     }
 
     /// Applies `offset` and `limit`. A negative limit means no limit.
-    pub fn page<I: Iterator>(&self, items: I) -> Result<impl Iterator<Item = I::Item> + use<I>, Failure> {
+    pub fn paginate<I: Iterator>(&self, items: I) -> Result<impl Iterator<Item = I::Item> + use<I>, Failure> {
         let number = |name| match self.query(name).map_or(Ok(0), str::parse::<i64>) {
             Ok(number) => Ok(usize::try_from(number).ok().filter(|number| *number > 0)),
             Err(_) => Err(Rejection::new(
@@ -122,7 +122,7 @@ impl Call {
         {
             return Err(StatusCode::UNSUPPORTED_MEDIA_TYPE.into());
         }
-        Ok(front_http_common::json(&self.body)?)
+        Ok(front_http_common::parse_json(&self.body)?)
     }
 
     pub fn submission(&self) -> Result<Submission, Failure> {
@@ -136,8 +136,8 @@ impl Call {
                 format: format.transpose().map_err(Error::from)?.unwrap_or_default(),
                 schema: body.schema.unwrap_or_default(),
                 references: body.references.unwrap_or_default(),
-                metadata: canonical(body.metadata, "metadata", Code::InvalidSchema)?,
-                rule_set: canonical(body.rule_set, "ruleSet", Code::InvalidRuleSet)?,
+                metadata: canonical_json(body.metadata, "metadata", Code::InvalidSchema)?,
+                rule_set: canonical_json(body.rule_set, "ruleSet", Code::InvalidRuleSet)?,
             },
             normalize: self.flag("normalize"),
             // Clients send -1 or 0 for none.
@@ -148,7 +148,7 @@ impl Call {
 }
 
 /// Returns a JSON object's text with its keys sorted and its null members removed.
-fn canonical(raw: Option<Box<RawValue>>, name: &str, code: Code) -> Result<Option<String>, Error> {
+fn canonical_json(raw: Option<Box<RawValue>>, name: &str, code: Code) -> Result<Option<String>, Error> {
     let Some(raw) = raw else { return Ok(None) };
     let object = Some(raw.get())
         .filter(|text| text.len() <= MAX_METADATA_BYTES)

@@ -12,7 +12,7 @@ use mainstem_schema_registry::{Code, Registry};
 
 use crate::registry::render::{Failure, MEDIA_TYPES};
 
-pub async fn content_type(request: Request, next: Next) -> Response {
+pub async fn negotiate_content_type(request: Request, next: Next) -> Response {
     let Some(media_type) = negotiate(request.headers(), &MEDIA_TYPES) else {
         return StatusCode::NOT_ACCEPTABLE.into_response();
     };

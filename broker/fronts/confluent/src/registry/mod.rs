@@ -16,10 +16,10 @@ use mainstem_schema_registry::{Format, Registry};
 use serde_json::json;
 
 pub fn app(registry: Registry) -> App {
-    let config = get(settings::config)
+    let config = get(settings::get_config)
         .put(settings::set_config)
         .delete(settings::delete_config);
-    let mode = get(settings::mode)
+    let mode = get(settings::get_mode)
         .put(settings::set_mode)
         .delete(settings::delete_mode);
     let router = Router::new()
@@ -47,7 +47,7 @@ pub fn app(registry: Registry) -> App {
         )
         .route(
             "/subjects/{subject}/versions/{version}/schema",
-            get(subjects::text),
+            get(subjects::schema_text),
         )
         .route(
             "/subjects/{subject}/versions/{version}/referencedby",
@@ -55,26 +55,26 @@ pub fn app(registry: Registry) -> App {
         )
         .route(
             "/compatibility/subjects/{subject}/versions",
-            post(subjects::check),
+            post(subjects::check_compatibility),
         )
         .route(
             "/compatibility/subjects/{subject}/versions/{version}",
-            post(subjects::check),
+            post(subjects::check_compatibility),
         )
         .route("/schemas", get(schemas::list))
         .route("/schemas/types", get(json!(Format::ALL).to_string()))
         .route("/schemas/ids/{id}", get(schemas::schema))
-        .route("/schemas/ids/{id}/schema", get(schemas::text))
+        .route("/schemas/ids/{id}/schema", get(schemas::schema_text))
         .route("/schemas/ids/{id}/subjects", get(schemas::subjects))
         .route("/schemas/ids/{id}/versions", get(schemas::versions))
         .route("/schemas/guids/{guid}", get(schemas::schema))
-        .route("/contexts", get(settings::contexts))
-        .route("/v1/metadata/id", get(settings::cluster))
+        .route("/contexts", get(settings::list_contexts))
+        .route("/v1/metadata/id", get(settings::get_cluster_id))
         .route(
             "/v1/metadata/version",
             get(json!({"version": env!("CARGO_PKG_VERSION"), "commitId": ""}).to_string()),
         )
-        .route_layer(from_fn(layers::content_type));
+        .route_layer(from_fn(layers::negotiate_content_type));
     App::new(router.with_state(registry), |rejection| {
         render::Failure::from(rejection).into_response()
     })

@@ -7,7 +7,7 @@ use front_http_common::Rejection;
 use mainstem_schema_registry::{Code, Error, Format, Guid, Version, View};
 use serde_json::{Value, json};
 
-use crate::registry::call::Call;
+use crate::registry::call::RegistryRequest;
 
 pub const MEDIA_TYPES: [&str; 3] = [
     "application/vnd.schemaregistry.v1+json",
@@ -66,7 +66,7 @@ pub fn reply(mut body: Value) -> Reply {
     Ok(body.to_string())
 }
 
-pub fn array(items: impl Iterator<Item = Reply>) -> Reply {
+pub fn render_array(items: impl Iterator<Item = Reply>) -> Reply {
     let mut out = String::from("[");
     for item in items {
         out.extend([if out.len() > 1 { "," } else { "" }, &item?]);
@@ -86,39 +86,39 @@ pub fn parse_object(text: Option<&String>) -> Value {
         .unwrap_or_default()
 }
 
-fn hyphenated(guid: Guid) -> String {
+fn format_guid(guid: Guid) -> String {
     let hex = format!("{guid:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-impl Call {
+impl RegistryRequest {
     /// Renders the requested page of `items` as a JSON array.
-    pub fn list(&self, items: impl IntoIterator<Item: Into<Value>>) -> Reply {
-        array(self.page(items.into_iter())?.map(|item| reply(item.into())))
+    pub fn render_page(&self, items: impl IntoIterator<Item: Into<Value>>) -> Reply {
+        render_array(self.paginate(items.into_iter())?.map(|item| reply(item.into())))
     }
 
     /// Returns the schema's text, or its serialized Protobuf descriptor if the query has `format=serialized`.
-    pub fn text(&self, view: &View, version: &Version) -> Reply {
+    pub fn schema_text(&self, view: &View, version: &Version) -> Reply {
         Ok(match (version.definition.format, self.query("format")) {
             (Format::Protobuf, Some("serialized")) => view.parse(version)?.serialized(),
             _ => version.definition.schema.clone(),
         })
     }
 
-    pub fn schema(&self, view: &View, version: &Version) -> Result<Value, Failure> {
+    pub fn schema_json(&self, view: &View, version: &Version) -> Result<Value, Failure> {
         let definition = &version.definition;
         Ok(json!({
-            "schema": self.text(view, version)?,
+            "schema": self.schema_text(view, version)?,
             "schemaType": Some(definition.format).filter(|format| *format != Format::Avro || self.accepts_new_fields()),
             "references": Some(&definition.references).filter(|references| !references.is_empty()),
             "metadata": parse_object(definition.metadata.as_ref()),
             "ruleSet": parse_object(definition.rule_set.as_ref()),
-            "guid": self.accepts_new_fields().then(|| hyphenated(version.guid)),
+            "guid": self.accepts_new_fields().then(|| format_guid(version.guid)),
         }))
     }
 
-    pub fn version(&self, view: &View, version: &Version) -> Reply {
-        let mut body = self.schema(view, version)?;
+    pub fn render_version(&self, view: &View, version: &Version) -> Reply {
+        let mut body = self.schema_json(view, version)?;
         body["subject"] = json!(version.subject);
         body["version"] = json!(version.version);
         body["id"] = json!(version.id);
@@ -127,14 +127,14 @@ impl Call {
     }
 
     /// Builds the response to a registration. It omits the schema, so that the client keeps its own form of it.
-    pub fn registered(
+    pub fn render_registration(
         &self,
         Version {
             id, version, guid, ..
         }: Version,
     ) -> Reply {
         reply(match self.accepts_new_fields() {
-            true => json!({"id": id, "version": version, "guid": hyphenated(guid)}),
+            true => json!({"id": id, "version": version, "guid": format_guid(guid)}),
             false => json!({"id": id}),
         })
     }

@@ -6,10 +6,10 @@ use axum::http::StatusCode;
 use mainstem_schema_registry::{Guid, SchemaId, Version, View, compute};
 use serde_json::json;
 
-use crate::registry::call::Call;
-use crate::registry::render::{Failure, Reply, array, reply};
+use crate::registry::call::RegistryRequest;
+use crate::registry::render::{Failure, Reply, render_array, reply};
 
-fn id(call: &Call) -> Result<SchemaId, Failure> {
+fn schema_id_in_path(call: &RegistryRequest) -> Result<SchemaId, Failure> {
     let id = match call.path("guid") {
         "" => call.path("id").parse().map(|id: i32| SchemaId::Id(id as u32)),
         guid => Guid::from_str_radix(&guid.replace('-', ""), 16).map(SchemaId::Guid),
@@ -17,25 +17,34 @@ fn id(call: &Call) -> Result<SchemaId, Failure> {
     id.map_err(|_| StatusCode::NOT_FOUND.into())
 }
 
-async fn by_id(call: Call, render: fn(&Call, &View, &Version) -> Reply) -> Reply {
+async fn render_by_id(
+    call: RegistryRequest,
+    render: fn(&RegistryRequest, &View, &Version) -> Reply,
+) -> Reply {
     let (view, version) = call
         .scope
-        .by_id(id(&call)?, call.query("subject").unwrap_or_default())
+        .by_id(
+            schema_id_in_path(&call)?,
+            call.query("subject").unwrap_or_default(),
+        )
         .await?;
     compute(move || render(&call, &view, &version)).await?
 }
 
-fn uses<'a>(call: &Call, view: &'a View) -> Result<impl Iterator<Item = Version> + use<'a>, Failure> {
-    let (id, deleted) = (id(call)?, call.deleted());
+fn versions_using_schema<'a>(
+    call: &RegistryRequest,
+    view: &'a View,
+) -> Result<impl Iterator<Item = Version> + use<'a>, Failure> {
+    let (id, deleted) = (schema_id_in_path(call)?, call.deleted_filter());
     let found = view.find(id, call.query("subject").unwrap_or_default())?;
     Ok(view
-        .uses(id, &found.subject)
+        .versions_with_schema(id, &found.subject)
         .filter(move |version| deleted.admits(version.deleted)))
 }
 
-pub async fn list(call: Call) -> Reply {
+pub async fn list(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        let (deleted, is_latest_only) = (call.deleted(), call.flag("latestOnly"));
+        let (deleted, is_latest_only) = (call.deleted_filter(), call.flag("latestOnly"));
         let versions = view
             .subjects(call.query("subjectPrefix").unwrap_or_default(), deleted)
             .flat_map(|subject| {
@@ -47,31 +56,40 @@ pub async fn list(call: Call) -> Reply {
                 };
                 versions.into_iter().skip(skipped)
             });
-        array(call.page(versions)?.map(|version| call.version(view, &version)))
+        render_array(
+            call.paginate(versions)?
+                .map(|version| call.render_version(view, &version)),
+        )
     })
     .await
 }
 
-pub async fn schema(call: Call) -> Reply {
-    by_id(call, |call, view, version| reply(call.schema(view, version)?)).await
+pub async fn schema(call: RegistryRequest) -> Reply {
+    render_by_id(call, |call, view, version| {
+        reply(call.schema_json(view, version)?)
+    })
+    .await
 }
 
-pub async fn text(call: Call) -> Reply {
-    by_id(call, Call::text).await
+pub async fn schema_text(call: RegistryRequest) -> Reply {
+    render_by_id(call, RegistryRequest::schema_text).await
 }
 
-pub async fn subjects(call: Call) -> Reply {
+pub async fn subjects(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        call.list(BTreeSet::from_iter(
-            uses(call, view)?.map(|version| version.subject),
+        call.render_page(BTreeSet::from_iter(
+            versions_using_schema(call, view)?.map(|version| version.subject),
         ))
     })
     .await
 }
 
-pub async fn versions(call: Call) -> Reply {
+pub async fn versions(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        call.list(uses(call, view)?.map(|found| json!({"subject": found.subject, "version": found.version})))
+        call.render_page(
+            versions_using_schema(call, view)?
+                .map(|found| json!({"subject": found.subject, "version": found.version})),
+        )
     })
     .await
 }

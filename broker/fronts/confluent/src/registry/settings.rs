@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 
-use crate::registry::call::Call;
+use crate::registry::call::RegistryRequest;
 use crate::registry::render::{Failure, Reply, reply};
 
 #[derive(Deserialize)]
@@ -30,14 +30,18 @@ struct ModeBody {
 }
 
 /// Parses an enum variant, ignoring case. The error lists the valid names.
-fn variant<T: DeserializeOwned>(name: Option<String>, what: &str, code: Code) -> Result<Option<T>, Error> {
+fn parse_variant<T: DeserializeOwned>(
+    name: Option<String>,
+    what: &str,
+    code: Code,
+) -> Result<Option<T>, Error> {
     let name = name.map(|name| format!("{name:.100}").to_uppercase());
     serde_json::from_value(name.into()).map_err(|error| code.with_message(format!("Invalid {what}: {error}")))
 }
 
 /// Renders a config. `level_key` names the compatibility field, which is `compatibility` in PUT requests and responses, and
 /// `compatibilityLevel` elsewhere.
-fn show(config: &Config, level_key: &str) -> Reply {
+fn render_config(config: &Config, level_key: &str) -> Reply {
     reply(json!({
         level_key: config.compatibility,
         "compatibilityPolicy": config.policy,
@@ -46,8 +50,8 @@ fn show(config: &Config, level_key: &str) -> Reply {
     }))
 }
 
-pub async fn config(call: Call) -> Reply {
-    show(
+pub async fn get_config(call: RegistryRequest) -> Reply {
+    render_config(
         &call
             .scope
             .view()
@@ -57,7 +61,7 @@ pub async fn config(call: Call) -> Reply {
     )
 }
 
-pub async fn set_config(call: Call) -> Reply {
+pub async fn set_config(call: RegistryRequest) -> Reply {
     let body: ConfigBody = call.body()?;
     if [
         body.alias,
@@ -74,12 +78,12 @@ pub async fn set_config(call: Call) -> Reply {
             .into());
     }
     let config = Config {
-        compatibility: variant(
+        compatibility: parse_variant(
             body.compatibility,
             "compatibility level",
             Code::InvalidCompatibility,
         )?,
-        policy: variant(
+        policy: parse_variant(
             body.compatibility_policy,
             "compatibility policy",
             Code::InvalidCompatibility,
@@ -93,22 +97,22 @@ pub async fn set_config(call: Call) -> Reply {
             .into());
     }
     call.scope.set_config(call.subject(), config.clone()).await?;
-    show(&config, "compatibility")
+    render_config(&config, "compatibility")
 }
 
-pub async fn delete_config(call: Call) -> Reply {
-    show(
+pub async fn delete_config(call: RegistryRequest) -> Reply {
+    render_config(
         &call.scope.delete_config(call.subject()).await?,
         "compatibilityLevel",
     )
 }
 
-fn show_mode(mode: Mode) -> Reply {
+fn render_mode(mode: Mode) -> Reply {
     reply(json!({"mode": mode}))
 }
 
-pub async fn mode(call: Call) -> Reply {
-    show_mode(
+pub async fn get_mode(call: RegistryRequest) -> Reply {
+    render_mode(
         call.scope
             .view()
             .await?
@@ -116,29 +120,29 @@ pub async fn mode(call: Call) -> Reply {
     )
 }
 
-pub async fn set_mode(call: Call) -> Reply {
-    let mode = variant(call.body::<ModeBody>()?.mode, "mode", Code::InvalidMode)?;
+pub async fn set_mode(call: RegistryRequest) -> Reply {
+    let mode = parse_variant(call.body::<ModeBody>()?.mode, "mode", Code::InvalidMode)?;
     let mode = mode.ok_or_else(|| Code::InvalidMode.with_message("Expected a mode"))?;
     call.scope
         .set_mode(call.subject(), mode, call.flag("force"))
         .await?;
-    show_mode(mode)
+    render_mode(mode)
 }
 
-pub async fn delete_mode(call: Call) -> Reply {
-    show_mode(call.scope.delete_mode(call.subject()).await?)
+pub async fn delete_mode(call: RegistryRequest) -> Reply {
+    render_mode(call.scope.delete_mode(call.subject()).await?)
 }
 
-pub async fn contexts(call: Call) -> Reply {
-    call.read(|call, view| call.list(view.contexts())).await
+pub async fn list_contexts(call: RegistryRequest) -> Reply {
+    call.read(|call, view| call.render_page(view.contexts())).await
 }
 
-pub async fn delete_context(call: Call) -> Result<StatusCode, Failure> {
+pub async fn delete_context(call: RegistryRequest) -> Result<StatusCode, Failure> {
     call.scope.delete_context(call.path("context")).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub async fn cluster(call: Call) -> Reply {
+pub async fn get_cluster_id(call: RegistryRequest) -> Reply {
     let clusters =
         json!({"kafka-cluster": call.scope.cluster_id()?, "schema-registry-cluster": "schema-registry"});
     reply(json!({"id": "", "scope": {"path": [], "clusters": clusters}}))

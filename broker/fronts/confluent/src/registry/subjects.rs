@@ -3,24 +3,27 @@
 use mainstem_schema_registry::{Code, Error, Version, View, compute};
 use serde_json::json;
 
-use crate::registry::call::Call;
+use crate::registry::call::RegistryRequest;
 use crate::registry::render::{Reply, parse_object, reply};
 
-fn version_in_path(call: &Call, view: &View, with_deleted: bool) -> Result<Version, Error> {
+fn version_in_path(call: &RegistryRequest, view: &View, with_deleted: bool) -> Result<Version, Error> {
     view.version(call.subject(), call.path("version").parse()?, with_deleted)
 }
 
-pub async fn list(call: Call) -> Reply {
+pub async fn list(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        call.list(view.subjects(call.query("subjectPrefix").unwrap_or(":*:"), call.deleted()))
+        call.render_page(view.subjects(
+            call.query("subjectPrefix").unwrap_or(":*:"),
+            call.deleted_filter(),
+        ))
     })
     .await
 }
 
-pub async fn versions(call: Call) -> Reply {
+pub async fn versions(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        call.list(
-            view.versions(call.subject(), call.deleted())?
+        call.render_page(
+            view.versions(call.subject(), call.deleted_filter())?
                 .iter()
                 .map(|found| found.version),
         )
@@ -28,24 +31,24 @@ pub async fn versions(call: Call) -> Reply {
     .await
 }
 
-pub async fn version(call: Call) -> Reply {
-    call.read(|call, view| call.version(view, &version_in_path(call, view, call.flag("deleted"))?))
+pub async fn version(call: RegistryRequest) -> Reply {
+    call.read(|call, view| call.render_version(view, &version_in_path(call, view, call.flag("deleted"))?))
         .await
 }
 
-pub async fn text(call: Call) -> Reply {
-    call.read(|call, view| call.text(view, &version_in_path(call, view, call.flag("deleted"))?))
+pub async fn schema_text(call: RegistryRequest) -> Reply {
+    call.read(|call, view| call.schema_text(view, &version_in_path(call, view, call.flag("deleted"))?))
         .await
 }
 
-pub async fn referenced_by(call: Call) -> Reply {
-    call.read(|call, view| call.list(view.referenced_by(&version_in_path(call, view, true)?)))
+pub async fn referenced_by(call: RegistryRequest) -> Reply {
+    call.read(|call, view| call.render_page(view.referenced_by(&version_in_path(call, view, true)?)))
         .await
 }
 
-pub async fn lookup(call: Call) -> Reply {
+pub async fn lookup(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        call.version(
+        call.render_version(
             view,
             &view.lookup(call.subject(), &call.submission()?, call.flag("deleted"))?,
         )
@@ -53,18 +56,18 @@ pub async fn lookup(call: Call) -> Reply {
     .await
 }
 
-pub async fn latest_with_metadata(call: Call) -> Reply {
+pub async fn latest_with_metadata(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
         let found = view
-            .versions(call.subject(), call.deleted())?
+            .versions(call.subject(), call.deleted_filter())?
             .into_iter()
             .rfind(|version| {
                 let metadata = parse_object(version.definition.metadata.as_ref());
-                call.all("key")
-                    .zip(call.all("value"))
+                call.query_values("key")
+                    .zip(call.query_values("value"))
                     .all(|(key, value)| metadata["properties"][key] == value)
             });
-        call.version(
+        call.render_version(
             view,
             &found.ok_or_else(|| Code::SchemaNotFound.with_message("No version has this metadata"))?,
         )
@@ -72,7 +75,7 @@ pub async fn latest_with_metadata(call: Call) -> Reply {
     .await
 }
 
-pub async fn check(call: Call) -> Reply {
+pub async fn check_compatibility(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
         let version = Some(call.path("version")).filter(|text| !text.is_empty()).map(str::parse).transpose()?;
         let messages = match view.conflicts(call.subject(), version, &call.submission()?) {
@@ -84,17 +87,17 @@ pub async fn check(call: Call) -> Reply {
     .await
 }
 
-pub async fn register(call: Call) -> Reply {
+pub async fn register(call: RegistryRequest) -> Reply {
     let version = call.scope.register(call.subject(), call.submission()?).await?;
     // Return the full version: the client executes rules, so it must learn of inherited ones.
     if version.definition.metadata.is_some() || version.definition.rule_set.is_some() {
         let view = call.scope.view().await?;
-        return compute(move || call.version(&view, &version)).await?;
+        return compute(move || call.render_version(&view, &version)).await?;
     }
-    call.registered(version)
+    call.render_registration(version)
 }
 
-pub async fn delete(call: Call) -> Reply {
+pub async fn delete(call: RegistryRequest) -> Reply {
     reply(
         call.scope
             .delete_subject(call.subject(), call.flag("permanent"))
@@ -103,7 +106,7 @@ pub async fn delete(call: Call) -> Reply {
     )
 }
 
-pub async fn delete_version(call: Call) -> Reply {
+pub async fn delete_version(call: RegistryRequest) -> Reply {
     let version = call.path("version").parse()?;
     reply(
         call.scope

@@ -61,7 +61,7 @@ impl Context {
             .collect()
     }
 
-    pub(crate) fn settings(&self, topic: &Topic) -> Vec<DescribedConfig> {
+    pub(crate) fn topic_configs(&self, topic: &Topic) -> Vec<DescribedConfig> {
         settings::describe(&topic.config, (self.proxy.kafka)().max_batch_bytes)
     }
 

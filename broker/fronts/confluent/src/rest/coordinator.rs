@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep};
 use wire_kafka::ErrorCode;
 
 use crate::rest::error::{Error, Result};
-use crate::rest::request::{Context, detached};
+use crate::rest::request::{Context, run_detached};
 
 /// A poll that repeats the previous poll's value of this header starts from the same positions.
 pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Total time to retry, long enough for a leader election.
-const RETRY_TIME: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(100);
 
-pub(crate) async fn route(
+pub(crate) async fn route_to_coordinator(
     context: Context,
     OriginalUri(uri): OriginalUri,
     mut head: Parts,
@@ -42,7 +42,7 @@ pub(crate) async fn route(
                 (node, Ok(next.clone().run(request).await))
             }
             Ok(node) if node == topics.streams().node_id() => {
-                (node, Ok(detached(next.clone().run(request)).await?))
+                (node, Ok(run_detached(next.clone().run(request)).await?))
             }
             Ok(node) => (node, context.caller.forward(node, request).await),
             Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, _))
@@ -61,7 +61,7 @@ pub(crate) async fn route(
             }
             Err(error) => Rejection::from(error).into(),
         };
-        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_TIME) {
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT) {
             return Err(error);
         }
         topics.forget_coordinator(scope.account(), node);

@@ -39,11 +39,11 @@ impl Code {
     pub(crate) const INVALID_PAYLOAD: Self = Self(42206);
     pub(crate) const SERIALIZATION: Self = Self(42207);
     pub(crate) const INVALID_BATCH: Self = Self(42208);
-    pub(crate) const TOO_MANY: Self = Self(429);
-    pub(crate) const KAFKA: Self = Self(50002);
+    pub(crate) const TOO_MANY_REQUESTS: Self = Self(429);
+    pub(crate) const KAFKA_ERROR: Self = Self(50002);
     pub(crate) const RETRIABLE: Self = Self(50003);
 
-    pub(crate) fn with(self, message: impl ToString) -> Error {
+    pub(crate) fn with_message(self, message: impl ToString) -> Error {
         Error {
             code: self,
             message: Rejection::new(self.status(), message.to_string()).message,
@@ -90,7 +90,7 @@ impl From<Refused> for Error {
     fn from((error, detail): Refused) -> Self {
         let (code, summary) = match error {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
-                return Code::UNKNOWN_TOPIC.with("unknown topic or partition");
+                return Code::UNKNOWN_TOPIC.with_message("unknown topic or partition");
             }
             ErrorCode::TOPIC_AUTHORIZATION_FAILED => (Code::FORBIDDEN, "not authorized to access the topic"),
             ErrorCode::GROUP_AUTHORIZATION_FAILED => (Code::FORBIDDEN, "not authorized to access the group"),
@@ -115,13 +115,13 @@ impl From<Refused> for Error {
                 Code::ILLEGAL_STATE,
                 "the group uses an unsupported protocol or assignor",
             ),
-            ErrorCode::UNKNOWN_SERVER_ERROR => (Code::KAFKA, "internal error"),
+            ErrorCode::UNKNOWN_SERVER_ERROR => (Code::KAFKA_ERROR, "internal error"),
             _ if detail.is_empty() => {
-                return Code::KAFKA_BAD_REQUEST.with(format!("refused with Kafka error {}", error.0));
+                return Code::KAFKA_BAD_REQUEST.with_message(format!("refused with Kafka error {}", error.0));
             }
             _ => (Code::KAFKA_BAD_REQUEST, ""),
         };
-        code.with(if detail.is_empty() { summary } else { &detail })
+        code.with_message(if detail.is_empty() { summary } else { &detail })
     }
 }
 
@@ -133,12 +133,12 @@ impl From<mainstem_schema_registry::Error> for Error {
             422 => Code::INVALID_SCHEMA,
             _ => Code::SERIALIZATION,
         };
-        code.with(format!("schema registry: {error}"))
+        code.with_message(format!("schema registry: {error}"))
     }
 }
 
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Self {
-        Code::SERIALIZATION.with(error)
+        Code::SERIALIZATION.with_message(error)
     }
 }

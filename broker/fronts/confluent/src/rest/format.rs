@@ -76,7 +76,7 @@ impl FromStr for Format {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Deserialize)]
-pub(crate) enum Strategy {
+pub(crate) enum SubjectNameStrategy {
     #[default]
     #[serde(rename = "TOPIC_NAME")]
     Topic,
@@ -89,11 +89,11 @@ pub(crate) enum Strategy {
 /// A request's choice of format and schema for keys or values. Without `id`, `text` or `version`, the subject's latest schema is
 /// used.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Selector {
+pub(crate) struct SchemaSelector {
     pub(crate) is_key: bool,
     pub(crate) format: Option<Format>,
     pub(crate) subject: Option<String>,
-    pub(crate) strategy: Strategy,
+    pub(crate) strategy: SubjectNameStrategy,
     pub(crate) id: Option<u32>,
     pub(crate) text: Option<String>,
     pub(crate) version: Option<u32>,
@@ -105,11 +105,11 @@ pub(crate) struct Encoder {
     #[serde(rename = "type")]
     format: Format,
     #[serde(flatten)]
-    pub(crate) schema: Option<Registered>,
+    pub(crate) schema: Option<RegisteredSchema>,
 }
 
 #[derive(Clone, Serialize)]
-pub(crate) struct Registered {
+pub(crate) struct RegisteredSchema {
     subject: String,
     pub(crate) schema_id: u32,
     schema_version: u32,
@@ -117,7 +117,7 @@ pub(crate) struct Registered {
     parsed: Arc<Schema>,
 }
 
-impl Selector {
+impl SchemaSelector {
     /// Returns the encoder for the selected format and schema, registering `text` if it is new. A schema that is named by ID or
     /// version determines the format.
     pub(crate) async fn resolve(&self, registry: &registry::Scope, topic: &str) -> Result<Arc<Encoder>> {
@@ -130,14 +130,15 @@ impl Selector {
             let (_, version) = registry.by_id(SchemaId::Id(id), &subject).await?;
             let version = Some(version).filter(|version| version.subject == subject);
             version.ok_or_else(|| {
-                Code::SERIALIZATION.with(format!(
+                Code::SERIALIZATION.with_message(format!(
                     "schema {id} is not registered under the subject {subject}"
                 ))
             })?
         } else if let Some(text) = &self.text {
-            let format = expected.ok_or_else(|| Code::BAD_REQUEST.with("'schema' requires 'type'"))?;
+            let format =
+                expected.ok_or_else(|| Code::BAD_REQUEST.with_message("'schema' requires 'type'"))?;
             let subject = match self.strategy {
-                Strategy::Topic => self.subject(topic, None)?,
+                SubjectNameStrategy::Topic => self.subject(topic, None)?,
                 _ => self.subject(topic, registry.parse(Definition::new(format, text)).await?.name())?,
             };
             registry.register(&subject, Definition::new(format, text)).await?
@@ -155,7 +156,7 @@ impl Selector {
             .into_iter()
             .find(|format| format.schema_format() == Some(parsed.format()))
             .unwrap_or_default();
-        let schema = Registered {
+        let schema = RegisteredSchema {
             subject: version.subject,
             schema_id: version.id,
             schema_version: version.version,
@@ -170,11 +171,14 @@ impl Selector {
     fn subject(&self, topic: &str, record: Option<&str>) -> Result<String> {
         match (&self.subject, self.strategy, record) {
             (Some(subject), ..) => Ok(subject.clone()),
-            (_, Strategy::Topic, _) => Ok(format!("{topic}-{}", if self.is_key { "key" } else { "value" })),
-            (_, Strategy::Record, Some(record)) => Ok(record.to_owned()),
-            (_, Strategy::TopicRecord, Some(record)) => Ok(format!("{topic}-{record}")),
-            _ => Err(Code::BAD_REQUEST
-                .with("this subject_name_strategy requires the 'schema' or 'schema_id' of a named type")),
+            (_, SubjectNameStrategy::Topic, _) => {
+                Ok(format!("{topic}-{}", if self.is_key { "key" } else { "value" }))
+            }
+            (_, SubjectNameStrategy::Record, Some(record)) => Ok(record.to_owned()),
+            (_, SubjectNameStrategy::TopicRecord, Some(record)) => Ok(format!("{topic}-{record}")),
+            _ => Err(Code::BAD_REQUEST.with_message(
+                "this subject_name_strategy requires the 'schema' or 'schema_id' of a named type",
+            )),
         }
     }
 }
@@ -190,7 +194,7 @@ pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<R
         let mut total = 0;
         let mut encode_datum = |(encoder, json): (Arc<Encoder>, Bytes)| {
             if total >= MAX_ENCODED_BYTES {
-                return Err(Code::TOO_LARGE.with("the encoded records are too large"));
+                return Err(Code::TOO_LARGE.with_message("the encoded records are too large"));
             }
             if encoder.schema.is_some() {
                 charge_json(&mut charge, &json).map_err(Rejection::from)?;
@@ -212,7 +216,7 @@ impl Encoder {
     fn encode(&self, json: Bytes) -> Result<Bytes> {
         let text = || {
             serde_json::from_slice::<String>(&json).map_err(|_| {
-                Code::BAD_REQUEST.with(format!("{} data must be a JSON string", self.format.name()))
+                Code::BAD_REQUEST.with_message(format!("{} data must be a JSON string", self.format.name()))
             })
         };
         Ok(match (&self.schema, self.format) {
@@ -220,7 +224,9 @@ impl Encoder {
                 let encoded = schema
                     .parsed
                     .encode(schema.schema_id, &serde_json::from_slice(&json)?);
-                encoded.map_err(|error| Code::BAD_REQUEST.with(error))?.into()
+                encoded
+                    .map_err(|error| Code::BAD_REQUEST.with_message(error))?
+                    .into()
             }
             (None, Format::Binary) => {
                 // Base64 rarely contains JSON escapes, so the text is first decoded in place.
@@ -238,7 +244,7 @@ impl Encoder {
 pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>> {
     BASE64
         .decode(text)
-        .map_err(|error| Code::BAD_REQUEST.with(format!("invalid base64: {error}")))
+        .map_err(|error| Code::BAD_REQUEST.with_message(format!("invalid base64: {error}")))
 }
 
 /// Removes insignificant whitespace, so that equal keys share a partition. Numbers and the order of fields stay as they are.

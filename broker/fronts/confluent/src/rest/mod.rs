@@ -17,13 +17,13 @@ use std::sync::Arc;
 use axum::response::IntoResponse;
 use front_http_common::{App, Relay};
 use mainstem_topics::Topics;
-use mainstem_topics::calls::Advertised;
+use mainstem_topics::calls::AdvertisedListeners;
 
 /// The current settings of the node's Kafka frontend.
 pub struct KafkaSettings {
     pub auto_create: bool,
     pub max_batch_bytes: usize,
-    pub address: Advertised,
+    pub address: AdvertisedListeners,
 }
 
 struct Proxy {
@@ -53,7 +53,7 @@ pub fn app(
                 && head.uri.path().split('/').skip(6).eq(["records"])
                 && head.method == "POST"
         },
-        consumes: |request| request.method() == "GET" && request.uri().path().contains("/records"),
+        consumes_messages: |request| request.method() == "GET" && request.uri().path().contains("/records"),
         ..App::new(router, |rejection| error::Error::from(rejection).into_response())
     }
 }

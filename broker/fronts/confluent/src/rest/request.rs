@@ -44,16 +44,16 @@ impl FromRequestParts<Arc<Proxy>> for Context {
     async fn from_request_parts(parts: &mut Parts, proxy: &Arc<Proxy>) -> Result<Self> {
         let caller = Caller::from_request_parts(parts, proxy)
             .await
-            .map_err(|status| Code::UNAUTHENTICATED.with(status))?;
+            .map_err(|status| Code::UNAUTHENTICATED.with_message(status))?;
         let Path(path) = Path::<Params>::from_request_parts(parts, proxy)
             .await
-            .map_err(|error| Code::NOT_FOUND.with(error))?;
+            .map_err(|error| Code::NOT_FOUND.with_message(error))?;
         if let Some(cluster) = path
             .cluster
             .as_ref()
             .filter(|cluster| **cluster != proxy.topics.cluster_id())
         {
-            return Err(Code::NOT_FOUND.with(format!("cluster {cluster} not found")));
+            return Err(Code::NOT_FOUND.with_message(format!("cluster {cluster} not found")));
         }
         Ok(Self {
             proxy: Arc::clone(proxy),
@@ -70,7 +70,7 @@ impl Context {
     }
 
     pub(crate) fn registry(&self) -> mainstem_schema_registry::Scope {
-        self.proxy.topics.registry().scope(&self.caller.principal)
+        self.proxy.topics.schema_registry().scope(&self.caller.principal)
     }
 
     pub(crate) fn base_url(&self) -> String {
@@ -84,7 +84,7 @@ impl Context {
 
     pub(crate) async fn writable_topic(&self, missing: Code) -> Result<Topic> {
         let topic = self.open_topic((self.proxy.kafka)().auto_create, missing).await?;
-        match self.scope().may(&topic, Topic::may_write) {
+        match self.scope().is_permitted(&topic, Topic::may_write) {
             true => Ok(topic),
             false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into()),
         }
@@ -94,10 +94,10 @@ impl Context {
         let name = &self.path.topic;
         match (self.scope().open_topic(name, create).await, self.path.partition) {
             (Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)), _) => {
-                Err(missing.with(format!("Topic {name} not found")))
+                Err(missing.with_message(format!("Topic {name} not found")))
             }
             (Ok(topic), Some(partition)) if partition as u32 >= topic.partitions => {
-                Err(Code::PARTITION_NOT_FOUND.with(format!("Partition {partition} not found")))
+                Err(Code::PARTITION_NOT_FOUND.with_message(format!("Partition {partition} not found")))
             }
             (topic, _) => Ok(topic?),
         }
@@ -105,7 +105,7 @@ impl Context {
 }
 
 /// Runs `change` to completion, even if the client disconnects.
-pub(crate) async fn detached<T: Send + 'static>(
+pub(crate) async fn run_detached<T: Send + 'static>(
     change: impl Future<Output = T> + Send + 'static,
 ) -> Result<T> {
     tokio::spawn(change)
@@ -117,14 +117,16 @@ pub(crate) async fn detached<T: Send + 'static>(
 /// status 400, and a violated constraint 422.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    front_http_common::json(body).map_err(|rejection| match rejection.message.contains("invalid type:") {
-        true => Code::BAD_REQUEST.with(rejection),
-        false => rejection.into(),
+    front_http_common::parse_json(body).map_err(|rejection| {
+        match rejection.message.contains("invalid type:") {
+            true => Code::BAD_REQUEST.with_message(rejection),
+            false => rejection.into(),
+        }
     })
 }
 
 /// Percent-encodes a path segment.
-pub(crate) fn segment(name: &str) -> impl fmt::Display {
+pub(crate) fn encode_path_segment(name: &str) -> impl fmt::Display {
     const RESERVED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'_')
@@ -150,21 +152,21 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Lenient<T> {
 }
 
 /// An array of bounded length, because its elements may take far more memory than their JSON.
-pub(crate) struct List<T, const MAX: usize = 10_000>(pub(crate) Vec<T>);
+pub(crate) struct BoundedList<T, const MAX: usize = 10_000>(pub(crate) Vec<T>);
 
-impl<T, const MAX: usize> Default for List<T, MAX> {
+impl<T, const MAX: usize> Default for BoundedList<T, MAX> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for BoundedList<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(Self::default())
     }
 }
 
-impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for List<T, MAX> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedList<T, MAX> {
     type Value = Self;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

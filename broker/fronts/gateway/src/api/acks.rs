@@ -5,8 +5,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::no_content;
-use crate::call::{Call, duration};
-use crate::consume::settle::{Action, on_owning_nodes};
+use crate::call::{Call, parse_duration_param};
+use crate::consume::settle::{Action, apply_on_owning_nodes};
 use crate::consume::{DEFAULT_LEASE, MAX_DURATION};
 use crate::error::Result;
 
@@ -38,7 +38,7 @@ struct Settlements {
 )]
 pub(super) async fn settle(call: Call) -> Result {
     let body: Settlements = call.json()?;
-    let lease = duration("lease", body.lease.as_deref(), MAX_DURATION)?.unwrap_or(DEFAULT_LEASE);
+    let lease = parse_duration_param("lease", body.lease.as_deref(), MAX_DURATION)?.unwrap_or(DEFAULT_LEASE);
     let lists = [
         (Action::Ack, body.ack),
         (Action::Nack, body.nack),
@@ -49,7 +49,7 @@ pub(super) async fn settle(call: Call) -> Result {
         .iter()
         .flat_map(|(action, handles)| handles.iter().map(|handle| action.for_handle(handle)))
         .collect::<Result<_>>()?;
-    on_owning_nodes(&call, settlements).await?;
+    apply_on_owning_nodes(&call, settlements).await?;
     no_content()
 }
 
@@ -60,6 +60,6 @@ pub(super) async fn settle(call: Call) -> Result {
     responses((status = 204, description = "Acknowledged"))
 )]
 pub(super) async fn ack(Path(handle): Path<String>, call: Call) -> Result {
-    on_owning_nodes(&call, vec![Action::Ack.for_handle(&handle)?]).await?;
+    apply_on_owning_nodes(&call, vec![Action::Ack.for_handle(&handle)?]).await?;
     no_content()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::extract::Path;
 use front_clients::amqp::{Client, Publish, check_short_string, table};
-use mainstem_queues::{is_stream_queue, stream_of};
+use mainstem_queues::{is_stream_queue, stream_name_of};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::IntoParams;
@@ -14,12 +14,12 @@ use crate::call::Call;
 use crate::consume::response::Messages;
 use crate::consume::source::Source;
 use crate::consume::subscription::Options;
-use crate::consume::{AckMode, Read, ReadParams, UNKNOWN_BACKLOG};
+use crate::consume::{AckMode, Read, ReadParams, UNKNOWN_BACKLOG_WAIT};
 use crate::error::{Error, Result};
-use crate::publish::{HeaderParams, KeyParams, Published, idempotency};
+use crate::publish::{HeaderParams, IdempotencyKeyParams, Published, idempotency};
 
 /// How long a read waits for messages that its queue is known to have. Another consumer may take them first.
-const KNOWN_BACKLOG: Duration = Duration::from_secs(2);
+const KNOWN_BACKLOG_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -79,7 +79,7 @@ struct PropertyParams {
     post, path = "/v1/amqp/exchanges/{exchange}", tag = "amqp",
     params(
         ("exchange" = String, Path, example = "amq.topic"),
-        RouteParams, PropertyParams, HeaderParams, KeyParams, VhostParams,
+        RouteParams, PropertyParams, HeaderParams, IdempotencyKeyParams, VhostParams,
     ),
     request_body(content = String, content_type = "application/octet-stream"),
     responses((status = 200, description = "Stored by every durable destination", body = Published))
@@ -101,7 +101,7 @@ pub(super) async fn publish(Path(exchange): Path<String>, call: Call) -> Result 
     post, path = "/v1/amqp/queues/{queue}", tag = "amqp",
     params(
         ("queue" = String, Path, example = "jobs"),
-        PropertyParams, HeaderParams, KeyParams, VhostParams,
+        PropertyParams, HeaderParams, IdempotencyKeyParams, VhostParams,
     ),
     request_body(content = String, content_type = "application/octet-stream"),
     responses((status = 200, description = "Stored by every durable destination", body = Published))
@@ -110,7 +110,7 @@ pub(super) async fn enqueue(Path(queue): Path<String>, call: Call) -> Result {
     send(&call, "", &queue, true).await
 }
 
-fn field(text: Option<&str>) -> Result<Option<ShortBytes<'_>>> {
+fn short_string(text: Option<&str>) -> Result<Option<ShortBytes<'_>>> {
     Ok(text
         .map(check_short_string)
         .transpose()?
@@ -128,23 +128,23 @@ async fn send(call: &Call, exchange: &str, key: &str, mandatory: bool) -> Result
     );
     let (headers, expiration) = (table(&headers)?, params.expiration.map(|ms| ms.to_string()));
     let properties = Properties {
-        content_type: field(call.content_type()?)?,
-        content_encoding: field(params.content_encoding.as_deref())?,
+        content_type: short_string(call.content_type()?)?,
+        content_encoding: short_string(params.content_encoding.as_deref())?,
         headers: Some(Table::new(&headers).map_err(front_clients::Error::from)?)
             .filter(|table| !table.is_empty()),
         delivery_mode: Some(1 + u8::from(params.persistent.unwrap_or(true))),
         priority: params.priority,
-        correlation_id: field(params.correlation_id.as_deref())?,
-        reply_to: field(params.reply_to.as_deref())?,
-        expiration: field(expiration.as_deref())?,
-        message_id: field(params.message_id.as_deref())?,
+        correlation_id: short_string(params.correlation_id.as_deref())?,
+        reply_to: short_string(params.reply_to.as_deref())?,
+        expiration: short_string(expiration.as_deref())?,
+        message_id: short_string(params.message_id.as_deref())?,
         timestamp: params.timestamp,
-        kind: field(params.kind.as_deref())?,
-        user_id: field(params.user_id.as_deref())?,
-        app_id: field(params.app_id.as_deref())?,
+        kind: short_string(params.kind.as_deref())?,
+        user_id: short_string(params.user_id.as_deref())?,
+        app_id: short_string(params.app_id.as_deref())?,
         cluster_id: None,
     };
-    idempotency::once(call, |id| async move {
+    idempotency::publish_once(call, |id| async move {
         let mut client = connect(call).await?;
         client.set_message_id(id.as_bytes());
         client
@@ -179,12 +179,12 @@ pub(super) fn refers_to_stream_queue(call: &Call, vhost: Option<&str>, queue: &s
         .streams
         .load()
         .as_ref()
-        .and_then(|streams| streams.metadata(account, &stream_of(queue)));
+        .and_then(|streams| streams.metadata(account, &stream_name_of(queue)));
     metadata.is_some_and(|metadata| is_stream_queue(&metadata))
 }
 
 /// Returns the value for the `x-stream-offset` consumer argument, if the read replays a stream queue.
-fn offset(call: &Call, read: &Read<'_>, queue: &str) -> Result<Option<String>> {
+fn stream_offset(call: &Call, read: &Read<'_>, queue: &str) -> Result<Option<String>> {
     let default = refers_to_stream_queue(call, call.query::<VhostParams>()?.vhost.as_deref(), queue)
         .then(|| "next".to_owned());
     let Some(text) = call.query::<OffsetParams>()?.offset.or(default) else {
@@ -203,7 +203,7 @@ fn offset(call: &Call, read: &Read<'_>, queue: &str) -> Result<Option<String>> {
 )]
 pub(super) async fn read(Path(queue): Path<String>, call: Call) -> Result {
     let read = Read::new(&call, AckMode::Manual)?;
-    let arguments: Map<_, _> = offset(&call, &read, &queue)?
+    let arguments: Map<_, _> = stream_offset(&call, &read, &queue)?
         .map(|offset| (mainstem_message::OFFSET.to_owned(), offset.into()))
         .into_iter()
         .collect();
@@ -212,9 +212,9 @@ pub(super) async fn read(Path(queue): Path<String>, call: Call) -> Result {
         return Ok(response);
     }
     let mut client = Box::new(connect(&call).await?);
-    let latency = match is_replay || read.keep.is_some() || read.mode.wait >= KNOWN_BACKLOG {
-        true => UNKNOWN_BACKLOG,
-        false if client.inspect_queue(&queue).await?.messages > 0 => KNOWN_BACKLOG,
+    let latency = match is_replay || read.keep.is_some() || read.mode.wait >= KNOWN_BACKLOG_WAIT {
+        true => UNKNOWN_BACKLOG_WAIT,
+        false if client.inspect_queue(&queue).await?.messages > 0 => KNOWN_BACKLOG_WAIT,
         false => Duration::ZERO,
     };
     read.start(

@@ -25,14 +25,14 @@ use crate::Gateway;
 use crate::error::{Error, Result};
 use crate::session::remote;
 
-pub(crate) const DOCUMENT: &str = "/openapi.json";
+pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
 /// These path parameters may contain slashes, which OpenAPI cannot express.
-const CATCH_ALL: [&str; 3] = ["{subject}", "{topic}", "{destination}"];
+const CATCH_ALL_PARAMS: [&str; 3] = ["{subject}", "{topic}", "{destination}"];
 
 /// The query parameters of each route and method.
-pub(crate) struct Description(Vec<(String, String, Vec<String>)>);
+pub(crate) struct KnownQueryParams(Vec<(String, String, Vec<String>)>);
 
-pub(crate) fn routes() -> (Router<Arc<Gateway>>, Description) {
+pub(crate) fn routes() -> (Router<Arc<Gateway>>, KnownQueryParams) {
     let all: Vec<UtoipaMethodRouter<Arc<Gateway>>> = vec![
         routes!(nats::publish, nats::read, nats::request, nats::unsubscribe),
         routes!(mqtt::publish, mqtt::read, mqtt::unsubscribe),
@@ -62,19 +62,19 @@ pub(crate) fn routes() -> (Router<Arc<Gateway>>, Description) {
         routes!(acks::settle),
         routes!(acks::ack),
     ];
-    let (mut router, mut document, mut known) = (Router::new(), skeleton(), Vec::new());
+    let (mut router, mut document, mut known) = (Router::new(), base_document(), Vec::new());
     for (schemas, paths, methods) in all {
         for (name, schema) in schemas {
             document["components"]["schemas"][name] = json!(schema);
         }
         for (path, item) in paths.paths {
-            let route = CATCH_ALL.iter().fold(path.clone(), |route, name| {
+            let route = CATCH_ALL_PARAMS.iter().fold(path.clone(), |route, name| {
                 route.replace(name, &name.replace('{', "{*"))
             });
             router = router.route(&route, methods.clone());
             let mut item = json!(item);
             for (method, operation) in item.as_object_mut().into_iter().flatten() {
-                complete(operation);
+                add_common_fields(operation);
                 known.push((route.clone(), method.to_ascii_uppercase(), query_names(operation)));
             }
             document["paths"][path] = item;
@@ -85,13 +85,13 @@ pub(crate) fn routes() -> (Router<Arc<Gateway>>, Description) {
         Bytes::from(document.to_string()),
     );
     let router = router
-        .route(DOCUMENT, get(document))
-        .route("/", get(Redirect::temporary(DOCUMENT)))
-        .route(remote::PATH, post(remote::serve));
-    (router, Description(known))
+        .route(OPENAPI_PATH, get(document))
+        .route("/", get(Redirect::temporary(OPENAPI_PATH)))
+        .route(remote::OPERATION_PATH, post(remote::serve));
+    (router, KnownQueryParams(known))
 }
 
-fn skeleton() -> Value {
+fn base_document() -> Value {
     let scheme = |name| json!({ "type": "http", "scheme": name });
     json!({
         "openapi": "3.1.0",
@@ -105,7 +105,7 @@ fn skeleton() -> Value {
 }
 
 /// Prefixes an OpenAPI operation's ID with its tag, and adds the default error response.
-fn complete(operation: &mut Value) {
+fn add_common_fields(operation: &mut Value) {
     let name = [&operation["tags"][0], &operation["operationId"]]
         .map(|part| part.as_str().unwrap_or_default())
         .join("_");
@@ -125,7 +125,7 @@ fn query_names(operation: &Value) -> Vec<String> {
         .collect()
 }
 
-impl Description {
+impl KnownQueryParams {
     /// Rejects HEAD requests and unknown query parameters: a misspelled `durable` must not turn into a live subscription.
     pub(crate) fn check(&self, head: &request::Parts) -> Result<()> {
         if head.method == Method::HEAD {

@@ -14,9 +14,9 @@ use crate::call::Call;
 use crate::consume::response::Messages;
 use crate::consume::source::Source;
 use crate::consume::subscription::Options;
-use crate::consume::{self, AckMode, Read, ReadParams, UNKNOWN_BACKLOG};
+use crate::consume::{self, AckMode, Read, ReadParams, UNKNOWN_BACKLOG_WAIT};
 use crate::error::{Error, Result};
-use crate::publish::{HeaderParams, KeyParams, Published, idempotency};
+use crate::publish::{HeaderParams, IdempotencyKeyParams, Published, idempotency};
 use crate::session::remote::session_owner;
 
 #[derive(Deserialize, IntoParams)]
@@ -41,7 +41,7 @@ struct PublishParams {
 /// Publish
 #[utoipa::path(
     post, path = "/v1/mqtt/topics/{topic}", tag = "mqtt",
-    params(("topic" = String, Path, example = "sensors/1/temp"), PublishParams, HeaderParams, KeyParams),
+    params(("topic" = String, Path, example = "sensors/1/temp"), PublishParams, HeaderParams, IdempotencyKeyParams),
     request_body(content = String, content_type = "application/octet-stream"),
     responses(
         (status = 200, description = "Stored by every durable destination", body = Published),
@@ -55,12 +55,12 @@ pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
     {
         return call.forward(node).await;
     }
-    idempotency::once(call, |id| async move {
+    idempotency::publish_once(call, |id| async move {
         let is_unconfirmed = params.qos == Some(0);
         match params.client_id.take() {
             Some(client_id) => {
                 let (session, call) = (sessions::find(call, &client_id).await?, Arc::clone(call));
-                sessions::run(
+                sessions::run_in_session(
                     &session,
                     Box::new(move |client| {
                         Box::pin(async move { send(client, &call, &topic, &params, &id).await })
@@ -124,7 +124,7 @@ async fn send(client: &mut Client, call: &Call, topic: &str, params: &PublishPar
             topic,
             qos,
             retain: params.retain.unwrap_or_default(),
-            expiry_s: sessions::seconds("expiry", params.expiry.as_deref())?,
+            expiry_s: sessions::parse_seconds("expiry", params.expiry.as_deref())?,
             content_type: call.content_type()?,
             response_topic: params.reply_to.as_deref(),
             correlation_data: params.correlation_id.as_deref().map(str::as_bytes),
@@ -176,7 +176,7 @@ pub(super) async fn read(Path(topic): Path<String>, call: Call) -> Result {
             return call.forward(node).await;
         }
         let session = sessions::find(&call, &client_id).await?;
-        sessions::run(
+        sessions::run_in_session(
             &session,
             Box::new(move |client| Box::pin(async move { subscribe(client, &filters, &params).await })),
         )
@@ -192,7 +192,7 @@ pub(super) async fn read(Path(topic): Path<String>, call: Call) -> Result {
         Source::Mqtt(Box::new(client), filters),
         Options {
             is_shared,
-            latency: UNKNOWN_BACKLOG,
+            latency: UNKNOWN_BACKLOG_WAIT,
             ..Options::default()
         },
     )
@@ -239,7 +239,7 @@ pub(super) async fn unsubscribe(Path(topic): Path<String>, call: Call) -> Result
         return call.forward(node).await;
     }
     let session = sessions::find(&call, &client_id).await?;
-    sessions::run(
+    sessions::run_in_session(
         &session,
         Box::new(move |client| Box::pin(async move { Ok(client.unsubscribe(&topic).await?) })),
     )

@@ -13,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::no_content;
-use crate::call::{Call, duration};
+use crate::call::{Call, parse_duration_param};
 use crate::consume::response::Messages;
 use crate::consume::source::Source;
-use crate::consume::subscription::{self, Command, Handle, MqttJob, Options};
-use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams, UNKNOWN_BACKLOG};
+use crate::consume::subscription::{self, Command, MqttJob, Options, SubscriptionHandle};
+use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams, UNKNOWN_BACKLOG_WAIT};
 use crate::error::{Error, Result};
 use crate::session::remote::session_owner;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
-const DURABLE_EXPIRY_S: u32 = 24 * 3600;
+const DEFAULT_SESSION_EXPIRY_S: u32 = 24 * 3600;
 /// Maximum number of unsettled messages per session.
-const WINDOW: Option<u16> = Some(100);
+const MAX_UNSETTLED: Option<u16> = Some(100);
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -67,9 +67,11 @@ struct Connected {
 }
 
 /// Parses a duration parameter and rounds it up to whole seconds, MQTT's unit.
-pub(super) fn seconds(name: &str, text: Option<&str>) -> Result<Option<u32>> {
-    Ok(duration(name, text, Duration::from_secs(u32::MAX.into()))?
-        .map(|duration| duration.as_millis().div_ceil(1000) as u32))
+pub(super) fn parse_seconds(name: &str, text: Option<&str>) -> Result<Option<u32>> {
+    Ok(
+        parse_duration_param(name, text, Duration::from_secs(u32::MAX.into()))?
+            .map(|duration| duration.as_millis().div_ceil(1000) as u32),
+    )
 }
 
 /// Connect a session
@@ -97,12 +99,12 @@ pub(super) async fn open_session(Path(client_id): Path<String>, call: Call) -> R
     let options = Connect {
         client_id: &client_id,
         clean: session.clean,
-        expiry_s: seconds("expiry", session.expiry.as_deref())?.or(Some(if session.clean {
+        expiry_s: parse_seconds("expiry", session.expiry.as_deref())?.or(Some(if session.clean {
             0
         } else {
-            DURABLE_EXPIRY_S
+            DEFAULT_SESSION_EXPIRY_S
         })),
-        window: WINDOW,
+        window: MAX_UNSETTLED,
         will: will.map(|will| Publish {
             topic: &will.topic,
             qos: will.qos.unwrap_or(1),
@@ -110,9 +112,11 @@ pub(super) async fn open_session(Path(client_id): Path<String>, call: Call) -> R
             payload: &payload,
             ..Publish::default()
         }),
-        will_delay_s: seconds("delay", will.and_then(|will| will.delay.as_deref()))?.unwrap_or_default(),
+        will_delay_s: parse_seconds("delay", will.and_then(|will| will.delay.as_deref()))?
+            .unwrap_or_default(),
     };
-    let keep = duration("keep_alive", session.keep_alive.as_deref(), MAX_DURATION)?.unwrap_or(KEEP_ALIVE);
+    let keep = parse_duration_param("keep_alive", session.keep_alive.as_deref(), MAX_DURATION)?
+        .unwrap_or(KEEP_ALIVE);
     if keep.is_zero() {
         return Err(Error::invalid("keep_alive must not be 0"));
     }
@@ -193,18 +197,18 @@ async fn disconnect(call: &Call, client_id: &str) {
     }
 }
 
-fn register_session(call: &Call, client: Client, keep: Duration) -> Result<Handle> {
+fn register_session(call: &Call, client: Client, keep: Duration) -> Result<SubscriptionHandle> {
     let options = Options {
         keep,
         name: Some(client.client_id.clone()),
-        latency: UNKNOWN_BACKLOG,
+        latency: UNKNOWN_BACKLOG_WAIT,
         ..Options::default()
     };
     subscription::start(call, Source::Mqtt(Box::new(client), Vec::new()), options)
 }
 
 /// Returns the session connected on this node, or else resumes the stored session.
-pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
+pub(super) async fn find(call: &Call, client_id: &str) -> Result<SubscriptionHandle> {
     if let Some(session) = call
         .gateway
         .subscriptions
@@ -217,7 +221,7 @@ pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
         call.principal(),
         &Connect {
             client_id,
-            window: WINDOW,
+            window: MAX_UNSETTLED,
             ..Connect::default()
         },
     )
@@ -230,9 +234,9 @@ pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
     }
 }
 
-pub(super) async fn run(session: &Handle, job: MqttJob) -> Result<()> {
+pub(super) async fn run_in_session(session: &SubscriptionHandle, job: MqttJob) -> Result<()> {
     session
         .request(|reply| Command::Mqtt(job, reply))
         .await
-        .ok_or_else(consume::ended)?
+        .ok_or_else(consume::subscription_ended)?
 }

@@ -12,13 +12,13 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::no_content;
-use crate::call::{Call, HEADER_PREFIX, duration};
+use crate::call::{Call, HEADER_PREFIX, parse_duration_param};
 use crate::consume::response::Messages;
 use crate::consume::source::Source;
 use crate::consume::subscription::Options;
 use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams};
 use crate::error::{Error, Result};
-use crate::publish::{HeaderParams, KeyParams, Published, idempotency};
+use crate::publish::{HeaderParams, IdempotencyKeyParams, Published, idempotency};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Common HTTP clients refuse a response with more than 100 headers.
@@ -38,7 +38,7 @@ struct PublishParams {
 /// Publish
 #[utoipa::path(
     post, path = "/v1/nats/{subject}", tag = "nats",
-    params(("subject" = String, Path, example = "orders.new"), PublishParams, HeaderParams, KeyParams),
+    params(("subject" = String, Path, example = "orders.new"), PublishParams, HeaderParams, IdempotencyKeyParams),
     request_body(content = String, content_type = "application/octet-stream"),
     responses((status = 200, description = "Stored by every durable destination", body = Published))
 )]
@@ -52,7 +52,7 @@ pub(super) async fn publish(Path(subject): Path<String>, call: Call) -> Result {
         ..Publish::default()
     };
     let client = connect(&call);
-    idempotency::once(&call, |id| async move {
+    idempotency::publish_once(&call, |id| async move {
         let receipt = client.publish(&Publish { id: &id, ..message }).await?.await?;
         let (stream, sequence) = receipt.position.unzip();
         Ok(Published {
@@ -112,7 +112,7 @@ pub(super) async fn read(Path(subject): Path<String>, call: Call) -> Result {
         }
         let next = if is_replay { read.next_position()? } else { None };
         let start = next.map_or_else(
-            || start(params.replay.as_deref().unwrap_or("all")),
+            || parse_replay_start(params.replay.as_deref().unwrap_or("all")),
             |next| Ok(Start::Sequence(next)),
         )?;
         let pull = Pull::open(
@@ -134,7 +134,7 @@ pub(super) async fn read(Path(subject): Path<String>, call: Call) -> Result {
             )
             .await;
     }
-    let is_single_batch = !read.mode.is_stream && read.keep.is_none_or(|keep| keep.is_zero());
+    let is_single_batch = !read.mode.is_event_stream && read.keep.is_none_or(|keep| keep.is_zero());
     for filter in &filters {
         client
             .subscribe_up_to(
@@ -155,7 +155,7 @@ pub(super) async fn read(Path(subject): Path<String>, call: Call) -> Result {
     .await
 }
 
-fn start(text: &str) -> Result<Start> {
+fn parse_replay_start(text: &str) -> Result<Start> {
     Ok(match (text, text.parse::<u64>()) {
         ("all", _) | (_, Ok(0)) => Start::All,
         ("new", _) => Start::New,
@@ -190,7 +190,7 @@ struct RequestParams {
     responses((status = 200, description = "The response, with `X-Header-*`", content_type = "*/*"))
 )]
 pub(super) async fn request(Path(subject): Path<String>, call: Call) -> Result {
-    let timeout = duration(
+    let timeout = parse_duration_param(
         "timeout",
         call.query::<RequestParams>()?.timeout.as_deref(),
         MAX_DURATION,
@@ -207,7 +207,9 @@ pub(super) async fn request(Path(subject): Path<String>, call: Call) -> Result {
         .request(&message, timeout)
         .await
         .map_err(|error| match error.kind {
-            Kind::Timeout => Kind::Timeout.with(format!("no response on {subject:?} within {timeout:?}")),
+            Kind::Timeout => {
+                Kind::Timeout.with_message(format!("no response on {subject:?} within {timeout:?}"))
+            }
             _ => error,
         })?;
     let mut response = reply.payload.clone().into_response();

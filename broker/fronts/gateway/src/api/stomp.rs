@@ -11,22 +11,22 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::amqp::refers_to_stream_queue;
 use super::no_content;
-use crate::call::{Call, duration};
+use crate::call::{Call, parse_duration_param};
 use crate::consume::response::Messages;
 use crate::consume::settle::{self, Action};
 use crate::consume::source::Source;
 use crate::consume::subscription::Options;
-use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams, UNKNOWN_BACKLOG};
+use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams, UNKNOWN_BACKLOG_WAIT};
 use crate::error::{Error, Result};
-use crate::publish::{HeaderParams, KeyParams, Published, idempotency};
+use crate::publish::{HeaderParams, IdempotencyKeyParams, Published, idempotency};
 use crate::session::token::Token;
 use crate::session::transaction::{self, Step};
 
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
-const DURABLE: [(&str, &str); 2] = [("durable", "true"), ("auto-delete", "false")];
+const DURABLE_HEADERS: [(&str, &str); 2] = [("durable", "true"), ("auto-delete", "false")];
 
 /// Restores the destination's leading slash, which the URL path omits unless the client doubled it.
-fn absolute(path: &str) -> String {
+fn absolute_destination(path: &str) -> String {
     format!("/{}", path.strip_prefix('/').unwrap_or(path))
 }
 
@@ -43,7 +43,7 @@ struct SendParams {
 /// Send
 #[utoipa::path(
     post, path = "/v1/stomp/{destination}", tag = "stomp",
-    params(("destination" = String, Path, example = "queue/jobs"), SendParams, HeaderParams, KeyParams),
+    params(("destination" = String, Path, example = "queue/jobs"), SendParams, HeaderParams, IdempotencyKeyParams),
     request_body(content = String, content_type = "application/octet-stream"),
     responses(
         (status = 200, description = "Stored by every durable destination", body = Published),
@@ -52,7 +52,10 @@ struct SendParams {
 )]
 pub(super) async fn send(Path(destination): Path<String>, call: Call) -> Result {
     let (SendParams { receipt, transaction }, call) = (call.query()?, &call);
-    let (destination, headers) = (absolute(&destination), call.headers_with_content_type()?);
+    let (destination, headers) = (
+        absolute_destination(&destination),
+        call.headers_with_content_type()?,
+    );
     if receipt
         .as_ref()
         .is_some_and(|receipt| receipt.chars().count() > 255)
@@ -70,7 +73,7 @@ pub(super) async fn send(Path(destination): Path<String>, call: Call) -> Result 
         }
         .into_response());
     }
-    idempotency::once(call, |id| async move {
+    idempotency::publish_once(call, |id| async move {
         let mut client = Client::connect(call.clients(), call.principal()).await?;
         client.set_message_id(id.as_bytes());
         client.publish(&destination, &headers, &call.body).await?;
@@ -108,7 +111,7 @@ pub(super) async fn read(Path(destination): Path<String>, call: Call) -> Result 
     let (params, read, destination) = (
         call.query::<SubscribeParams>()?,
         Read::new(&call, AckMode::Manual)?,
-        absolute(&destination),
+        absolute_destination(&destination),
     );
     if let Some(response) = read.resume().await? {
         return Ok(response);
@@ -117,10 +120,10 @@ pub(super) async fn read(Path(destination): Path<String>, call: Call) -> Result 
     let options = Options {
         is_durable: params.durable.is_some()
             || queue_of(&destination).is_some_and(|queue| !refers_to_stream_queue(&call, None, queue)),
-        latency: if is_live(&destination, &params) {
+        latency: if is_live_subscription(&destination, &params) {
             Duration::ZERO
         } else {
-            UNKNOWN_BACKLOG
+            UNKNOWN_BACKLOG_WAIT
         },
         ..Options::default()
     };
@@ -147,7 +150,7 @@ fn queue_of(destination: &str) -> Option<&str> {
         .or(destination.strip_prefix("/amq/queue/"))
 }
 
-fn is_live(destination: &str, params: &SubscribeParams) -> bool {
+fn is_live_subscription(destination: &str, params: &SubscribeParams) -> bool {
     params.durable.is_none()
         && (destination.starts_with("/topic/") || destination.starts_with("/exchange/amq.topic/"))
 }
@@ -166,7 +169,7 @@ async fn subscribe(call: &Call, destination: &str, params: &SubscribeParams, win
             "use the parameter durable for a durable subscription",
         ));
     }
-    let ack = if is_live(destination, params) {
+    let ack = if is_live_subscription(destination, params) {
         "auto"
     } else {
         "client-individual"
@@ -178,7 +181,7 @@ async fn subscribe(call: &Call, destination: &str, params: &SubscribeParams, win
         ("prefetch-count", &window),
     ];
     headers.extend(params.selector.as_deref().map(|selector| ("selector", selector)));
-    headers.extend(params.durable.iter().flat_map(|_| DURABLE));
+    headers.extend(params.durable.iter().flat_map(|_| DURABLE_HEADERS));
     let mut client = Client::connect(call.clients(), call.principal()).await?;
     client.call("SUBSCRIBE", &headers, &user_headers).await?;
     Ok(client)
@@ -215,9 +218,13 @@ pub(super) async fn unsubscribe(Path(destination): Path<String>, call: Call) -> 
         _ => return Err(Error::invalid("pass either cursor or durable")),
     };
     // UNSUBSCRIBE can only delete a subscription that is active on its connection, so subscribe first.
-    let mut client = subscribe(&call, &absolute(&destination), &params, 1).await?;
+    let mut client = subscribe(&call, &absolute_destination(&destination), &params, 1).await?;
     client
-        .call("UNSUBSCRIBE", &[("id", params.id()), DURABLE[0], DURABLE[1]], &[])
+        .call(
+            "UNSUBSCRIBE",
+            &[("id", params.id()), DURABLE_HEADERS[0], DURABLE_HEADERS[1]],
+            &[],
+        )
         .await?;
     no_content()
 }
@@ -247,7 +254,7 @@ fn transaction_of(call: &Call) -> Result<Token> {
     responses((status = 200, description = "Begun", body = Transaction))
 )]
 pub(super) async fn begin(call: Call) -> Result<Json<Transaction>> {
-    let timeout = duration(
+    let timeout = parse_duration_param(
         "timeout",
         call.query::<BeginParams>()?.timeout.as_deref(),
         MAX_DURATION,
@@ -336,7 +343,7 @@ async fn settle_message(call: &Call, action: Action) -> Result {
                 .run(call, Token::parse("transaction", &text)?)
                 .await?,
         ),
-        None => settle::on_owning_nodes(call, settlements).await?,
+        None => settle::apply_on_owning_nodes(call, settlements).await?,
     }
     no_content()
 }

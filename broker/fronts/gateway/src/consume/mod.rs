@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-use self::response::Feed;
+use self::response::BatchReceiver;
 use self::source::Source;
-use self::subscription::{Command, Handle, Options, Reader};
-use crate::call::{Call, duration};
+use self::subscription::{Command, Options, Reader, SubscriptionHandle};
+use crate::call::{Call, parse_duration_param};
 use crate::error::{Error, Result};
 use crate::session::token::Token;
 
@@ -27,9 +27,9 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// Upper limit of `lease`, `wait`, and the time that a subscription is kept without a reader.
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(600);
 /// How long a read waits for stored messages if its source does not report whether any are waiting; see [`Options::latency`].
-pub(crate) const UNKNOWN_BACKLOG: Duration = Duration::from_millis(500);
+pub(crate) const UNKNOWN_BACKLOG_WAIT: Duration = Duration::from_millis(500);
 const DEFAULT_WAIT: Duration = Duration::from_secs(5);
-const STREAM_KEEP: Duration = Duration::from_secs(30);
+const DEFAULT_EVENT_STREAM_KEEP: Duration = Duration::from_secs(30);
 const MAX_BATCH: u16 = 1000;
 const MAX_FILTERS: usize = 100;
 
@@ -65,8 +65,8 @@ pub(crate) enum AckMode {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Mode {
-    pub(crate) is_stream: bool,
+pub(crate) struct ReadMode {
+    pub(crate) is_event_stream: bool,
     pub(crate) max: u16,
     pub(crate) wait: Duration,
     ack: AckMode,
@@ -75,7 +75,7 @@ pub(crate) struct Mode {
 
 pub(crate) struct Read<'a> {
     call: &'a Call,
-    pub(crate) mode: Mode,
+    pub(crate) mode: ReadMode,
     pub(crate) keep: Option<Duration>,
     after: Option<String>,
 }
@@ -90,12 +90,13 @@ impl<'a> Read<'a> {
                 "a read returns application/json or text/event-stream",
             )
         })? == EVENT_STREAM;
-        let mode = Mode {
-            is_stream,
+        let mode = ReadMode {
+            is_event_stream: is_stream,
             max: params.max.unwrap_or(if is_stream { 100 } else { 10 }),
-            wait: duration("wait", params.wait.as_deref(), MAX_DURATION)?.unwrap_or(DEFAULT_WAIT),
+            wait: parse_duration_param("wait", params.wait.as_deref(), MAX_DURATION)?.unwrap_or(DEFAULT_WAIT),
             ack: params.ack.unwrap_or(default_ack),
-            lease: duration("lease", params.lease.as_deref(), MAX_DURATION)?.unwrap_or(DEFAULT_LEASE),
+            lease: parse_duration_param("lease", params.lease.as_deref(), MAX_DURATION)?
+                .unwrap_or(DEFAULT_LEASE),
         };
         if !(1..=MAX_BATCH).contains(&mode.max) {
             return Err(Error::invalid(format!("max must be between 1 and {MAX_BATCH}")));
@@ -111,7 +112,7 @@ impl<'a> Read<'a> {
         Ok(Self {
             call,
             mode,
-            keep: duration("keep", params.keep.as_deref(), MAX_DURATION)?,
+            keep: parse_duration_param("keep", params.keep.as_deref(), MAX_DURATION)?,
             after,
         })
     }
@@ -163,28 +164,33 @@ impl<'a> Read<'a> {
         if !options.is_replay {
             options.keep = self
                 .keep
-                .or((self.mode.is_stream && !options.is_shared).then_some(STREAM_KEEP))
+                .or((self.mode.is_event_stream && !options.is_shared).then_some(DEFAULT_EVENT_STREAM_KEEP))
                 .unwrap_or_default();
         }
         let is_complete = options.is_replay || options.is_durable && self.mode.ack != AckMode::Auto;
         let handle = subscription::start(self.call, source, options)?;
         self.attach(&handle, None, self.after.is_some() && !is_complete)
             .await?
-            .ok_or_else(ended)
+            .ok_or_else(subscription_ended)
     }
 
     /// Reads from an existing named subscription (an MQTT session).
-    pub(crate) async fn join(&self, handle: &Handle) -> Result {
+    pub(crate) async fn join(&self, handle: &SubscriptionHandle) -> Result {
         let after = self
             .token()?
             .filter(|token| token.id == handle.token.id)
             .map(|token| token.number);
         self.attach(handle, after, self.after.is_some() && after.is_none())
             .await?
-            .ok_or_else(ended)
+            .ok_or_else(subscription_ended)
     }
 
-    async fn attach(&self, handle: &Handle, after: Option<u64>, has_gap: bool) -> Result<Option<Response>> {
+    async fn attach(
+        &self,
+        handle: &SubscriptionHandle,
+        after: Option<u64>,
+        has_gap: bool,
+    ) -> Result<Option<Response>> {
         let (sender, batches) = mpsc::channel(1);
         let reader = Reader {
             mode: self.mode,
@@ -200,11 +206,11 @@ impl<'a> Read<'a> {
         else {
             return Ok(None);
         };
-        let feed = Feed {
+        let feed = BatchReceiver {
             caller: self.call.caller.clone(),
             batches,
         };
-        Ok(Some(if self.mode.is_stream {
+        Ok(Some(if self.mode.is_event_stream {
             feed.into_events(cursor)
         } else {
             feed.into_batch().await?
@@ -212,13 +218,13 @@ impl<'a> Read<'a> {
     }
 }
 
-pub(crate) fn ended() -> Error {
+pub(crate) fn subscription_ended() -> Error {
     Error::unavailable("the subscription has just ended: try again")
 }
 
 /// Returns the subject or topic filter in the path, followed by those in the `also` query parameter.
 pub(crate) fn filters(call: &Call, first: String) -> Result<Vec<String>> {
-    let filters: Vec<_> = [first].into_iter().chain(call.repeated("also")).collect();
+    let filters: Vec<_> = [first].into_iter().chain(call.query_values("also")).collect();
     match filters.len() > MAX_FILTERS {
         true => Err(Error::invalid(format!(
             "a read has at most {MAX_FILTERS} filters"

@@ -97,15 +97,15 @@ impl Batch {
 
     fn id(&self, delivery: &Delivery) -> Option<String> {
         match self.token {
-            Some(token) => Some(token.at(delivery.number).to_string()),
+            Some(token) => Some(token.with_number(delivery.number).to_string()),
             None => position(&delivery.message).map(|position| position.to_string()),
         }
     }
 
-    fn events(&self) -> String {
-        let gap = self.has_gap.then(|| event("event", "gap", &Map::new()));
+    fn to_events(&self) -> String {
+        let gap = self.has_gap.then(|| format_event("event", "gap", &Map::new()));
         let messages = self.deliveries.iter().map(|delivery| {
-            event(
+            format_event(
                 "id",
                 &self.id(delivery).unwrap_or_default(),
                 &self.message(delivery),
@@ -116,26 +116,26 @@ impl Batch {
 }
 
 /// Formats a server-sent event. JSON has no raw line breaks, so a message cannot forge an event.
-fn event(field: &str, value: &str, data: &impl Serialize) -> String {
+fn format_event(field: &str, value: &str, data: &impl Serialize) -> String {
     format!(
         "{field}: {value}\ndata: {}\n\n",
         serde_json::to_string(data).unwrap_or_default()
     )
 }
 
-pub(super) struct Feed {
+pub(super) struct BatchReceiver {
     pub(super) caller: Caller,
     pub(super) batches: mpsc::Receiver<Box<Result<Batch>>>,
 }
 
-impl Feed {
+impl BatchReceiver {
     /// Waits for the subscription's next batch. Cancel safe.
     async fn next(&mut self) -> Result<Batch> {
         loop {
             tokio::select! {
                 biased;
                 batch = self.batches.recv() => return batch.map_or_else(|| Err(Error::conflict("another request has taken over the subscription")), |batch| *batch),
-                changed = self.caller.changed() => changed?,
+                changed = self.caller.wait_for_reload() => changed?,
             }
         }
     }
@@ -165,8 +165,8 @@ impl Feed {
         let rest = stream::unfold(Some(self), |feed| async {
             let mut feed = feed?;
             Some(match tokio::time::timeout(KEEP_ALIVE, feed.next()).await {
-                Ok(Ok(batch)) => (batch.events(), Some(feed)),
-                Ok(Err(error)) => (event("event", "error", &error), None),
+                Ok(Ok(batch)) => (batch.to_events(), Some(feed)),
+                Ok(Err(error)) => (format_event("event", "error", &error), None),
                 Err(_) => (":\n\n".to_owned(), Some(feed)),
             })
         });

@@ -14,7 +14,7 @@ use crate::session::token::Token;
 
 pub(crate) const MAX_HANDLES: usize = 1000;
 /// Maximum number of subscriptions that one request settles concurrently.
-const CONCURRENCY: usize = 16;
+const MAX_CONCURRENT_SUBSCRIPTIONS: usize = 16;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(crate) struct Settlement {
@@ -46,7 +46,7 @@ pub(crate) fn too_many_handles() -> Error {
 }
 
 /// Applies each settlement on the node that owns its subscription. The error lists the handles that were not settled.
-pub(crate) async fn on_owning_nodes(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
+pub(crate) async fn apply_on_owning_nodes(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
     if settlements.len() > MAX_HANDLES {
         return Err(too_many_handles());
     }
@@ -64,7 +64,7 @@ pub(crate) async fn on_owning_nodes(call: &Call, settlements: Vec<Settlement>) -
                 Operation::Settle(id, group).run::<Vec<Token>>(call, node).await,
             )
         })
-        .buffer_unordered(CONCURRENCY);
+        .buffer_unordered(MAX_CONCURRENT_SUBSCRIPTIONS);
     let (mut failed, mut reason) = (
         Vec::new(),
         Error::not_found("a handle is unknown, already settled, or its lease has ended"),
@@ -84,7 +84,7 @@ pub(crate) async fn on_owning_nodes(call: &Call, settlements: Vec<Settlement>) -
 }
 
 /// Settles deliveries of a subscription on this node. Returns the handles that are not leased to the caller.
-pub(crate) async fn on_this_node(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
+pub(crate) async fn apply_locally(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
     let all = handles(&settlements);
     match call.gateway.subscriptions.get(call.principal(), id) {
         Some(subscription) => subscription

@@ -11,9 +11,9 @@ use super::settle::{Action, Settlement};
 use crate::session::token::Token;
 
 /// Size limit of one subscription's delivery history. A single batch may exceed it, and is kept in full until the next batch.
-const HISTORY_BYTES: usize = 1 << 20;
+const MAX_HISTORY_BYTES: usize = 1 << 20;
 /// Histories shrink to zero as the node's buffered messages approach this size, so that they never displace unread messages.
-const NODE_BYTES: usize = 128 << 20;
+const NODE_BUFFER_LIMIT_BYTES: usize = 128 << 20;
 /// How long a history is retained after its last delivery, in addition to the subscription's `keep` time.
 const HISTORY_AGE: Duration = Duration::from_secs(120);
 
@@ -32,7 +32,7 @@ pub(super) struct Lease {
 
 #[derive(Default)]
 pub(super) struct DeliveryTracker {
-    pub(super) last: u64,
+    pub(super) last_number: u64,
     leases: BTreeMap<u64, Lease>,
     /// No lease ends before this.
     pub(super) next_expiry: Option<Instant>,
@@ -44,25 +44,25 @@ pub(super) struct DeliveryTracker {
 }
 
 impl DeliveryTracker {
-    pub(super) fn leased(&self) -> usize {
+    pub(super) fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
     pub(super) fn add(&mut self, message: Message, lease: Option<Lease>) -> Delivery {
-        self.last += 1;
+        self.last_number += 1;
         let delivery = Delivery {
-            number: self.last,
+            number: self.last_number,
             message: Arc::new(message),
             is_leased: lease.is_some(),
         };
         if let Some(lease) = lease {
-            self.expires_by(lease.until);
-            self.leases.insert(self.last, lease);
+            self.lower_next_expiry(lease.until);
+            self.leases.insert(self.last_number, lease);
         }
         delivery
     }
 
-    fn expires_by(&mut self, at: Instant) {
+    fn lower_next_expiry(&mut self, at: Instant) {
         self.next_expiry = Some(self.next_expiry.map_or(at, |other| other.min(at)));
     }
 
@@ -70,12 +70,12 @@ impl DeliveryTracker {
         if batch.is_empty() {
             return;
         }
-        let available = NODE_BYTES.saturating_sub(held_bytes());
-        self.trim(HISTORY_BYTES.min(available / 64));
+        let available = NODE_BUFFER_LIMIT_BYTES.saturating_sub(held_bytes());
+        self.trim(MAX_HISTORY_BYTES.min(available / 64));
         self.history_expiry = Some(Instant::now() + HISTORY_AGE + keep);
         self.history_bytes += batch
             .iter()
-            .map(|delivery| delivery.message.bytes())
+            .map(|delivery| delivery.message.size_bytes())
             .sum::<usize>();
         self.history.extend(batch.iter().cloned());
         if available == 0 {
@@ -96,7 +96,7 @@ impl DeliveryTracker {
         let Some(oldest) = self.history.pop_front() else {
             return;
         };
-        self.history_bytes -= oldest.message.bytes();
+        self.history_bytes -= oldest.message.size_bytes();
         if !oldest.is_leased {
             self.last_evicted = oldest.number;
         }
@@ -105,12 +105,16 @@ impl DeliveryTracker {
     /// Removes messages that the user may no longer read from the history.
     pub(super) fn retain(&mut self, is_permitted: impl Fn(&Message) -> bool) {
         self.history.retain(|delivery| is_permitted(&delivery.message));
-        self.history_bytes = self.history.iter().map(|delivery| delivery.message.bytes()).sum();
+        self.history_bytes = self
+            .history
+            .iter()
+            .map(|delivery| delivery.message.size_bytes())
+            .sum();
     }
 
     /// Returns the deliveries after `seen`, and whether any were lost. Skips those whose lease has ended: the source redelivers
     /// or has settled them.
-    pub(super) fn after(&mut self, seen: u64) -> (Vec<Delivery>, bool) {
+    pub(super) fn deliveries_after(&mut self, seen: u64) -> (Vec<Delivery>, bool) {
         while self.history.front().is_some_and(|oldest| oldest.number <= seen) {
             self.evict_oldest();
         }
@@ -161,7 +165,7 @@ impl DeliveryTracker {
                 Action::Extend(duration) => {
                     let until = Instant::now() + duration;
                     lease.until = until;
-                    self.expires_by(until);
+                    self.lower_next_expiry(until);
                     continue;
                 }
             };
@@ -184,12 +188,12 @@ mod tests {
         let mut tracker = DeliveryTracker::default();
         for _ in 0..3 {
             let mut message = Message::default();
-            message.payload = vec![0; HISTORY_BYTES / 2].into();
+            message.payload = vec![0; MAX_HISTORY_BYTES / 2].into();
             let delivery = tracker.add(message, None);
             tracker.add_to_history(&[delivery], Duration::ZERO);
         }
         let mut after = |seen| {
-            let (missed, has_gap) = tracker.after(seen);
+            let (missed, has_gap) = tracker.deliveries_after(seen);
             (missed.len(), has_gap)
         };
         assert_eq!(

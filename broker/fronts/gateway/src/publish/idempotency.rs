@@ -13,7 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::reserved;
 use mainstem_record::Origin;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::table::{Expected, Schema};
+use mainstem_streams::table::{Schema, WriteCondition};
 use mainstem_streams::{Error as StreamError, LeaderLocation, Streams};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -28,7 +28,7 @@ const TABLE: Schema = Schema {
     origin: Origin::NATS,
     remote: None,
 };
-const PREFIX: &str = "$MAINSTEM.http.keys.";
+const KEY_SUBJECT_PREFIX: &str = "$MAINSTEM.http.keys.";
 const TABLE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_AGE_NS: i64 = 3_600_000_000_000;
@@ -60,7 +60,7 @@ pub(crate) fn message_id(call: &Call) -> Result<Option<String>> {
 }
 
 /// Calls `publish` with the message ID, which is empty without a key, unless the request has succeeded before.
-pub(crate) async fn once<F: Future<Output = Result<Published>>>(
+pub(crate) async fn publish_once<F: Future<Output = Result<Published>>>(
     call: &Call,
     publish: impl FnOnce(String) -> F,
 ) -> Result {
@@ -68,7 +68,10 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
         (Some(id), Some(streams)) => (id, streams),
         (id, _) => return Ok(publish(id.unwrap_or_default()).await?.into_response()),
     };
-    let (account, key) = (call.principal().account().name.clone(), format!("{PREFIX}{id}"));
+    let (account, key) = (
+        call.principal().account().name.clone(),
+        format!("{KEY_SUBJECT_PREFIX}{id}"),
+    );
     if let Ok(Some(earlier)) = timeout(TABLE_TIMEOUT, look_up(call, &streams, &id)).await {
         return Ok(earlier.into_response());
     }
@@ -77,7 +80,7 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
     // Spawned, so that the key is recorded even if the client disconnects now and retries.
     let recording = tokio::spawn(timeout(TABLE_TIMEOUT, async move {
         loop {
-            match record(&streams, &account, &key, &row).await {
+            match record_key(&streams, &account, &key, &row).await {
                 Err(StreamError::NotAvailable | StreamError::OutcomeUnknown | StreamError::Moving) => {
                     sleep(RETRY_DELAY).await
                 }
@@ -128,13 +131,13 @@ pub(crate) async fn read_row(call: &Call, id: &str) -> Result<Option<String>> {
     }
     let row = TABLE
         .table(&streams, account)
-        .get(&format!("{PREFIX}{id}"))
+        .get(&format!("{KEY_SUBJECT_PREFIX}{id}"))
         .await
         .map_err(Error::unavailable)?;
     Ok(row.map(|row| String::from_utf8_lossy(&row.payload).into_owned()))
 }
 
-async fn record(streams: &Streams, account: &str, key: &str, row: &str) -> Result<(), StreamError> {
+async fn record_key(streams: &Streams, account: &str, key: &str, row: &str) -> Result<(), StreamError> {
     if streams.find(account, TABLE.stream).is_err() {
         if streams.require_format_5().await?.is_none() {
             return Ok(());
@@ -142,7 +145,7 @@ async fn record(streams: &Streams, account: &str, key: &str, row: &str) -> Resul
         let config = StreamConfig {
             name: TABLE.stream.into(),
             description: "Idempotency keys of the HTTP gateway".into(),
-            subjects: vec![format!("{PREFIX}*").into()],
+            subjects: vec![format!("{KEY_SUBJECT_PREFIX}*").into()],
             max_age_ns: MAX_AGE_NS,
             max_msgs: MAX_ROWS,
             max_msgs_per_subject: 1,
@@ -152,7 +155,7 @@ async fn record(streams: &Streams, account: &str, key: &str, row: &str) -> Resul
     }
     TABLE
         .table(streams, account)
-        .compare_and_set(key, b"", row.as_bytes(), Expected::Row(0))
+        .compare_and_set(key, b"", row.as_bytes(), WriteCondition::Row(0))
         .await
         .map(drop)
 }

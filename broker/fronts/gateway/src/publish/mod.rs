@@ -49,7 +49,7 @@ pub(crate) struct HeaderParams {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 #[allow(dead_code, reason = "describes what `idempotency` reads")]
-pub(crate) struct KeyParams {
+pub(crate) struct IdempotencyKeyParams {
     /// Repeating a request with the same key, URL and body stores its message once.
     #[param(rename = "Idempotency-Key", max_length = 255)]
     key: Option<String>,

@@ -17,8 +17,8 @@ use crate::consume::settle::{self, Settlement};
 use crate::error::{Error, Result};
 use crate::publish::idempotency;
 
-pub(crate) const PATH: &str = "/internal/v1";
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const OPERATION_PATH: &str = "/internal/v1";
+const SESSION_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An operation that one node asks another to run. Its JSON form is part of cluster format 5 and must not change.
 #[derive(Deserialize, Serialize)]
@@ -44,7 +44,7 @@ impl Operation {
     }
 
     async fn forward(self, call: &Call, node: u64) -> Result<Value> {
-        let request = Request::post(PATH)
+        let request = Request::post(OPERATION_PATH)
             .body(Body::from(json!(self).to_string()))
             .map_err(Error::unavailable)?;
         let (head, body) = call.caller.forward(node, request).await?.into_parts();
@@ -59,7 +59,7 @@ impl Operation {
 
     async fn run_here(self, call: &Call) -> Result<Value> {
         Ok(match self {
-            Self::Settle(id, settlements) => json!(settle::on_this_node(call, id, settlements).await?),
+            Self::Settle(id, settlements) => json!(settle::apply_locally(call, id, settlements).await?),
             Self::Holds(name) => json!(
                 call.gateway
                     .subscriptions
@@ -67,14 +67,14 @@ impl Operation {
                     .is_some()
             ),
             Self::Completed(id) => json!(idempotency::read_row(call, &id).await?),
-            Self::Transaction(id, step) => json!(transaction::step(call, id, step).await?),
+            Self::Transaction(id, step) => json!(transaction::apply_step(call, id, step).await?),
         })
     }
 }
 
 pub(crate) async fn serve(call: Call) -> Result<Json<Value>> {
     match call.caller.is_forwarded() {
-        true => front_http_common::json::<Operation>(&call.body)?
+        true => front_http_common::parse_json::<Operation>(&call.body)?
             .run_here(&call)
             .await
             .map(Json),
@@ -104,7 +104,10 @@ pub(crate) async fn session_owner(call: &Call, name: &str) -> Option<u64> {
         .into_iter()
         .map(|(node, _)| query(node))
         .collect();
-    tokio::time::timeout(SEARCH_TIMEOUT, responses.filter_map(std::future::ready).next())
-        .await
-        .ok()?
+    tokio::time::timeout(
+        SESSION_SEARCH_TIMEOUT,
+        responses.filter_map(std::future::ready).next(),
+    )
+    .await
+    .ok()?
 }

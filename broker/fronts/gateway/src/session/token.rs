@@ -29,7 +29,7 @@ impl Token {
         }
     }
 
-    pub(crate) fn at(self, number: u64) -> Self {
+    pub(crate) fn with_number(self, number: u64) -> Self {
         Self { number, ..self }
     }
 }

@@ -16,9 +16,9 @@ use crate::consume::settle::{self, Action, MAX_HANDLES, Settlement};
 use crate::error::{Error, Result};
 use crate::publish::{Published, idempotency};
 
-const HEADER: (&str, &str) = ("transaction", "http");
+const TRANSACTION_HEADER: (&str, &str) = ("transaction", "http");
 
-pub(crate) type Shared = Arc<Mutex<Transaction>>;
+pub(crate) type SharedTransaction = Arc<Mutex<Transaction>>;
 
 pub(crate) struct Transaction {
     /// The open connection or, once the transaction has ended, the error for later requests. Dropping the sender retires the
@@ -50,7 +50,7 @@ impl Step {
 
 pub(crate) async fn begin(call: &Call, timeout: Duration) -> Result<Token> {
     let mut client = stomp::Client::connect(call.clients(), call.principal()).await?;
-    client.call("BEGIN", &[HEADER], &[]).await?;
+    client.call("BEGIN", &[TRANSACTION_HEADER], &[]).await?;
     let (open, ended) = oneshot::channel();
     let transaction = Transaction {
         client: Ok((client, open)),
@@ -74,7 +74,7 @@ pub(crate) async fn begin(call: &Call, timeout: Duration) -> Result<Token> {
     Ok(token)
 }
 
-fn find(call: &Call, id: u64) -> Result<Shared> {
+fn find(call: &Call, id: u64) -> Result<SharedTransaction> {
     call.gateway
         .transactions
         .get(call.principal(), id)
@@ -89,7 +89,10 @@ pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: H
         .as_ref()
         .is_some_and(|id| transaction.message_ids.contains(id));
     if !duplicate {
-        headers.insert(0, (HEADER.0.to_owned(), HEADER.1.to_owned()));
+        headers.insert(
+            0,
+            (TRANSACTION_HEADER.0.to_owned(), TRANSACTION_HEADER.1.to_owned()),
+        );
         client.publish(destination, &headers, &call.body).await?;
         transaction.message_ids.extend(message_id);
     }
@@ -117,7 +120,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
         })
         .collect();
     if !before.is_committed
-        && let Err(error) = settle::on_owning_nodes(&call, extensions).await
+        && let Err(error) = settle::apply_on_owning_nodes(&call, extensions).await
     {
         Step::Abort.run(&call, token).await?;
         return Err(Error {
@@ -125,7 +128,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
             ..Error::conflict(format!("the transaction was aborted: {}", error.error))
         });
     }
-    match settle::on_owning_nodes(&call, Step::Commit.run(&call, token).await?.settlements).await {
+    match settle::apply_on_owning_nodes(&call, Step::Commit.run(&call, token).await?.settlements).await {
         // An earlier commit attempt already settled the handles.
         Err(error) if before.is_committed && error.status == 404 => Ok(()),
         Err(error) => Err(Error {
@@ -136,7 +139,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
     }
 }
 
-pub(super) async fn step(call: &Call, id: u64, step: Step) -> Result<Progress> {
+pub(super) async fn apply_step(call: &Call, id: u64, step: Step) -> Result<Progress> {
     let mut transaction = find(call, id)?.lock_owned().await;
     tokio::spawn(async move { transaction.apply(step).await })
         .await
@@ -155,7 +158,7 @@ impl Transaction {
             (Step::Add(more), _) => self.progress.settlements.extend(more),
             (Step::Abort, _) => self.client = Err(Error::conflict("the transaction was aborted")),
             (Step::Commit, Ok((client, _))) => {
-                let outcome = client.call("COMMIT", &[HEADER], &[]).await;
+                let outcome = client.call("COMMIT", &[TRANSACTION_HEADER], &[]).await;
                 self.progress.is_committed = outcome.is_ok();
                 self.client = Err(Error::conflict(match &outcome {
                     Ok(()) => "the transaction is committed".to_owned(),

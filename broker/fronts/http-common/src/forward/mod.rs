@@ -74,13 +74,13 @@ impl Caller {
             identity: Some(identity(&self.principal)),
             method: head.method.to_string(),
             uri: head.uri.to_string(),
-            headers: encode(&head.headers),
+            headers: encode_headers(&head.headers),
             body: axum::body::to_bytes(body, config.max_body_bytes)
                 .await
                 .map_err(|_| ForwardError::Unreachable)?,
             tls: self.is_tls,
         };
-        let mut exchange = Exchange {
+        let mut exchange = ForwardedExchange {
             relay,
             format: format.into(),
             node,
@@ -105,12 +105,12 @@ impl Caller {
         });
         *response.status_mut() =
             StatusCode::from_u16(first.status as u16).map_err(|_| ForwardError::OutcomeUnknown)?;
-        *response.headers_mut() = decode(first.headers);
+        *response.headers_mut() = decode_headers(first.headers);
         Ok(response)
     }
 }
 
-struct Exchange {
+struct ForwardedExchange {
     relay: Arc<Relay>,
     format: Format4,
     node: u64,
@@ -118,7 +118,7 @@ struct Exchange {
     has_ended: bool,
 }
 
-impl Exchange {
+impl ForwardedExchange {
     async fn pull(&mut self, request: Option<HttpRequest>) -> Result<ForwardResponse, ForwardError> {
         let call = ForwardRequest {
             exchange: self.id,
@@ -136,7 +136,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for ForwardedExchange {
     fn drop(&mut self) {
         if !self.has_ended {
             let (streams, format, node) = (Arc::clone(&self.relay.streams), self.format, self.node);
@@ -152,7 +152,7 @@ impl Drop for Exchange {
     }
 }
 
-fn encode(headers: &HeaderMap) -> Vec<Header> {
+fn encode_headers(headers: &HeaderMap) -> Vec<Header> {
     headers
         .iter()
         .map(|(name, value)| Header {
@@ -162,7 +162,7 @@ fn encode(headers: &HeaderMap) -> Vec<Header> {
         .collect()
 }
 
-fn decode(headers: Vec<Header>) -> HeaderMap {
+fn decode_headers(headers: Vec<Header>) -> HeaderMap {
     let decode = |Header { name, value }| {
         Some((
             HeaderName::try_from(name).ok()?,

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::{decode, encode};
+use super::{decode_headers, encode_headers};
 use crate::caller::Caller;
 use crate::front::Front;
 
@@ -72,9 +72,9 @@ impl Relay {
     /// The current permissions of a client that was authenticated earlier, or by another node.
     pub fn principal(&self, identity: &Identity) -> Option<Principal> {
         let account = self.node.accounts.get_or_create(&identity.account);
-        let principal = self
-            .access
-            .owner(identity.user.as_deref().unwrap_or_default(), &account, None);
+        let principal =
+            self.access
+                .owner_principal(identity.user.as_deref().unwrap_or_default(), &account, None);
         match identity.user {
             Some(_) => principal,
             // The shared token has no restrictions, and the authenticating node checks it again after a reload.
@@ -102,7 +102,7 @@ impl Relay {
             let (sender, pulls) = mpsc::channel(1);
             self.exchanges.lock().insert(id, sender);
             self.runtime.spawn(async move {
-                serve_pulls(pulls, Box::pin(response).map(parts).flatten_stream()).await;
+                serve_pulls(pulls, Box::pin(response).map(response_parts).flatten_stream()).await;
                 relay.exchanges.lock().remove(&id);
                 drop(in_progress);
             });
@@ -125,10 +125,10 @@ impl Relay {
             .uri(forwarded.uri)
             .body(Body::from(forwarded.body))
             .ok()?;
-        *request.headers_mut() = decode(forwarded.headers);
+        *request.headers_mut() = decode_headers(forwarded.headers);
         Some(async move {
             let Some(principal) = principal else {
-                return (app.error)(AuthError::NoAccess.into());
+                return (app.render_error)(AuthError::NoAccess.into());
             };
             request.extensions_mut().insert(Caller {
                 principal,
@@ -163,11 +163,11 @@ async fn serve_pulls(
 }
 
 /// Splits a response into parts. If its body fails, the stream ends without a last part.
-fn parts(response: Response) -> impl Stream<Item = ForwardResponse> {
+fn response_parts(response: Response) -> impl Stream<Item = ForwardResponse> {
     let (head, body) = response.into_parts();
     let first = ForwardResponse {
         status: head.status.as_u16().into(),
-        headers: encode(&head.headers),
+        headers: encode_headers(&head.headers),
         ..ForwardResponse::default()
     };
     stream::unfold((first, body), |(mut part, mut body)| async move {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use super::body;
+use super::encode_body;
 use crate::api::Request;
 use crate::subject::{Op, PREFIX};
 use crate::{JetStream, guard};
@@ -33,7 +33,7 @@ struct Client<'a> {
 }
 
 impl JetStream {
-    pub(crate) fn audit(&self, request: &Request, response: &[u8], failed: bool) {
+    pub(crate) fn publish_audit_advisory(&self, request: &Request, response: &[u8], failed: bool) {
         // Skip successful message gets: the response contains the message, which a subscriber to advisories may not be permitted
         // to read.
         if !failed && matches!(Op::parse(&request.subject), Some(Op::MessageGet { .. })) {
@@ -58,7 +58,7 @@ impl JetStream {
                 request: request_text,
                 response: response_text,
             };
-            body("api_audit", audit, self.config.domain.as_deref())
+            encode_body("api_audit", audit, self.config.domain.as_deref())
         });
     }
 }

@@ -3,7 +3,7 @@
 use mainstem_streams::{ClusterEvent, StreamRef};
 use serde_json::{Value, json};
 
-use super::{PREFIX, body};
+use super::{PREFIX, encode_body};
 use crate::JetStream;
 use crate::json::info::ClusterInfo;
 
@@ -89,7 +89,7 @@ impl JetStream {
     }
 
     fn advise_account(&self, account: &str, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
-        let body = || body(kind, fields(), self.config.domain.as_deref());
+        let body = || encode_body(kind, fields(), self.config.domain.as_deref());
         self.publish_advisory(&self.account(account), &format!("{PREFIX}.{subject}"), body);
     }
 }

@@ -76,7 +76,7 @@ impl JetStream {
     ) {
         let subject = subject.as_bytes();
         if account.has_receivers(subject) {
-            let mut injection = Injection::new(account).captured();
+            let mut injection = Injection::new(account).deliver_to_taps();
             injection.push(subject, subject, b"", b"", &body());
             self.front.node.inject(injection);
         }
@@ -84,7 +84,7 @@ impl JetStream {
 }
 
 /// Subject and body of an advisory.
-pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) -> (String, Vec<u8>) {
+pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option<&str>) -> (String, Vec<u8>) {
     match advisory {
         Advisory::Consumer {
             stream,
@@ -151,7 +151,7 @@ pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) 
                 deliveries: *deliveries,
             };
             let subject = format!("{ACK_METRIC}.{stream}.{consumer}");
-            (subject, event("metric.v1.consumer_ack", metric, domain))
+            (subject, encode_event("metric.v1.consumer_ack", metric, domain))
         }
         Advisory::Nak {
             stream,
@@ -187,7 +187,7 @@ pub(super) fn batch_abandoned(
     }
     (
         format!("{PREFIX}.STREAM.BATCH_ABANDONED.{stream}"),
-        body(
+        encode_body(
             "stream_batch_abandoned",
             Abandoned {
                 stream,
@@ -203,7 +203,7 @@ fn stream_action(event: &str, action: &'static str, stream: &str, domain: Option
     let subject = format!("{PREFIX}.STREAM.{event}.{stream}");
     (
         subject,
-        body("stream_action", StreamAction { stream, action }, domain),
+        encode_body("stream_action", StreamAction { stream, action }, domain),
     )
 }
 
@@ -220,7 +220,7 @@ fn consumer_action(
         consumer,
         action,
     };
-    (subject, body("consumer_action", action, domain))
+    (subject, encode_body("consumer_action", action, domain))
 }
 
 fn consumer_event(
@@ -251,7 +251,7 @@ fn consumer_event(
     fields["consumer"] = consumer.into();
     (
         format!("{PREFIX}.CONSUMER.{token}.{stream}.{consumer}"),
-        body(kind, fields, domain),
+        encode_body(kind, fields, domain),
     )
 }
 
@@ -265,17 +265,17 @@ fn delivery_event(
         "{PREFIX}.CONSUMER.{event}.{}.{}",
         delivery.stream, delivery.consumer
     );
-    (subject, body(kind, delivery, domain))
+    (subject, encode_body(kind, delivery, domain))
 }
 
-pub(super) fn body(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
-    event(&format!("advisory.v1.{kind}"), body, domain)
+pub(super) fn encode_body(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
+    encode_event(&format!("advisory.v1.{kind}"), body, domain)
 }
 
-fn event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
+fn encode_event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
     let event = Event {
         kind: format!("io.nats.jetstream.{kind}"),
-        id: id(),
+        id: random_id(),
         timestamp: Time(now_ns()),
         body,
         domain,
@@ -285,7 +285,7 @@ fn event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
 }
 
 /// Generates a random ID of 22 alphanumeric characters, the length of nats-server's IDs.
-pub(super) fn id() -> String {
+pub(super) fn random_id() -> String {
     let letters = rand::rng().sample_iter(rand::distr::Alphanumeric);
     letters.take(22).map(char::from).collect()
 }
@@ -304,13 +304,13 @@ mod tests {
             deliveries: 1,
             reason: "bad".into(),
         };
-        let (subject, body) = message("A", &advisory, Some("hub"));
+        let (subject, body) = encode_advisory("A", &advisory, Some("hub"));
         assert_eq!(subject, "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.S.c");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["type"], "io.nats.jetstream.advisory.v1.terminated");
         assert_eq!(body["id"].as_str().map(str::len), Some(22));
         assert_eq!((&body["reason"], &body["domain"]), (&"bad".into(), &"hub".into()));
-        let (subject, body) = message("A", &Advisory::StreamDeleted { stream: "S".into() }, None);
+        let (subject, body) = encode_advisory("A", &Advisory::StreamDeleted { stream: "S".into() }, None);
         assert_eq!(subject, "$JS.EVENT.ADVISORY.STREAM.DELETED.S");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(

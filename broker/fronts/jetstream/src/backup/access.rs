@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mainstem_core::auth::{Guard as _, Principal, Reader};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_core::subject::{is_inbox, is_reserved};
-use mainstem_streams::backup::Permissions;
+use mainstem_streams::backup::RestorePermissions;
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::timed;
 
@@ -36,7 +36,7 @@ impl TransferRequester {
         // Refuse requests that did not come from a client connection: their user name would come from a header.
         let principal = front
             .access
-            .owner(
+            .owner_principal(
                 request.owner.as_deref().unwrap_or_default(),
                 &request.account,
                 None,
@@ -68,7 +68,7 @@ impl TransferRequester {
         self.principal = self
             .front
             .access
-            .owner(self.user().unwrap_or_default(), self.principal.account(), None)
+            .owner_principal(self.user().unwrap_or_default(), self.principal.account(), None)
             .ok_or_else(ApiError::denied)?;
         let (principal, guard) = (&self.principal, ApiGuard(Arc::downgrade(&self.front)));
         let permits = |subject: &String| {
@@ -122,7 +122,7 @@ impl TransferRequester {
     }
 }
 
-impl Permissions for TransferRequester {
+impl RestorePermissions for TransferRequester {
     fn allows_account(&self, account: &str) -> bool {
         account == GLOBAL_ACCOUNT || self.is_operator()
     }
@@ -134,7 +134,7 @@ impl Permissions for TransferRequester {
         };
         !self.principal.is_restricted()
             || (allows(subject)
-                && (headers::value(block, timed::SCHEDULE).is_none()
+                && (headers::value(block, timed::SCHEDULE_HEADER).is_none()
                     || timed::permits(&self.principal, block)))
     }
 

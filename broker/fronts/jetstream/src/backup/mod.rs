@@ -55,7 +55,7 @@ impl TransferSlots {
 
 /// Answers the request and starts its transfer. Returns whether it failed.
 pub(super) async fn handle(jetstream: &Arc<JetStream>, request: &Request, transfer: Transfer<'_>) -> bool {
-    let started = match Session::open(jetstream, request, transfer) {
+    let started = match TransferSession::open(jetstream, request, transfer) {
         Ok(session) if transfer.is_restore => Box::pin(receive::start(session, request)).await,
         Ok(session) => Box::pin(send::start(session, request)).await,
         Err(error) => Err(error),
@@ -73,13 +73,13 @@ pub(super) async fn handle(jetstream: &Arc<JetStream>, request: &Request, transf
 
 /// The configuration in a restore request, as the body of a request to create the stream.
 pub(super) fn restored_config(stream: &str, body: &[u8]) -> Option<String> {
-    let request: Value = api_json::read(body, false).ok()?;
+    let request: Value = api_json::parse_body(body, false).ok()?;
     let mut config = request["config"].as_object().cloned().unwrap_or_default();
     config.insert("name".to_owned(), stream.into());
     Some(Value::Object(config).to_string())
 }
 
-struct Session {
+struct TransferSession {
     jetstream: Arc<JetStream>,
     streams: Arc<Streams>,
     account: Arc<Account>,
@@ -90,7 +90,7 @@ struct Session {
     _slot: OwnedSemaphorePermit,
 }
 
-impl Session {
+impl TransferSession {
     fn open(jetstream: &Arc<JetStream>, request: &Request, transfer: Transfer<'_>) -> Result<Self, ApiError> {
         if request.requires_newer_api {
             return Err(ApiError::required_api_level());
@@ -118,11 +118,11 @@ impl Session {
         format!(
             "$JS.SNAPSHOT.{verb}.{}.{}",
             self.stream.as_deref().unwrap_or("_"),
-            advisory::id()
+            advisory::random_id()
         )
     }
 
-    fn listen(&mut self, filter: &str, tap: Listener) {
+    fn listen(&mut self, filter: &str, tap: TransferTap) {
         self.tap = self.account.add_tap(filter.as_bytes(), Arc::new(tap));
     }
 
@@ -133,7 +133,7 @@ impl Session {
     }
 
     /// Publishes the advisory of a single stream's transfer.
-    fn advise(&self, event: &str, mut fields: Value) {
+    fn publish_advisory(&self, event: &str, mut fields: Value) {
         let Some(stream) = &self.stream else { return };
         fields["stream"] = json!(stream);
         fields["client"] = json!({"acc": self.account.name});
@@ -145,8 +145,8 @@ impl Session {
             fields["end"] = json!(Time(now_ns()));
         }
         let subject = format!("{}.STREAM.{}.{stream}", advisory::PREFIX, event.to_uppercase());
-        let body = advisory::body(event, fields, self.jetstream.config.domain.as_deref());
-        let mut injection = Injection::new(&self.account).captured();
+        let body = advisory::encode_body(event, fields, self.jetstream.config.domain.as_deref());
+        let mut injection = Injection::new(&self.account).deliver_to_taps();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.jetstream.front.node.inject(injection);
     }
@@ -162,7 +162,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for TransferSession {
     fn drop(&mut self) {
         if let Some(tap) = &self.tap {
             self.account.remove_tap(tap);
@@ -183,14 +183,14 @@ fn api_error(error: BackupError, err_code: u16, operation: &str) -> ApiError {
 }
 
 /// Passes a client's messages to its transfer.
-enum Listener {
+enum TransferTap {
     Acks(mpsc::Sender<()>),
     /// Passes on the reply subject and payload of each restore chunk from the given connection. Other connections are ignored:
     /// they would act with the requester's permissions.
     Chunks(Source, mpsc::Sender<(Bytes, Bytes)>),
 }
 
-impl Tap for Listener {
+impl Tap for TransferTap {
     fn take(&self, source: Source, run: &Run<'_>) {
         for entry in run.entries {
             // Only a client that ignores flow control fills a channel. A dropped chunk fails the checksum.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{IDLE_TIMEOUT, Listener, Session, api_error};
+use super::{IDLE_TIMEOUT, TransferSession, TransferTap, api_error};
 use crate::api::Request;
 use crate::error::ApiError;
 use crate::json::info::{InfoDetail, StreamInfo};
@@ -21,7 +21,7 @@ const MAX_WARNINGS: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Options {
+struct RestoreRequest {
     /// The stream's configuration. Parsed as a map, because a struct would also accept a JSON array, which the permission guard
     /// does not inspect.
     config: serde_json::Map<String, Value>,
@@ -47,13 +47,13 @@ fn restore_error(error: BackupError) -> ApiError {
     api_error(error, 10062, "restore")
 }
 
-pub(super) async fn start(mut session: Session, request: &Request) -> Result<(), ApiError> {
+pub(super) async fn start(mut session: TransferSession, request: &Request) -> Result<(), ApiError> {
     let restore = match session.stream.as_deref() {
         Some(stream) => {
             let strict = session.jetstream.config.strict;
-            let Options { config, .. } = api_json::read(&request.body, strict)?;
+            let RestoreRequest { config, .. } = api_json::parse_body(&request.body, strict)?;
             let mut config: StreamConfig =
-                api_json::read(Value::Object(config).to_string().as_bytes(), strict)?;
+                api_json::parse_body(Value::Object(config).to_string().as_bytes(), strict)?;
             if config.name.is_empty() {
                 config.name = stream.into();
             }
@@ -72,14 +72,14 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     };
     let restore = restore.map_err(restore_error)?;
     let ((chunk, chunks), deliver_subject) = (mpsc::channel(QUEUED_CHUNKS), session.new_subject("RESTORE"));
-    session.listen(&deliver_subject, Listener::Chunks(request.source, chunk));
-    session.advise("restore_create", json!({}));
+    session.listen(&deliver_subject, TransferTap::Chunks(request.source, chunk));
+    session.publish_advisory("restore_create", json!({}));
     session.reply(
         &request.reply,
         &api_json::encode_response("stream_restore", &Ok(Accepted { deliver_subject })),
     );
     tokio::spawn(
-        Receiver {
+        RestoreReceiver {
             session,
             chunks,
             reply: Bytes::new(),
@@ -90,19 +90,19 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     Ok(())
 }
 
-struct Receiver {
-    session: Session,
+struct RestoreReceiver {
+    session: TransferSession,
     chunks: mpsc::Receiver<(Bytes, Bytes)>,
     /// Reply subject of the chunk that awaits a response.
     reply: Bytes,
     bytes: u64,
 }
 
-impl Receiver {
+impl RestoreReceiver {
     async fn run(mut self, restore: Restore) {
         let result = self.receive_all(restore).await;
         self.session
-            .advise("restore_complete", json!({"bytes": self.bytes}));
+            .publish_advisory("restore_complete", json!({"bytes": self.bytes}));
         self.session.log("restore", self.bytes, result.as_ref().err());
         self.session
             .reply(&self.reply, &api_json::encode_response("stream_create", &result));

@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{IDLE_TIMEOUT, Listener, Session, api_error};
+use super::{IDLE_TIMEOUT, TransferSession, TransferTap, api_error};
 use crate::api::Request;
 use crate::error::ApiError;
 use crate::headers::Builder;
@@ -23,12 +23,12 @@ use crate::json::stream::StreamConfig;
 /// How long to wait for a subscription to the exact deliver subject. The `nats` CLI subscribes only after the response, and
 /// until then its wildcard inbox subscription would swallow the chunks.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
-const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
-const INTEREST_INTERVAL: Duration = Duration::from_secs(1);
+const SUBSCRIBE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const INTEREST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Options {
+struct SnapshotRequest {
     deliver_subject: String,
     no_consumers: bool,
     chunk_size: i64,
@@ -44,13 +44,13 @@ fn snapshot_error(error: BackupError) -> ApiError {
     api_error(error, 10064, "snapshot")
 }
 
-pub(super) async fn start(mut session: Session, request: &Request) -> Result<(), ApiError> {
+pub(super) async fn start(mut session: TransferSession, request: &Request) -> Result<(), ApiError> {
     let (streams, account) = (Arc::clone(&session.streams), &session.account.name);
     if let Some(stream) = &session.stream {
         streams.look_up(account, stream).await?;
         streams.await_prior_publishes(account, stream).await;
     }
-    let options: Options = api_json::read(&request.body, session.jetstream.config.strict)?;
+    let options: SnapshotRequest = api_json::parse_body(&request.body, session.jetstream.config.strict)?;
     if !is_valid_literal(options.deliver_subject.as_bytes())
         || !session.requester.may_deliver_to(&options.deliver_subject)
     {
@@ -87,17 +87,17 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     let chunk_bytes = size(options.chunk_size, 128 << 10, 1 << 20);
     let credit = (size(options.window_size, 8 << 20, 32 << 20) / chunk_bytes).max(1);
     let ((ack, acks), ack_prefix) = (mpsc::channel(credit), session.new_subject("ACK"));
-    session.listen(&format!("{ack_prefix}.>"), Listener::Acks(ack));
+    session.listen(&format!("{ack_prefix}.>"), TransferTap::Acks(ack));
     let created = json!({"state": response["state"]});
     session.reply(
         &request.reply,
         &api_json::encode_response("stream_snapshot", &Ok(response)),
     );
-    session.advise("snapshot_create", created);
+    session.publish_advisory("snapshot_create", created);
     tokio::spawn(
-        Sender {
+        BackupSender {
             session,
-            to: options.deliver_subject,
+            deliver_subject: options.deliver_subject,
             ack_prefix,
             acks,
             credit,
@@ -109,9 +109,9 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     Ok(())
 }
 
-struct Sender {
-    session: Session,
-    to: String,
+struct BackupSender {
+    session: TransferSession,
+    deliver_subject: String,
     ack_prefix: String,
     acks: mpsc::Receiver<()>,
     /// Number of chunks that can still be sent without waiting for an acknowledgement.
@@ -120,7 +120,7 @@ struct Sender {
     sent_bytes: u64,
 }
 
-impl Sender {
+impl BackupSender {
     async fn run(mut self, backup: Backup) {
         let error = self.send_all(backup).await.err();
         let status = match &error {
@@ -132,15 +132,20 @@ impl Sender {
         let session = &self.session;
         session
             .jetstream
-            .send(&session.account, self.to.as_bytes(), &status, b"");
-        session.advise("snapshot_complete", json!({}));
+            .send(&session.account, self.deliver_subject.as_bytes(), &status, b"");
+        session.publish_advisory("snapshot_complete", json!({}));
         session.log("backup", self.sent_bytes, error.as_ref());
     }
 
     async fn send_all(&mut self, mut backup: Backup) -> Result<(), ApiError> {
         let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
-        while !self.session.account.has_exact_interest(self.to.as_bytes()) && Instant::now() < deadline {
-            sleep(SUBSCRIBE_INTERVAL).await;
+        while !self
+            .session
+            .account
+            .has_exact_interest(self.deliver_subject.as_bytes())
+            && Instant::now() < deadline
+        {
+            sleep(SUBSCRIBE_POLL_INTERVAL).await;
         }
         let mut buffer = BytesMut::new();
         while let Some(bytes) = backup
@@ -160,10 +165,10 @@ impl Sender {
     async fn send(&mut self, chunk: &[u8]) -> Result<(), ApiError> {
         let deadline = Instant::now() + IDLE_TIMEOUT;
         loop {
-            if !self.session.account.has_interest(self.to.as_bytes()) {
+            if !self.session.account.has_interest(self.deliver_subject.as_bytes()) {
                 return Err(ApiError::new(408, 10064, "No Interest"));
             }
-            if self.credit > 0 || timeout(INTEREST_INTERVAL, self.acks.recv()).await.is_ok() {
+            if self.credit > 0 || timeout(INTEREST_POLL_INTERVAL, self.acks.recv()).await.is_ok() {
                 break;
             }
             if Instant::now() >= deadline {
@@ -179,8 +184,8 @@ impl Sender {
         );
         let mut injection = Injection::new(&self.session.account);
         injection.push(
-            self.to.as_bytes(),
-            self.to.as_bytes(),
+            self.deliver_subject.as_bytes(),
+            self.deliver_subject.as_bytes(),
             reply.as_bytes(),
             b"",
             chunk,

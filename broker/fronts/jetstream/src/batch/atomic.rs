@@ -25,7 +25,7 @@ const END_OF_BATCH: &[u8] = b"eob";
 
 /// The batch headers of a message.
 #[derive(Default)]
-pub(super) struct Headers<'a> {
+pub(super) struct BatchHeaders<'a> {
     id: &'a [u8],
     seq: Option<&'a [u8]>,
     commit: Option<&'a [u8]>,
@@ -34,7 +34,7 @@ pub(super) struct Headers<'a> {
     has_conditions: bool,
 }
 
-impl<'a> Headers<'a> {
+impl<'a> BatchHeaders<'a> {
     /// Parses the batch headers. Returns `None` if there is no batch ID.
     pub(super) fn parse(block: &'a [u8]) -> Option<Self> {
         let (mut found, mut id) = (Self::default(), None);
@@ -94,15 +94,15 @@ impl Batch {
 /// An error that aborts a batch, and the reason for its advisory, if any.
 type Rejection = (ApiError, Option<&'static str>);
 
-fn incomplete() -> ApiError {
+fn incomplete_error() -> ApiError {
     ApiError::new(400, 10176, "atomic publish batch is incomplete")
 }
 
-fn too_large(limit: impl std::fmt::Display) -> ApiError {
+fn too_large_error(limit: impl std::fmt::Display) -> ApiError {
     ApiError::new(400, 10199, format!("atomic publish batch is too large: {limit}"))
 }
 
-fn too_many() -> ApiError {
+fn too_many_error() -> ApiError {
     ApiError::new(429, 10210, "atomic publish too many inflight")
 }
 
@@ -111,7 +111,7 @@ impl Batches {
         self: &Arc<Self>,
         ingest: &Ingest,
         message: &Message<'_>,
-        headers: &Headers<'_>,
+        headers: &BatchHeaders<'_>,
         reply: &[u8],
     ) -> Result<(), ApiError> {
         if headers.id.len() > MAX_ID_BYTES {
@@ -137,7 +137,7 @@ impl Batches {
             }
             (Err((error, reason)), _) => {
                 if let Some(reason) = reason {
-                    self.advise(ingest, headers.id, reason);
+                    self.publish_abandoned_advisory(ingest, headers.id, reason);
                 }
                 Err(error)
             }
@@ -150,7 +150,7 @@ impl Batches {
             return Ok(());
         }
         if staging.open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
-            return Err(too_many());
+            return Err(too_many_error());
         }
         let batch = Batch {
             ingest: ingest.clone(),
@@ -161,7 +161,7 @@ impl Batches {
         };
         staging.open.insert(stream, id, batch);
         if !std::mem::replace(&mut staging.has_timer, true) {
-            ingest.runtime().spawn(Arc::clone(self).expire());
+            ingest.runtime().spawn(Arc::clone(self).expire_idle_batches());
         }
         Ok(())
     }
@@ -171,7 +171,7 @@ impl Batches {
         staging: &mut Staging,
         stream: StreamId,
         message: &Message<'_>,
-        headers: &Headers<'_>,
+        headers: &BatchHeaders<'_>,
         seq: u64,
     ) -> Result<(), Rejection> {
         let is_end = headers.commit == Some(END_OF_BATCH);
@@ -180,7 +180,14 @@ impl Batches {
             limit_or_default(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES),
         );
         let Some(batch) = staging.open.get(stream, headers.id) else {
-            return Err((if count > max { too_large(max) } else { incomplete() }, None));
+            return Err((
+                if count > max {
+                    too_large_error(max)
+                } else {
+                    incomplete_error()
+                },
+                None,
+            ));
         };
         if !matches!(headers.commit, None | Some(b"1" | END_OF_BATCH)) {
             return Err((
@@ -192,10 +199,10 @@ impl Batches {
             return Err((ApiError::required_api_level(), Some("unsupported")));
         }
         if seq != batch.lengths.len() as u64 + 1 || count == 0 {
-            return Err((incomplete(), Some("incomplete")));
+            return Err((incomplete_error(), Some("incomplete")));
         }
         if count > max {
-            return Err((too_large(max), Some("large")));
+            return Err((too_large_error(max), Some("large")));
         }
         if is_end {
             return Ok(());
@@ -211,10 +218,13 @@ impl Batches {
         let lengths = parts.map(<[u8]>::len);
         let bytes: usize = lengths.iter().sum();
         if batch.data.len() + bytes > MAX_BATCH_BYTES {
-            return Err((too_large(format_args!("{MAX_BATCH_BYTES} bytes")), Some("large")));
+            return Err((
+                too_large_error(format_args!("{MAX_BATCH_BYTES} bytes")),
+                Some("large"),
+            ));
         }
         if staging.bytes + bytes > MAX_STAGED_BYTES {
-            return Err((too_many(), Some("large")));
+            return Err((too_many_error(), Some("large")));
         }
         staging.bytes += bytes;
         for part in parts {
@@ -226,7 +236,12 @@ impl Batches {
         Ok(())
     }
 
-    fn commit(self: &Arc<Self>, batch: &Batch, headers: &Headers<'_>, reply: &[u8]) -> Result<(), ApiError> {
+    fn commit(
+        self: &Arc<Self>,
+        batch: &Batch,
+        headers: &BatchHeaders<'_>,
+        reply: &[u8],
+    ) -> Result<(), ApiError> {
         let committing;
         let mut messages: Vec<_> = batch
             .messages()
@@ -239,7 +254,7 @@ impl Batches {
             last.headers = &committing;
         }
         for (message, conditions) in messages.iter_mut().filter(|_| batch.has_conditions) {
-            *conditions = publish::conditions(
+            *conditions = publish::parse_conditions(
                 message.headers,
                 publish::AllowedHeaders::in_batch(batch.ingest.stream()),
             )?;
@@ -265,7 +280,7 @@ impl Batches {
     }
 
     /// Abandons idle batches. Ends when none is open.
-    async fn expire(self: Arc<Self>) {
+    async fn expire_idle_batches(self: Arc<Self>) {
         let mut wait = self.timeout();
         loop {
             tokio::time::sleep(wait).await;
@@ -279,16 +294,16 @@ impl Batches {
                 let (ingest, id) = (oldest.ingest.clone(), id.to_vec());
                 staging.remove(ingest.stream().id(), &id);
                 drop(staging);
-                self.advise(&ingest, &id, "timeout");
+                self.publish_abandoned_advisory(&ingest, &id, "timeout");
             }
         }
     }
 
-    fn advise(&self, ingest: &Ingest, id: &[u8], reason: &str) {
+    fn publish_abandoned_advisory(&self, ingest: &Ingest, id: &[u8], reason: &str) {
         let id = String::from_utf8_lossy(id);
         let (subject, body) =
             advisory::batch_abandoned(ingest.stream().name(), &id, reason, self.domain.as_deref());
-        let mut injection = Injection::new(ingest.account()).captured();
+        let mut injection = Injection::new(ingest.account()).deliver_to_taps();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.node.inject(injection);
     }

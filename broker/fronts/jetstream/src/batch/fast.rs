@@ -10,7 +10,7 @@ use mainstem_streams::{Error, Stored};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
-use super::fast_reply::{Operation, Reply};
+use super::fast_reply::{FastBatchReply, Operation};
 use super::{Batches, MAX_ID_BYTES, strip_api_level_header};
 use crate::error::ApiError;
 use crate::tap::{REQUIRED_API_LEVEL, requires_newer_api_level};
@@ -19,16 +19,16 @@ use crate::{headers, publish};
 /// Default limits on open batches: per stream and per node.
 const DEFAULT_MAX_OPEN: (u64, u64) = (1000, 50_000);
 /// Target number of messages between acknowledgements, divided among a stream's open batches.
-const WINDOW: u64 = 500;
+const ACK_WINDOW: u64 = 500;
 /// Capacity of a batch's queue. The account's buffer limit pauses publishers before it is reached.
-const MAX_WAITING: usize = 1 << 17;
+const QUEUE_CAPACITY: usize = 1 << 17;
 /// Limits on the messages stored in one step.
 const STEP_MESSAGES: usize = 2048;
 const STEP_BYTES: usize = 1 << 20;
 
-pub(super) type Inbox = mpsc::Sender<Box<Item>>;
+pub(super) type Inbox = mpsc::Sender<Box<QueuedMessage>>;
 
-pub(super) struct Item {
+pub(super) struct QueuedMessage {
     held: HeldMessage,
     reply: Box<[u8]>,
     seq: u64,
@@ -38,7 +38,7 @@ pub(super) struct Item {
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Flow<'a> {
+enum FlowControlMessage<'a> {
     Ack {
         seq: u64,
         msgs: u64,
@@ -67,14 +67,14 @@ impl Batches {
         message: &Message<'_>,
         reply: &[u8],
     ) -> Result<(), ApiError> {
-        let parsed = Reply::parse(reply)
+        let parsed = FastBatchReply::parse(reply)
             .ok_or_else(|| ApiError::new(400, 10206, "batch publish pattern is invalid"))?;
         if parsed.id.len() > MAX_ID_BYTES {
             return Err(ApiError::new(400, 10207, "batch publish ID is invalid"));
         }
         let block = headers::value(message.headers, REQUIRED_API_LEVEL)
             .map(|_| strip_api_level_header(message.headers));
-        let item = Box::new(Item {
+        let item = Box::new(QueuedMessage {
             held: ingest.hold(&Message {
                 headers: block.as_deref().unwrap_or(message.headers),
                 ..*message
@@ -94,9 +94,9 @@ impl Batches {
                 ingest: ingest.clone(),
                 id: parsed.id.into(),
                 allows_gaps: parsed.allows_gaps,
-                max_interval: parsed.flow,
-                interval: if open.count_of(stream) == 0 {
-                    parsed.flow.min(WINDOW)
+                max_interval: parsed.max_ack_interval,
+                ack_interval: if open.count_of(stream) == 0 {
+                    parsed.max_ack_interval.min(ACK_WINDOW)
                 } else {
                     1
                 },
@@ -104,7 +104,7 @@ impl Batches {
                 acknowledged: 0,
                 stream_seq: 0,
             };
-            let (inbox, items) = mpsc::channel(MAX_WAITING);
+            let (inbox, items) = mpsc::channel(QUEUE_CAPACITY);
             open.insert(stream, parsed.id, inbox);
             ingest.runtime().spawn(batch.run(items));
         }
@@ -120,7 +120,7 @@ struct Batch {
     allows_gaps: bool,
     max_interval: u64,
     /// Messages per acknowledgement.
-    interval: u64,
+    ack_interval: u64,
     /// All messages up to this batch sequence are stored, or were reported as missing or refused.
     seq: u64,
     acknowledged: u64,
@@ -129,7 +129,7 @@ struct Batch {
 }
 
 impl Batch {
-    async fn run(mut self, mut inbox: mpsc::Receiver<Box<Item>>) {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Box<QueuedMessage>>) {
         let mut items = Vec::new();
         loop {
             if items.is_empty() {
@@ -155,7 +155,7 @@ impl Batch {
     }
 
     /// Handles at least one item. Returns how many, and whether the batch has ended.
-    async fn step(&mut self, items: &[Box<Item>]) -> (usize, ControlFlow<()>) {
+    async fn step(&mut self, items: &[Box<QueuedMessage>]) -> (usize, ControlFlow<()>) {
         if let Some(next) = self.handle_control(&items[0]) {
             return (1, next);
         }
@@ -170,7 +170,7 @@ impl Batch {
     }
 
     /// Detects gaps and answers pings. `None` if the item is to be stored.
-    fn handle_control(&mut self, item: &Item) -> Option<ControlFlow<()>> {
+    fn handle_control(&mut self, item: &QueuedMessage) -> Option<ControlFlow<()>> {
         if item.requires_newer_api {
             return Some(self.end(item, Err(ApiError::required_api_level())));
         }
@@ -179,7 +179,7 @@ impl Batch {
         if previous > self.seq {
             self.send(
                 item,
-                &Flow::Gap {
+                &FlowControlMessage::Gap {
                     last_seq: self.seq + 1,
                     seq: previous + 1,
                 },
@@ -190,7 +190,7 @@ impl Batch {
             self.seq = previous;
         }
         if is_ping {
-            self.advance();
+            self.advance_acknowledged();
             self.acknowledge(item);
             return Some(Continue(()));
         }
@@ -204,7 +204,7 @@ impl Batch {
     }
 
     /// Stores the first item and those that follow it without a gap.
-    async fn store(&self, items: &[Box<Item>]) -> Vec<Outcome> {
+    async fn store(&self, items: &[Box<QueuedMessage>]) -> Vec<Outcome> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for item in items {
             let is_next = item.seq - 1 == self.seq + messages.len() as u64;
@@ -215,7 +215,7 @@ impl Batch {
                 break;
             }
             let message = item.held.message();
-            match publish::conditions(
+            match publish::parse_conditions(
                 message.headers,
                 publish::AllowedHeaders::in_batch(self.ingest.stream()),
             )
@@ -250,7 +250,7 @@ impl Batch {
             .collect()
     }
 
-    fn on_stored(&mut self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
+    fn on_stored(&mut self, item: &QueuedMessage, outcome: Outcome) -> ControlFlow<()> {
         let is_commit = item.operation == Operation::Commit;
         let is_strict_start = item.seq == 1 && !self.allows_gaps;
         match &outcome {
@@ -266,21 +266,21 @@ impl Batch {
             }
             Err(error) if !error.should_respond() => self.send(
                 item,
-                &Flow::Gap {
+                &FlowControlMessage::Gap {
                     last_seq: item.seq,
                     seq: item.seq + 1,
                 },
             ),
             Err(_) if is_strict_start => return self.end(item, outcome),
             Err(error) => {
-                self.send(item, &Flow::Err { seq: item.seq, error });
+                self.send(item, &FlowControlMessage::Err { seq: item.seq, error });
                 if is_commit || !self.allows_gaps {
                     return self.commit(item);
                 }
             }
         }
         self.seq = item.seq;
-        if self.advance() {
+        if self.advance_acknowledged() {
             self.acknowledge(item);
         }
         if is_commit {
@@ -292,28 +292,28 @@ impl Batch {
 
     /// Advances `acknowledged` by whole intervals, and returns whether an acknowledgement is due. If so, also moves the interval
     /// towards this batch's share of `ACK_WINDOW`.
-    fn advance(&mut self) -> bool {
-        let intervals = (self.seq - self.acknowledged) / self.interval;
+    fn advance_acknowledged(&mut self) -> bool {
+        let intervals = (self.seq - self.acknowledged) / self.ack_interval;
         if intervals > 0 {
-            self.acknowledged += intervals * self.interval;
+            self.acknowledged += intervals * self.ack_interval;
             let batches = self.batches.fast.lock().count_of(self.ingest.stream().id());
-            let share = (WINDOW / batches.max(1)).clamp(1, self.max_interval);
-            self.interval = share.clamp(self.interval / 2, self.interval * 2);
+            let share = (ACK_WINDOW / batches.max(1)).clamp(1, self.max_interval);
+            self.ack_interval = share.clamp(self.ack_interval / 2, self.ack_interval * 2);
         }
         intervals > 0
     }
 
-    fn acknowledge(&self, item: &Item) {
+    fn acknowledge(&self, item: &QueuedMessage) {
         self.send(
             item,
-            &Flow::Ack {
+            &FlowControlMessage::Ack {
                 seq: self.acknowledged,
-                msgs: self.interval,
+                msgs: self.ack_interval,
             },
         );
     }
 
-    fn send(&self, item: &Item, flow: &Flow<'_>) {
+    fn send(&self, item: &QueuedMessage, flow: &FlowControlMessage<'_>) {
         self.batches.send(
             &self.ingest,
             &item.reply,
@@ -321,7 +321,7 @@ impl Batch {
         );
     }
 
-    fn commit(&self, item: &Item) -> ControlFlow<()> {
+    fn commit(&self, item: &QueuedMessage) -> ControlFlow<()> {
         self.end(
             item,
             Ok(Stored {
@@ -331,7 +331,7 @@ impl Batch {
         )
     }
 
-    fn end(&self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
+    fn end(&self, item: &QueuedMessage, outcome: Outcome) -> ControlFlow<()> {
         self.close();
         match outcome {
             Ok(stored) => self

@@ -15,16 +15,16 @@ pub(super) enum Operation {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Reply<'a> {
+pub(super) struct FastBatchReply<'a> {
     pub(super) id: &'a [u8],
     /// The largest number of messages per acknowledgement that the client accepts.
-    pub(super) flow: u64,
+    pub(super) max_ack_interval: u64,
     pub(super) allows_gaps: bool,
     pub(super) seq: u64,
     pub(super) operation: Operation,
 }
 
-impl<'a> Reply<'a> {
+impl<'a> FastBatchReply<'a> {
     pub(super) fn parse(reply: &'a [u8]) -> Option<Self> {
         let mut tokens = reply.rsplit(|byte| *byte == b'.').skip(1);
         let (operation, seq) = (parse_number(tokens.next()?)?, parse_number(tokens.next()?)?);
@@ -47,7 +47,7 @@ impl<'a> Reply<'a> {
         let (id, _prefix) = (tokens.next()?, tokens.next()?);
         Some(Self {
             id,
-            flow,
+            max_ack_interval: flow,
             allows_gaps,
             seq,
             operation,

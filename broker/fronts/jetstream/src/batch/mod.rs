@@ -66,7 +66,7 @@ impl Batches {
                 .stream()
                 .allows_batched()
                 .then(|| self.accept_fast(ingest, message, reply)),
-            false if ingest.stream().allows_atomic() => atomic::Headers::parse(message.headers)
+            false if ingest.stream().allows_atomic() => atomic::BatchHeaders::parse(message.headers)
                 .map(|headers| self.accept_atomic(ingest, message, &headers, reply)),
             false => None,
         };

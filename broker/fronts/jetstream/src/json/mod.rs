@@ -56,7 +56,10 @@ pub(crate) fn encode_response<Body: Serialize + Default>(
 ///
 /// # Errors
 /// 10025 for invalid JSON, or for an unknown field if `strict`.
-pub(crate) fn read<Body: DeserializeOwned + Default>(body: &[u8], strict: bool) -> Result<Body, ApiError> {
+pub(crate) fn parse_body<Body: DeserializeOwned + Default>(
+    body: &[u8],
+    strict: bool,
+) -> Result<Body, ApiError> {
     if body.trim_ascii().is_empty() {
         return Ok(Body::default());
     }
@@ -85,12 +88,12 @@ pub(crate) fn read<Body: DeserializeOwned + Default>(body: &[u8], strict: bool) 
 /// # Errors
 ///
 /// 10025 for invalid JSON.
-pub(crate) fn read_optional<Body: DeserializeOwned + Default>(
+pub(crate) fn parse_optional_body<Body: DeserializeOwned + Default>(
     body: &[u8],
     strict: bool,
 ) -> Result<Body, ApiError> {
     match body.trim_ascii_start().first() {
-        Some(b'{' | b'[') => read(body, strict),
+        Some(b'{' | b'[') => parse_body(body, strict),
         _ => Ok(Body::default()),
     }
 }

@@ -9,12 +9,12 @@ use super::time::Time;
 /// A request for one page of stream or consumer names or details.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct List {
+pub(crate) struct ListRequest {
     offset: i64,
     subject: String,
 }
 
-impl List {
+impl ListRequest {
     /// Restricts the list to streams whose subjects overlap this filter.
     pub(crate) fn filter(&self) -> Option<&str> {
         (!self.subject.is_empty()).then_some(&*self.subject)
@@ -200,7 +200,7 @@ impl From<Placement> for streams::LeaderPlacement {
 /// A pull request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Next {
+pub(crate) struct NextRequest {
     pub(crate) expires: i64,
     pub(crate) batch: i64,
     pub(crate) max_bytes: i64,

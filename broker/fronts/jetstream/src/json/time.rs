@@ -9,14 +9,14 @@ pub(crate) struct Time(pub(crate) u64);
 
 impl Time {
     /// Formats the time in UTC.
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn to_rfc_3339(self) -> String {
         time::format_nanos(self.0)
     }
 }
 
 impl Serialize for Time {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.text())
+        serializer.serialize_str(&self.to_rfc_3339())
     }
 }
 

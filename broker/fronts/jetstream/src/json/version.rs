@@ -14,7 +14,7 @@ const VERSION_KEY: &str = "_nats.ver";
 const LEVEL_KEY: &str = "_nats.level";
 
 /// Records the API level that a stream requires, and removes the response-only keys.
-pub(crate) fn mark_stream(config: &mut StreamConfig) {
+pub(crate) fn set_stream_api_level(config: &mut StreamConfig) {
     let is_async = config.persist_mode == PersistMode::Async;
     let required = if config.allow_batched {
         "4"
@@ -25,11 +25,11 @@ pub(crate) fn mark_stream(config: &mut StreamConfig) {
     } else {
         "0"
     };
-    mark(&mut config.metadata, required);
+    set_required_level(&mut config.metadata, required);
 }
 
 /// Records the API level that a consumer requires, and removes the response-only keys.
-pub(crate) fn mark_consumer(config: &mut ConsumerConfig) {
+pub(crate) fn set_consumer_api_level(config: &mut ConsumerConfig) {
     let required = if config.ack_policy == AckPolicy::FlowControl {
         "4"
     } else if config.pause_until_ns > 0 || config.priority_policy != PriorityPolicy::None {
@@ -37,10 +37,10 @@ pub(crate) fn mark_consumer(config: &mut ConsumerConfig) {
     } else {
         "0"
     };
-    mark(&mut config.metadata, required);
+    set_required_level(&mut config.metadata, required);
 }
 
-fn mark(metadata: &mut Metadata, required: &str) {
+fn set_required_level(metadata: &mut Metadata, required: &str) {
     metadata.remove(VERSION_KEY);
     metadata.remove(LEVEL_KEY);
     metadata.insert(REQUIRED_LEVEL_KEY.into(), required.into());

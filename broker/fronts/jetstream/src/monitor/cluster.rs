@@ -29,7 +29,7 @@ pub(super) struct MetaCluster {
 }
 
 /// Describes the metadata group. Returns `None` on a standalone node.
-pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
+pub(super) fn meta_cluster(jetstream: &JetStream) -> Option<MetaCluster> {
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
     let group = streams.metadata_group_info();
     let leader = group
@@ -72,7 +72,7 @@ fn replicas(jetstream: &JetStream, group: &GroupInfo, local_node: u64) -> Vec<Re
 impl JetStream {
     /// Returns the metadata group's followers; empty unless this node leads that group.
     pub(crate) fn metadata_replicas(&self) -> Vec<Replica> {
-        meta(self).map(|meta| meta.replicas).unwrap_or_default()
+        meta_cluster(self).map(|meta| meta.replicas).unwrap_or_default()
     }
 
     /// The time since each peer's last activity.
@@ -97,7 +97,7 @@ pub(super) fn replicated_group_count(streams: &Streams) -> usize {
     groups.iter().filter(|group| group.members.len() > 1).count()
 }
 
-pub(super) fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
+pub(super) fn health_check(jetstream: &Arc<JetStream>) -> HealthCheck {
     let jetstream = Arc::clone(jetstream);
     Arc::new(move |request: Request| {
         let jetstream = Arc::clone(&jetstream);

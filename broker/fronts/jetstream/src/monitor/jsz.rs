@@ -114,7 +114,7 @@ impl Jsz {
     }
 }
 
-pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
+pub(super) async fn build_jsz(jetstream: &JetStream, options: &Options) -> Jsz {
     let usage = jetstream.account_usage();
     let streams = jetstream.streams();
     let of_account = |(name, _): &(String, AccountInfo)| {
@@ -146,7 +146,7 @@ pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
             .iter()
             .map(|(_, info)| info.memory_bytes + info.store_bytes)
             .sum(),
-        meta_cluster: cluster::meta(jetstream),
+        meta_cluster: cluster::meta_cluster(jetstream),
         account_details: Vec::new(),
         total: usage.len(),
     };
@@ -156,13 +156,13 @@ pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
     });
     for (name, info) in selected.skip(options.offset).take(options.limit) {
         let streams = local_streams.remove(&name).unwrap_or_default();
-        let detail = detail(jetstream, name, &info, streams, options).await;
+        let detail = account_detail(jetstream, name, &info, streams, options).await;
         response.account_details.push(detail);
     }
     response
 }
 
-async fn detail(
+async fn account_detail(
     jetstream: &JetStream,
     name: String,
     info: &AccountInfo,

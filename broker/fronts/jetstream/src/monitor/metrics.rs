@@ -10,7 +10,7 @@ use crate::{FrontContext, JetStream};
 
 /// Maximum number of streams, and of consumers, with their own time series, to bound label cardinality. The first ones by
 /// account and name are chosen.
-const MAX_LABELS: usize = 1000;
+const MAX_SERIES: usize = 1000;
 /// Page size for listing streams and consumers.
 const PAGE_SIZE: usize = 256;
 
@@ -98,8 +98,8 @@ fn lag(consumer: &ConsumerInfo, last_seq: u64) -> u64 {
 
 async fn collect(streams: &Streams, account: &str, collected: &mut Collected) {
     let mut offset = 0;
-    while collected.streams.len() < MAX_LABELS {
-        let limit = PAGE_SIZE.min(MAX_LABELS - collected.streams.len());
+    while collected.streams.len() < MAX_SERIES {
+        let limit = PAGE_SIZE.min(MAX_SERIES - collected.streams.len());
         let page = streams.stream_list(account, None, offset, limit).await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {
@@ -121,8 +121,8 @@ async fn collect_consumers(
     collected: &mut Collected,
 ) -> Option<Backlog> {
     let (mut offset, mut backlog) = (0, Backlog::default());
-    while collected.consumers.len() < MAX_LABELS && offset < stream.state.consumers {
-        let limit = PAGE_SIZE.min(MAX_LABELS - collected.consumers.len());
+    while collected.consumers.len() < MAX_SERIES && offset < stream.state.consumers {
+        let limit = PAGE_SIZE.min(MAX_SERIES - collected.consumers.len());
         let page = streams
             .local_consumer_list(account, &stream.config.name, offset, limit)
             .await;

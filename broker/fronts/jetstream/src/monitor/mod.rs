@@ -35,7 +35,7 @@ pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
                 return Ok(Reply::error(400, NOT_LEADER));
             }
             let respond = match &jetstream {
-                Some(jetstream) => jsz::jsz(jetstream, &options).await,
+                Some(jetstream) => jsz::build_jsz(jetstream, &options).await,
                 None => jsz::Jsz::disabled(&front),
             };
             Ok::<_, BadQuery>(Reply::json(&respond))
@@ -53,9 +53,9 @@ pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
         }
     };
     registry.route("/raftz", handler(respond));
-    registry.health("JETSTREAM", if_enabled(front, cluster::health));
-    registry.metrics(Arc::new(metrics::Metrics(Arc::clone(front))));
-    registry.health("STREAM", if_enabled(front, health));
+    registry.add_health_check("JETSTREAM", if_enabled(front, cluster::health_check));
+    registry.add_metric_source(Arc::new(metrics::Metrics(Arc::clone(front))));
+    registry.add_health_check("STREAM", if_enabled(front, stream_health_check));
 }
 
 /// Wraps a health check so that it passes while JetStream is disabled.
@@ -121,7 +121,7 @@ impl JetStream {
         JetStreamVarz {
             config: self.monitor_config(),
             stats: self.stats(),
-            meta: cluster::meta(self),
+            meta: cluster::meta_cluster(self),
             limits: self.config.limits,
         }
     }
@@ -173,7 +173,7 @@ impl JetStream {
     }
 }
 
-fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
+fn stream_health_check(jetstream: &Arc<JetStream>) -> HealthCheck {
     let jetstream = Arc::clone(jetstream);
     Arc::new(move |request: Request| {
         let jetstream = Arc::clone(&jetstream);

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::JetStream;
 
 /// nats-server's name for the metadata group.
-const META: &str = "_meta_";
+const METADATA_GROUP_NAME: &str = "_meta_";
 
 /// Groups by account and name. A group holds streams of several accounts, so it is listed under the requested account, or else
 /// the system account.
@@ -77,7 +77,7 @@ fn has_account(usage: Option<&GroupUsage>, account: &str) -> bool {
 
 fn display_name(group: &GroupInfo) -> String {
     match group.id {
-        0 => META.to_owned(),
+        0 => METADATA_GROUP_NAME.to_owned(),
         _ => group.name.to_string(),
     }
 }

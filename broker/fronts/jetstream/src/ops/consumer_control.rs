@@ -38,7 +38,7 @@ struct PauseResponse {
 }
 
 async fn pause(context: &Context<'_>, stream: &str, consumer: &str) -> Result<PauseResponse, ApiError> {
-    let PauseRequest { pause_until } = context.read_optional()?;
+    let PauseRequest { pause_until } = context.parse_optional_body()?;
     context
         .streams
         .pause_consumer(
@@ -46,7 +46,7 @@ async fn pause(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Pa
             stream,
             consumer,
             pause_until.0,
-            version::mark_consumer,
+            version::set_consumer_api_level,
         )
         .await?;
     let pause_remaining = pause_until.0.saturating_sub(now_ns());
@@ -71,7 +71,7 @@ struct ResetResponse {
 }
 
 async fn reset(context: &Context<'_>, stream: &str, consumer: &str) -> Result<ResetResponse, ApiError> {
-    let ResetRequest { seq } = json::read(context.body(), false)?;
+    let ResetRequest { seq } = json::parse_body(context.body(), false)?;
     let (reset_seq, info) = context
         .streams
         .reset_consumer(context.account, stream, consumer, (seq > 0).then_some(seq))
@@ -89,7 +89,7 @@ struct UnpinRequest {
 }
 
 async fn unpin(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Success, ApiError> {
-    let UnpinRequest { group } = json::read(context.body(), false)?;
+    let UnpinRequest { group } = json::parse_body(context.body(), false)?;
     if group.is_empty() {
         return Err(ApiError::invalid_json("consumer group not specified"));
     }

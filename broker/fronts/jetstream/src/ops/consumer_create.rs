@@ -16,7 +16,7 @@ pub(super) async fn create(
     context: &Context<'_>,
     subject: ConsumerSubject<'_>,
 ) -> Result<Option<ConsumerInfo>, ApiError> {
-    let mut request: ConsumerCreate = context.read()?;
+    let mut request: ConsumerCreate = context.parse_body()?;
     let stream = subject.stream();
     if request.stream_name != stream {
         return Err(ApiError::stream_mismatch());
@@ -29,7 +29,7 @@ pub(super) async fn create(
     let mut config =
         config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
     if is_reserved(config.deliver_subject.as_bytes()) {
-        return Err(ApiError::consumer_create(
+        return Err(ApiError::unsupported_consumer_config(
             "the deliver subject is reserved".to_owned(),
         ));
     }
@@ -40,7 +40,7 @@ pub(super) async fn create(
     {
         config.pause_until_ns = existing.pause_until_ns;
     }
-    version::mark_consumer(&mut config);
+    version::set_consumer_api_level(&mut config);
     let info = context
         .streams
         .create_consumer(context.account, stream, config, action, pedantic)

@@ -2,54 +2,54 @@
 
 use serde::Serialize;
 
-use super::{Context, LIST_LIMIT, NAMES_LIMIT};
+use super::{Context, LIST_PAGE_SIZE, NAMES_PAGE_SIZE};
 use crate::error::ApiError;
 use crate::json::info::{ConsumerInfo, InfoDetail, Paged, Success};
-use crate::json::request::List;
+use crate::json::request::ListRequest;
 use crate::now_ns;
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Names {
+pub(super) struct ConsumerNamesResponse {
     #[serde(flatten)]
     paged: Paged,
     consumers: Vec<String>,
 }
 
-pub(super) async fn names(context: &Context<'_>, stream: &str) -> Result<Names, ApiError> {
-    let list: List = context.read_optional()?;
+pub(super) async fn names(context: &Context<'_>, stream: &str) -> Result<ConsumerNamesResponse, ApiError> {
+    let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .consumer_names(context.account, stream, list.offset(), NAMES_LIMIT)?;
-    Ok(Names {
+        .consumer_names(context.account, stream, list.offset(), NAMES_PAGE_SIZE)?;
+    Ok(ConsumerNamesResponse {
         paged: Paged {
             total: page.total,
             offset: page.offset,
-            limit: NAMES_LIMIT,
+            limit: NAMES_PAGE_SIZE,
         },
         consumers: page.items.iter().map(ToString::to_string).collect(),
     })
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Consumers {
+pub(super) struct ConsumerListResponse {
     #[serde(flatten)]
     paged: Paged,
     consumers: Vec<ConsumerInfo>,
 }
 
-pub(super) async fn list(context: &Context<'_>, stream: &str) -> Result<Consumers, ApiError> {
-    let list: List = context.read_optional()?;
+pub(super) async fn list(context: &Context<'_>, stream: &str) -> Result<ConsumerListResponse, ApiError> {
+    let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .consumer_list(context.account, stream, list.offset(), LIST_LIMIT)
+        .consumer_list(context.account, stream, list.offset(), LIST_PAGE_SIZE)
         .await?;
     let now_ns = now_ns();
     let to_json = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
-    Ok(Consumers {
+    Ok(ConsumerListResponse {
         paged: Paged {
             total: page.total,
             offset: page.offset,
-            limit: LIST_LIMIT,
+            limit: LIST_PAGE_SIZE,
         },
         consumers: page.items.into_iter().map(to_json).collect(),
     })

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use mainstem_core::subject::{is_reserved, is_valid_filter};
 use mainstem_record::{Native, Record};
 use mainstem_routing::sources::{filters, hold_name, imported_conditions, source_id};
-use mainstem_streams::command::{Conditions, Import, Link, SeqPair, SourceSeq};
+use mainstem_streams::command::{Conditions, ForwardingLink, Import, SeqPair, SourceSeq};
 use mainstem_streams::config::{self, DeliverPolicy, Retention, StreamConfig, StreamSource};
 use mainstem_streams::{Error, Format5, StoreBatch, StreamRef};
 use serde::Deserialize;
@@ -28,18 +28,18 @@ const MAX_SKEW_NS: u64 = 60_000_000_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Head {
+struct ImportHeader {
     /// The sequence preceding the first message.
     previous: u64,
     /// Ranges of sequences to remove, both ends included.
     deleted: Vec<(u64, u64)>,
     sources: Vec<SourcePosition>,
-    consumer: Option<Consumer>,
+    consumer: Option<ImportedConsumer>,
     schedules: Option<Schedules>,
-    hold: Option<Hold>,
+    hold: Option<HoldingConsumer>,
 }
 
-impl Head {
+impl ImportHeader {
     fn changes_messages(&self) -> bool {
         !self.deleted.is_empty() || self.schedules.is_some()
     }
@@ -57,14 +57,14 @@ struct Schedules {
 /// The consumer on the origin server through which `stream` mirrors or sources this stream.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Hold {
+struct HoldingConsumer {
     stream: String,
-    consumer: Consumer,
+    consumer: ImportedConsumer,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Item {
+struct MessageHeader {
     seq: u64,
     time: Time,
     /// Lengths of the subject, headers and payload. If absent, the item only raises the last sequence.
@@ -81,7 +81,7 @@ struct SourcePosition {
 
 /// A consumer and its acknowledgement floor.
 #[derive(Deserialize)]
-struct Consumer {
+struct ImportedConsumer {
     config: ConsumerConfig,
     created: Time,
     stream_seq: u64,
@@ -99,7 +99,7 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
         .config(context.account, name)
         .ok_or(Error::StreamNotFound)?;
     let mut body = context.body();
-    let head: Head = read_json_line(&mut body)?;
+    let head: ImportHeader = read_json_line(&mut body)?;
     // A fully imported stream can still get a holding consumer for a stream that is still importing. The state machine refuses
     // messages and other consumers for it.
     let holder = head
@@ -137,7 +137,7 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
     }
     if let Some(hold) = head.hold.filter(|_| config.retention != Retention::Limits) {
         let holder = holder.ok_or(Error::StreamNotFound)?;
-        import_hold(context, format, &stream, &holder, hold.consumer).await?;
+        import_holding_consumers(context, format, &stream, &holder, hold.consumer).await?;
     }
     Ok(Success::DONE)
 }
@@ -155,13 +155,13 @@ fn read_bytes<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiErro
 fn build_batch(
     stream: &StreamRef,
     config: &StreamConfig,
-    head: &Head,
+    head: &ImportHeader,
     mut body: &[u8],
 ) -> Result<StoreBatch, ApiError> {
     let (mut batch, mut previous, latest_ns) =
         (StoreBatch::new(stream), head.previous, now_ns() + MAX_SKEW_NS);
     while !body.is_empty() {
-        let Item {
+        let MessageHeader {
             seq,
             time: Time(timestamp_ns),
             sizes,
@@ -221,7 +221,7 @@ fn build_batch(
             seq: position.seq,
             stored_ns: position.time.0.min(latest_ns),
         };
-        let link = Some(Link {
+        let link = Some(ForwardingLink {
             source: source_id(source),
             previous: SourceSeq::default(),
             seq,
@@ -242,7 +242,7 @@ async fn import_consumer(
     context: &Context<'_>,
     format: Format5,
     stream: &StreamRef,
-    consumer: Consumer,
+    consumer: ImportedConsumer,
 ) -> Result<(), ApiError> {
     let mut config = config::ConsumerConfig::from(consumer.config).with_owner(None);
     if config.is_durable() {
@@ -256,10 +256,12 @@ async fn import_consumer(
         return Err(invalid("the consumer needs a valid name"));
     }
     if is_reserved(config.deliver_subject.as_bytes()) {
-        return Err(ApiError::consumer_create("the deliver subject is reserved"));
+        return Err(ApiError::unsupported_consumer_config(
+            "the deliver subject is reserved",
+        ));
     }
-    version::mark_consumer(&mut config);
-    let next_seq = next_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
+    version::set_consumer_api_level(&mut config);
+    let next_seq = first_unacked_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
     let position = SeqPair {
         consumer: consumer.consumer_seq,
         stream: next_seq.saturating_sub(1),
@@ -273,12 +275,12 @@ async fn import_consumer(
 /// Creates the consumers that retain this stream's messages for a mirror or source, at the position of the origin server's
 /// consumer. The copying task then acknowledges the messages that are already copied. If that task created the consumers itself,
 /// they would start after those messages and leave them in the stream.
-async fn import_hold(
+async fn import_holding_consumers(
     context: &Context<'_>,
     format: Format5,
     stream: &StreamRef,
     holder: &StreamConfig,
-    consumer: Consumer,
+    consumer: ImportedConsumer,
 ) -> Result<(), ApiError> {
     let config = config::ConsumerConfig::from(consumer.config);
     let selected: BTreeSet<_> = config.filters().filter(|filter| !filter.is_empty()).collect();
@@ -291,7 +293,8 @@ async fn import_hold(
     if sources.is_empty() {
         return Err(Error::StreamNotFound.into());
     }
-    let start_seq = next_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
+    let start_seq =
+        first_unacked_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
     if consumer.stream_seq > context.streams.bounds(context.account, stream.name())?.last_seq {
         return Err(ApiError::invalid_stream(
             "the consumer's position is beyond the stream's last sequence",
@@ -299,7 +302,7 @@ async fn import_hold(
     }
     for source in sources {
         let filters = filters(source).into_iter().map(Box::from).collect();
-        let hold = config::ConsumerConfig::hold(&hold_name(holder, source), &holder.name, filters);
+        let hold = config::ConsumerConfig::for_holder(&hold_name(holder, source), &holder.name, filters);
         context
             .streams
             .create_hold(format, stream, hold, start_seq)
@@ -309,7 +312,7 @@ async fn import_hold(
 }
 
 /// The first sequence that a consumer has not acknowledged.
-async fn next_seq(
+async fn first_unacked_seq(
     context: &Context<'_>,
     stream: &StreamRef,
     config: &config::ConsumerConfig,

@@ -8,14 +8,14 @@ use crate::json::info::Success;
 use crate::json::request::StepDown;
 
 /// Transfers the leadership of the stream's group, and so of all streams in that group.
-pub(super) async fn stream(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
+pub(super) async fn step_down_stream(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.streams.find(context.account, stream)?;
     step_down(context, stream).await
 }
 
 /// Transfers the leadership of the stream's group, since a consumer has the same leader as its stream.
-pub(super) async fn consumer(
+pub(super) async fn step_down_consumer(
     context: &Context<'_>,
     stream: &str,
     consumer: &str,
@@ -29,7 +29,7 @@ pub(super) async fn consumer(
 }
 
 async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
-    let request: StepDown = context.read_optional()?;
+    let request: StepDown = context.parse_optional_body()?;
     let placement = request.placement.into();
     let transfer = context
         .streams
@@ -39,9 +39,9 @@ async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiEr
     Ok(Success::DONE)
 }
 
-pub(super) async fn meta(context: &Context<'_>) -> Result<Success, ApiError> {
+pub(super) async fn step_down_metadata(context: &Context<'_>) -> Result<Success, ApiError> {
     require_cluster(context)?;
-    let request: StepDown = context.read_optional()?;
+    let request: StepDown = context.parse_optional_body()?;
     let transfer = context
         .streams
         .controller()

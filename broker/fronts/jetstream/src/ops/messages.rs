@@ -8,14 +8,14 @@ use crate::json::info::{StoredMessage, Success};
 use crate::json::request::{MessageDelete, MessageGet};
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Message {
+pub(super) struct MessageGetResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<StoredMessage>,
 }
 
-pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<Message, ApiError> {
+pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<MessageGetResponse, ApiError> {
     context.expect_body()?;
-    let get: MessageGet = context.read()?;
+    let get: MessageGet = context.parse_body()?;
     let is_batch = get.batch > 0 || get.max_bytes > 0;
     let single = MessageGet {
         multi_last: Vec::new(),
@@ -31,14 +31,14 @@ pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<Message, 
     if !context.request.reader.may_read(&message.subject) {
         return Err(ApiError::denied());
     }
-    Ok(Message {
+    Ok(MessageGetResponse {
         message: Some(StoredMessage::new(message, !get.no_hdr)),
     })
 }
 
 pub(super) async fn delete(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     context.expect_body()?;
-    let delete: MessageDelete = context.read()?;
+    let delete: MessageDelete = context.parse_body()?;
     context
         .streams
         .delete_message(context.account, stream, delete.seq, !delete.no_erase)

@@ -24,9 +24,9 @@ use super::json::{self, info::Success};
 use super::subject::Op;
 
 /// Page size of name listings.
-const NAMES_LIMIT: usize = 1024;
+const NAMES_PAGE_SIZE: usize = 1024;
 /// Page size of detailed listings.
-const LIST_LIMIT: usize = 256;
+const LIST_PAGE_SIZE: usize = 256;
 
 /// An encoded API response.
 pub(crate) struct ApiResponse {
@@ -50,19 +50,19 @@ impl Context<'_> {
         &self.request.body
     }
 
-    fn read<Body: DeserializeOwned + Default>(&self) -> Result<Body, ApiError> {
-        json::read(self.body(), self.jetstream.config.strict)
+    fn parse_body<Body: DeserializeOwned + Default>(&self) -> Result<Body, ApiError> {
+        json::parse_body(self.body(), self.jetstream.config.strict)
     }
 
     /// Parses the body, treating one that does not look like JSON as empty.
-    fn read_optional<Body: DeserializeOwned + Default>(&self) -> Result<Body, ApiError> {
-        json::read_optional(self.body(), self.jetstream.config.strict)
+    fn parse_optional_body<Body: DeserializeOwned + Default>(&self) -> Result<Body, ApiError> {
+        json::parse_optional_body(self.body(), self.jetstream.config.strict)
     }
 
     fn expect_empty(&self) -> Result<(), ApiError> {
         match json::is_empty(self.body()) {
             true => Ok(()),
-            false => Err(ApiError::not_empty()),
+            false => Err(ApiError::payload_not_empty()),
         }
     }
 
@@ -166,7 +166,7 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> ApiResponse {
             run_checked(
                 "stream_leader_stepdown",
                 context,
-                leaders::stream(context, stream),
+                leaders::step_down_stream(context, stream),
             )
             .await
         }
@@ -174,7 +174,7 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> ApiResponse {
             run_checked(
                 "consumer_leader_stepdown",
                 context,
-                leaders::consumer(context, stream, consumer),
+                leaders::step_down_consumer(context, stream, consumer),
             )
             .await
         }
@@ -183,7 +183,14 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> ApiResponse {
         }
         Op::ServerRemove => run_checked("meta_server_remove", context, nodes::remove_server(context)).await,
         Op::Nodes(verb) => nodes::execute(context, verb).await,
-        Op::MetaStepDown => run_checked("meta_leader_stepdown", context, leaders::meta(context)).await,
+        Op::MetaStepDown => {
+            run_checked(
+                "meta_leader_stepdown",
+                context,
+                leaders::step_down_metadata(context),
+            )
+            .await
+        }
         // These operations have their own handlers and never reach this function.
         Op::Transfer(_) | Op::Next { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } => {
             build_response::<Success>("system", &Err(ApiError::bad_request()))

@@ -13,7 +13,7 @@ use crate::subject::NodeVerb;
 
 /// The `NODE.LIST` response.
 #[derive(Debug, Default, Serialize)]
-struct Nodes {
+struct NodeListResponse {
     nodes: Vec<Node>,
     replication: Replication,
 }
@@ -85,10 +85,10 @@ pub(super) async fn execute(context: &Context<'_>, verb: NodeVerb) -> ApiRespons
     }
 }
 
-async fn list(context: &Context<'_>) -> Result<Nodes, ApiError> {
+async fn list(context: &Context<'_>) -> Result<NodeListResponse, ApiError> {
     require_cluster(context)?;
     let nodes = context.streams.controller().node_list().await?;
-    Ok(Nodes {
+    Ok(NodeListResponse {
         nodes: nodes.into_iter().map(Node::from).collect(),
         replication: context.streams.replication(),
     })
@@ -96,7 +96,7 @@ async fn list(context: &Context<'_>) -> Result<Nodes, ApiError> {
 
 async fn change_node(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiError> {
     require_cluster(context)?;
-    let request: request::NodeRequest = context.read()?;
+    let request: request::NodeRequest = context.parse_body()?;
     if request.node.is_empty() {
         return Err(ApiError::bad_request());
     }
@@ -139,7 +139,7 @@ async fn rebalance(context: &Context<'_>) -> Result<RebalanceStep, ApiError> {
 pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.expect_body()?;
-    let request: request::RemovePeer = context.read()?;
+    let request: request::RemovePeer = context.parse_body()?;
     let node = match request.peer_id.is_empty() {
         true => request.peer,
         false => request.peer_id,
@@ -169,7 +169,7 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
 pub(super) async fn remove_peer(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     require_cluster(context)?;
     context.expect_body()?;
-    let request: request::RemovePeer = context.read()?;
+    let request: request::RemovePeer = context.parse_body()?;
     if request.peer.is_empty() {
         return Err(ApiError::bad_request());
     }

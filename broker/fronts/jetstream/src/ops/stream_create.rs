@@ -1,7 +1,7 @@
 //! `STREAM.CREATE` and `STREAM.UPDATE`.
 
 use mainstem_core::subject::is_reserved;
-use mainstem_routing::sources::rewind_added;
+use mainstem_routing::sources::rewind_added_sources;
 use mainstem_streams::config;
 use serde::Serialize;
 
@@ -14,15 +14,15 @@ use crate::json::{is_default, version};
 use crate::sources;
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Created {
+pub(super) struct StreamCreateResponse {
     #[serde(flatten)]
     info: Option<StreamInfo>,
     #[serde(skip_serializing_if = "is_default")]
     did_create: bool,
 }
 
-pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Created, ApiError> {
-    let json: StreamConfig = context.read()?;
+pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<StreamCreateResponse, ApiError> {
+    let json: StreamConfig = context.parse_body()?;
     check_name(stream, &json)?;
     if stream.contains(['/', '\\']) {
         return Err(ApiError::stream_name_with_separator());
@@ -43,24 +43,32 @@ pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Create
         .streams
         .create_stream(context.account, config, pedantic)
         .await?;
-    Ok(Created {
-        info: Some(context.jetstream.describe_changed(context.account, info).await),
+    Ok(StreamCreateResponse {
+        info: Some(
+            context
+                .jetstream
+                .describe_after_change(context.account, info)
+                .await,
+        ),
         did_create: true,
     })
 }
 
 pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option<StreamInfo>, ApiError> {
-    let json: StreamConfig = context.read()?;
+    let json: StreamConfig = context.parse_body()?;
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
     let mut config = validate_config(json)?.with_owner(context.request.owner.as_deref());
     context.streams.keep_wanted_replicas(context.account, &mut config);
-    let rewind = rewind_added(context.streams, context.account, &config);
+    let rewind = rewind_added_sources(context.streams, context.account, &config);
     let info = context
         .streams
         .update_stream_after(context.account, config.clone(), pedantic, rewind)
         .await?;
-    let mut info = context.jetstream.describe_changed(context.account, info).await;
+    let mut info = context
+        .jetstream
+        .describe_after_change(context.account, info)
+        .await;
     info.domain = context.domain();
     Ok(Some(info))
 }
@@ -88,12 +96,12 @@ pub(crate) fn validate_config(json: StreamConfig) -> Result<config::StreamConfig
             "subject {subject:?} is reserved"
         )));
     }
-    sources::check(&config)?;
+    sources::check_origins(&config)?;
     if config.needs_owner() && is_managed(&config.name) {
         return Err(ApiError::invalid_stream(
             "queues and internal streams cannot mirror, source, transform or republish",
         ));
     }
-    version::mark_stream(&mut config);
+    version::set_stream_api_level(&mut config);
     Ok(config)
 }

@@ -3,40 +3,40 @@
 use mainstem_streams::InfoOptions;
 use serde::Serialize;
 
-use super::{Context, LIST_LIMIT, NAMES_LIMIT};
+use super::{Context, LIST_PAGE_SIZE, NAMES_PAGE_SIZE};
 use crate::error::ApiError;
 use crate::json::info::{ClusterInfo, Paged, StreamInfo, Success};
-use crate::json::request::{self, List};
+use crate::json::request::{self, ListRequest};
 
 /// Maximum number of subjects in a response.
 const SUBJECTS_LIMIT: usize = 100_000;
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Names {
+pub(super) struct StreamNamesResponse {
     #[serde(flatten)]
     paged: Paged,
     /// `null` rather than an empty list if there are no streams.
     streams: Option<Vec<String>>,
 }
 
-pub(super) async fn names(context: &Context<'_>) -> Result<Names, ApiError> {
+pub(super) async fn names(context: &Context<'_>) -> Result<StreamNamesResponse, ApiError> {
     context.streams.refresh().await?;
-    let list: List = context.read_optional()?;
+    let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .stream_names(context.account, list.filter(), list.offset(), NAMES_LIMIT);
-    Ok(Names {
+        .stream_names(context.account, list.filter(), list.offset(), NAMES_PAGE_SIZE);
+    Ok(StreamNamesResponse {
         paged: Paged {
             total: page.total,
             offset: page.offset,
-            limit: NAMES_LIMIT,
+            limit: NAMES_PAGE_SIZE,
         },
         streams: (!page.items.is_empty()).then(|| page.items.iter().map(ToString::to_string).collect()),
     })
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Streams {
+pub(super) struct StreamListResponse {
     #[serde(flatten)]
     paged: Paged,
     streams: Vec<StreamInfo>,
@@ -45,12 +45,12 @@ pub(super) struct Streams {
     missing: Vec<String>,
 }
 
-pub(super) async fn list(context: &Context<'_>) -> Result<Streams, ApiError> {
+pub(super) async fn list(context: &Context<'_>) -> Result<StreamListResponse, ApiError> {
     context.streams.refresh().await?;
-    let list: List = context.read_optional()?;
+    let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .stream_list(context.account, list.filter(), list.offset(), LIST_LIMIT)
+        .stream_list(context.account, list.filter(), list.offset(), LIST_PAGE_SIZE)
         .await?;
     let is_missing = |info: &&mainstem_streams::StreamInfo| {
         let cluster = info.cluster.as_ref();
@@ -62,11 +62,11 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Streams, ApiError> {
     for info in &mut streams {
         info.domain = context.domain();
     }
-    Ok(Streams {
+    Ok(StreamListResponse {
         paged: Paged {
             total: page.total,
             offset: page.offset,
-            limit: LIST_LIMIT,
+            limit: LIST_PAGE_SIZE,
         },
         streams,
         missing,
@@ -74,7 +74,7 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Streams, ApiError> {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Info {
+pub(super) struct StreamInfoResponse {
     /// Pagination of the subjects, if they were requested.
     #[serde(flatten)]
     paged: Paged,
@@ -82,8 +82,8 @@ pub(super) struct Info {
     info: Option<StreamInfo>,
 }
 
-pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<Info, ApiError> {
-    let options: request::StreamInfo = context.read_optional()?;
+pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<StreamInfoResponse, ApiError> {
+    let options: request::StreamInfo = context.parse_optional_body()?;
     let options = InfoOptions {
         reader: context.request.reader.clone(),
         ..options.into()
@@ -106,7 +106,7 @@ pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<Info, Ap
         Some(cluster) => cluster.with_idle_times(&context.jetstream.peer_idle_times()),
         None => ClusterInfo::standalone(&context.jetstream.front.server_name()),
     });
-    Ok(Info {
+    Ok(StreamInfoResponse {
         paged,
         info: Some(info),
     })
@@ -119,14 +119,14 @@ pub(super) async fn delete(context: &Context<'_>, stream: &str) -> Result<Succes
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Purged {
+pub(super) struct PurgeResponse {
     #[serde(flatten)]
     success: Success,
     purged: u64,
 }
 
-pub(super) async fn purge(context: &Context<'_>, stream: &str) -> Result<Purged, ApiError> {
-    let purge: request::Purge = context.read_optional()?;
+pub(super) async fn purge(context: &Context<'_>, stream: &str) -> Result<PurgeResponse, ApiError> {
+    let purge: request::Purge = context.parse_optional_body()?;
     if purge.seq > 0 && purge.keep > 0 {
         return Err(ApiError::bad_request());
     }
@@ -134,7 +134,7 @@ pub(super) async fn purge(context: &Context<'_>, stream: &str) -> Result<Purged,
         .streams
         .purge(context.account, stream, purge.into())
         .await?;
-    Ok(Purged {
+    Ok(PurgeResponse {
         success: Success::DONE,
         purged,
     })

@@ -36,8 +36,8 @@ impl Context<'_> {
     pub(crate) fn topic_operations(&self, topic: &Topic) -> i32 {
         let may = |operation| i32::from(self.may_administer(operation, &topic.config.name));
         (1 << DESCRIBE | 1 << DESCRIBE_CONFIGS)
-            | i32::from(self.may(topic, Topic::may_read)) << READ
-            | i32::from(self.may(topic, Topic::may_write)) << WRITE
+            | i32::from(self.is_permitted(topic, Topic::may_read)) << READ
+            | i32::from(self.is_permitted(topic, Topic::may_write)) << WRITE
             | i32::from(self.may_create(&topic.name)) << CREATE
             | may(Operation::Delete) << DELETE
             | may(Operation::Update) << ALTER

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_streams::{Error, Streams};
 pub(crate) use mainstem_topics::broker_id as id_of;
-use mainstem_topics::calls::{self, Advertised};
+use mainstem_topics::calls::{self, AdvertisedListeners};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
@@ -32,7 +32,7 @@ pub(crate) struct Brokers(Mutex<BrokerCache>);
 #[derive(Default)]
 struct BrokerCache {
     /// The last addresses reported by each node, including nodes that are currently unreachable.
-    advertised: BTreeMap<u64, Advertised>,
+    advertised: BTreeMap<u64, AdvertisedListeners>,
     /// The time of the last refresh, and the peers that it queried.
     last_refresh: Option<(Instant, Vec<ReachablePeer>)>,
 }
@@ -75,14 +75,14 @@ impl Context<'_> {
         }];
         if self.streams.is_clustered() {
             let listener = client.listener.index(front, client.local);
-            all.extend(front.brokers.others(self.streams, listener).await);
+            all.extend(front.brokers.peer_brokers(self.streams, listener).await);
         }
         all
     }
 }
 
 impl Brokers {
-    async fn others(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
+    async fn peer_brokers(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
         let (reachable, nodes) = (streams.connected_peers(), streams.node_ids());
         let is_fresh =
             |(at, queried): &(Instant, Vec<ReachablePeer>)| at.elapsed() < CACHE_TTL && *queried == reachable;
@@ -112,7 +112,7 @@ impl Brokers {
 async fn fetch_advertised(
     streams: &Streams,
     (node, address): &ReachablePeer,
-) -> Result<Option<Advertised>, Error> {
+) -> Result<Option<AdvertisedListeners>, Error> {
     let result = timeout(
         REQUEST_TIMEOUT,
         streams.call_frontend(*node, calls::address_request()),
@@ -120,7 +120,7 @@ async fn fetch_advertised(
     .await;
     let response = result.map_err(|_| Error::OutcomeUnknown)??;
     Ok(response.map(|response| {
-        let mut advertised = Advertised::decode(&response);
+        let mut advertised = AdvertisedListeners::decode(&response);
         // A listener on all interfaces is advertised at the host by which this node reaches the other.
         let peer = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
         for (host, _) in advertised.listeners.iter_mut().flatten() {

@@ -9,8 +9,8 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ClusterBroker,
     DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    ElectLeadersRequest, ElectLeadersResponse, LogDir, OffsetsTopic, PartitionOutcome, ReassignedPartition,
-    ReassignedTopic, SizedPartition, SizedTopic, TopicOutcomes,
+    ElectLeadersRequest, ElectLeadersResponse, LogDir, LogDirPartition, LogDirTopic, OffsetsTopic,
+    PartitionOutcome, ReassignedPartition, ReassignedTopic, TopicOutcomes,
 };
 
 use crate::admin::acls;
@@ -56,13 +56,13 @@ impl Context<'_> {
             let partitions = wanted.into_iter().filter_map(|partition| {
                 let stream = self.partition(Some(&topic), partition, Topic::may_see).ok()?;
                 let bytes = self.streams.bounds(stream.account(), stream.name()).ok()?.bytes as i64;
-                Some(SizedPartition {
+                Some(LogDirPartition {
                     partition,
                     bytes,
-                    ..SizedPartition::default()
+                    ..LogDirPartition::default()
                 })
             });
-            Some(SizedTopic {
+            Some(LogDirTopic {
                 partitions: partitions.collect(),
                 name: topic.name,
             })

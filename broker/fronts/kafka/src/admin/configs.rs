@@ -117,7 +117,7 @@ pub(crate) async fn describe_configs(
 ) -> DescribeConfigsResponse {
     let describe = |index, resource: &ConfigResource| {
         let found = match index < MAX_DESCRIBED {
-            true => configs_of(context, resource),
+            true => resource_configs(context, resource),
             false => Err(ErrorCode::POLICY_VIOLATION),
         };
         let (error, mut configs) = match found {
@@ -149,7 +149,10 @@ pub(crate) async fn describe_configs(
     }
 }
 
-fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<DescribedConfig>, ErrorCode> {
+fn resource_configs(
+    context: &Context<'_>,
+    resource: &ConfigResource,
+) -> Result<Vec<DescribedConfig>, ErrorCode> {
     let (client, streams) = (context.client, context.streams);
     match resource.kind {
         TOPIC => {

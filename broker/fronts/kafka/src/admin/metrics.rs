@@ -21,7 +21,7 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
-    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(front))));
 }
 
 impl MetricSource for Metrics {

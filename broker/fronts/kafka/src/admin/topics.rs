@@ -5,9 +5,9 @@ use mainstem_topics::TopicSpec;
 use mainstem_topics::error::Refused;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, DeletedTopicResult, GrownTopic,
-    GrownTopicResult, NewTopic,
+    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
+    CreateTopicsRequest, CreateTopicsResponse, CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse,
+    DeletedTopic, DeletedTopicResult, NewTopic,
 };
 
 use crate::admin::configs::{describe_topic_configs, to_created_config};
@@ -140,9 +140,9 @@ pub(crate) async fn create_partitions(
 ) -> CreatePartitionsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in request.topics {
-        let grown = grow(context, &wanted, request.validate_only).await;
+        let grown = add_partitions(context, &wanted, request.validate_only).await;
         let (error, reason) = grown.err().unwrap_or_default();
-        topics.push(GrownTopicResult {
+        topics.push(CreatePartitionsTopicResult {
             name: wanted.name,
             error,
             error_message: (!reason.is_empty()).then_some(reason),
@@ -154,7 +154,11 @@ pub(crate) async fn create_partitions(
     }
 }
 
-async fn grow(context: &Context<'_>, wanted: &GrownTopic, validate_only: bool) -> Result<(), Refused> {
+async fn add_partitions(
+    context: &Context<'_>,
+    wanted: &CreatePartitionsTopic,
+    validate_only: bool,
+) -> Result<(), Refused> {
     let replicas = context
         .topic(&wanted.name)
         .map(|topic| topic.config.num_replicas.max(1));

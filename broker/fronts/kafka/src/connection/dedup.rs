@@ -10,7 +10,7 @@ pub(crate) fn unique_names(mut names: Vec<String>) -> Vec<String> {
 }
 
 /// Keeps the first occurrence of each partition. A topic can legitimately appear several times.
-pub(crate) fn partitions<'a, P: 'a>(
+pub(crate) fn retain_unique_partitions<'a, P: 'a>(
     topics: impl Iterator<Item = (&'a String, &'a mut Vec<P>)>,
     number: fn(&P) -> i32,
 ) {

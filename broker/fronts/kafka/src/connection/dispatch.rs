@@ -60,7 +60,7 @@ impl<'a> Context<'a> {
     /// Handles an authenticated request other than Produce. For a Fetch, also returns the unsent remainder to read ahead.
     pub(super) async fn respond(
         &self,
-        reply: Reply,
+        reply: ResponseHeader,
         reader: Reader<'_>,
         received: Instant,
     ) -> Result<(Vec<Bytes>, Option<ReadAhead>), CloseReason> {
@@ -103,63 +103,87 @@ impl Body<'_> {
     }
 }
 
-async fn dispatch(context: &Context<'_>, reply: Reply, body: Body<'_>) -> Result<Vec<Bytes>, CloseReason> {
+async fn dispatch(
+    context: &Context<'_>,
+    reply: ResponseHeader,
+    body: Body<'_>,
+) -> Result<Vec<Bytes>, CloseReason> {
     Ok(match *reply.api {
-        Api::METADATA => reply.write(&context.metadata(body.read()?).await),
-        Api::DESCRIBE_TOPIC_PARTITIONS => reply.write(&context.describe_topic_partitions(body.read()?).await),
-        Api::LIST_OFFSETS => reply.write(&offsets::list_offsets(context, &body.read()?).await),
-        Api::OFFSET_FOR_LEADER_EPOCH => {
-            reply.write(&offsets::offset_for_leader_epoch(context, body.read()?).await)
+        Api::METADATA => reply.encode_response(&context.metadata(body.read()?).await),
+        Api::DESCRIBE_TOPIC_PARTITIONS => {
+            reply.encode_response(&context.describe_topic_partitions(body.read()?).await)
         }
-        Api::CREATE_TOPICS => reply.write(&topics::create(context, &body.read()?).await),
-        Api::DELETE_TOPICS => reply.write(&topics::delete(context, body.read()?).await),
-        Api::CREATE_PARTITIONS => reply.write(&topics::create_partitions(context, body.read()?).await),
-        Api::DELETE_RECORDS => reply.write(&offsets::delete_records(context, body.read()?).await),
-        Api::DESCRIBE_CONFIGS => reply.write(&configs::describe_configs(context, &body.read()?).await),
-        Api::ALTER_CONFIGS => reply.write(&configs::alter_configs(context, body.read()?).await),
+        Api::LIST_OFFSETS => reply.encode_response(&offsets::list_offsets(context, &body.read()?).await),
+        Api::OFFSET_FOR_LEADER_EPOCH => {
+            reply.encode_response(&offsets::offset_for_leader_epoch(context, body.read()?).await)
+        }
+        Api::CREATE_TOPICS => reply.encode_response(&topics::create(context, &body.read()?).await),
+        Api::DELETE_TOPICS => reply.encode_response(&topics::delete(context, body.read()?).await),
+        Api::CREATE_PARTITIONS => {
+            reply.encode_response(&topics::create_partitions(context, body.read()?).await)
+        }
+        Api::DELETE_RECORDS => reply.encode_response(&offsets::delete_records(context, body.read()?).await),
+        Api::DESCRIBE_CONFIGS => {
+            reply.encode_response(&configs::describe_configs(context, &body.read()?).await)
+        }
+        Api::ALTER_CONFIGS => reply.encode_response(&configs::alter_configs(context, body.read()?).await),
         Api::INCREMENTAL_ALTER_CONFIGS => {
-            reply.write(&configs::alter_incrementally(context, body.read()?).await)
+            reply.encode_response(&configs::alter_incrementally(context, body.read()?).await)
         }
 
-        Api::FIND_COORDINATOR => reply.write(&groups::find_coordinator(context, body.read()?).await),
-        Api::JOIN_GROUP => reply.write(&context.join(body.read()?, groups::caller(context)).await),
-        Api::SYNC_GROUP => reply.write(&context.sync(body.read()?).await),
-        Api::HEARTBEAT => reply.write(&context.heartbeat(&body.read()?).await),
-        Api::LEAVE_GROUP => reply.write(&groups::leave(context, body.read()?).await),
-        Api::CONSUMER_GROUP_HEARTBEAT => reply.write(
+        Api::FIND_COORDINATOR => {
+            reply.encode_response(&groups::find_coordinator(context, body.read()?).await)
+        }
+        Api::JOIN_GROUP => reply.encode_response(&context.join(body.read()?, groups::caller(context)).await),
+        Api::SYNC_GROUP => reply.encode_response(&context.sync(body.read()?).await),
+        Api::HEARTBEAT => reply.encode_response(&context.heartbeat(&body.read()?).await),
+        Api::LEAVE_GROUP => reply.encode_response(&groups::leave(context, body.read()?).await),
+        Api::CONSUMER_GROUP_HEARTBEAT => reply.encode_response(
             &context
                 .consumer_group_heartbeat(body.read()?, groups::caller(context))
                 .await,
         ),
-        Api::OFFSET_COMMIT => reply.write(&context.commit(body.read()?).await),
-        Api::OFFSET_FETCH => reply.write(&offset_fetch::respond(context, body.read()?).await),
-        Api::OFFSET_DELETE => reply.write(&context.delete_offsets(body.read()?).await),
-        Api::DESCRIBE_GROUPS => reply.write(&groups::describe_groups(context, body.read()?).await),
+        Api::OFFSET_COMMIT => reply.encode_response(&context.commit(body.read()?).await),
+        Api::OFFSET_FETCH => reply.encode_response(&offset_fetch::respond(context, body.read()?).await),
+        Api::OFFSET_DELETE => reply.encode_response(&context.delete_offsets(body.read()?).await),
+        Api::DESCRIBE_GROUPS => reply.encode_response(&groups::describe_groups(context, body.read()?).await),
         Api::CONSUMER_GROUP_DESCRIBE => {
-            reply.write(&groups::describe_consumer_groups(context, body.read()?).await)
+            reply.encode_response(&groups::describe_consumer_groups(context, body.read()?).await)
         }
-        Api::LIST_GROUPS => reply.write(&context.list_groups(&body.read()?).await),
-        Api::DELETE_GROUPS => reply.write(&context.delete_groups(body.read()?).await),
+        Api::LIST_GROUPS => reply.encode_response(&context.list_groups(&body.read()?).await),
+        Api::DELETE_GROUPS => reply.encode_response(&context.delete_groups(body.read()?).await),
 
-        Api::INIT_PRODUCER_ID => reply.write(&transactions::init_producer(context, body.read()?).await),
-        Api::ADD_PARTITIONS_TO_TXN => reply.write(&transactions::add_partitions(context, body.read()?).await),
-        Api::ADD_OFFSETS_TO_TXN => reply.write(&transactions::add_offsets(context, body.read()?).await),
-        Api::TXN_OFFSET_COMMIT => reply.write(&transactions::txn_offset_commit(context, body.read()?).await),
-        Api::END_TXN => reply.write(&transactions::end_transaction(context, body.read()?).await),
-        Api::LIST_TRANSACTIONS => reply.write(&context.list_transactions(body.read()?).await),
+        Api::INIT_PRODUCER_ID => {
+            reply.encode_response(&transactions::init_producer(context, body.read()?).await)
+        }
+        Api::ADD_PARTITIONS_TO_TXN => {
+            reply.encode_response(&transactions::add_partitions(context, body.read()?).await)
+        }
+        Api::ADD_OFFSETS_TO_TXN => {
+            reply.encode_response(&transactions::add_offsets(context, body.read()?).await)
+        }
+        Api::TXN_OFFSET_COMMIT => {
+            reply.encode_response(&transactions::txn_offset_commit(context, body.read()?).await)
+        }
+        Api::END_TXN => reply.encode_response(&transactions::end_transaction(context, body.read()?).await),
+        Api::LIST_TRANSACTIONS => reply.encode_response(&context.list_transactions(body.read()?).await),
         Api::DESCRIBE_TRANSACTIONS => {
-            reply.write(&transactions::describe_transactions(context, body.read()?).await)
+            reply.encode_response(&transactions::describe_transactions(context, body.read()?).await)
         }
-        Api::DESCRIBE_PRODUCERS => reply.write(&context.describe_producers(body.read()?).await),
-        Api::WRITE_TXN_MARKERS => reply.write(&context.write_markers(body.read()?).await),
+        Api::DESCRIBE_PRODUCERS => reply.encode_response(&context.describe_producers(body.read()?).await),
+        Api::WRITE_TXN_MARKERS => reply.encode_response(&context.write_markers(body.read()?).await),
 
-        Api::DESCRIBE_ACLS => reply.write(&context.describe_acls(&body.read()?)),
-        Api::DESCRIBE_CLUSTER => reply.write(&context.describe_cluster(body.read()?).await),
-        Api::DESCRIBE_LOG_DIRS => reply.write(&context.describe_log_dirs(&body.read()?)),
-        Api::ELECT_LEADERS => reply.write(&context.elect_leaders(body.read()?)),
-        Api::ALTER_PARTITION_REASSIGNMENTS => reply.write(&context.alter_reassignments(body.read()?)),
+        Api::DESCRIBE_ACLS => reply.encode_response(&context.describe_acls(&body.read()?)),
+        Api::DESCRIBE_CLUSTER => reply.encode_response(&context.describe_cluster(body.read()?).await),
+        Api::DESCRIBE_LOG_DIRS => reply.encode_response(&context.describe_log_dirs(&body.read()?)),
+        Api::ELECT_LEADERS => reply.encode_response(&context.elect_leaders(body.read()?)),
+        Api::ALTER_PARTITION_REASSIGNMENTS => {
+            reply.encode_response(&context.alter_reassignments(body.read()?))
+        }
         // No reassignment is ever in progress.
-        Api::LIST_PARTITION_REASSIGNMENTS => reply.write(&ListPartitionReassignmentsResponse::default()),
+        Api::LIST_PARTITION_REASSIGNMENTS => {
+            reply.encode_response(&ListPartitionReassignmentsResponse::default())
+        }
         Api { key, .. } => {
             return Err(CloseReason::UnsupportedRequest {
                 key,
@@ -171,13 +195,13 @@ async fn dispatch(context: &Context<'_>, reply: Reply, body: Body<'_>) -> Result
 
 /// The header fields of a response.
 #[derive(Clone, Copy)]
-pub(super) struct Reply {
+pub(super) struct ResponseHeader {
     pub(super) api: &'static Api,
     version: i16,
     correlation_id: i32,
 }
 
-impl Reply {
+impl ResponseHeader {
     /// Builds the response header for `request`, and also returns a reader of the request's body.
     pub(super) fn for_request<'a>(request: &Request<'a>) -> Result<(Self, Reader<'a>), CloseReason> {
         let Request {
@@ -199,7 +223,7 @@ impl Reply {
         ))
     }
 
-    pub(super) fn write(self, response: &impl Value) -> Vec<Bytes> {
+    pub(super) fn encode_response(self, response: &impl Value) -> Vec<Bytes> {
         let mut out = Vec::new();
         write_response_frame(
             &mut out,

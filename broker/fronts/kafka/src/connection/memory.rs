@@ -16,16 +16,16 @@ const ITEM_BYTES: usize = 256;
 const SETTINGS_BYTES: usize = 7 << 10;
 /// Requests and responses up to this size are admitted even when the budget is exhausted, so that ordinary clients stay
 /// connected.
-const SMALL_BYTES: usize = 256 << 10;
+const ALWAYS_ADMITTED_BYTES: usize = 256 << 10;
 
-pub(crate) struct Memory(Mutex<State>);
+pub(crate) struct ConnectionMemory(Mutex<State>);
 
 struct State {
     charge: Charge,
     request_bytes: usize,
 }
 
-impl Memory {
+impl ConnectionMemory {
     pub(super) fn new(charge: Charge) -> Self {
         Self(Mutex::new(State {
             charge,
@@ -41,7 +41,7 @@ impl Memory {
         };
         let bytes = reader.items() * ITEM_BYTES + described * SETTINGS_BYTES;
         self.lock().request_bytes = bytes;
-        (self.reserve(0) || bytes <= SMALL_BYTES)
+        (self.reserve(0) || bytes <= ALWAYS_ADMITTED_BYTES)
             .then_some(bytes)
             .ok_or(CloseReason::NoMemory)
     }
@@ -49,7 +49,7 @@ impl Memory {
     /// Charges a response in place of its request. Up to `reserved` bytes were admitted before it was built.
     pub(super) fn admit_response(&self, bytes: usize, reserved: usize) -> Result<(), CloseReason> {
         let reserved = reserved + std::mem::take(&mut self.lock().request_bytes);
-        (self.reserve(bytes) || bytes <= SMALL_BYTES + reserved)
+        (self.reserve(bytes) || bytes <= ALWAYS_ADMITTED_BYTES + reserved)
             .then_some(())
             .ok_or(CloseReason::NoMemory)
     }

@@ -23,14 +23,14 @@ use mainstem_core::auth::Principal;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, linger};
 use mainstem_topics::count;
-use mainstem_topics::records::{ReadAhead, Sequences};
+use mainstem_topics::records::{ProducerSequences, ReadAhead};
 use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
 
 pub(crate) use self::dispatch::Context;
-use self::dispatch::Reply;
-use self::memory::Memory;
+use self::dispatch::ResponseHeader;
+use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
 use crate::error::CloseReason;
@@ -39,10 +39,10 @@ use crate::listener::Listener;
 use crate::publish::produce;
 
 /// Limits on the number and total size of Produce requests that await their commit.
-const MAX_WAITING: usize = 64;
-const MAX_WAITING_BYTES: usize = 64 << 20;
+const MAX_PENDING_PRODUCES: usize = 64;
+const MAX_PENDING_PRODUCE_BYTES: usize = 64 << 20;
 /// Replaces [`MAX_PENDING_PRODUCES`] for `acks=0`, whose producers do not limit their requests in flight.
-const MAX_UNACKNOWLEDGED: usize = 16_384;
+const MAX_PENDING_ACKS_0_PRODUCES: usize = 16_384;
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 /// The connection state that is available to request handlers.
@@ -52,8 +52,8 @@ pub(crate) struct Client {
     pub(crate) local: SocketAddr,
     pub(crate) listener: Listener,
     pub(crate) tls: Option<TlsInfo>,
-    pub(crate) sequences: Sequences,
-    pub(crate) memory: Memory,
+    pub(crate) sequences: ProducerSequences,
+    pub(crate) memory: ConnectionMemory,
     pub(crate) registration: Registration,
 }
 
@@ -64,9 +64,9 @@ struct Connection {
     client: Client,
     login: Login,
     socket: Socket,
-    waiting: FuturesOrdered<BoxFuture<'static, ProduceResult>>,
-    max_waiting: usize,
-    waiting_bytes: usize,
+    pending_produces: FuturesOrdered<BoxFuture<'static, ProduceResult>>,
+    max_pending_produces: usize,
+    pending_produce_bytes: usize,
     is_identified: bool,
 }
 
@@ -85,8 +85,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
             .connections
             .register(&front.node, peer, accepted.tls.is_some()),
         tls: accepted.tls.take(),
-        sequences: Sequences::default(),
-        memory: Memory::new(front.node.budget.charge()),
+        sequences: ProducerSequences::default(),
+        memory: ConnectionMemory::new(front.node.budget.charge()),
     };
     let reason = match Socket::new(accepted, front.node.budget.charge()) {
         _ if max_connections > 0 && open >= max_connections => CloseReason::ConnectionLimit,
@@ -96,10 +96,10 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 login: Login::new(&client),
                 client,
                 socket,
-                waiting: FuturesOrdered::new(),
-                waiting_bytes: 0,
+                pending_produces: FuturesOrdered::new(),
+                pending_produce_bytes: 0,
                 is_identified: false,
-                max_waiting: MAX_WAITING,
+                max_pending_produces: MAX_PENDING_PRODUCES,
             };
             let (reason, socket) = connection.run().await;
             if !matches!(reason, CloseReason::Closed | CloseReason::Io(_))
@@ -138,14 +138,15 @@ impl Connection {
         } else {
             MAX_UNAUTHENTICATED_BYTES
         };
-        let has_capacity = self.waiting.len() < self.max_waiting && self.waiting_bytes < MAX_WAITING_BYTES;
+        let has_capacity = self.pending_produces.len() < self.max_pending_produces
+            && self.pending_produce_bytes < MAX_PENDING_PRODUCE_BYTES;
         tokio::select! {
             biased;
-            rechecked = self.login.rechecked(&self.client) => rechecked,
+            rechecked = self.login.wait_and_recheck(&self.client) => rechecked,
             () = self.client.registration.kicked() => Err(CloseReason::Kicked),
-            Some(first) = self.waiting.next(), if !self.waiting.is_empty() => self.write_produce_responses(first).await,
+            Some(first) = self.pending_produces.next(), if !self.pending_produces.is_empty() => self.write_produce_responses(first).await,
             () = sleep_until(login_deadline), if !is_authenticated => Err(CloseReason::LoginTimeout),
-            frame = timeout(idle, self.socket.read_frame(max_bytes, self.waiting_bytes)), if has_capacity => {
+            frame = timeout(idle, self.socket.read_frame(max_bytes, self.pending_produce_bytes)), if has_capacity => {
                 self.handle(&frame.unwrap_or(Err(CloseReason::Idle))?).await
             }
         }
@@ -154,7 +155,7 @@ impl Connection {
     /// Writes `first` together with all other completed Produce responses, so that one fsync results in one write.
     async fn write_produce_responses(&mut self, first: ProduceResult) -> Result<(), CloseReason> {
         let (mut responses, mut bytes) = first?;
-        while let Some(Some(next)) = self.waiting.next().now_or_never() {
+        while let Some(Some(next)) = self.pending_produces.next().now_or_never() {
             let (response, more) = match next {
                 Ok(next) => next,
                 Err(reason) => return self.write(responses).await.and(Err(reason)),
@@ -162,33 +163,33 @@ impl Connection {
             responses.extend(response);
             bytes += more;
         }
-        self.waiting_bytes -= bytes;
+        self.pending_produce_bytes -= bytes;
         self.write(responses).await
     }
 
     async fn handle(&mut self, frame: &[u8]) -> Result<(), CloseReason> {
         count(&self.client.front.counts.requests, 1);
         if self.login.expects_token() {
-            let response = self.login.take_token(&self.client, frame).await?;
+            let response = self.login.handle_raw_token(&self.client, frame).await?;
             self.is_identified = false;
             return self.write(response).await;
         }
         let request = Request::read(frame)?;
         self.client
             .registration
-            .count(|traffic| traffic.in_bytes += frame.len() as u64);
+            .count_traffic(|traffic| traffic.in_bytes += frame.len() as u64);
         if !self.is_identified {
             self.identify(&request);
         }
         while request.key != Api::PRODUCE.key
-            && let Some(first) = self.waiting.next().await
+            && let Some(first) = self.pending_produces.next().await
         {
             self.write_produce_responses(first).await?;
         }
         if request.key == Api::API_VERSIONS.key {
             return self.write(dispatch::api_versions(&request)).await;
         }
-        let (reply, body) = Reply::for_request(&request)?;
+        let (reply, body) = ResponseHeader::for_request(&request)?;
         match *reply.api {
             Api::PRODUCE => self.produce(&request, reply, body).await,
             Api::SASL_HANDSHAKE | Api::SASL_AUTHENTICATE => {
@@ -219,7 +220,7 @@ impl Connection {
     async fn respond(
         &mut self,
         request: &Request<'_>,
-        reply: Reply,
+        reply: ResponseHeader,
         body: Reader<'_>,
     ) -> Result<(Vec<Bytes>, Option<ReadAhead>), CloseReason> {
         let received = Instant::now();
@@ -231,7 +232,7 @@ impl Connection {
             loop {
                 tokio::select! {
                     biased;
-                    rechecked = self.login.rechecked(&self.client) => rechecked?,
+                    rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
                     () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
                     response = &mut response => return response,
                     reason = self.client.memory.expired() => return Err(reason),
@@ -247,7 +248,7 @@ impl Connection {
     async fn produce(
         &mut self,
         request: &Request<'_>,
-        reply: Reply,
+        reply: ResponseHeader,
         mut body: Reader<'_>,
     ) -> Result<(), CloseReason> {
         let principal = self.principal(reply)?;
@@ -260,18 +261,18 @@ impl Connection {
         )
         .await;
         let wants_response = produce.acks != 0;
-        self.max_waiting = if wants_response {
-            MAX_WAITING
+        self.max_pending_produces = if wants_response {
+            MAX_PENDING_PRODUCES
         } else {
-            MAX_UNACKNOWLEDGED
+            MAX_PENDING_ACKS_0_PRODUCES
         };
         let sequences = self.client.sequences.clone();
-        self.waiting_bytes += bytes;
-        self.socket.charge(self.waiting_bytes);
-        self.waiting.push_back(Box::pin(async move {
+        self.pending_produce_bytes += bytes;
+        self.socket.charge(self.pending_produce_bytes);
+        self.pending_produces.push_back(Box::pin(async move {
             let response = pending.response(&sequences).await;
             if wants_response {
-                return Ok((reply.write(&response), bytes));
+                return Ok((reply.encode_response(&response), bytes));
             }
             // An `acks=0` producer gets no response, so closing the connection is the only way to make it refresh its metadata.
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -294,7 +295,7 @@ impl Connection {
     }
 
     /// Returns the client's principal, after applying any pending reload.
-    fn principal(&mut self, reply: Reply) -> Result<Principal, CloseReason> {
+    fn principal(&mut self, reply: ResponseHeader) -> Result<Principal, CloseReason> {
         self.login.refresh(&self.client)?;
         self.login
             .principal()
@@ -307,14 +308,14 @@ impl Connection {
         let bytes: usize = response.iter().map(Bytes::len).sum();
         self.client
             .registration
-            .count(|traffic| traffic.out_bytes += bytes as u64);
+            .count_traffic(|traffic| traffic.out_bytes += bytes as u64);
         let mut written = pin!(self.socket.write(response, deadline));
         loop {
             tokio::select! {
                 biased;
                 written = &mut written => return written,
                 reason = self.client.memory.expired() => return Err(reason),
-                rechecked = self.login.rechecked(&self.client) => rechecked?,
+                rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
                 () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
             }
         }

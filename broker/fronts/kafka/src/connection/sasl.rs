@@ -11,14 +11,14 @@ use wire_kafka::messages::{
 };
 use wire_kafka::{Api, ErrorCode, Reader, Value as _};
 
-use super::{Client, Reply};
+use super::{Client, ResponseHeader};
 use crate::config::KafkaConfig;
 use crate::error::CloseReason;
 
 /// The name of this protocol in `allowed_connection_types`.
 const CONNECTION_TYPE: &str = "KAFKA";
 const PLAIN: &str = "PLAIN";
-const BEARER: &str = "OAUTHBEARER";
+const OAUTHBEARER: &str = "OAUTHBEARER";
 
 pub(super) struct Login {
     connected: Option<Connected>,
@@ -56,7 +56,9 @@ impl Login {
         if *stopping.borrow() {
             stopping.mark_changed();
         }
-        let principal = client.endpoint(&front.config.load()).implicit(&front.access);
+        let principal = client
+            .endpoint(&front.config.load())
+            .implicit_principal(&front.access);
         Self {
             connected: principal.and_then(|principal| principal.connect().ok()),
             step: SaslStep::None,
@@ -79,7 +81,7 @@ impl Login {
     }
 
     /// Waits for a reload or a shutdown, and applies it. Cancel safe.
-    pub(super) async fn rechecked(&mut self, client: &Client) -> Result<(), CloseReason> {
+    pub(super) async fn wait_and_recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
         // `client` keeps both senders alive.
         tokio::select! {
             _ = self.reloads.changed() => {}
@@ -113,15 +115,15 @@ impl Login {
     pub(super) async fn respond(
         &mut self,
         client: &Client,
-        reply: Reply,
+        reply: ResponseHeader,
         mut body: Reader<'_>,
     ) -> Result<Vec<Bytes>, CloseReason> {
         if *reply.api == Api::SASL_HANDSHAKE {
             let response = self.handshake(client, &SaslHandshakeRequest::read(&mut body)?.mechanism);
             self.expects_token = response.error.is_none() && body.version == 0;
-            return Ok(reply.write(&response));
+            return Ok(reply.encode_response(&response));
         }
-        Ok(reply.write(
+        Ok(reply.encode_response(
             &self
                 .authenticate(client, &SaslAuthenticateRequest::read(&mut body)?.message)
                 .await?,
@@ -129,7 +131,7 @@ impl Login {
     }
 
     /// Handles a SASL message without a header. A failure can only be reported by disconnecting.
-    pub(super) async fn take_token(
+    pub(super) async fn handle_raw_token(
         &mut self,
         client: &Client,
         token: &[u8],
@@ -149,13 +151,13 @@ impl Login {
         let names = scram
             .map(Scram::name)
             .chain([PLAIN])
-            .chain((!users.has_users()).then_some(BEARER));
+            .chain((!users.has_users()).then_some(OAUTHBEARER));
         let mechanisms: Vec<String> = names.map(str::to_owned).collect();
         let is_known = mechanisms.iter().any(|known| known == mechanism);
         self.step = match Scram::from_name(mechanism) {
             _ if !is_known => SaslStep::None,
             Some(scram) => SaslStep::Scram(scram),
-            None if mechanism == BEARER => SaslStep::Bearer,
+            None if mechanism == OAUTHBEARER => SaslStep::Bearer,
             None => SaslStep::Plain,
         };
         let error = if is_known {

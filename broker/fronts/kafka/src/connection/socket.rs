@@ -20,10 +20,10 @@ use crate::error::CloseReason;
 const READ_BYTES: usize = 16 << 10;
 const MAX_RESERVE_BYTES: usize = 1 << 20;
 /// Maximum size of a request other than Produce.
-const MAX_CONTROL_BYTES: usize = 8 << 20;
+const MAX_NON_PRODUCE_BYTES: usize = 8 << 20;
 /// Buffer size retained by an idle connection, and by a connection with Produce requests in flight.
-const KEPT_IDLE_BYTES: usize = 64 << 10;
-const KEPT_BUSY_BYTES: usize = 2 << 20;
+const RETAINED_IDLE_BYTES: usize = 64 << 10;
+const RETAINED_BUSY_BYTES: usize = 2 << 20;
 /// Maximum number of slices in one vectored write.
 const MAX_SLICES: usize = 64;
 
@@ -55,7 +55,7 @@ impl Socket {
                 false => Vec::new(),
             },
             transport,
-            input: BytesMut::from(&accepted.early[..]),
+            input: BytesMut::from(&accepted.early_data[..]),
             plain: Vec::new(),
             parts: Vec::new(),
             peak_bytes: 0,
@@ -70,9 +70,9 @@ impl Socket {
     /// The client disconnected, or the frame exceeds `max_bytes`.
     pub(crate) async fn read_frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, CloseReason> {
         let kept = if held > 0 {
-            KEPT_BUSY_BYTES
+            RETAINED_BUSY_BYTES
         } else {
-            KEPT_IDLE_BYTES
+            RETAINED_IDLE_BYTES
         };
         if self.peak_bytes > kept {
             (self.input, self.peak_bytes) = (BytesMut::from(&self.input[..]), 0);
@@ -86,7 +86,7 @@ impl Socket {
                     .copied()
                     .map(i16::from_be_bytes);
                 let max_bytes = match key {
-                    Some(key) if key != Api::PRODUCE.key => max_bytes.min(MAX_CONTROL_BYTES),
+                    Some(key) if key != Api::PRODUCE.key => max_bytes.min(MAX_NON_PRODUCE_BYTES),
                     _ => max_bytes,
                 };
                 if length > max_bytes {
@@ -109,7 +109,7 @@ impl Socket {
     }
 
     fn reserve_input(&mut self, frame_len: usize, missing: usize) {
-        if frame_len > KEPT_BUSY_BYTES && self.input.len() + KEPT_IDLE_BYTES >= MAX_RESERVE_BYTES {
+        if frame_len > RETAINED_BUSY_BYTES && self.input.len() + RETAINED_IDLE_BYTES >= MAX_RESERVE_BYTES {
             self.parts.push(std::mem::replace(
                 &mut self.input,
                 BytesMut::with_capacity(MAX_RESERVE_BYTES),

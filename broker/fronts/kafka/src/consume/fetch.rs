@@ -13,7 +13,7 @@ use crate::connection::{Context, dedup};
 
 const MAX_WAIT_MS: i32 = 300_000;
 /// Response size limit when the request budget cannot cover a full-size response.
-const REDUCED_BYTES: usize = 1 << 20;
+const LOW_MEMORY_FETCH_BYTES: usize = 1 << 20;
 /// Retry delay when the request budget cannot cover even a reduced response.
 const BACKOFF: Duration = Duration::from_millis(50);
 
@@ -31,7 +31,7 @@ pub(crate) async fn respond(
     mut request: FetchRequest,
     received: Instant,
 ) -> (Vec<FetchedTopic>, Option<ReadAhead>) {
-    dedup::partitions(
+    dedup::retain_unique_partitions(
         request
             .topics
             .iter_mut()
@@ -49,7 +49,7 @@ pub(crate) async fn respond(
     let mut watches: Vec<GrowthWatch> = Vec::new();
     loop {
         // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
-        let reserved = [max_bytes.max(REDUCED_BYTES), REDUCED_BYTES]
+        let reserved = [max_bytes.max(LOW_MEMORY_FETCH_BYTES), LOW_MEMORY_FETCH_BYTES]
             .into_iter()
             .find(|bytes| client.memory.reserve(*bytes));
         let mut fetch = Fetch::new(
@@ -69,8 +69,14 @@ pub(crate) async fn respond(
         {
             count(&client.front.counts.bytes_out, fetch.bytes as u64);
             for (topic, records) in &fetch.consumed {
-                context.principal().account().topics.consumed(topic, *records);
-                client.registration.count(|traffic| traffic.out_msgs += records);
+                context
+                    .principal()
+                    .account()
+                    .topics
+                    .count_consumed(topic, *records);
+                client
+                    .registration
+                    .count_traffic(|traffic| traffic.out_msgs += records);
             }
             return (topics, fetch.read_ahead);
         }
@@ -111,7 +117,7 @@ async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) 
             let found = match context.check_epoch(topic.as_ref(), entry.partition, entry.leader_epoch) {
                 Ok(()) => {
                     fetch
-                        .partition(
+                        .read_partition(
                             context,
                             topic.as_ref(),
                             entry.partition,

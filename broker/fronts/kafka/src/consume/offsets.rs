@@ -4,9 +4,9 @@ use mainstem_topics::Topic;
 use mainstem_topics::records::{Isolation, Seek};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    DeleteRecordsRequest, DeleteRecordsResponse, EpochEnd, EpochEndsTopic, EpochPartition,
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListedOffset, ListedOffsetsTopic,
-    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TrimmedPartitionResult, TrimmedTopicResult,
+    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
+    EpochEnd, EpochEndsTopic, EpochPartition, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse,
+    ListedOffset, ListedOffsetsTopic, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
 
 use crate::connection::Context;
@@ -67,13 +67,13 @@ pub(crate) async fn delete_records(
                     (wanted.offset != ALL_RECORDS).then_some(wanted.offset),
                 )
                 .await;
-            partitions.push(TrimmedPartitionResult {
+            partitions.push(DeleteRecordsPartitionResult {
                 partition: wanted.partition,
                 low_watermark: *trimmed.as_ref().unwrap_or(&-1),
                 error: trimmed.err().unwrap_or_default(),
             });
         }
-        topics.push(TrimmedTopicResult {
+        topics.push(DeleteRecordsTopicResult {
             name: requested_topic.name,
             partitions,
         });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstem_topics::records::{PendingAppend, Refusal, Sequences};
+use mainstem_topics::records::{PendingAppend, ProducerSequences, Refusal};
 use tokio::time::Instant;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic, RecordError};
@@ -16,21 +16,21 @@ const IMPLICIT_ADD_PARTITION_VERSION: i16 = 12;
 /// Maximum number of invalid records listed in one response.
 const MAX_RECORD_ERRORS: usize = 4096;
 /// Minimum timeout for requests that Kafka would complete without waiting for replicas, and that would therefore never time out.
-const LOCAL_TIMEOUT_MS: i32 = 30_000;
+const MIN_UNREPLICATED_TIMEOUT_MS: i32 = 30_000;
 
 type Partition = (i32, Result<PendingAppend, Refusal>);
 
 /// A request's submitted batches, by topic and partition.
-pub(crate) struct Pending {
+pub(crate) struct PendingResponse {
     topics: Vec<(String, Vec<Partition>)>,
     deadline: Instant,
 }
 
 /// Submits all batches of a request. They are stored in the order of these calls.
-pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) -> Pending {
+pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) -> PendingResponse {
     let enlisted = match request.transactional_id {
         Some(id) if context.version >= IMPLICIT_ADD_PARTITION_VERSION => {
-            Box::pin(context.enlist(id, &request.topics)).await
+            Box::pin(context.add_to_transaction(id, &request.topics)).await
         }
         _ => Ok(()),
     };
@@ -67,7 +67,7 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
                 context
                     .client
                     .registration
-                    .count(|traffic| traffic.in_msgs += sent.records as u64);
+                    .count_traffic(|traffic| traffic.in_msgs += sent.records as u64);
             }
             partitions.push((entry.partition, sent));
         }
@@ -76,23 +76,23 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
     let min_timeout_ms = if request.acks == -1 && context.streams.is_clustered() {
         0
     } else {
-        LOCAL_TIMEOUT_MS
+        MIN_UNREPLICATED_TIMEOUT_MS
     };
-    Pending {
+    PendingResponse {
         topics,
         deadline: Instant::now() + Duration::from_millis(request.timeout_ms.max(min_timeout_ms) as u64),
     }
 }
 
-impl Pending {
+impl PendingResponse {
     /// Waits for the outcomes of all batches.
-    pub(crate) async fn response(self, sequences: &Sequences) -> ProduceResponse {
+    pub(crate) async fn response(self, sequences: &ProducerSequences) -> ProduceResponse {
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, submitted) in self.topics {
             let mut partitions = Vec::with_capacity(submitted.len());
             for (partition, sent) in submitted {
                 let stored = match sent {
-                    Ok(sent) => sent.stored(self.deadline, sequences).await,
+                    Ok(sent) => sent.wait_for_commit(self.deadline, sequences).await,
                     Err(refusal) => Err(refusal),
                 };
                 partitions.push(partition_response(partition, stored));

@@ -10,7 +10,7 @@ use wire_kafka::messages::{
 use crate::connection::{Context, dedup};
 
 /// From this version on, EndTxn and TxnOffsetCommit follow KIP-890.
-const KIP_890: i16 = 5;
+const FIRST_KIP_890_VERSION: i16 = 5;
 
 /// Maps `PRODUCER_FENCED` to `INVALID_PRODUCER_EPOCH` for request versions before `since`, which lack it.
 fn downgrade_fenced(context: &Context<'_>, error: &mut ErrorCode, since: i16) {
@@ -49,7 +49,9 @@ pub(crate) async fn add_offsets(
 }
 
 pub(crate) async fn end_transaction(context: &Context<'_>, request: EndTxnRequest) -> EndTxnResponse {
-    let mut response = context.end_transaction(request, context.version >= KIP_890).await;
+    let mut response = context
+        .end_transaction(request, context.version >= FIRST_KIP_890_VERSION)
+        .await;
     downgrade_fenced(context, &mut response.error, 2);
     response
 }
@@ -59,7 +61,7 @@ pub(crate) async fn txn_offset_commit(
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
     context
-        .commit_in_transaction(request, context.version >= KIP_890)
+        .commit_in_transaction(request, context.version >= FIRST_KIP_890_VERSION)
         .await
 }
 

@@ -15,9 +15,9 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
     let mut response = OffsetFetchResponse::default();
     if context.version < 8 {
         match context
-            .committed(
+            .fetch_committed_offsets(
                 &request.group,
-                unique(request.topics.clone()),
+                dedup_partitions(request.topics.clone()),
                 request.must_be_stable,
             )
             .await
@@ -28,7 +28,7 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
                     .topics
                     .into_iter()
                     .flatten()
-                    .map(|topic| failed(topic, error))
+                    .map(|topic| topic_with_error(topic, error))
                     .collect()
             }
             Err(error) => response.error = error,
@@ -42,20 +42,20 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
             false if bytes > 0 => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
             _ => {
                 context
-                    .committed(&group, unique(topics), request.must_be_stable)
+                    .fetch_committed_offsets(&group, dedup_partitions(topics), request.must_be_stable)
                     .await
             }
         };
         let (error, topics) =
             found.map_or_else(|error| (error, Vec::new()), |topics| (ErrorCode::NONE, topics));
-        bytes += topics.iter().map(size).sum::<usize>();
+        bytes += topics.iter().map(estimated_bytes).sum::<usize>();
         response.groups.push(FoundOffsetsGroup { group, topics, error });
     }
     response
 }
 
-fn unique(mut topics: Option<Vec<OffsetsTopic>>) -> Option<Vec<OffsetsTopic>> {
-    dedup::partitions(
+fn dedup_partitions(mut topics: Option<Vec<OffsetsTopic>>) -> Option<Vec<OffsetsTopic>> {
+    dedup::retain_unique_partitions(
         topics
             .iter_mut()
             .flatten()
@@ -65,7 +65,7 @@ fn unique(mut topics: Option<Vec<OffsetsTopic>>) -> Option<Vec<OffsetsTopic>> {
     topics
 }
 
-fn size(topic: &FoundOffsetsTopic) -> usize {
+fn estimated_bytes(topic: &FoundOffsetsTopic) -> usize {
     let partitions = topic
         .partitions
         .iter()
@@ -74,7 +74,7 @@ fn size(topic: &FoundOffsetsTopic) -> usize {
 }
 
 /// Sets `error` on every partition, because version 1 has no group-level error code.
-fn failed(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
+fn topic_with_error(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
     let failed_partition = |partition| FoundOffset {
         partition,
         offset: -1,

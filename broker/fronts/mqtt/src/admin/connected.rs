@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use front_common::Pair;
+use front_common::ConnectionPair;
 use jiff::Timestamp;
 use mainstem_core::Node;
 use mainstem_core::account::AccountId;
 use mainstem_monitoring::BoxFuture;
-use mainstem_mqtt_store::admin::client_info::{ClientEntry, ClientInfo, State, list_subscriptions, time};
+use mainstem_mqtt_store::admin::client_info::{
+    ClientEntry, ClientInfo, State, format_time, list_subscriptions,
+};
 use mainstem_mqtt_store::admin::clients::{ClientQuery, Cursor};
-use mainstem_mqtt_store::admin::directory::{is_digest, name_of};
+use mainstem_mqtt_store::admin::directory::{is_digest, session_name};
 use mainstem_mqtt_store::admin::{Frontend, TraceRequest};
 use mainstem_mqtt_store::store::Store;
 use wire_mqtt::ReasonCode;
@@ -33,7 +35,7 @@ impl Frontend for Front {
         from: u64,
         limit: usize,
     ) -> BoxFuture<'a, (Vec<ClientEntry>, Option<Cursor>)> {
-        Box::pin(connected(self, wanted, from, limit))
+        Box::pin(list_connected(self, wanted, from, limit))
     }
 
     fn connected_names(&self, account: AccountId) -> BoxFuture<'_, Vec<String>> {
@@ -53,7 +55,7 @@ impl Frontend for Front {
             };
             let find = |name: &String| {
                 let pair = local.pair(connection_of(&local, account, name)?)?;
-                Some(describe(&pair, subscriptions)?.named(name))
+                Some(describe(&pair, subscriptions)?.with_client_id(name))
             };
             names.iter().filter_map(find).collect()
         };
@@ -67,11 +69,16 @@ impl Frontend for Front {
         })
     }
 
-    fn waiting<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>> {
+    fn count_unacked<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>> {
         Box::pin(self.session_backlog(account, client_id))
     }
 
-    fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, end_session: bool) -> BoxFuture<'a, usize> {
+    fn disconnect<'a>(
+        &'a self,
+        account: AccountId,
+        client_id: &'a str,
+        end_session: bool,
+    ) -> BoxFuture<'a, usize> {
         Box::pin(disconnect(&self.node, account, client_id, end_session))
     }
 
@@ -84,7 +91,7 @@ impl Frontend for Front {
     }
 }
 
-async fn connected(
+async fn list_connected(
     front: &Front,
     query: &ClientQuery,
     from: u64,
@@ -145,7 +152,7 @@ async fn connected_names(front: &Front, account: AccountId) -> Vec<String> {
         clients
             .keys()
             .filter(|(of, _)| *of == account)
-            .map(|(_, id)| name_of(id).into_owned())
+            .map(|(_, id)| session_name(id).into_owned())
             .collect()
     };
     front
@@ -163,7 +170,7 @@ fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
     let by_digest = || {
         clients
             .iter()
-            .find(|((client_account, id), _)| *client_account == account && name_of(id) == name)
+            .find(|((client_account, id), _)| *client_account == account && session_name(id) == name)
     };
     clients
         .get(&(account, name.into()))
@@ -172,7 +179,7 @@ fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
 }
 
 /// Describes a client connected to the calling worker.
-fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<ClientEntry> {
+fn describe(pair: &ConnectionPair<Session>, subscriptions: bool) -> Option<ClientEntry> {
     let facts = &pair.connection.info;
     pair.connection.with_client(|client| {
         let outbox = &client.outbox;
@@ -201,7 +208,7 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<ClientEntry> {
                 connection: Some(pair.conn.id()),
                 address: Some(facts.peer.to_string()),
                 protocol: Some(version_name(client.version)),
-                since: time(Timestamp::try_from(facts.started_at).ok()),
+                since: format_time(Timestamp::try_from(facts.started_at).ok()),
                 // The timeout is 1.5 times the keep alive.
                 keep_alive_s: Some(
                     client

@@ -35,7 +35,7 @@ impl InspectSession for Session {
         })
     }
 
-    fn kicked() -> CloseReason {
+    fn kick_reason() -> CloseReason {
         CloseReason::code(ReasonCode::ADMINISTRATIVE_ACTION)
     }
 }

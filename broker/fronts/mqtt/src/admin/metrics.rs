@@ -15,7 +15,7 @@ struct Metrics(Arc<Front>);
 
 /// Registers the metrics and `/mqttz`, and spawns the `$SYS` publisher on the current runtime.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
-    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(front))));
     registry.route("/mqttz", admin::handler(front, node_name));
     tokio::spawn(sys::run(Arc::downgrade(front)));
 }
@@ -61,7 +61,7 @@ impl MetricSource for Metrics {
                 Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
             })
             .collect();
-        let connections = front.open.count();
+        let connections = front.open_connections.count();
         families.push(
             Family::gauge("mainstem_mqtt_connections", "Open client connections.").with(&[], connections),
         );

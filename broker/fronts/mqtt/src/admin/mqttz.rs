@@ -33,8 +33,8 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
                 Ok(client_query) => client_query,
                 Err(problem) => return Reply::error(400, problem),
             };
-            let connected = summary::connected(&front).await;
-            match clients::page(&*front, client_query).await {
+            let connected = summary::connected_count(&front).await;
+            match clients::list_page(&*front, client_query).await {
                 Ok(page) => Reply::json(&Mqttz {
                     node,
                     now: Timestamp::now().to_string(),

@@ -28,15 +28,15 @@ struct Conflicts {
     denied: u64,
     sessions_with_denied: u64,
     /// Subscriptions that exceed `mqtt.max_topic` or `mqtt.max_topic_levels`.
-    too_long: u64,
+    oversized_filters: u64,
     /// Sessions with more subscriptions than `mqtt.max_subscriptions`.
-    too_many: u64,
+    over_subscription_limit: u64,
     /// Sessions of deleted users.
     orphaned: u64,
     /// Sessions that this build cannot decode.
     unreadable: u64,
     /// Streams with limits that can discard messages before sessions receive them.
-    limited: u64,
+    streams_with_limits: u64,
     /// Streams with fewer than three replicas although the cluster has enough nodes.
     under_replicated: u64,
 }
@@ -97,18 +97,18 @@ async fn find_conflicts(front: &Front, store: &Store) -> Result<Conflicts, Error
             }
             true
         };
-        from = scan.page(position, add).await?;
+        from = scan.scan_page(position, add).await?;
     }
     Ok(conflicts)
 }
 
 /// The principal that can resume a session of `user`, if it still exists.
 fn owner(access: &Access, account: &Arc<Account>, user: &str, client_id: Option<&str>) -> Option<Principal> {
-    if user == in_process::USER {
+    if user == in_process::IN_PROCESS_USER {
         return Some(in_process::principal(Arc::clone(account)));
     }
     access
-        .owner(user, account, client_id)
+        .owner_principal(user, account, client_id)
         .filter(|owner| owner.user().unwrap_or_default() == user)
 }
 
@@ -126,7 +126,7 @@ impl Conflicts {
             .streams
             .stream_info(&account.name, stream.name, &InfoOptions::default())
             .await?;
-        self.limited += u64::from(is_limited(&info.config));
+        self.streams_with_limits += u64::from(is_limited(&info.config));
         let is_large = store.node.connected_peers() >= 2;
         self.under_replicated += u64::from(is_large && info.config.num_replicas < 3);
         Ok(())
@@ -137,12 +137,12 @@ impl Conflicts {
             self.orphaned += 1;
             return;
         };
-        self.too_many += u64::from(record.subscriptions.len() > config.max_subscriptions);
+        self.over_subscription_limit += u64::from(record.subscriptions.len() > config.max_subscriptions);
         let mut denied = 0;
         for (filter, options) in &record.subscriptions {
             let levels = filter.split('/').count();
             if filter.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_TOKENS) {
-                self.too_long += 1;
+                self.oversized_filters += 1;
             }
             denied += u64::from(options.authorize(owner, filter).is_none());
         }
@@ -164,11 +164,11 @@ impl Conflicts {
             ),
         );
         warn(
-            self.too_long,
+            self.oversized_filters,
             "subscriptions exceed mqtt.max_topic or mqtt.max_topic_levels: they are kept",
         );
         warn(
-            self.too_many,
+            self.over_subscription_limit,
             "sessions exceed mqtt.max_subscriptions: existing subscriptions are kept, new ones are rejected",
         );
         warn(
@@ -180,7 +180,7 @@ impl Conflicts {
             "sessions were written by a newer version: their clients get a clean session",
         );
         warn(
-            self.limited,
+            self.streams_with_limits,
             "streams have externally set limits: messages may be discarded before delivery to sessions",
         );
         warn(
@@ -274,8 +274,8 @@ mod tests {
         let expected = Conflicts {
             denied: 2,
             sessions_with_denied: 1,
-            too_long: 1,
-            too_many: 1,
+            oversized_filters: 1,
+            over_subscription_limit: 1,
             orphaned: 1,
             ..Conflicts::default()
         };

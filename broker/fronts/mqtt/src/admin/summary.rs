@@ -43,7 +43,7 @@ pub(crate) struct StoredTotals {
 pub(crate) const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
 
 impl ClientTotals {
-    pub(crate) fn connected(&self) -> u64 {
+    pub(crate) fn connected_count(&self) -> u64 {
         self.clients.iter().sum()
     }
 
@@ -97,7 +97,7 @@ fn totals_on_worker(_worker: &Rc<Worker>) -> ClientTotals {
 }
 
 /// Counts the clients connected to this node.
-pub(crate) async fn connected(front: &Front) -> usize {
+pub(crate) async fn connected_count(front: &Front) -> usize {
     let count = |_: &Rc<Worker>| Local::current().map_or(0, |local| local.state.clients.borrow().len());
     front.node.query_workers(count).await.into_iter().sum()
 }
@@ -121,8 +121,8 @@ pub(crate) async fn stored_totals(front: &Front) -> StoredTotals {
         ..StoredTotals::default()
     };
     let Some(store) = front.store() else { return totals };
-    totals.expired = store.expired.load(Ordering::Relaxed);
-    totals.overflowed = store.overflowed.load(Ordering::Relaxed);
+    totals.expired = store.expired_sessions.load(Ordering::Relaxed);
+    totals.overflowed = store.dropped_messages.load(Ordering::Relaxed);
     for account in front.node.accounts.all().iter() {
         if let Some(retained) = stream_state_if_leader(&store, &account.name, &RETAINED).await {
             totals.retained += retained.msgs;

@@ -50,12 +50,12 @@ pub(crate) fn complete<T: 'static>(
         accepted(
             connection,
             conn,
-            outcome.map_err(|error| refused(connection, error))?,
+            outcome.map_err(|error| count_refusal(connection, error))?,
         )
     };
     match login {
         Login::Done(outcome) => conclude(connection, conn, outcome),
-        Login::Pending(pending) => {
+        Login::PendingLogin(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
                 let outcome = pending.await;
                 let then: Continuation =
@@ -68,7 +68,7 @@ pub(crate) fn complete<T: 'static>(
 }
 
 /// Counts a failed login, and returns the close reason for the client.
-pub(crate) fn refused(connection: &Connection, error: AuthError) -> CloseReason {
+pub(crate) fn count_refusal(connection: &Connection, error: AuthError) -> CloseReason {
     if !matches!(error, AuthError::Busy | AuthError::ConnectionLimit) {
         count(&connection.local.front.counts.refused);
     }

@@ -17,7 +17,7 @@ use mainstem_streams::error::Error;
 use wire_mqtt::{Connect, ReasonCode, Version, encode};
 
 use crate::config::MAX_PACKET_BYTES;
-use crate::connection::authentication::{self, owner_name, refused};
+use crate::connection::authentication::{self, count_refusal, owner_name};
 use crate::connection::dispatch::{Continuation, Registration, Step};
 use crate::connection::in_process::is_in_process;
 use crate::connection::options::{ConnectOptions, connect_options};
@@ -79,7 +79,7 @@ pub(crate) fn connect(
     }
     connection.session.borrow_mut().version = Some(packet.version);
     conn.set_encoder(encoder::for_version(packet.version));
-    conn.set_selects(true);
+    conn.set_filters_runs(true);
     let connect_options = connect_options(connection, packet)?;
     if packet.authentication_method.is_some() {
         return scram::connect(connection, conn, packet, connect_options);
@@ -102,7 +102,7 @@ pub(crate) fn admit(
         .front
         .access
         .with_client_id(principal, &connect_options.id);
-    let principal = principal.map_err(|error| refused(connection, error))?;
+    let principal = principal.map_err(|error| count_refusal(connection, error))?;
     connection.local.worker.set_principal(conn, &principal);
     check_will(connection, &connect_options, &principal)?;
     let user: Option<Arc<str>> = owner_name(&principal).map(Arc::from);
@@ -208,7 +208,7 @@ fn start_lookup(
     let renewed = connection.local.front.access.renew(principal);
     let connected = renewed
         .and_then(|principal| connection.info.connect(principal))
-        .map_err(|error| refused(connection, error))?;
+        .map_err(|error| count_refusal(connection, error))?;
     connection.session.borrow_mut().connected = Some(connected);
     let pending = PendingConnect {
         connect_options,
@@ -267,7 +267,7 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
                     let deadline = Instant::now() + OPEN_TIMEOUT;
                     let user = user.as_deref().unwrap_or_default();
                     loop {
-                        match store.open(&account, &client_id, user).await {
+                        match store.open_session(&account, &client_id, user).await {
                             // A new leader is usually elected soon.
                             Err(Error::NotAvailable) if Instant::now() < deadline => {
                                 tokio::time::sleep(RETRY_DELAY).await
@@ -282,10 +282,12 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
                                 match tokio::time::timeout(OPEN_TIMEOUT, claimed).await {
                                     Ok(Ok(())) => return Ok(Some((account_streams, Some(stored)))),
                                     // The record was replaced, or may have been: read it again.
-                                    Ok(Err(error)) if is_stale(&error) && Instant::now() < deadline => {
+                                    Ok(Err(error))
+                                        if is_retryable_conflict(&error) && Instant::now() < deadline =>
+                                    {
                                         tokio::time::sleep(RETRY_DELAY).await
                                     }
-                                    Ok(Err(error)) if !is_stale(&error) => return Err(error),
+                                    Ok(Err(error)) if !is_retryable_conflict(&error) => return Err(error),
                                     _ => return Err(Error::NotAvailable),
                                 }
                             }
@@ -351,7 +353,7 @@ fn attach_session(
         .is_some_and(|store| store.streams.is_clustered());
     let registers = is_clustered
         && account_streams.is_some()
-        && !connect_options.is_assigned
+        && !connect_options.is_id_assigned
         && !is_in_process(connection);
     // An existing session record is overwritten now, and deleted when the client disconnects.
     let must_replace = if registers { has_state } else { seq > 0 };
@@ -362,7 +364,7 @@ fn attach_session(
         && connect_options.expiry_s == 0;
     let mut client = Client {
         id: connect_options.id.clone(),
-        is_id_assigned: connect_options.is_assigned,
+        is_id_assigned: connect_options.is_id_assigned,
         max_payload: principal.max_payload(),
         principal,
         version: connect_options.version,
@@ -381,7 +383,7 @@ fn attach_session(
         defers_publishes: is_clustered,
         inbound: Inbound::new(is_clustered, enforces_maximum, is_in_process(connection)),
         outbox: Outbox::new(connect_options.receive_maximum),
-        saved: SaveState::new(needs_record, seq),
+        save_state: SaveState::new(needs_record, seq),
         shares: None,
         account_streams,
         live_subjects: Default::default(),
@@ -390,7 +392,7 @@ fn attach_session(
     client.inbound.resends = resends.unwrap_or_default();
     let mut acceptance = Acceptance {
         session_present: stored.is_some(),
-        assigned_id: connect_options.is_assigned.then_some(connect_options.id),
+        assigned_id: connect_options.is_id_assigned.then_some(connect_options.id),
         keep_alive_s: connect_options
             .capped
             .keep_alive
@@ -407,9 +409,9 @@ fn attach_session(
     {
         client.outbox.in_flight = open.iter().map(|(open, _)| *open).collect();
         (client.outbox.cursor, client.outbox.state) = (record.cursor, FeedState::Behind);
-        client.inbound.resume(record.received);
+        client.inbound.resume(record.received_qos2);
         (subscriptions, acceptance.redeliveries) = (record.subscriptions, open);
-        unsent = record.extension.replays;
+        unsent = record.extension.retained_replays;
     }
     connection.session.borrow_mut().client = Some(Box::new(client));
     for (filter, options) in &subscriptions {
@@ -430,7 +432,7 @@ fn attach_session(
     Ok(())
 }
 
-fn is_stale(error: &Error) -> bool {
+fn is_retryable_conflict(error: &Error) -> bool {
     matches!(error, Error::WrongLastSequence { .. }) || mainstem_routing::is_transient(error)
 }
 

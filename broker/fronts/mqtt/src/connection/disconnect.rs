@@ -103,7 +103,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     if !resends.is_empty() && (!can_reconnect || store.streams.try_format_6().is_none()) {
         resends = Resends::default();
     }
-    if client.saved.seq == 0 && client.saved.is_idle() && resends.is_empty() {
+    if client.save_state.seq == 0 && client.save_state.is_idle() && resends.is_empty() {
         return;
     }
     let mut final_record = persistence::record(connection, client);
@@ -113,7 +113,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     }
     final_record.will = delayed;
     if store.streams.try_format_5().is_some() {
-        final_record.extension.copies = client.replays.copies();
+        final_record.extension.retained_copies = client.replays.unacknowledged_copies();
     }
     if !resends.is_empty() && final_record.expiry_s == 0 && final_record.will.is_none() {
         final_record = Record {

@@ -89,7 +89,7 @@ impl Session {
             .is_some_and(|client| client.inbound.deferred.is_some() || client.replays.is_active())
     }
 
-    fn can_join(&self, packet: &Packet<'_>) -> bool {
+    fn can_pass_barrier(&self, packet: &Packet<'_>) -> bool {
         self.client.as_ref().is_none_or(|client| match packet {
             Packet::Publish(_) => !client.replays.is_active(),
             Packet::Subscribe(_) => client.inbound.deferred.is_none(),
@@ -150,7 +150,7 @@ fn handle_packets(
         let has_barrier = connection.session.borrow().has_barrier();
         let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
             Ok(Parsed::Packet(packet, _))
-                if has_barrier && !connection.session.borrow().can_join(&packet) =>
+                if has_barrier && !connection.session.borrow().can_pass_barrier(&packet) =>
             {
                 break;
             }
@@ -193,7 +193,8 @@ fn handle_packets(
             _ => used += len,
         }
         connection.local.state.traffic.count_incoming(&packet);
-        connection.count(|traffic| traffic.in_msgs += u64::from(matches!(packet, Packet::Publish(_))));
+        connection
+            .count_traffic(|traffic| traffic.in_msgs += u64::from(matches!(packet, Packet::Publish(_))));
         handle_packet(connection, conn, &packet)?;
     }
     Ok(Progress { used, needs })
@@ -264,7 +265,7 @@ pub(crate) fn on_publish_outcomes(local: &Rc<Local>, outcomes: &[TicketOutcome])
 
 /// Filters a live run for one subscription. Skips messages that the session also gets from the stream, and those that exceed the
 /// client's packet size.
-pub(crate) fn pick(
+pub(crate) fn select_live_messages(
     connection: &Connection,
     run: &Run<'_>,
     id: &[u8],
@@ -310,7 +311,7 @@ pub(crate) fn pick(
     let is_from_stream = |entry: &Entry| {
         let block = &run.body(entry)[..entry.header_len as usize];
         (hides_reply && !entry.reply.is_empty())
-            || mainstem_message::is_stored(block)
+            || mainstem_message::is_stored_for_sessions(block)
             || client
                 .account_streams
                 .as_ref()
@@ -355,7 +356,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     connection.schedule_write_check(conn.id());
     let has_unsaved = connection.with_client(|client| {
         client
-            .saved
+            .save_state
             .deadline
             .take_if(|deadline| *deadline <= now)
             .is_some()
@@ -405,7 +406,7 @@ pub(crate) fn check_keep_alive(connection: &Connection, conn: &Rc<Conn>, now: In
     };
     connection.session.borrow_mut().next_check = next;
     connection.local.timers.schedule(next, conn.id());
-    let is_due = connection.with_client(|client| client.saved.is_due(now, SAVE_INTERVAL));
+    let is_due = connection.with_client(|client| client.save_state.is_due(now, SAVE_INTERVAL));
     if is_due == Some(true) {
         persistence::save(connection, conn, None);
         connection.local.state.batch.borrow_mut().send();
@@ -413,7 +414,7 @@ pub(crate) fn check_keep_alive(connection: &Connection, conn: &Rc<Conn>, now: In
 }
 
 /// Sends the final packet: CONNACK to a client that was not admitted, or DISCONNECT to an MQTT 5 client.
-pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+pub(crate) fn write_close_packet(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     let CloseReason::WithCode { code, text } = reason else {
         return;
     };

@@ -21,7 +21,7 @@ use crate::front::Front;
 use crate::session::persistence;
 
 /// The owner of in-process sessions. It cannot collide with a configured user, whose name has no spaces.
-pub(crate) const USER: &str = "a part of the broker";
+pub(crate) const IN_PROCESS_USER: &str = "a part of the broker";
 /// Placeholder peer address that marks in-process connections. No real connection can have it.
 const IN_PROCESS_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
@@ -50,7 +50,7 @@ pub(crate) fn is_in_process(connection: &Connection) -> bool {
 
 /// The principal of clients inside this process.
 pub(crate) fn principal(account: Arc<Account>) -> Principal {
-    Principal::service(USER, account, None)
+    Principal::service(IN_PROCESS_USER, account, None)
 }
 
 impl Front {
@@ -108,7 +108,7 @@ impl Front {
             filters: filters
                 .map(|(filter, options)| (filter.into(), options.qos as u8))
                 .collect(),
-            received: record.received.into_iter().map(|(id, _)| id).collect(),
+            received: record.received_qos2.into_iter().map(|(id, _)| id).collect(),
         }
     }
 

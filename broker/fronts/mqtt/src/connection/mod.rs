@@ -118,7 +118,7 @@ impl front_common::Session for Session {
         &encoder::V3
     }
 
-    fn kind(is_websocket: bool) -> &'static str {
+    fn log_id_prefix(is_websocket: bool) -> &'static str {
         if is_websocket { "mid_ws" } else { "mid" }
     }
 
@@ -132,11 +132,11 @@ impl front_common::Session for Session {
     fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
         let front = &connection.local.front;
         count(&front.counts.connections);
-        let open_count = front.open.count() as u64;
+        let open_count = front.open_connections.count() as u64;
         front.counts.peak_clients.fetch_max(open_count, Ordering::Relaxed);
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
-        if config.max_connections > 0 && front.open.count() > config.max_connections {
+        if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
             tracing::error!(
                 "{} - maximum connections exceeded (mqtt.max_connections)",
                 connection.label(conn)
@@ -171,15 +171,15 @@ impl front_common::Session for Session {
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
-        dispatch::farewell(connection, conn, reason);
+        dispatch::write_close_packet(connection, conn, reason);
     }
 
-    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         disconnect::closed(connection, conn, reason);
     }
 
     #[inline]
-    fn sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
+    fn on_sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
         let own = &connection.local.state;
         own.traffic.count_written(count);
         if own.traces.any_active() {
@@ -187,8 +187,14 @@ impl front_common::Session for Session {
         }
     }
 
-    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> RunSelection {
-        let picked = dispatch::pick(connection, run, id, own, out);
+    fn select_deliveries(
+        connection: &Connection,
+        run: &Run<'_>,
+        id: &[u8],
+        own: bool,
+        out: &mut Vec<u8>,
+    ) -> RunSelection {
+        let picked = dispatch::select_live_messages(connection, run, id, own, out);
         connection.local.state.traffic.count_deliveries(match picked {
             RunSelection::All => run.entries.len(),
             RunSelection::Written(count) => count,

@@ -12,7 +12,7 @@ use crate::publish::PublishSummary;
 pub(crate) struct ConnectOptions {
     pub(crate) version: Version,
     pub(crate) id: Box<str>,
-    pub(crate) is_assigned: bool,
+    pub(crate) is_id_assigned: bool,
     pub(crate) is_bridge: bool,
     pub(crate) clean_start: bool,
     pub(crate) keep_alive_s: u16,
@@ -38,12 +38,12 @@ pub(crate) fn connect_options(
 ) -> Result<ConnectOptions, CloseReason> {
     let config = connection.local.front.config.load();
     let is_v5 = packet.version == Version::V5;
-    let is_assigned = packet.client_id.is_empty();
-    if is_assigned && !is_v5 && !packet.clean_start {
+    let is_id_assigned = packet.client_id.is_empty();
+    if is_id_assigned && !is_v5 && !packet.clean_start {
         return Err(CloseReason::code(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID));
     }
-    let id = match is_assigned {
-        true => assigned_id().into(),
+    let id = match is_id_assigned {
+        true => generate_client_id().into(),
         false => packet.client_id.into(),
     };
     let requested_s = match (is_v5, packet.clean_start) {
@@ -57,7 +57,7 @@ pub(crate) fn connect_options(
     Ok(ConnectOptions {
         version: packet.version,
         id,
-        is_assigned,
+        is_id_assigned,
         is_bridge: packet.is_bridge,
         clean_start: packet.clean_start,
         keep_alive_s: if is_too_long {
@@ -85,7 +85,7 @@ pub(crate) fn connect_options(
 }
 
 /// Generates a UUID-style ID for a client that sent none.
-fn assigned_id() -> String {
+fn generate_client_id() -> String {
     let [a, b, c, d]: [u16; 4] = rand::random();
     let (first, last): (u32, u64) = rand::random();
     format!(

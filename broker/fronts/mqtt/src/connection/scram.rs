@@ -7,7 +7,7 @@ use mainstem_core::auth::scram::Mechanism;
 use mainstem_core::auth::{Principal, ScramLogin};
 use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 
-use crate::connection::authentication::{complete, endpoint, refused};
+use crate::connection::authentication::{complete, count_refusal, endpoint};
 use crate::connection::connect::admit;
 use crate::connection::options::ConnectOptions;
 use crate::connection::{Connection, WithClient};
@@ -109,7 +109,7 @@ fn on_first_message(
             send_continue(connection, conn, mechanism, &challenge, stage);
             Ok(())
         }
-        Err(error) => Err(refused(connection, error)),
+        Err(error) => Err(count_refusal(connection, error)),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::error::{CloseReason, HANDED_OVER};
 pub struct WorkerConnections;
 
 impl Connections for WorkerConnections {
-    fn hand_out(&self, account: AccountId, messages: &[Arc<Message>], next: u64) {
+    fn dispatch_messages(&self, account: AccountId, messages: &[Arc<Message>], next: u64) {
         if let Some(local) = Local::current() {
             feed::deliver_on_worker(&local, account, messages, next);
         }
@@ -30,7 +30,7 @@ impl Connections for WorkerConnections {
         }
     }
 
-    fn hand_over(&self, conn: u64) {
+    fn close_for_takeover(&self, conn: u64) {
         if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
             pair.connection.close(CloseReason::with_text(
                 ReasonCode::SESSION_TAKEN_OVER,
@@ -39,7 +39,7 @@ impl Connections for WorkerConnections {
         }
     }
 
-    fn tend(&self, reset_requests: bool) {
+    fn refresh_shared_members(&self, reset_requests: bool) {
         if let Some(local) = Local::current() {
             shared::refresh_members(&local, reset_requests);
         }

@@ -45,7 +45,7 @@ pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
     let max = connection.local.front.config.load().max_queued;
     store.clone().runtime.spawn(async move {
         let (found, next) = loop {
-            match store.messages(&account_streams, &filters, cursor, max).await {
+            match store.read_messages(&account_streams, &filters, cursor, max).await {
                 Ok(found) => break found,
                 Err(Error::StreamNotFound) => return,
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -65,7 +65,7 @@ pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
 
 fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: u64) {
     connection.with_client(|client| {
-        if std::mem::take(&mut client.outbox.is_outdated) {
+        if std::mem::take(&mut client.outbox.is_read_outdated) {
             client.outbox.state = FeedState::Behind;
             return;
         }

@@ -26,7 +26,7 @@ use crate::session::persistence::{self, AfterSave};
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum ClaimOutcome {
     /// Holds the stream sequence of the claim.
     Won(u64),
     Lost,
@@ -38,31 +38,31 @@ struct Claim {
     key: String,
     owner: Vec<u8>,
     /// Whether an earlier attempt may have succeeded.
-    is_repeated: bool,
+    is_retry: bool,
 }
 
 impl Claim {
-    fn new(consumer: &str, seq: u64, client_id: &str, packet_id: u16, is_repeated: bool) -> Self {
+    fn new(consumer: &str, seq: u64, client_id: &str, packet_id: u16, is_retry: bool) -> Self {
         Self {
             key: format!("{ID_PREFIX}{consumer}/{seq}"),
             owner: [&packet_id.to_be_bytes()[..], &session_subject(client_id)].concat(),
-            is_repeated,
+            is_retry,
         }
     }
 
-    async fn decide(mut self, store: &Store, account_streams: &AccountStreams) -> Outcome {
+    async fn decide(mut self, store: &Store, account_streams: &AccountStreams) -> ClaimOutcome {
         loop {
             match self.attempt(store, account_streams).await {
-                Err(error) if is_transient(&error) => self.is_repeated = true,
-                outcome => return outcome.unwrap_or(Outcome::Unchecked),
+                Err(error) if is_transient(&error) => self.is_retry = true,
+                outcome => return outcome.unwrap_or(ClaimOutcome::Unchecked),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn attempt(&self, store: &Store, account_streams: &AccountStreams) -> Result<Outcome, Error> {
+    async fn attempt(&self, store: &Store, account_streams: &AccountStreams) -> Result<ClaimOutcome, Error> {
         if store.streams.require_format_5().await?.is_none() {
-            return Ok(Outcome::Unchecked);
+            return Ok(ClaimOutcome::Unchecked);
         }
         let subject = [MESSAGES.prefix, SUBJECT].concat();
         // A claim is withdrawn by deleting it. The next claim includes the withdrawn claim's sequence in its message ID, to get
@@ -83,17 +83,20 @@ impl Claim {
                 )
                 .await?;
             if !stored.duplicate {
-                return Ok(Outcome::Won(stored.seq));
+                return Ok(ClaimOutcome::Won(stored.seq));
             }
             // A replica that is behind may still have a withdrawn claim.
             store
                 .last_seq_of(&account_streams.account.name, &MESSAGES)
                 .await?;
-            match store.message(&account_streams.account.name, stored.seq).await? {
-                Some(claim) if self.is_repeated && claim.payload == self.owner => {
-                    return Ok(Outcome::Won(stored.seq));
+            match store
+                .read_message(&account_streams.account.name, stored.seq)
+                .await?
+            {
+                Some(claim) if self.is_retry && claim.payload == self.owner => {
+                    return Ok(ClaimOutcome::Won(stored.seq));
                 }
-                Some(_) => return Ok(Outcome::Lost),
+                Some(_) => return Ok(ClaimOutcome::Lost),
                 None => withdrawn = stored.seq,
             }
         }
@@ -106,7 +109,7 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let found = connection.with_client(|client| {
         let shares = client.shares.as_mut()?;
         let deliveries: Vec<(u16, SharedDelivery)> = client
-            .saved
+            .save_state
             .waiting()?
             .iter()
             .filter_map(|after| match after {
@@ -172,11 +175,14 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
     true
 }
 
-fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, SharedDelivery, Outcome)]) {
-    for (lost, ..) in decided.iter().filter(|(.., outcome)| *outcome == Outcome::Lost) {
+fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, SharedDelivery, ClaimOutcome)]) {
+    for (lost, ..) in decided
+        .iter()
+        .filter(|(.., outcome)| *outcome == ClaimOutcome::Lost)
+    {
         connection.with_client(|client| {
             client.outbox.in_flight.retain(|open| open.id != *lost);
-            if let Some(waiting) = client.saved.waiting() {
+            if let Some(waiting) = client.save_state.waiting() {
                 waiting.retain(|after| !matches!(after, AfterSave::Deliver { id, .. } if id == lost));
             }
         });
@@ -193,10 +199,10 @@ async fn abandon(
     store: Arc<Store>,
     account_streams: Arc<AccountStreams>,
     shared_delivery: SharedDelivery,
-    outcome: Outcome,
+    outcome: ClaimOutcome,
     is_persistent: bool,
 ) {
-    if let (Outcome::Won(seq), false) = (outcome, is_persistent) {
+    if let (ClaimOutcome::Won(seq), false) = (outcome, is_persistent) {
         while store
             .try_remove(&account_streams.account.name, &MESSAGES, seq)
             .await
@@ -228,7 +234,7 @@ pub(crate) async fn resume(
         stored_session.record.detached_ms = now_ms();
         let subject = session_subject(client_id);
         stored_session.seq = store
-            .rewrite(
+            .rewrite_record(
                 account_streams,
                 (&subject, stored_session.seq),
                 &stored_session.record,
@@ -250,6 +256,6 @@ pub(crate) async fn resume(
     let decided = claims.join_all().await;
     stored_session
         .redeliveries
-        .retain(|(open, _)| !decided.contains(&(open.id, Outcome::Lost)));
+        .retain(|(open, _)| !decided.contains(&(open.id, ClaimOutcome::Lost)));
     Ok(())
 }

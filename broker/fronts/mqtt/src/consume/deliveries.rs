@@ -23,14 +23,14 @@ impl SharedDeliveries {
     }
 
     /// Whether the subject is the inbox of a shared subscription's member.
-    pub fn is_share(subject: &[u8]) -> bool {
+    pub fn is_member_inbox(subject: &[u8]) -> bool {
         subject.starts_with(shared::INBOX_PREFIX.as_bytes())
     }
 
     /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver) for members of shared subscriptions.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
-        let mut injection = Injection::new(&account).gated(&self.gate);
+        let mut injection = Injection::new(&account).with_gate(&self.gate);
         for delivery in deliveries {
             let numbers = [
                 delivery.stream_seq,
@@ -48,7 +48,7 @@ impl SharedDeliveries {
                 delivery.payload,
             );
         }
-        match self.node.inject(injection).full || !self.gate.is_open() {
+        match self.node.inject(injection).is_queue_full || !self.gate.is_open() {
             true => DeliveryCapacity::Full,
             false => DeliveryCapacity::Available,
         }

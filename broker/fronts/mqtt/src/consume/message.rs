@@ -42,7 +42,7 @@ impl Encode for Message {
         delivery: &DeliveryOptions,
         (id, dup): (u16, bool),
     ) -> Result<(), Undeliverable> {
-        self.check(principal, delivery.group.as_deref())?;
+        self.check_deliverable(principal, delivery.group.as_deref())?;
         let head = encode::Head {
             dup,
             qos: delivery.qos,

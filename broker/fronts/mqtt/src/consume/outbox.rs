@@ -43,7 +43,7 @@ pub(crate) struct Outbox {
     /// Subscriptions added while the client is behind, each with the last sequence that predates it.
     pub(crate) new_subscriptions: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
     /// Whether the backlog read in progress started before one of `new_subscriptions` was added, and must be repeated.
-    pub(crate) is_outdated: bool,
+    pub(crate) is_read_outdated: bool,
 }
 
 /// The source of the client's next messages.
@@ -125,7 +125,7 @@ impl Outbox {
             FeedState::Live => {}
             FeedState::Behind | FeedState::Reading => {
                 self.new_subscriptions.insert(filter.into(), since);
-                self.is_outdated |= self.state == FeedState::Reading;
+                self.is_read_outdated |= self.state == FeedState::Reading;
             }
         }
     }
@@ -164,7 +164,8 @@ pub(crate) fn offer(
         if outbox.queue.len() >= max_queued {
             (outbox.state, outbox.cursor) = (FeedState::Behind, message.seq);
             // The stream retains a backlog only for sessions that have a record.
-            needs_save = !std::mem::replace(&mut client.saved.has_record, true) || client.saved.is_stale;
+            needs_save =
+                !std::mem::replace(&mut client.save_state.has_record, true) || client.save_state.is_stale;
             return false;
         }
         outbox.cursor = message.seq + 1;
@@ -187,8 +188,8 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     }
     loop {
         let next = connection.with_client(|client| {
-            let has_record = client.saved.has_record;
-            let holds = client.saved.holds_deliveries();
+            let has_record = client.save_state.has_record;
+            let holds = client.save_state.has_waiting_deliveries();
             let outbox = &mut client.outbox;
             if !outbox.has_capacity() {
                 return None;
@@ -196,8 +197,8 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             let (message, delivery) = outbox.queue.pop_front()?;
             let id = outbox.next_id();
             if message.is_retained {
-                client.replays.dequeued(&message);
-                client.replays.sent(id, &message);
+                client.replays.on_dequeued(&message);
+                client.replays.on_sent(id, &message);
             }
             if let (Some(shares), Some(shared_delivery)) = (&mut client.shares, &delivery.share) {
                 shares.track(id, shared_delivery);
@@ -213,7 +214,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             let is_saved_first = has_record
                 && (delivery.qos == QoS::ExactlyOnce || holds)
                 && message
-                    .check(&client.principal, delivery.group.as_deref())
+                    .check_deliverable(&client.principal, delivery.group.as_deref())
                     .is_ok();
             Some((message, delivery, id, is_saved_first))
         });
@@ -294,7 +295,7 @@ pub(crate) fn write(
         Some(Ok(())) => {
             conn.expect_responses(|| &message.reply);
             connection.local.state.traffic.count_deliveries(1);
-            connection.count(|traffic| traffic.out_msgs += 1);
+            connection.count_traffic(|traffic| traffic.out_msgs += 1);
         }
         Some(Err(Undeliverable::Denied)) => shared::decline(connection, id),
         Some(Err(Undeliverable::NoTopic)) => shared::acknowledge(connection, id),
@@ -315,11 +316,11 @@ pub(crate) fn on_acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16)
         outbox.in_flight.remove(index);
         outbox.unsaved_acks += 1;
         client.replays.on_completed(id);
-        if client.expiry_s > 0 && client.saved.deadline.is_none() {
-            let deadline = *client.saved.deadline.insert(Instant::now() + SAVE_DELAY);
+        if client.expiry_s > 0 && client.save_state.deadline.is_none() {
+            let deadline = *client.save_state.deadline.insert(Instant::now() + SAVE_DELAY);
             connection.local.timers.schedule(deadline, conn.id());
         }
-        let is_due = client.saved.has_record && outbox.unsaved_acks >= MAX_UNSAVED_ACKS;
+        let is_due = client.save_state.has_record && outbox.unsaved_acks >= MAX_UNSAVED_ACKS;
         if is_due {
             outbox.unsaved_acks = 0;
         }
@@ -364,7 +365,7 @@ pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redeli
     // does not hold.
     let subscriptions = [false, true].map(|are_shared| {
         let candidates = connection
-            .with_client(|client| retained::subscriptions(client, are_shared))
+            .with_client(|client| retained::qos_1_or_2_subscriptions(client, are_shared))
             .unwrap_or_default();
         (
             FilterIndex::new(candidates.iter().map(|(filters, _)| filters)),
@@ -375,10 +376,15 @@ pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redeli
         if let Some(message) = message {
             let checked = connection.with_client(|client| {
                 if message.is_retained {
-                    client.replays.sent(open.id, message);
+                    client.replays.on_sent(open.id, message);
                 }
                 let group = shared::permitting_group(client, message);
-                (message.check(&client.principal, group.as_deref()).is_ok(), group)
+                (
+                    message
+                        .check_deliverable(&client.principal, group.as_deref())
+                        .is_ok(),
+                    group,
+                )
             });
             let (is_deliverable, group) = checked.unwrap_or_default();
             if is_deliverable || open.qos != QoS::ExactlyOnce {

@@ -7,7 +7,7 @@ use mainstem_core::subject;
 use mainstem_mqtt_store::subscription::Options;
 
 /// Above this many subscriptions, the index is built without first checking for overlaps.
-const MAX_COMPARED: usize = 16;
+const MAX_PAIRWISE_SUBSCRIPTIONS: usize = 16;
 
 /// An index of the client's unshared subscriptions. Most clients need none.
 #[derive(Default)]
@@ -43,7 +43,8 @@ impl Overlaps {
             let mut old = others
                 .iter()
                 .flat_map(|(filter, options)| subjects(filter, *options));
-            if others.len() > MAX_COMPARED || old.any(|old| new.iter().any(|new| subject::collide(&old, new)))
+            if others.len() > MAX_PAIRWISE_SUBSCRIPTIONS
+                || old.any(|old| new.iter().any(|new| subject::collide(&old, new)))
             {
                 self.0 = Some(Box::default());
                 for (filter, options) in others {

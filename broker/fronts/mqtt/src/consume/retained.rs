@@ -32,7 +32,7 @@ const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Limit on the total size of the unacknowledged retained messages copied into a session record.
 const MAX_COPIED_BYTES: usize = 32 << 10;
 /// Maximum number of pipelined subscriptions that share one read.
-const MAX_MERGED: usize = 128;
+const MAX_MERGED_SUBSCRIPTIONS: usize = 128;
 /// Time limit for retrying a read during an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ impl Replay {
                 .any(|own| subject::collide(own, filter))
         };
         self.next == 0
-            && self.subscriptions.len() + others.len() <= MAX_MERGED
+            && self.subscriptions.len() + others.len() <= MAX_MERGED_SUBSCRIPTIONS
             && !others.iter().flat_map(|(filters, _)| filters).any(overlaps)
     }
 }
@@ -97,7 +97,7 @@ impl Replays {
     }
 
     /// Records that the oldest queued retained message has left the outbox's queue.
-    pub(crate) fn dequeued(&mut self, message: &Message) {
+    pub(crate) fn on_dequeued(&mut self, message: &Message) {
         self.queued_bytes = self.queued_bytes.saturating_sub(message.size_bytes());
         if let Some((_, sequences)) = self.queued.front_mut() {
             sequences.pop_front();
@@ -107,7 +107,7 @@ impl Replays {
         }
     }
 
-    pub(crate) fn sent(&mut self, id: u16, message: &Arc<Message>) {
+    pub(crate) fn on_sent(&mut self, id: u16, message: &Arc<Message>) {
         if message.size_bytes() <= MAX_COPIED_BYTES {
             self.unacknowledged.push((id, Arc::clone(message)));
         }
@@ -152,12 +152,12 @@ impl Replays {
             .collect()
     }
 
-    pub(crate) fn copies(&self) -> Vec<(u64, Vec<u8>)> {
+    pub(crate) fn unacknowledged_copies(&self) -> Vec<(u64, Vec<u8>)> {
         let mut bytes = 0;
         let copies = self
             .unacknowledged
             .iter()
-            .map(|(_, message)| (message.seq, message.to_copy()));
+            .map(|(_, message)| (message.seq, message.encode_retained()));
         copies
             .take_while(|(_, copy)| {
                 bytes += copy.len();
@@ -205,7 +205,7 @@ pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
         .map(|(filter, next, last)| (filter, (*next, *last)))
         .collect();
     let mut replays: BTreeMap<_, Vec<ReplaySubscription>> = BTreeMap::new();
-    for subscription in subscriptions(client, false) {
+    for subscription in qos_1_or_2_subscriptions(client, false) {
         if let Some(range) = subscription
             .0
             .first()
@@ -227,7 +227,7 @@ pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
 }
 
 /// The client's shared or unshared subscriptions with QoS 1 or 2.
-pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<ReplaySubscription> {
+pub(crate) fn qos_1_or_2_subscriptions(client: &Client, are_shared: bool) -> Vec<ReplaySubscription> {
     let durable = client
         .subscriptions
         .iter()
@@ -243,7 +243,7 @@ pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<ReplaySubs
 /// The step that reads and sends the next page, if one is due.
 pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) -> Option<Step> {
     let replays = &mut client.replays;
-    if !replays.is_active() || client.saved.holds_responses() {
+    if !replays.is_active() || client.save_state.has_waiting_responses() {
         return None;
     }
     let (Some(account_streams), Some(store)) =
@@ -283,7 +283,7 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
             let deadline = Instant::now() + READ_TIMEOUT;
             loop {
                 match store
-                    .retained(&account_streams, &filters, previous_page.as_ref())
+                    .read_retained(&account_streams, &filters, previous_page.as_ref())
                     .await
                 {
                     Err(error) if is_transient(&error) && Instant::now() < deadline => {

@@ -24,7 +24,7 @@ use crate::session::client::Client;
 /// Prefix of a member's inbox. The process ID, connection ID and slot follow.
 pub(crate) const INBOX_PREFIX: &str = "$MQTT.share.";
 /// Flag in the first byte of an inbox's subscription ID. Ordinary subscriptions never have it.
-const IS_INBOX: u8 = 0x80;
+const INBOX_FLAG: u8 = 0x80;
 /// Reply subject of a status message that ends a pull request.
 pub(crate) const REQUEST_ENDED: &[u8] = b"again";
 /// Reply subject of a status message that reports a missing consumer.
@@ -87,7 +87,7 @@ pub(crate) fn join(
         return Ok(());
     };
     let joined = connection.with_client(|client| {
-        client.saved.has_record = true;
+        client.save_state.has_record = true;
         let shares = client.shares.get_or_insert_default();
         if let Some(share) = shares.joined.iter_mut().find(|share| *share.filter == *filter) {
             share.options = options;
@@ -97,7 +97,7 @@ pub(crate) fn join(
         let inbox = format!("{INBOX_PREFIX}{:016x}.{}.{slot}", store.process_id, conn.id());
         shares.joined.push(Membership {
             filter: filter.into(),
-            consumer: Store::share_name(filter).into(),
+            consumer: Store::share_consumer_name(filter).into(),
             group: options
                 .subjects(filter)
                 .and_then(|subjects| subjects.group)
@@ -142,7 +142,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, filter: &str) {
 }
 
 fn inbox_id(conn: &Conn, slot: usize) -> Vec<u8> {
-    let mut id = vec![IS_INBOX];
+    let mut id = vec![INBOX_FLAG];
     id.extend_from_slice(&conn.id().to_le_bytes());
     id.extend_from_slice(&(slot as u64).to_le_bytes());
     id
@@ -195,7 +195,7 @@ pub(crate) fn pull(connection: &Connection) {
 
 /// Whether a subscription ID belongs to an inbox.
 pub(crate) fn is_inbox(id: &[u8]) -> bool {
-    id.first().is_some_and(|bits| bits & IS_INBOX != 0)
+    id.first().is_some_and(|bits| bits & INBOX_FLAG != 0)
 }
 
 /// Queues the messages and statuses that arrived at an inbox, and schedules their processing.
@@ -398,7 +398,7 @@ pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc
         .as_ref()
         .filter(|_| message.seq & SHARED_FLAG != 0)?;
     let mut groups = shares.joined.iter().filter_map(|share| share.group.clone());
-    groups.find(|group| message.check(&client.principal, Some(group)).is_ok())
+    groups.find(|group| message.check_deliverable(&client.principal, Some(group)).is_ok())
 }
 
 /// Returns the packet ID and consumer of each shared QoS 2 delivery that this session has not yet claimed.

@@ -22,7 +22,7 @@ use crate::session::persistence::{self, AfterSave};
 /// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
 const AVERAGE_FILTER_COST: usize = 512;
 /// Total [`filter_cost`] after which a SUBSCRIBE yields to other connections.
-const TURN_COST: usize = 16 << 10;
+const MAX_COST_PER_TURN: usize = 16 << 10;
 
 /// Maximum number of filters in one SUBSCRIBE.
 fn max_filters(config: &MqttConfig) -> usize {
@@ -52,7 +52,7 @@ pub(crate) fn subscribe(
     }
     let owned = |filter: Filter<'_>| (filter.filter.into(), Filter { filter: "", ..filter });
     let progress = PendingSubscribe {
-        is_repeated: true,
+        is_unchanged: true,
         id: packet.id,
         subscription_id: packet.subscription_id,
         pending: packet.filters().map(owned).collect(),
@@ -102,7 +102,7 @@ fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, progress: PendingSu
 /// Adds the filters of a SUBSCRIBE, over several turns if they are many.
 fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut progress: PendingSubscribe) {
     let mut cost = 0;
-    while cost < TURN_COST
+    while cost < MAX_COST_PER_TURN
         && let Some((filter, options)) = progress.pending.pop_front()
     {
         cost += filter_cost(&filter);
@@ -120,7 +120,7 @@ fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut progress: PendingSu
             Err(code) => code,
         });
     }
-    if cost >= TURN_COST {
+    if cost >= MAX_COST_PER_TURN {
         connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|connection, conn| {
             add_pending(connection, conn, progress);
             Ok(())
@@ -141,7 +141,7 @@ struct PendingSubscribe {
     pending: VecDeque<(Box<str>, Filter<'static>)>,
     codes: Vec<ReasonCode>,
     /// Whether every filter so far was already subscribed to with the same options.
-    is_repeated: bool,
+    is_unchanged: bool,
     /// Subscriptions that get retained messages, keyed by filter so that a repeated one is replayed once.
     replays: BTreeMap<Box<str>, ReplaySubscription>,
     /// Shared subscriptions that need a consumer, each with its index in `codes`.
@@ -176,7 +176,7 @@ fn join_groups(connection: &Connection, mut progress: PendingSubscribe) {
                 let options = connection.with_client(|client| client.subscriptions.get(&filter).copied());
                 let joined = match (created.map_err(|error| code_of(&error)), options.flatten()) {
                     (Ok(()), Some(options)) => {
-                        shared::join(connection, conn, &filter, options).map_err(refusal)
+                        shared::join(connection, conn, &filter, options).map_err(refusal_code)
                     }
                     (Err(ReasonCode::QUOTA_EXCEEDED), _) => Err(ReasonCode::QUOTA_EXCEEDED),
                     // SUBACK has no "server unavailable" code.
@@ -204,9 +204,9 @@ fn finish(connection: &Connection, conn: &Rc<Conn>, progress: PendingSubscribe) 
     let mut packet = Vec::new();
     let is_committed = connection.with_client(|client| {
         encode::suback(&mut packet, client.version, progress.id, &progress.codes);
-        progress.is_repeated
+        progress.is_unchanged
             && !progress.codes.iter().any(|code| code.is_error())
-            && !client.saved.holds_responses()
+            && !client.save_state.has_waiting_responses()
     });
     match is_committed {
         Some(true) => connection
@@ -217,7 +217,7 @@ fn finish(connection: &Connection, conn: &Rc<Conn>, progress: PendingSubscribe) 
     }
 }
 
-fn refusal(error: SubscribeError) -> ReasonCode {
+fn refusal_code(error: SubscribeError) -> ReasonCode {
     match error {
         SubscribeError::BadSubject => ReasonCode::TOPIC_FILTER_INVALID,
         // The Paho conformance tests accept no other code.
@@ -260,12 +260,13 @@ fn add(
         excludes_parent: false,
         subscription_id: progress.subscription_id,
     };
-    let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
-    progress.is_repeated &= old == Some(options);
+    let options =
+        authorize(connection, filter.filter, options).ok_or(refusal_code(SubscribeError::Forbidden))?;
+    progress.is_unchanged &= old == Some(options);
     // Keep the replaced subscription's pending messages.
     let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
     let Subjects { group, filters } =
-        set(connection, conn, filter.filter, options, since).map_err(refusal)?;
+        set(connection, conn, filter.filter, options, since).map_err(refusal_code)?;
     let sends_retained = match filter.retain_handling {
         RetainHandling::Send => true,
         RetainHandling::SendIfNew => old.is_none(),
@@ -426,9 +427,9 @@ pub(crate) fn resume(
         );
         return Ok(());
     };
-    let subjects = set(connection, conn, filter, options, Some(0)).map_err(refusal)?;
+    let subjects = set(connection, conn, filter, options, Some(0)).map_err(refusal_code)?;
     if subjects.group.is_some() && options.qos != QoS::AtMostOnce {
-        shared::join(connection, conn, filter, options).map_err(refusal)?;
+        shared::join(connection, conn, filter, options).map_err(refusal_code)?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::publish::retain::Deferred;
 use crate::publish::storing::Incoming;
 
 /// Maximum number of unacknowledged publishes. At the limit, the socket is not read.
-const MAX_AWAITED: usize = 4_096;
+const MAX_PENDING_ACKS: usize = 4_096;
 /// Maximum total size of the payloads kept until acknowledgement. At the limit, the socket is not read.
 const MAX_KEPT_BYTES: usize = 32 << 20;
 
@@ -21,7 +21,7 @@ const MAX_KEPT_BYTES: usize = 32 << 20;
 #[derive(Default)]
 pub(crate) struct Inbound {
     /// Pending acknowledgements, which are sent in the order of the publishes.
-    awaited: VecDeque<PendingAck>,
+    pending_acks: VecDeque<PendingAck>,
     /// The publish number of the front of `pending_acks`.
     first_number: u64,
     /// Unreleased QoS 2 packet IDs, each with a random nonce for its deduplication ID. A retransmission reuses the nonce.
@@ -84,8 +84,8 @@ impl Inbound {
 
     /// Registers a publish that needs `pending_writes` writes, and is acknowledged with `code` if they succeed. Returns its
     /// publish number.
-    pub(crate) fn expect(&mut self, id: u16, qos: QoS, pending_writes: u8, code: ReasonCode) -> u64 {
-        self.awaited.push_back(PendingAck {
+    pub(crate) fn expect_ack(&mut self, id: u16, qos: QoS, pending_writes: u8, code: ReasonCode) -> u64 {
+        self.pending_acks.push_back(PendingAck {
             id,
             qos,
             pending_writes,
@@ -93,47 +93,47 @@ impl Inbound {
             message: None,
             copies: None,
         });
-        self.first_number + self.awaited.len() as u64 - 1
+        self.first_number + self.pending_acks.len() as u64 - 1
     }
 
-    fn awaited(&mut self, number: u64) -> Option<&mut PendingAck> {
+    fn pending_ack(&mut self, number: u64) -> Option<&mut PendingAck> {
         let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
-        self.awaited.get_mut(index)
+        self.pending_acks.get_mut(index)
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.awaited.len() >= MAX_AWAITED || self.kept_bytes >= MAX_KEPT_BYTES
+        self.pending_acks.len() >= MAX_PENDING_ACKS || self.kept_bytes >= MAX_KEPT_BYTES
     }
 
     /// Makes the acknowledgement wait for one more write.
     pub(crate) fn add_write(&mut self, number: u64) {
-        if let Some(awaited) = self.awaited(number) {
+        if let Some(awaited) = self.pending_ack(number) {
             awaited.pending_writes += 1;
         }
     }
 
     /// Keeps a message until it is acknowledged.
     pub(crate) fn keep(&mut self, message: &Arc<Incoming>) {
-        if let Some(awaited) = self.awaited(message.number) {
+        if let Some(awaited) = self.pending_ack(message.number) {
             awaited.message = Some(Arc::clone(message));
             self.kept_bytes += message.payload.len();
         }
     }
 
-    pub(crate) fn kept(&mut self, number: u64) -> Option<Arc<Incoming>> {
-        self.awaited(number)?.message.clone()
+    pub(crate) fn kept_message(&mut self, number: u64) -> Option<Arc<Incoming>> {
+        self.pending_ack(number)?.message.clone()
     }
 
     /// Starts tracking the destinations of a QoS 1 message.
     pub(crate) fn track(&mut self, number: u64, committed: Committed) -> Option<Copies> {
-        Some(self.awaited(number)?.copies.insert(committed.into()).clone())
+        Some(self.pending_ack(number)?.copies.insert(committed.into()).clone())
     }
 
     /// Remembers a QoS 1 message that gets a negative PUBACK, so that a resend is recognized. Only for clients that retry when a
     /// destination is full.
     pub(crate) fn expect_retry(&mut self, number: u64, sessions: StreamId) {
         if self.retries_when_full
-            && let Some(awaited) = self.awaited(number)
+            && let Some(awaited) = self.pending_ack(number)
             && let Some(attempt) = awaited.attempt(sessions)
         {
             let packet_id = awaited.id;
@@ -147,7 +147,7 @@ impl Inbound {
             return Resends::default();
         }
         let mut resends = self.resends.clone();
-        for awaited in self.awaited.iter().filter(|_| self.is_refused) {
+        for awaited in self.pending_acks.iter().filter(|_| self.is_refused) {
             if let Some(attempt) = awaited.attempt(sessions) {
                 resends.insert(awaited.id, attempt);
             }
@@ -170,7 +170,7 @@ impl Inbound {
     }
 
     /// Records a QoS 2 retransmission. Returns false if it is not the first on this connection.
-    pub(crate) fn may_repeat(&mut self, id: u16) -> bool {
+    pub(crate) fn record_retransmission(&mut self, id: u16) -> bool {
         self.repeated.insert(id)
     }
 
@@ -185,7 +185,7 @@ impl Inbound {
     pub(crate) fn release_refused(&mut self, number: u64, code: ReasonCode) -> bool {
         let is_retried = code == ReasonCode::QUOTA_EXCEEDED && self.retries_when_full;
         let refused = self
-            .awaited(number)
+            .pending_ack(number)
             .filter(|awaited| awaited.qos == QoS::ExactlyOnce && !is_retried);
         refused
             .map(|awaited| awaited.id)
@@ -193,13 +193,13 @@ impl Inbound {
     }
 
     /// Whether the acknowledgement for the packet ID is still pending.
-    pub(crate) fn awaits(&self, id: u16) -> bool {
-        self.awaited.iter().any(|awaited| awaited.id == id)
+    pub(crate) fn is_ack_pending(&self, id: u16) -> bool {
+        self.pending_acks.iter().any(|awaited| awaited.id == id)
     }
 
     /// Records the outcome of one of a publish's writes.
     pub(crate) fn on_write_done(&mut self, number: u64, code: ReasonCode) {
-        if let Some(awaited) = self.awaited(number) {
+        if let Some(awaited) = self.pending_ack(number) {
             awaited.pending_writes = awaited.pending_writes.saturating_sub(1);
             if code.is_error() {
                 awaited.code = code;
@@ -210,7 +210,7 @@ impl Inbound {
     /// Appends the acknowledgements that are due.
     pub(crate) fn write_due_acks(&mut self, out: &mut Vec<u8>, version: Version) {
         while self
-            .awaited
+            .pending_acks
             .front()
             .is_some_and(|awaited| awaited.pending_writes == 0)
             && let Some(PendingAck {
@@ -219,7 +219,7 @@ impl Inbound {
                 code,
                 message,
                 ..
-            }) = self.awaited.pop_front()
+            }) = self.pending_acks.pop_front()
         {
             self.first_number += 1;
             self.kept_bytes -= message.map_or(0, |message| message.payload.len());
@@ -244,8 +244,8 @@ mod tests {
     #[test]
     fn acks_keep_the_order_of_the_publishes() {
         let mut inbound = Inbound::default();
-        let first_number = inbound.expect(7, QoS::AtLeastOnce, 2, ReasonCode::SUCCESS);
-        let second = inbound.expect(8, QoS::AtLeastOnce, 1, ReasonCode::SUCCESS);
+        let first_number = inbound.expect_ack(7, QoS::AtLeastOnce, 2, ReasonCode::SUCCESS);
+        let second = inbound.expect_ack(8, QoS::AtLeastOnce, 1, ReasonCode::SUCCESS);
         let mut out = Vec::new();
         inbound.on_write_done(second, ReasonCode::SUCCESS);
         inbound.on_write_done(first_number, ReasonCode::SUCCESS);

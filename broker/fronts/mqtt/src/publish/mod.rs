@@ -16,7 +16,7 @@ use mainstem_mqtt_store::publish::{API_PREFIX, is_reserved};
 use mainstem_mqtt_store::resends;
 use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_record::Origin;
-use mainstem_routing::{Authorized, Message, publish_live};
+use mainstem_routing::{AuthorizedPublish, Message, publish_live};
 use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::in_process::is_in_process;
@@ -116,7 +116,7 @@ pub(crate) fn publish_run(
             }
             _ => {
                 connection.local.state.traffic.count_publish_run(messages);
-                connection.count(|traffic| traffic.in_msgs += messages as u64);
+                connection.count_traffic(|traffic| traffic.in_msgs += messages as u64);
                 return Ok(at);
             }
         }
@@ -172,7 +172,10 @@ pub(crate) fn publish(
         _ => None,
     };
     let unconfirmed_nonce = unconfirmed_nonce.flatten();
-    if packet.qos != QoS::AtMostOnce && unconfirmed_nonce.is_none() && !is_new(connection, conn, packet)? {
+    if packet.qos != QoS::AtMostOnce
+        && unconfirmed_nonce.is_none()
+        && !check_is_new(connection, conn, packet)?
+    {
         return Ok(());
     }
     let summary = PublishSummary::of(packet.payload, packet.properties);
@@ -252,7 +255,7 @@ pub(crate) fn publish(
             committed: earlier.unwrap_or_default(),
             number: match packet.qos {
                 QoS::AtMostOnce => NO_ACK,
-                qos => client.inbound.expect(packet.id, qos, 1, code),
+                qos => client.inbound.expect_ack(packet.id, qos, 1, code),
             },
             msg_id,
         });
@@ -282,7 +285,7 @@ fn route(
     let sender = storing::sender(connection, conn, Some(account_streams));
     let authorized = match incoming.is_resent {
         false => publish_live(sender, &incoming.message()).ok(),
-        true => Authorized::check(conn, &incoming.subject)
+        true => AuthorizedPublish::check(conn, &incoming.subject)
             .ok()
             .filter(|_| may_store_again(connection, &incoming.subject)),
     };
@@ -355,7 +358,7 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
 }
 
 /// Whether a QoS 1 or 2 publish is new. For a QoS 2 duplicate that was already acknowledged, repeats the PUBREC.
-fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
+fn check_is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
     let max = usize::from(connection.local.front.config.load().receive_maximum);
     let client_state = connection.with_client(|client| {
         let inbound = &mut client.inbound;
@@ -365,7 +368,7 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
             inbound.enforces_maximum && packet.qos == QoS::ExactlyOnce && inbound.received.len() >= max;
         (
             is_known,
-            is_known && !inbound.awaits(packet.id),
+            is_known && !inbound.is_ack_pending(packet.id),
             exceeds_maximum,
             client.version,
         )
@@ -375,7 +378,7 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
     };
     if is_known
         && !connection
-            .with_client(|client| client.inbound.may_repeat(packet.id))
+            .with_client(|client| client.inbound.record_retransmission(packet.id))
             .unwrap_or(true)
     {
         return Err(CloseReason::with_text(
@@ -397,7 +400,7 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
 
 fn refuse(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>, code: ReasonCode) {
     if packet.qos != QoS::AtMostOnce {
-        connection.with_client(|client| client.inbound.expect(packet.id, packet.qos, 0, code));
+        connection.with_client(|client| client.inbound.expect_ack(packet.id, packet.qos, 0, code));
         send_due_acks(connection, conn);
     }
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use mainstem_core::Conn;
 use mainstem_mqtt_store::fence::Fence;
 use mainstem_mqtt_store::outcomes::{Ticket, TicketKind};
-use mainstem_mqtt_store::publish::{API_PREFIX, with_writer};
+use mainstem_mqtt_store::publish::{API_PREFIX, with_writer_process};
 use mainstem_mqtt_store::store::{self, AccountStreams, RETAINED};
 use mainstem_mqtt_store::takeover;
 use mainstem_streams::command::Conditions;
@@ -87,15 +87,15 @@ pub(super) fn write(
     });
     let subject = [RETAINED.prefix.as_bytes(), &incoming.subject].concat();
     let headers = match store.streams.try_format_5() {
-        Some(_) => with_writer(&incoming.headers, store.process_id),
+        Some(_) => with_writer_process(&incoming.headers, store.process_id),
         None => incoming.headers.clone(),
     };
-    let fence = Fence::of(&store, (store.process_id, conn.id()));
+    let fence = Fence::new(&store, (store.process_id, conn.id()));
     let conditions = Conditions {
         msg_id: &incoming.msg_id,
         ..fence.conditions()
     };
-    let message = store::message(&subject, &headers, &incoming.payload, conditions);
+    let message = store::native_publish(&subject, &headers, &incoming.payload, conditions);
     let (bytes, encoded) = (
         subject.len() + headers.len() + incoming.payload.len(),
         ticket.encode(),
@@ -148,14 +148,16 @@ pub(crate) fn on_written(
     if result.is_ok() && waited >= takeover::HANDOVER_TIMEOUT {
         // The write took so long that another node may have taken the session over. Write the session record first, which
         // succeeds only if this connection still owns it.
-        connection.with_client(|client| client.saved.has_record |= client.saved.seq > 0);
+        connection.with_client(|client| client.save_state.has_record |= client.save_state.seq > 0);
         return persistence::save(connection, conn, Some(AfterSave::Release));
     }
     release(connection, conn);
     // Another node can only take over and fence a connection that has a session record. Write one now if a full store refused it
     // at connect time.
     let needs_record = connection.with_client(|client| {
-        result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.has_record, true)
+        result.is_ok()
+            && !client.is_id_assigned
+            && !std::mem::replace(&mut client.save_state.has_record, true)
     });
     if needs_record == Some(true) {
         persistence::save(connection, conn, None);

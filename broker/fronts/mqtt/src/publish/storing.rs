@@ -10,7 +10,7 @@ use mainstem_mqtt_store::publish::{API_PREFIX, quarantine};
 use mainstem_mqtt_store::resends;
 use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_record::Origin;
-use mainstem_routing::{Ack, Authorized, Committed, Message, Sender, is_permanent, is_transient};
+use mainstem_routing::{Ack, AuthorizedPublish, Committed, Message, Sender, is_permanent, is_transient};
 use mainstem_streams::FrontId;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
@@ -66,7 +66,7 @@ impl Incoming {
 
 /// A message that the client may publish.
 pub(crate) struct Accepted {
-    pub(crate) authorized: Authorized,
+    pub(crate) authorized: AuthorizedPublish,
     pub(crate) incoming: Arc<Incoming>,
 }
 
@@ -192,7 +192,7 @@ pub(crate) fn finish(connection: &Connection, conn: &Rc<Conn>, number: u64, code
 
 /// Whether a retransmission was refused before deduplication, which leaves the outcome of its first attempt unknown.
 fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
-    let kept = connection.with_client(|client| client.inbound.kept(number));
+    let kept = connection.with_client(|client| client.inbound.kept_message(number));
     kept.flatten()
         .is_some_and(|incoming| incoming.is_resent && incoming.qos == QoS::ExactlyOnce)
         && matches!(
@@ -221,7 +221,7 @@ fn disconnect_later(connection: &Connection, error: &Error) {
 fn quarantine_and_acknowledge(connection: &Connection, conn: &Rc<Conn>, number: u64, error: Error) {
     let client_state = connection.with_client(|client| {
         Some((
-            client.inbound.kept(number)?,
+            client.inbound.kept_message(number)?,
             client.account_streams.clone()?,
             client.id.clone(),
         ))

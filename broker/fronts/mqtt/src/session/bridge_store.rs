@@ -72,7 +72,7 @@ impl BridgeStore {
     }
 
     /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too.
-    pub async fn retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
+    pub async fn visit_retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
         let principal = principal(Arc::clone(&self.account_streams.account));
         let subjects = filters
             .iter()
@@ -82,7 +82,7 @@ impl BridgeStore {
         while has_more {
             let (messages, page) = self
                 .store
-                .retained(&self.account_streams, &subjects, last_page.as_ref())
+                .read_retained(&self.account_streams, &subjects, last_page.as_ref())
                 .await?;
             for message in messages {
                 packet.clear();
@@ -125,7 +125,7 @@ impl BridgeStore {
 
     /// The sequence of the last message stored for any session; see [`Front::has_delivered`].
     #[crate::boxed]
-    pub async fn last_message(&self) -> Result<u64, Error> {
+    pub async fn last_message_seq(&self) -> Result<u64, Error> {
         self.store.last_seq_of(self.account(), &MESSAGES).await
     }
 
@@ -155,12 +155,12 @@ impl BridgeStore {
     }
 
     /// Visits the bridge's rows, oldest first.
-    pub async fn rows(&self, visit: &mut Visitor<'_>) -> Result<(), Error> {
+    pub async fn visit_rows(&self, visit: &mut Visitor<'_>) -> Result<(), Error> {
         match self.store.streams.look_up(self.account(), BRIDGES.name).await {
             Err(Error::StreamNotFound) => return Ok(()),
             found => drop(found?),
         }
-        let filter = format!("{}{}.*", BRIDGES.prefix, token(&self.bridge));
+        let filter = format!("{}{}.*", BRIDGES.prefix, hashed_token(&self.bridge));
         let mut rows = self.store.table(self.account(), &BRIDGES).scan(Some(&filter));
         while let Some(row) = rows.next().await? {
             visit(row.seq, &row.payload);
@@ -180,7 +180,12 @@ impl BridgeStore {
         let Some(table) = self.table.get_or_try_init(open).await? else {
             return Ok(0);
         };
-        let subject = format!("{}{}.{}", BRIDGES.prefix, token(&self.bridge), token(key));
+        let subject = format!(
+            "{}{}.{}",
+            BRIDGES.prefix,
+            hashed_token(&self.bridge),
+            hashed_token(key)
+        );
         let stored = self
             .store
             .publish(table, subject.as_bytes(), (b"", value), Conditions::default());
@@ -211,7 +216,7 @@ fn event_headers(retain: bool) -> Vec<u8> {
     )
 }
 
-fn token(name: &str) -> String {
+fn hashed_token(name: &str) -> String {
     let hash = digest(&SHA256, name.as_bytes());
     format!(
         "{:x}",

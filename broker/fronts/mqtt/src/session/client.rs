@@ -54,7 +54,7 @@ pub(crate) struct Client {
     pub(crate) defers_publishes: bool,
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
-    pub(crate) saved: SaveState,
+    pub(crate) save_state: SaveState,
     /// The client's shared subscriptions; `None` until it joins one.
     pub(crate) shares: Option<Box<SharedSubscriptions>>,
     /// The account's MQTT streams; `None` if it has none on this node, which limits the client to QoS 0.
@@ -80,7 +80,7 @@ impl Client {
         if self.version != Version::V5 {
             self.overlaps.insert(filter, options, &self.subscriptions);
         }
-        self.saved.mark_changed(filter);
+        self.save_state.mark_changed(filter);
         if self.subscriptions.insert(filter.into(), options).is_none() {
             self.filter_cost += filter_cost(filter);
         }
@@ -89,7 +89,7 @@ impl Client {
     pub(crate) fn remove_subscription(&mut self, filter: &str) -> Option<Options> {
         let options = self.subscriptions.remove(filter)?;
         self.filter_cost -= filter_cost(filter);
-        self.saved.mark_changed(filter);
+        self.save_state.mark_changed(filter);
         self.overlaps.remove(filter, options);
         Some(options)
     }

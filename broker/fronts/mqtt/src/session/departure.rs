@@ -7,7 +7,7 @@ use mainstem_mqtt_store::fence::Fence;
 use mainstem_mqtt_store::journal;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::store::{AccountStreams, SESSIONS, Store, session_subject};
-use mainstem_mqtt_store::will::Authorized;
+use mainstem_mqtt_store::will::AuthorizedWill;
 use mainstem_routing::is_transient;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, Stored};
@@ -53,7 +53,7 @@ impl Departure {
         store.departing().insert(key.clone(), conn);
         Self {
             owner: (store.process_id, conn),
-            seq: client.saved.is_idle().then_some(client.saved.seq),
+            seq: client.save_state.is_idle().then_some(client.save_state.seq),
             submitted: None,
             store,
             account_streams,
@@ -67,7 +67,7 @@ impl Departure {
         connection: &Connection,
         client: &Client,
         mut last: Record,
-        will: Option<Authorized>,
+        will: Option<AuthorizedWill>,
     ) {
         // Write a record that includes the will first: its commit proves that the connection was not replaced, and keeps the
         // will across a crash.
@@ -96,7 +96,7 @@ impl Departure {
                 let Some(seq) = self.write(Some(&with_will)).await else {
                     return;
                 };
-                let fence = Fence::of(&self.store, self.owner);
+                let fence = Fence::new(&self.store, self.owner);
                 let announced = self.store.publish_will(
                     &self.account_streams,
                     &will,
@@ -114,7 +114,7 @@ impl Departure {
                 .as_ref()
                 .map_or(last.expiry_s, |will| will.delay_s.min(last.expiry_s));
             if is_owner && must_keep(&last) && last.attached_process == 0 && due_s <= MAX_TIMER_DELAY_S {
-                let review = Arc::clone(&self.store).review_after(
+                let review = Arc::clone(&self.store).process_session_after(
                     Arc::clone(&self.account_streams),
                     self.key.1.clone(),
                     Duration::from_secs(due_s.into()),
@@ -161,7 +161,7 @@ impl Departure {
             (Some(seq), Some(record)) => {
                 self.seq = Some(
                     store
-                        .rewrite(&self.account_streams, (subject, seq), record)
+                        .rewrite_record(&self.account_streams, (subject, seq), record)
                         .await?,
                 )
             }

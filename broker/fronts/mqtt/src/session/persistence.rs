@@ -34,7 +34,7 @@ pub(crate) struct SaveState {
     pub(crate) seq: u64,
     /// The actions that wait for the record in flight, if there is one.
     in_flight: Option<Vec<AfterSave>>,
-    next: Vec<AfterSave>,
+    after_next_write: Vec<AfterSave>,
     needs_write: bool,
     /// Whether a temporary session has changes that were not worth a write.
     pub(crate) is_stale: bool,
@@ -82,16 +82,20 @@ impl SaveState {
     }
 
     /// Whether a delivery is waiting for a record.
-    pub(crate) fn holds_deliveries(&self) -> bool {
+    pub(crate) fn has_waiting_deliveries(&self) -> bool {
         let is_delivery = |after: &AfterSave| matches!(after, AfterSave::Deliver { .. });
         let in_flight = self.in_flight.iter().flatten();
         // Search from the newest, where a delivery is most likely.
-        self.next.iter().rev().chain(in_flight).any(is_delivery)
+        self.after_next_write
+            .iter()
+            .rev()
+            .chain(in_flight)
+            .any(is_delivery)
     }
 
     /// Whether a response is waiting for a record.
-    pub(crate) fn holds_responses(&self) -> bool {
-        self.next
+    pub(crate) fn has_waiting_responses(&self) -> bool {
+        self.after_next_write
             .iter()
             .chain(self.in_flight.iter().flatten())
             .any(|after| matches!(after, AfterSave::Respond(_)))
@@ -119,13 +123,13 @@ impl SaveState {
 /// Whether this save must write a session record. A temporary session is never resumed: its record only holds the will, and
 /// keeps a backlog and shared subscriptions alive.
 fn needs_record(client: &Client, after: Option<&AfterSave>) -> bool {
-    let saved = &client.saved;
+    let saved = &client.save_state;
     client.expiry_s > 0
         || client.shares.is_some()
         || client.outbox.is_behind()
         || matches!(after, None | Some(AfterSave::ConnAck(_) | AfterSave::Release))
         || saved
-            .next
+            .after_next_write
             .iter()
             .chain(saved.in_flight.iter().flatten())
             .next()
@@ -136,17 +140,17 @@ fn needs_record(client: &Client, after: Option<&AfterSave>) -> bool {
 pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<AfterSave>) {
     let mut immediate = None;
     connection.with_client(|client| {
-        if client.saved.has_record && needs_record(client, after.as_ref()) {
-            client.saved.next.extend(after);
-            client.saved.needs_write = true;
+        if client.save_state.has_record && needs_record(client, after.as_ref()) {
+            client.save_state.after_next_write.extend(after);
+            client.save_state.needs_write = true;
         } else {
-            client.saved.is_stale = true;
+            client.save_state.is_stale = true;
             immediate = after;
         }
     });
     match immediate {
         Some(after) => run(connection, conn, after),
-        None => send(connection, conn),
+        None => write_next_record(connection, conn),
     }
 }
 
@@ -154,15 +158,15 @@ pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After
 /// only this one, and continues without it if the store refuses it.
 pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: AfterSave) {
     connection.with_client(|client| {
-        client.saved.next.push(after);
-        client.saved.needs_write = true;
+        client.save_state.after_next_write.push(after);
+        client.save_state.needs_write = true;
     });
-    send(connection, conn);
+    write_next_record(connection, conn);
 }
 
 /// Handles a session record write that definitely failed.
 fn on_refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
-    if connection.with_client(|client| client.saved.has_record) == Some(false) {
+    if connection.with_client(|client| client.save_state.has_record) == Some(false) {
         tracing::debug!(
             "{} - continuing without a session record: {error}",
             connection.label(conn)
@@ -172,20 +176,20 @@ fn on_refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
     connection.close(CloseReason::with_text(code_of(error), error.to_string()));
 }
 
-fn send(connection: &Connection, conn: &Rc<Conn>) {
+fn write_next_record(connection: &Connection, conn: &Rc<Conn>) {
     let store = connection.local.front.store();
     let ticket = storing::ticket(connection, conn, TicketKind::Record, 0);
     let sent = connection.with_client(|client| {
-        if client.saved.in_flight.is_some()
+        if client.save_state.in_flight.is_some()
             || put_segment(connection, client, ticket)
-            || !client.saved.needs_write
+            || !client.save_state.needs_write
         {
             return Ok(());
         }
-        client.saved.needs_write = false;
-        client.saved.is_stale = false;
-        client.saved.last_written = Some(Instant::now());
-        client.saved.in_flight = Some(std::mem::take(&mut client.saved.next));
+        client.save_state.needs_write = false;
+        client.save_state.is_stale = false;
+        client.save_state.last_written = Some(Instant::now());
+        client.save_state.in_flight = Some(std::mem::take(&mut client.save_state.after_next_write));
         let mut record = without_subscriptions(connection, client);
         (record.attached_process, record.conn) =
             (store.as_ref().map_or(0, |store| store.process_id), conn.id());
@@ -197,7 +201,7 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
             filter_cost: client.filter_cost,
             expiry_s: client.expiry_s,
         };
-        let row = journal::encode_row(&mut client.saved.journal, &subscriber, record, has_format_5);
+        let row = journal::encode_row(&mut client.save_state.journal, &subscriber, record, has_format_5);
         put(connection, client, &row, || ticket)
     });
     if let Some(Err(error)) = sent {
@@ -207,7 +211,7 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
 
 /// Writes the journal's pending segment, if any. Returns whether one is now in flight.
 fn put_segment(connection: &Connection, client: &mut Client, ticket: Ticket) -> bool {
-    let saved = &mut client.saved;
+    let saved = &mut client.save_state;
     let segment = saved
         .journal
         .as_mut()
@@ -221,7 +225,7 @@ fn put_segment(connection: &Connection, client: &mut Client, ticket: Ticket) -> 
         return false;
     };
     publishing.push(
-        &store::message(&subject, b"", &payload, Conditions::default()),
+        &store::native_publish(&subject, b"", &payload, Conditions::default()),
         &ticket.encode(),
     );
     saved.in_flight = Some(Vec::new());
@@ -253,7 +257,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
         in_flight: in_flight
             .filter(|in_flight| !shared::belongs_to_group(in_flight.seq, in_flight.qos))
             .collect(),
-        received: client
+        received_qos2: client
             .inbound
             .received
             .iter()
@@ -263,7 +267,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
         extension: format.map_or_else(Extension::default, |_| Extension {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
-            replays: client.replays.unsent(),
+            retained_replays: client.replays.unsent(),
             ..Extension::default()
         }),
         ..Record::default()
@@ -284,12 +288,12 @@ pub(crate) fn put(
     account_streams.has_sessions.store(true, Ordering::Relaxed);
     let subject = session_subject(&client.id);
     let conditions = Conditions {
-        expected_last_subject_seq: Some(client.saved.seq),
+        expected_last_subject_seq: Some(client.save_state.seq),
         ..Conditions::default()
     };
     let bytes = subject.len() + payload.len();
     let mut batch = connection.local.state.batch.borrow_mut();
-    let mut publishing = match client.saved.has_record {
+    let mut publishing = match client.save_state.has_record {
         true => store::begin_publish(
             &mut batch,
             &account_streams.sessions,
@@ -301,14 +305,16 @@ pub(crate) fn put(
         // deleted with its connection.
         false => batch.to_free_space(&account_streams.sessions, bytes),
     };
-    let message = store::message(&subject, b"", payload, conditions);
+    let message = store::native_publish(&subject, b"", payload, conditions);
     publishing.push(&message, &ticket().encode());
     Ok(())
 }
 
 /// Handles the outcome of a record or journal write.
 pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
-    if connection.with_client(|client| journal::on_written(&mut client.saved.journal, result)) == Some(true) {
+    if connection.with_client(|client| journal::on_written(&mut client.save_state.journal, result))
+        == Some(true)
+    {
         return complete(connection, conn);
     }
     let seq = match result {
@@ -326,7 +332,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Resu
             return connection.close(CloseReason::with_text(code_of(error), error.to_string()));
         }
     };
-    connection.with_client(|client| client.saved.seq = seq);
+    connection.with_client(|client| client.save_state.seq = seq);
     if !claims::start(connection, conn) {
         complete(connection, conn);
     }
@@ -334,7 +340,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Resu
 
 /// Runs the actions that waited for the record, and writes the next one.
 pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
-    let due = connection.with_client(|client| client.saved.in_flight.take().unwrap_or_default());
+    let due = connection.with_client(|client| client.save_state.in_flight.take().unwrap_or_default());
     let mut has_deliveries = false;
     for after in due.into_iter().flatten() {
         has_deliveries |= matches!(after, AfterSave::Deliver { .. });
@@ -347,7 +353,7 @@ pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
     if connection.session.borrow().has_barrier() {
         connection.wake();
     }
-    send(connection, conn);
+    write_next_record(connection, conn);
 }
 
 fn run(connection: &Connection, conn: &Rc<Conn>, after: AfterSave) {

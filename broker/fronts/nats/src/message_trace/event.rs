@@ -30,7 +30,7 @@ struct Event {
     r#type: &'static str,
     ts: String,
     #[serde(flatten)]
-    what: EventDetail,
+    detail: EventDetail,
 }
 
 /// The fields of an event, by event type.
@@ -95,7 +95,7 @@ struct TracedRequest<'a> {
 #[derive(Default)]
 pub(super) struct Peer {
     pub(super) node: u64,
-    pub(super) plain: bool,
+    pub(super) has_plain_subscribers: bool,
     pub(super) queues: Vec<String>,
 }
 
@@ -156,7 +156,7 @@ impl Report {
     pub(super) fn record_ingress_error(&self, reason: String) {
         let mut state = self.lock_state();
         if let Some(EventDetail::Ingress { error, .. }) =
-            state.events.first_mut().map(|event| &mut event.what)
+            state.events.first_mut().map(|event| &mut event.detail)
         {
             *error = Some(reason);
         }
@@ -175,11 +175,7 @@ impl Report {
 
     fn add(&self, r#type: &'static str, detail: EventDetail) {
         let ts = timestamp(SystemTime::now());
-        self.lock_state().events.push(Event {
-            r#type,
-            ts,
-            what: detail,
-        });
+        self.lock_state().events.push(Event { r#type, ts, detail });
     }
 
     fn lock_state(&self) -> parking_lot::MutexGuard<'_, ReportState> {
@@ -241,7 +237,7 @@ impl MessageTracer for Report {
             state.peers.len() - 1
         });
         match queue {
-            None => state.peers[index].plain = true,
+            None => state.peers[index].has_plain_subscribers = true,
             Some(name) => state.peers[index].queues.push(text(name)),
         }
     }
@@ -264,7 +260,7 @@ impl Drop for Report {
         // Strings, numbers and maps with text keys always serialize.
         let json = serde_json::to_vec(&message).unwrap_or_default();
         let dest = self.request.dest.as_bytes();
-        let mut injection = Injection::new(&self.account).captured();
+        let mut injection = Injection::new(&self.account).deliver_to_taps();
         injection.push(dest, dest, b"", b"", &json);
         self.front.node.inject(injection);
     }

@@ -45,13 +45,13 @@ pub(super) fn request_peer_reports(report: &Report, conn: u64) {
     };
     for (number, peer) in (1..).zip(peers) {
         let hop = number.to_string();
-        let (cid, name) = route(front, peer.node);
+        let (cid, name) = route_id_and_name(front, peer.node);
         let hop_request = HopRequest {
             dest: report.request.dest.clone(),
             hop: hop.clone(),
             header: report.request.header.clone(),
             size: report.size,
-            plain: peer.plain,
+            plain: peer.has_plain_subscribers,
             queues: peer.queues,
             server: front.server_name(),
         };
@@ -122,7 +122,7 @@ pub(crate) fn on_hop_request(front: &Arc<Front>, source: Source, run: &Run<'_>) 
         };
         let subject = run.reply(entry);
         let report = Arc::new(Report::new(front, &account, request, subject, size));
-        let (cid, _) = route(front, source.node);
+        let (cid, _) = route_id_and_name(front, source.node);
         report.record_ingress(ConnectionKind::Router, cid, server);
         let observer = report as Arc<dyn MessageTracer>;
         front
@@ -132,7 +132,7 @@ pub(crate) fn on_hop_request(front: &Arc<Front>, source: Source, run: &Run<'_>) 
 }
 
 /// The ID and name of the route to another node, as shown by monitoring.
-fn route(front: &Front, node: u64) -> (u64, String) {
+fn route_id_and_name(front: &Front, node: u64) -> (u64, String) {
     let node = node.to_string();
     let routes = front.cluster_snapshot().map(|cluster| cluster.routes);
     let found = routes.into_iter().flatten().find(|route| route.remote_id == node);

@@ -39,7 +39,7 @@ pub(crate) fn publish(
     };
     // A trace-only message is never delivered, even if it cannot be traced.
     let is_trace_only = request.is_trace_only;
-    if let Some(problem) = request.problem() {
+    if let Some(problem) = request.untraceable_reason() {
         tracing::error!("{} - {problem}", connection.label(conn));
         return is_trace_only;
     }
@@ -49,7 +49,7 @@ pub(crate) fn publish(
     let may_report = conn.may_publish(dest) && !dest.starts_with(b"$JS.");
     if !may_report || ops::publish::is_reserved(dest) {
         publisher.end_run();
-        ops::publish::forbidden(connection, conn, dest);
+        ops::publish::report_forbidden_subject(connection, conn, dest);
         return true;
     }
     let front = &connection.local.front;
@@ -86,7 +86,7 @@ pub(crate) fn publish(
         }
         Err(_) => {
             report.record_ingress_error(format!("Permissions Violation for Publish to {}", quote(subject)));
-            ops::publish::forbidden(connection, conn, subject);
+            ops::publish::report_forbidden_subject(connection, conn, subject);
         }
     }
     true

@@ -13,7 +13,7 @@ const ONLY_HEADER: &str = "Nats-Trace-Only";
 const ORIGIN_ACCOUNT_HEADER: &str = "Nats-Trace-Origin-Account";
 const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
 /// Destination value that turns tracing off for a message.
-const DISABLED: &str = "trace disabled";
+const DEST_DISABLED: &str = "trace disabled";
 
 /// A request to trace a message.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl TraceRequest {
             }
         }
         let dests = header.get(DEST_HEADER)?;
-        if dests.iter().any(|dest| dest == DISABLED) {
+        if dests.iter().any(|dest| dest == DEST_DISABLED) {
             return None;
         }
         let only = header.get(ONLY_HEADER).and_then(|values| values.first());
@@ -61,7 +61,7 @@ impl TraceRequest {
     }
 
     /// The reason that the message cannot be traced, if any.
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(super) fn untraceable_reason(&self) -> Option<String> {
         if let Some(values) = self.header.get(ORIGIN_ACCOUNT_HEADER) {
             let value = values.first().map_or("", String::as_str);
             return Some(format!(
@@ -84,7 +84,7 @@ mod tests {
         let request = TraceRequest::parse(block.as_bytes());
         assert!(wanted || request.is_none());
         request.map(|request| {
-            let has_problem = request.problem().is_some();
+            let has_problem = request.untraceable_reason().is_some();
             (request.dest, request.is_trace_only, has_problem)
         })
     }

@@ -94,13 +94,13 @@ pub fn accountz(
         Some(name) => {
             let account = accounts.iter().find(|account| account.name == name);
             let account = account.ok_or_else(|| BadRequest(format!("Account {name} does not exist")))?;
-            response.account_detail = Some(detail(account));
+            response.account_detail = Some(account_info(account));
         }
     }
     Ok(response)
 }
 
-fn detail(account: &AccountSnapshot) -> AccountInfo {
+fn account_info(account: &AccountSnapshot) -> AccountInfo {
     AccountInfo {
         account_name: account.name.clone(),
         update_time: timestamp(account.updated),
@@ -130,11 +130,11 @@ pub fn accstatz(
     AccountStatz {
         server_id: server_id.into(),
         now: timestamp(now),
-        account_statz: selected.map(traffic).collect(),
+        account_statz: selected.map(account_stat).collect(),
     }
 }
 
-fn traffic(account: &AccountSnapshot) -> AccountStat {
+fn account_stat(account: &AccountSnapshot) -> AccountStat {
     let traffic = &account.traffic;
     AccountStat {
         acc: account.name.clone(),

@@ -8,7 +8,7 @@ use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::connz_options::{ConnState, ConnzOptions, Subscriptions};
-use super::format::{is_default, rtt, uptime};
+use super::format::{format_rtt, format_uptime, is_default};
 use super::snapshot::{ClientKind, ConnSnapshot, PeerCertificate, SubSnapshot};
 use super::subsz::SubDetail;
 
@@ -164,9 +164,9 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
         last_activity: timestamp(connection.last_activity),
         stop: connection.end.as_ref().map(|end| timestamp(end.at)),
         reason: connection.end.map(|end| end.reason),
-        rtt: rtt(connection.rtt),
-        uptime: uptime(connection.start, until),
-        idle: uptime(connection.last_activity, until),
+        rtt: format_rtt(connection.rtt),
+        uptime: format_uptime(connection.start, until),
+        idle: format_uptime(connection.last_activity, until),
         pending_bytes: connection.pending_bytes,
         in_msgs: connection.traffic.in_messages,
         out_msgs: connection.traffic.out_messages,

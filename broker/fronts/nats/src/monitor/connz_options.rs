@@ -74,7 +74,7 @@ impl ConnzOptions {
         let text = |name| query.get(name).map(str::to_owned);
         let auth = query.bool("auth")?;
         let subscriptions = Subscriptions::parse(query)?;
-        let (offset, limit) = page(query)?;
+        let (offset, limit) = parse_paging(query)?;
         let cid = Some(query.uint("cid")?).filter(|cid| *cid > 0);
         let state = ConnState::parse(query)?;
         let options = Self {
@@ -111,7 +111,7 @@ impl ConnzOptions {
 }
 
 /// Parses `offset` and `limit`. Values below 1 select the default.
-pub(crate) fn page(query: &Query) -> Result<(usize, usize), BadRequest> {
+pub(crate) fn parse_paging(query: &Query) -> Result<(usize, usize), BadRequest> {
     let offset = usize::try_from(query.int("offset")?).unwrap_or(0);
     let limit = usize::try_from(query.int("limit")?)
         .ok()

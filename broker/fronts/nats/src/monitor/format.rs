@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Formats a round-trip time, truncated to microseconds if it is below a millisecond.
-pub(crate) fn rtt(rtt: Option<Duration>) -> String {
+pub(crate) fn format_rtt(rtt: Option<Duration>) -> String {
     let rtt = rtt.unwrap_or_default();
     let truncated = match rtt.as_nanos() {
         1_001..1_000_000 => Duration::from_micros(rtt.subsec_micros().into()),
@@ -18,7 +18,7 @@ pub(crate) fn rtt(rtt: Option<Duration>) -> String {
 }
 
 /// Formats elapsed time in whole seconds, starting at the largest non-zero unit: `1y2d3h4m5s`, `3h0m1s`, `0s`.
-pub(crate) fn uptime(from: SystemTime, to: SystemTime) -> String {
+pub(crate) fn format_uptime(from: SystemTime, to: SystemTime) -> String {
     let seconds = to.duration_since(from).unwrap_or_default().as_secs();
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / SECONDS_PER_DAY);
     let years = days / 365;
@@ -40,15 +40,15 @@ pub(crate) fn uptime(from: SystemTime, to: SystemTime) -> String {
 }
 
 /// Converts to nanoseconds, Go's JSON representation of a duration.
-pub(crate) fn nanos(milliseconds: u64) -> u64 {
+pub(crate) fn millis_to_nanos(milliseconds: u64) -> u64 {
     milliseconds.saturating_mul(1_000_000)
 }
 
 /// A float that serializes without a decimal point if it is an integer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Number(pub(crate) f64);
+pub(crate) struct GoNumber(pub(crate) f64);
 
-impl Number {
+impl GoNumber {
     pub(crate) fn seconds(milliseconds: u64) -> Self {
         Self(milliseconds as f64 / 1000.0)
     }
@@ -59,7 +59,7 @@ impl Number {
     }
 }
 
-impl Serialize for Number {
+impl Serialize for GoNumber {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // Floats represent integers exactly only up to 2^53.
         if self.0.fract() == 0.0 && self.0.abs() < 9_007_199_254_740_992.0 {
@@ -87,26 +87,26 @@ mod tests {
 
     #[test]
     fn sub_millisecond_rtt_is_truncated_to_microseconds() {
-        assert_eq!(rtt(None), "0s");
-        assert_eq!(rtt(Some(Duration::from_nanos(741_999))), "741µs");
-        assert_eq!(rtt(Some(Duration::from_nanos(999))), "999ns");
-        assert_eq!(rtt(Some(Duration::from_nanos(2_931_548))), "2.931548ms");
+        assert_eq!(format_rtt(None), "0s");
+        assert_eq!(format_rtt(Some(Duration::from_nanos(741_999))), "741µs");
+        assert_eq!(format_rtt(Some(Duration::from_nanos(999))), "999ns");
+        assert_eq!(format_rtt(Some(Duration::from_nanos(2_931_548))), "2.931548ms");
     }
 
     #[test]
     fn uptimes() {
-        let formatted = |seconds| uptime(at(0, 0), at(seconds, 999_999_999));
+        let formatted = |seconds| format_uptime(at(0, 0), at(seconds, 999_999_999));
         assert_eq!(formatted(0), "0s");
         assert_eq!(formatted(60), "1m0s");
         assert_eq!(formatted(3 * 3600 + 1), "3h0m1s");
         assert_eq!(formatted(2 * 86_400), "2d0h0m0s");
         assert_eq!(formatted(367 * 86_400 + 61), "1y2d0h1m1s");
-        assert_eq!(uptime(at(9, 0), at(8, 0)), "0s");
+        assert_eq!(format_uptime(at(9, 0), at(8, 0)), "0s");
     }
 
     #[test]
     fn integers_have_no_decimal_point() {
-        let json = |number| serde_json::to_string(&Number(number)).unwrap_or_default();
+        let json = |number| serde_json::to_string(&GoNumber(number)).unwrap_or_default();
         assert_eq!(json(2.0), "2");
         assert_eq!(json(0.25), "0.25");
         assert_eq!(json(0.666_666_666_666_666_6), "0.6666666666666666");

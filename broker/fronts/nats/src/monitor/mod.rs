@@ -31,7 +31,7 @@ pub use accountz::{AccountStatz, Accountz, accountz, accstatz};
 pub use connz::{Connz, connz};
 pub use connz_options::{ConnState, ConnzOptions};
 pub use families::families;
-pub(crate) use format::{Number, is_default};
+pub(crate) use format::{GoNumber, is_default};
 pub use routez::{Routez, routez};
 pub use subsz::{Subsz, SubszOptions, subsz};
 pub use varz::{Varz, varz};
@@ -96,8 +96,8 @@ pub fn register(registry: &mut Registry, source: &Arc<dyn MonitorSource>) {
     registry.alias("/subscriptionsz", "/subsz");
     registry.route("/accountz", endpoint(source, serve_accountz));
     registry.route("/accstatz", endpoint(source, serve_accstatz));
-    registry.metrics(Arc::new(Metrics(Arc::clone(source))));
-    registry.health("BAD_REQUEST", health_query());
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(source))));
+    registry.add_health_check("BAD_REQUEST", health_query_check());
 }
 
 fn endpoint<F, Fut>(source: &Arc<dyn MonitorSource>, respond: F) -> mainstem_monitoring::Handler
@@ -172,7 +172,7 @@ impl MetricSource for Metrics {
 }
 
 /// Validates the `/healthz` query, as nats-server does before any health check.
-fn health_query() -> HealthCheck {
+fn health_query_check() -> HealthCheck {
     Arc::new(|request: Request| Box::pin(async move { check_health_query(&request) }))
 }
 

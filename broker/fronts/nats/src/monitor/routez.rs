@@ -3,7 +3,7 @@
 use mainstem_text::time::timestamp;
 use serde::Serialize;
 
-use super::format::{rtt, uptime};
+use super::format::{format_rtt, format_uptime};
 use super::snapshot::{RouteSnapshot, ServerSnapshot};
 
 /// The `/routez` response.
@@ -68,9 +68,9 @@ fn describe(route: &RouteSnapshot, server: &ServerSnapshot) -> RouteInfo {
         port: route.port,
         start: timestamp(start),
         last_activity: timestamp(last_activity),
-        rtt: route.rtt.map(|measured| rtt(Some(measured))),
-        uptime: uptime(start, server.now),
-        idle: uptime(last_activity, server.now),
+        rtt: route.rtt.map(|measured| format_rtt(Some(measured))),
+        uptime: format_uptime(start, server.now),
+        idle: format_uptime(last_activity, server.now),
         pending_size: route.pending_bytes,
         in_msgs: route.traffic.in_messages,
         out_msgs: route.traffic.out_messages,

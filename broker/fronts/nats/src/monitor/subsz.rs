@@ -8,8 +8,8 @@ use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::BadRequest;
-use super::connz_options::page;
-use super::format::Number;
+use super::connz_options::parse_paging;
+use super::format::GoNumber;
 use super::snapshot::{AccountSnapshot, InterestSnapshot, SubSnapshot};
 
 /// Query parameters of `/subsz`.
@@ -46,9 +46,9 @@ pub(crate) struct SublistStats {
     num_inserts: u64,
     num_removes: u64,
     num_matches: u64,
-    cache_hit_rate: Number,
+    cache_hit_rate: GoNumber,
     max_fanout: usize,
-    avg_fanout: Number,
+    avg_fanout: GoNumber,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -70,7 +70,7 @@ pub(crate) struct SubDetail {
 impl SubszOptions {
     pub fn parse(query: &Query) -> Result<Self, BadRequest> {
         let subscriptions = query.bool("subs")?;
-        let (offset, limit) = page(query)?;
+        let (offset, limit) = parse_paging(query)?;
         let text = |name| query.get(name).map(str::to_owned);
         let options = Self {
             subscriptions,
@@ -146,9 +146,9 @@ impl SublistStats {
             num_inserts: all.inserts,
             num_removes: all.removes,
             num_matches: all.matches,
-            cache_hit_rate: Number::ratio(all.cache_hits as f64, all.matches as f64),
+            cache_hit_rate: GoNumber::ratio(all.cache_hits as f64, all.matches as f64),
             max_fanout: all.max_fanout,
-            avg_fanout: Number::ratio(all.total_fanout as f64, all.cached as f64),
+            avg_fanout: GoNumber::ratio(all.total_fanout as f64, all.cached as f64),
         }
     }
 }

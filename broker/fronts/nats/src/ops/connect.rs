@@ -94,8 +94,8 @@ fn login(connection: &Connection, conn: &Conn) -> Login {
 fn authenticate(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     match login(connection, conn) {
         Login::Done(outcome) => on_authenticated(connection, conn, outcome?),
-        Login::Pending(pending) => {
-            connection.session.borrow_mut().verifying = Some(pending);
+        Login::PendingLogin(pending) => {
+            connection.session.borrow_mut().pending_verification = Some(pending);
             Ok(())
         }
     }
@@ -154,7 +154,11 @@ pub(crate) fn on_authenticated(
 
 /// Puts a connection into the global account when no authentication is required.
 pub(crate) fn join_global_account(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
-    let principal = connection.local.front.access.implicit(&Credentials::default());
+    let principal = connection
+        .local
+        .front
+        .access
+        .implicit_principal(&Credentials::default());
     join_account(
         connection,
         conn,

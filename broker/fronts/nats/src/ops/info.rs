@@ -44,7 +44,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
 }
 
 /// Handles INFO from a client. It has no effect, but must be a JSON object.
-pub(crate) fn from_client(json: &[u8]) -> Result<(), CloseReason> {
+pub(crate) fn validate_client_info(json: &[u8]) -> Result<(), CloseReason> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(json) {
         Ok(_) => Ok(()),
         Err(error) => Err(CloseReason::BadJson(error.to_string())),

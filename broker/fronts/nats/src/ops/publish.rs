@@ -10,7 +10,7 @@ use crate::quote::quote;
 use crate::session::send_error;
 
 /// Reports a permissions violation for publishing to `subject`.
-pub(crate) fn forbidden(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]) {
+pub(crate) fn report_forbidden_subject(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]) {
     let quoted = quote(subject);
     send_error(
         connection,
@@ -24,7 +24,7 @@ pub(crate) fn forbidden(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]
 }
 
 /// Reports a permissions violation for using this reply subject.
-pub(crate) fn reply_forbidden(connection: &Connection, conn: &Rc<Conn>, reply: &[u8]) {
+pub(crate) fn report_forbidden_reply(connection: &Connection, conn: &Rc<Conn>, reply: &[u8]) {
     let quoted = quote(reply);
     send_error(
         connection,

@@ -32,7 +32,7 @@ pub(crate) fn subscribe(
         return;
     }
     if !conn.may_subscribe(filter, queue) || queue == Some(SYSTEM_QUEUE) {
-        return forbidden(connection, conn, filter, queue, sid);
+        return report_forbidden(connection, conn, filter, queue, sid);
     }
     let config = connection.local.front.config.load();
     if config.max_subject_tokens > 0 && subject::tokens(filter).count() > config.max_subject_tokens {
@@ -57,7 +57,7 @@ pub(crate) fn subscribe(
                     .enqueue(conn, |out| out.extend_from_slice(encode::OK));
             }
         }
-        Err(SubscribeError::Forbidden) => forbidden(connection, conn, filter, queue, sid),
+        Err(SubscribeError::Forbidden) => report_forbidden(connection, conn, filter, queue, sid),
         Err(SubscribeError::BadSubject) => send_error(connection, conn, "Invalid Subject"),
         Err(SubscribeError::AccountLimit | SubscribeError::GroupLimit) => {
             send_error(connection, conn, "maximum subscriptions exceeded")
@@ -65,7 +65,13 @@ pub(crate) fn subscribe(
     }
 }
 
-fn forbidden(connection: &Connection, conn: &Rc<Conn>, filter: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
+fn report_forbidden(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &[u8],
+    queue: Option<&[u8]>,
+    sid: &[u8],
+) {
     let (filter, label) = (quote(filter), connection.label(conn));
     let sid = String::from_utf8_lossy(sid);
     let text = match queue.map(quote) {

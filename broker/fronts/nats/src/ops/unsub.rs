@@ -11,7 +11,7 @@ use crate::connection::Connection;
 pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, sid: &[u8], max: Option<i64>) {
     if let Some(subscription) = conn.subscription(sid) {
         match max.and_then(|max| u64::try_from(max).ok()) {
-            Some(max) if max > subscription.delivered() => subscription.set_max(max),
+            Some(max) if max > subscription.delivered() => subscription.set_max_deliveries(max),
             _ => connection.local.worker.unsubscribe(&subscription),
         }
     }

@@ -10,7 +10,7 @@ use crate::front::Front;
 use crate::monitor::is_default;
 
 /// Capability flag: JetStream is enabled.
-const JETSTREAM: u64 = 1;
+const JETSTREAM_FLAG: u64 = 1;
 
 /// The `server` object of a system response.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -84,7 +84,7 @@ impl ServerInfo {
             cluster: info.cluster,
             domain: info.domain,
             ver: info.version,
-            flags: if info.jetstream { JETSTREAM } else { 0 },
+            flags: if info.jetstream { JETSTREAM_FLAG } else { 0 },
             jetstream: info.jetstream,
             seq: 0,
             time: timestamp(SystemTime::now()),
@@ -92,7 +92,7 @@ impl ServerInfo {
     }
 
     /// The response to `IDZ`.
-    pub(super) fn identity(&self) -> String {
+    pub(super) fn identity_response(&self) -> String {
         json(&Identity {
             name: &self.name,
             host: &self.host,
@@ -105,12 +105,12 @@ impl ServerInfo {
     }
 
     /// Wraps `data`, which must be JSON.
-    pub(super) fn data(&self, data: &str) -> String {
+    pub(super) fn data_response(&self, data: &str) -> String {
         format!(r#"{{"server":{},"data":{data}}}"#, json(self))
     }
 
     /// Wraps the `body` and `status` of a `/healthz` response.
-    pub(super) fn health(&self, status: u16, body: &str) -> String {
+    pub(super) fn health_response(&self, status: u16, body: &str) -> String {
         match serde_json::from_str::<Health>(body) {
             Ok(health) => json(&Data {
                 server: self,
@@ -119,11 +119,11 @@ impl ServerInfo {
                     ..health
                 },
             }),
-            Err(problem) => self.error(500, &problem.to_string()),
+            Err(problem) => self.error_response(500, &problem.to_string()),
         }
     }
 
-    pub(super) fn error(&self, code: u16, description: &str) -> String {
+    pub(super) fn error_response(&self, code: u16, description: &str) -> String {
         json(&ErrorResponse {
             server: self,
             error: ErrorBody { code, description },
@@ -148,7 +148,7 @@ mod tests {
             cluster: "C1".into(),
             ver: "2.14.5".into(),
             jetstream: true,
-            flags: JETSTREAM,
+            flags: JETSTREAM_FLAG,
             seq: 55,
             time: "2026-11-26T19:32:32.453526448Z".into(),
             ..ServerInfo::default()
@@ -160,12 +160,15 @@ mod tests {
     #[test]
     fn responses_match_nats_servers_format() {
         assert_eq!(
-            server().identity(),
+            server().identity_response(),
             r#"{"name":"n1","host":"127.0.0.1","id":"NDDC"}"#
         );
-        assert_eq!(server().data("{}"), format!(r#"{{{SERVER},"data":{{}}}}"#));
         assert_eq!(
-            server().error(400, "no"),
+            server().data_response("{}"),
+            format!(r#"{{{SERVER},"data":{{}}}}"#)
+        );
+        assert_eq!(
+            server().error_response(400, "no"),
             format!(r#"{{{SERVER},"error":{{"code":400,"description":"no"}}}}"#)
         );
         assert_eq!(
@@ -176,12 +179,12 @@ mod tests {
 
     #[test]
     fn health_response_includes_the_status_code() {
-        let healthy = server().health(200, r#"{"status":"ok"}"#);
+        let healthy = server().health_response(200, r#"{"status":"ok"}"#);
         assert_eq!(
             healthy,
             format!(r#"{{{SERVER},"data":{{"status":"ok","status_code":200}}}}"#)
         );
-        let unhealthy = server().health(503, r#"{"status":"unavailable","error":"no leader"}"#);
+        let unhealthy = server().health_response(503, r#"{"status":"unavailable","error":"no leader"}"#);
         let expected = r#""data":{"status":"unavailable","status_code":503,"error":"no leader"}"#;
         assert!(unhealthy.contains(expected), "{unhealthy}");
     }

@@ -176,11 +176,11 @@ impl SystemHandler {
     /// Builds the response, or returns `None` if the request does not apply to this server.
     async fn respond(&self, system_request: &SystemRequest) -> Option<String> {
         if system_request.kind == RequestKind::Identity {
-            return Some(self.server().identity());
+            return Some(self.server().identity_response());
         }
         let options = match options::read(&system_request.body) {
             Ok(options) => options,
-            Err(problem) => return Some(self.server().error(400, &problem)),
+            Err(problem) => return Some(self.server().error_response(400, &problem)),
         };
         if !ServerFilter::read(&options).matches(&self.server()) {
             return None;
@@ -205,10 +205,14 @@ impl SystemHandler {
     fn wrap_reply(&self, path: &str, reply: Reply) -> Option<String> {
         Some(match reply {
             Reply::Error { message, .. } if message == NOT_LEADER => return None,
-            Reply::Json { status, body } if path == "/healthz" => self.next_envelope().health(status, &body),
-            Reply::Json { body, .. } => self.next_envelope().data(&body),
-            Reply::Error { status, message } => self.next_envelope().error(status, &message),
-            Reply::Html(text) | Reply::Text { body: text, .. } => self.next_envelope().error(500, &text),
+            Reply::Json { status, body } if path == "/healthz" => {
+                self.next_envelope().health_response(status, &body)
+            }
+            Reply::Json { body, .. } => self.next_envelope().data_response(&body),
+            Reply::Error { status, message } => self.next_envelope().error_response(status, &message),
+            Reply::Html(text) | Reply::Text { body: text, .. } => {
+                self.next_envelope().error_response(500, &text)
+            }
         })
     }
 

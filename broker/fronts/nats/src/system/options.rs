@@ -9,7 +9,7 @@ use super::envelope::ServerInfo;
 /// An endpoint's options, as pairs of JSON name and query parameter name.
 type OptionNames = &'static [(&'static str, &'static str)];
 
-const CONNZ: OptionNames = &[
+const CONNZ_OPTIONS: OptionNames = &[
     ("sort", "sort"),
     ("auth", "auth"),
     ("offset", "offset"),
@@ -21,7 +21,7 @@ const CONNZ: OptionNames = &[
     ("acc", "acc"),
     ("filter_subject", "filter_subject"),
 ];
-const JSZ: OptionNames = &[
+const JSZ_OPTIONS: OptionNames = &[
     ("account", "acc"),
     ("accounts", "accounts"),
     ("streams", "streams"),
@@ -33,13 +33,13 @@ const JSZ: OptionNames = &[
     ("offset", "offset"),
     ("limit", "limit"),
 ];
-const SUBSZ: OptionNames = &[
+const SUBSZ_OPTIONS: OptionNames = &[
     ("offset", "offset"),
     ("limit", "limit"),
     ("account", "acc"),
     ("test", "test"),
 ];
-const HEALTHZ: OptionNames = &[
+const HEALTHZ_OPTIONS: OptionNames = &[
     ("js-enabled", "js-enabled"),
     ("js-enabled-only", "js-enabled-only"),
     ("js-server-only", "js-server-only"),
@@ -49,8 +49,8 @@ const HEALTHZ: OptionNames = &[
     ("consumer", "consumer"),
     ("details", "details"),
 ];
-const ACCOUNTZ: OptionNames = &[("account", "acc")];
-const RAFTZ: OptionNames = &[("account", "acc"), ("group", "group")];
+const ACCOUNTZ_OPTIONS: OptionNames = &[("account", "acc")];
+const RAFTZ_OPTIONS: OptionNames = &[("account", "acc"), ("group", "group")];
 
 /// Connection states, indexed by their number in JSON.
 const STATES: [&str; 3] = ["open", "closed", "any"];
@@ -69,12 +69,12 @@ pub(super) fn read(body: &[u8]) -> Result<Map<String, Value>, String> {
 /// Builds the HTTP query for `path` that is equivalent to `options`.
 pub(super) fn query(path: &str, options: &Map<String, Value>) -> Query {
     let names = match path {
-        "/connz" => CONNZ,
-        "/jsz" => JSZ,
-        "/subsz" => SUBSZ,
-        "/healthz" => HEALTHZ,
-        "/accountz" => ACCOUNTZ,
-        "/raftz" => RAFTZ,
+        "/connz" => CONNZ_OPTIONS,
+        "/jsz" => JSZ_OPTIONS,
+        "/subsz" => SUBSZ_OPTIONS,
+        "/healthz" => HEALTHZ_OPTIONS,
+        "/accountz" => ACCOUNTZ_OPTIONS,
+        "/raftz" => RAFTZ_OPTIONS,
         _ => &[],
     };
     let mut query = Query::default();

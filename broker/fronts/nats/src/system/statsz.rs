@@ -5,7 +5,7 @@ use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use crate::monitor::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSnapshot};
-use crate::monitor::{Number, is_default};
+use crate::monitor::{GoNumber, is_default};
 
 /// The `statsz` object of the response.
 #[derive(Debug, Serialize)]
@@ -13,7 +13,7 @@ pub(super) struct Statsz {
     start: String,
     mem: u64,
     cores: usize,
-    cpu: Number,
+    cpu: GoNumber,
     connections: usize,
     total_connections: u64,
     active_accounts: usize,
@@ -66,7 +66,7 @@ pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> S
         start: timestamp(server.start),
         mem: server.usage.resident_bytes,
         cores: server.usage.cores,
-        cpu: Number(server.usage.cpu_percent),
+        cpu: GoNumber(server.usage.cpu_percent),
         connections: server.connections,
         total_connections: server.total_connections,
         active_accounts: accounts.iter().filter(|account| account.connections > 0).count(),

@@ -26,7 +26,7 @@ pub(crate) fn is_enabled() -> bool {
 
 /// Logs an incoming command. `bytes` is its complete wire form.
 #[cold]
-pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_>, bytes: &[u8]) {
+pub(crate) fn log_incoming(connection: &Connection, conn: &Conn, command: Command<'_>, bytes: &[u8]) {
     let log = |line: &dyn Display| tracing::trace!("{} - <<- {line}", connection.label(conn));
     match command {
         Command::Publish(message) => {
@@ -48,7 +48,7 @@ pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_
 
 /// Logs the frames completed by a write of the first `count` bytes of `slices`.
 #[cold]
-pub(crate) fn outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
+pub(crate) fn log_outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
     let Some(conn) = connection.conn() else { return };
     let label = connection.label(&conn);
     let config = connection.local.front.config.load().trace;
@@ -61,7 +61,7 @@ pub(crate) fn outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: u
 
 /// Logs that a subscription has ended.
 #[cold]
-pub(crate) fn unsubscribed(connection: &Connection, sid: &[u8]) {
+pub(crate) fn log_unsubscribed(connection: &Connection, sid: &[u8]) {
     if let Some(conn) = connection.conn() {
         let sid = escape_for_terminal(sid);
         tracing::trace!("{} - <-> [DELSUB {sid}]", connection.label(&conn));

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use front_common::{Local, Pair};
+use front_common::{ConnectionPair, Local};
 use mainstem_queues::Backend;
 
 use super::{ConsumerHost, Demand, Event, pump, with_readers};
@@ -53,7 +53,7 @@ pub(super) fn defer<H: ConsumerHost>(local: &Local<H>, conn: u64, task: Deferred
 fn run_deferred<H: ConsumerHost>(local: &Local<H>) {
     for (conn, task) in H::maintenance(&local.state).deferred.take() {
         let Some(pair) = local.pair(conn) else { continue };
-        let Pair { connection, conn } = &pair;
+        let ConnectionPair { connection, conn } = &pair;
         match task {
             DeferredTask::Pump => pump(connection, conn),
             DeferredTask::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
@@ -69,7 +69,7 @@ fn run_deferred<H: ConsumerHost>(local: &Local<H>) {
 }
 
 /// Recreates a queue's consumer, or reports that the queue was deleted.
-fn restore<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>, number: u32) {
+fn restore<H: ConsumerHost>(ConnectionPair { connection, conn }: &ConnectionPair<H>, number: u32) {
     let queue = with_readers(connection, |readers| {
         Some(readers.get_mut(&number)?.as_mut().stream().clone())
     });
@@ -80,7 +80,8 @@ fn restore<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>, number: u32) {
     store.runtime.spawn(async move {
         let exists = backend.queues.restore_consumer(&queue).await;
         backend.node.call(worker, move |worker| {
-            let Some(Pair { connection, conn }) = Local::<H>::current().and_then(|local| local.pair(conn))
+            let Some(ConnectionPair { connection, conn }) =
+                Local::<H>::current().and_then(|local| local.pair(conn))
             else {
                 return;
             };
@@ -126,7 +127,7 @@ async fn tick<H: ConsumerHost>(local: Rc<Local<H>>) {
 
 /// Resends claims, requests and acknowledgements that a new leader does not know of. Returns whether to keep watching the
 /// connection.
-fn resync_with_leaders<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>) -> bool {
+fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &ConnectionPair<H>) -> bool {
     let local = &connection.local;
     let Some(store) = local.front.store() else {
         return true;
@@ -137,7 +138,7 @@ fn resync_with_leaders<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>) -> 
         .borrow_mut()
         .for_each_reader(|number, reader, demand| {
             needs_pump |= reader.sync_with_leader(&store.streams);
-            if let Some(timeout) = reader.timed_out(&store.streams) {
+            if let Some(timeout) = reader.exceeded_consumer_timeout(&store.streams) {
                 overdue = Some(Event::TimedOut(number, timeout));
             }
             if matches!(demand, Demand::UpTo(_)) && reader.is_queue_deleted(&store.streams) {

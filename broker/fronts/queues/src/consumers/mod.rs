@@ -139,8 +139,8 @@ pub fn start_reader<H: ConsumerHost>(
         let mut session = connection.session.borrow_mut();
         let (readers, principal) = session.readers().ok_or(ConsumeError::Unavailable)?;
         store.queues.check_consume(principal, &declaration)?;
-        readers.last += 1;
-        readers.last
+        readers.last_assigned += 1;
+        readers.last_assigned
     };
     let inbox = inboxes::inbox_of(
         kind,
@@ -246,7 +246,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
     };
     if session
         .readers()
-        .is_some_and(|(_, principal)| principal.denies_collected(run.subject))
+        .is_some_and(|(_, principal)| principal.denies_subscription_copy(run.subject))
     {
         H::notify(connection, &conn, Event::Denied);
         return RunSelection::Written(0);
@@ -267,11 +267,11 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 remaining,
                 timestamp_ns,
             }) => {
-                reader.fence.detect_restart(delivery_id.lead, timestamp_ns);
+                reader.fence.detect_restart(delivery_id.leadership, timestamp_ns);
                 // Each reader is limited, but many together can still overrun the client's buffer.
                 reader.is_overrun |=
-                    readers.buffered > max_buffered && inboxes::is_consumer_inbox(reader.inbox());
-                readers.buffered += run.body(entry).len();
+                    readers.buffered_bytes > max_buffered && inboxes::is_consumer_inbox(reader.inbox());
+                readers.buffered_bytes += run.body(entry).len();
                 let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
                 let is_acknowledged = readers
                     .unconfirmed
@@ -316,7 +316,7 @@ pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
     };
     let buffered = conn.pending_bytes();
     if let Some((readers, _)) = connection.session.borrow_mut().readers() {
-        readers.buffered = buffered;
+        readers.buffered_bytes = buffered;
     }
     let (mut is_waiting, mut drained) = (false, Vec::new());
     connection

@@ -6,24 +6,24 @@ use std::ops::{Deref, DerefMut};
 use mainstem_streams::{AckKind, Streams};
 
 use crate::reader::Reader;
-use crate::unconfirmed::Unconfirmed;
+use crate::unconfirmed::UnconfirmedAcks;
 
 /// A map of readers by numbers that are never reused.
 pub struct Readers<R> {
     pub(super) all: BTreeMap<u32, R>,
-    pub(super) last: u32,
+    pub(super) last_assigned: u32,
     /// Bytes buffered for the client at the last pump, plus those delivered since.
-    pub(super) buffered: usize,
-    pub(super) unconfirmed: Unconfirmed,
+    pub(super) buffered_bytes: usize,
+    pub(super) unconfirmed: UnconfirmedAcks,
 }
 
 impl<R> Default for Readers<R> {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
-            last: 0,
-            buffered: 0,
-            unconfirmed: Unconfirmed::default(),
+            last_assigned: 0,
+            buffered_bytes: 0,
+            unconfirmed: UnconfirmedAcks::default(),
         }
     }
 }
@@ -44,7 +44,7 @@ impl<R> DerefMut for Readers<R> {
 
 impl<R: AsMut<Reader>> Readers<R> {
     pub fn last_number(&self) -> u32 {
-        self.last
+        self.last_assigned
     }
 
     /// Settles a message, and if `is_cumulative` all earlier ones of its reader. Returns how many
@@ -58,7 +58,7 @@ impl<R: AsMut<Reader>> Readers<R> {
         frame: Option<u64>,
     ) -> Option<usize> {
         let reader = self.all.get_mut(&reader)?.as_mut();
-        let last = reader.remove(message)?;
+        let last_assigned = reader.remove(message)?;
         let earlier = if is_cumulative {
             reader.remove_up_to(message)
         } else {
@@ -67,7 +67,7 @@ impl<R: AsMut<Reader>> Readers<R> {
         let count = earlier.len() + 1;
         // In a stream queue, an acknowledgement only grants credit, so there is nothing to confirm.
         let frame = frame.filter(|_| !reader.is_stream_queue());
-        for delivery_id in earlier.into_iter().chain([last]) {
+        for delivery_id in earlier.into_iter().chain([last_assigned]) {
             match frame {
                 Some(frame) => self
                     .unconfirmed

@@ -67,7 +67,7 @@ impl InspectSession for Session {
         })
     }
 
-    fn kicked() -> CloseReason {
+    fn kick_reason() -> CloseReason {
         CloseReason::refused("disconnected by an operator")
     }
 }

@@ -13,7 +13,7 @@ struct Metrics(Arc<Front>);
 
 /// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
-    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.add_metric_source(Arc::new(Metrics(Arc::clone(front))));
 }
 
 impl MetricSource for Metrics {
@@ -72,7 +72,7 @@ impl MetricSource for Metrics {
         }));
         let gauge =
             |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
-        let connections = self.0.open.count() as u64;
+        let connections = self.0.open_connections.count() as u64;
         families.push(gauge(
             "mainstem_stomp_connections",
             "Open client connections.",
@@ -101,7 +101,7 @@ impl MetricSource for Metrics {
 /// Returns the number of subscriptions and of unacknowledged messages on this worker.
 fn worker_totals() -> (u64, u64) {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    let client_totals = |pair: &front_common::Pair<_>| {
+    let client_totals = |pair: &front_common::ConnectionPair<_>| {
         let inspect = |client: &mut crate::session::client::Client| {
             let unacknowledged: usize = client
                 .readers

@@ -51,7 +51,7 @@ pub(crate) fn connect(
         Credentials::password(&user, &password),
     ) {
         Login::Done(outcome) => admit(connection, conn, &params, outcome),
-        Login::Pending(pending) => {
+        Login::PendingLogin(pending) => {
             connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
                 let outcome = pending.await;
                 let continuation: Continuation =
@@ -81,7 +81,9 @@ fn admit(
     });
     let outcome = match account {
         Some(account) => outcome.and_then(|principal| {
-            let anonymous = front.store().and_then(|store| store.queues.enter_vhost(account));
+            let anonymous = front
+                .store()
+                .and_then(|store| store.queues.vhost_principal(account));
             anonymous.map_or_else(|| front.access.in_account(&principal, account), Ok)
         }),
         None => outcome,
@@ -100,15 +102,18 @@ fn admit(
         })?;
     connection.local.worker.set_principal(conn, &principal);
     conn.set_encoder(encoder::for_version(params.version));
-    conn.set_selects(true);
-    let HeartBeat { sends_ms, wants_ms } = params.heart_beat;
+    conn.set_filters_runs(true);
+    let HeartBeat {
+        send_interval_ms: sends_ms,
+        receive_interval_ms: wants_ms,
+    } = params.heart_beat;
     let ours = HeartBeat {
-        sends_ms: if wants_ms > 0 {
+        send_interval_ms: if wants_ms > 0 {
             wants_ms.max(MIN_HEARTBEAT_MS)
         } else {
             0
         },
-        wants_ms: sends_ms,
+        receive_interval_ms: sends_ms,
     };
     let interval = |ms: u32| Duration::from_millis(ms.into());
     let mut client = Client::new(principal, params.version);
@@ -130,6 +135,6 @@ fn admit(
         encode::connected(out, params.version, &name, SERVER, ours)
     });
     tracing::debug!("{} - connected", connection.label(conn));
-    heartbeat::check(connection, conn, now);
+    heartbeat::check_deadlines(connection, conn, now);
     Ok(())
 }

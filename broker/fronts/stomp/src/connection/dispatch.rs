@@ -12,7 +12,7 @@ use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
 use crate::connection::connect;
 use crate::connection::{Connection, WithClient};
-use crate::consume::encoder::{self, Id};
+use crate::consume::encoder::{self, SubscriptionId};
 use crate::consume::{acks, selectors, subscribe};
 use crate::error::{CloseReason, Refusal};
 use crate::publish::send;
@@ -60,7 +60,7 @@ impl Session {
 
     /// Installs the authenticated client, and the parser limits that apply after CONNECT.
     pub(crate) fn set_client(&mut self, client: Client, limits: Limits) {
-        self.parser.connected(client.version, limits);
+        self.parser.on_connected(client.version, limits);
         self.client = Some(Box::new(client));
     }
 
@@ -189,11 +189,11 @@ pub(crate) fn select_messages(
     id: &[u8],
     out: &mut Vec<u8>,
 ) -> RunSelection {
-    let id = match Id::read(id) {
-        Id::Live(live) => live,
-        Id::Queue(number) => return consumers::on_inbox_run(connection, run, number, out),
-        Id::Owner => return RunSelection::Written(0),
-        Id::Confirmations => {
+    let id = match SubscriptionId::read(id) {
+        SubscriptionId::LiveSubscription(live) => live,
+        SubscriptionId::Queue(number) => return consumers::on_inbox_run(connection, run, number, out),
+        SubscriptionId::Owner => return RunSelection::Written(0),
+        SubscriptionId::Confirmations => {
             consumers::on_confirmation(connection, run);
             return RunSelection::Written(0);
         }

@@ -33,13 +33,13 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     }
     let next_check = connection.session.borrow().next_check;
     if now >= next_check {
-        check(connection, conn, now);
+        check_deadlines(connection, conn, now);
     }
     consumers::pump(connection, conn);
 }
 
 /// Enforces the CONNECT and heartbeat timeouts, sends a heartbeat if one is due, and schedules the next check.
-pub(crate) fn check(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+pub(crate) fn check_deadlines(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let (is_paused, last_inbound, next_heartbeat, heartbeats) = {
         let session = connection.session.borrow();
         let heartbeats = session

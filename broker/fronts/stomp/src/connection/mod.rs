@@ -70,7 +70,7 @@ impl front_common::Session for Session {
         encoder::for_version(wire_stomp::Version::V1_0)
     }
 
-    fn kind(is_websocket: bool) -> &'static str {
+    fn log_id_prefix(is_websocket: bool) -> &'static str {
         if is_websocket { "sid_ws" } else { "sid" }
     }
 
@@ -84,7 +84,7 @@ impl front_common::Session for Session {
         count(&front.counts.connections);
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
-        if config.max_connections > 0 && front.open.count() > config.max_connections {
+        if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
             tracing::error!(
                 "{} - maximum connections exceeded (stomp.max_connections)",
                 connection.label(conn)
@@ -122,7 +122,7 @@ impl front_common::Session for Session {
         dispatch::poll_resume(connection, conn, cx)
     }
 
-    fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
+    fn on_sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
         consumers::on_sent(connection);
     }
 
@@ -134,11 +134,15 @@ impl front_common::Session for Session {
         dispatch::send_error_frame(connection, conn, reason);
     }
 
-    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
         if reason.is_slow_consumer() {
             count(&counts.slow_consumers);
-            tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
+            tracing::info!(
+                "{} - slow consumer: {}",
+                connection.label(conn),
+                reason.description()
+            );
         }
         if let CloseReason::ErrorFrame(error) = reason {
             count(&counts.errors);
@@ -147,15 +151,15 @@ impl front_common::Session for Session {
         tracing::debug!(
             "{} - connection closed: {}",
             connection.label(conn),
-            reason.name()
+            reason.description()
         );
         let client = connection.session.borrow_mut().client.take();
         if let (Some(mut client), Some(store)) = (client, connection.local.front.store()) {
             for reader in client.readers.values_mut() {
                 reader.queue_reader.close(&store, conn.pending_bytes() == 0);
             }
-            for name in &client.exclusive {
-                store.owner_left(
+            for name in &client.exclusive_queues {
+                store.on_owner_disconnected(
                     &client.principal.account().name,
                     name,
                     &connection.local.front.owner(conn),
@@ -164,7 +168,7 @@ impl front_common::Session for Session {
         }
     }
 
-    fn pick(
+    fn select_deliveries(
         connection: &Connection,
         run: &Run<'_>,
         id: &[u8],

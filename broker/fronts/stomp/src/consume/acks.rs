@@ -10,7 +10,7 @@ use wire_stomp::{AckMode, Command, Frame};
 
 use crate::connection::dispatch::{self, FrameStatus, complete_frame};
 use crate::connection::{Connection, WithClient};
-use crate::consume::encoder::{Id, LIVE_ID_PREFIX};
+use crate::consume::encoder::{LIVE_ID_PREFIX, SubscriptionId};
 use crate::error::Refusal;
 use crate::session::client::Subscribed;
 use crate::session::{queue, transactions};
@@ -78,8 +78,13 @@ pub(crate) fn apply(
     frame: Option<u64>,
 ) -> Result<(), Refusal> {
     if frame.is_some() {
-        consumers::expect_confirmations(connection, conn, ReaderKind::Stomp, &Id::Confirmations.write())
-            .map_err(|error| Refusal::session(error.to_string()))?;
+        consumers::expect_confirmations(
+            connection,
+            conn,
+            ReaderKind::Stomp,
+            &SubscriptionId::Confirmations.write(),
+        )
+        .map_err(|error| Refusal::session(error.to_string()))?;
     }
     let Some(store) = connection.local.front.store() else {
         return Err(Refusal::no_queues());

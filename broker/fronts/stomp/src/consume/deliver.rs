@@ -15,7 +15,7 @@ use wire_stomp::{AckMode, Version, encode};
 
 use crate::connection::dispatch::{self, Session};
 use crate::connection::{Connection, WithClient, WorkerState};
-use crate::consume::encoder::Id;
+use crate::consume::encoder::SubscriptionId;
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
 
@@ -38,7 +38,7 @@ pub(crate) struct SubscribeOptions {
 }
 
 pub struct Reader {
-    requested: SubscribeOptions,
+    options: SubscribeOptions,
     /// Prefix of the stored subjects of messages that arrived through a topic.
     topic_prefix: String,
     /// Set on UNSUBSCRIBE. An auto-ack reader stays alive until its buffered deliveries have been written to the socket.
@@ -50,7 +50,7 @@ pub struct Reader {
 }
 
 /// Starts consuming a queue, and returns the new reader's number.
-pub(crate) fn begin(
+pub(crate) fn start_queue_reader(
     connection: &Connection,
     conn: &Rc<Conn>,
     (declaration, stream): (QueueDeclaration, StreamRef),
@@ -67,7 +67,7 @@ pub(crate) fn begin(
     let selector = requested
         .selection
         .as_ref()
-        .and_then(|item| item.for_leader.clone())
+        .and_then(|item| item.leader_selector.clone())
         .unwrap_or_default();
     let filter = requested.filter.clone();
     let options = ReaderOptions {
@@ -83,7 +83,7 @@ pub(crate) fn begin(
         requested.destination.to_string(),
     );
     let wrap = |queue_reader| Reader {
-        requested,
+        options: requested,
         topic_prefix,
         is_cancelled: false,
         is_paused: false,
@@ -117,7 +117,7 @@ impl ConsumerHost for Session {
     }
 
     fn inbox_id(reader: u32) -> Vec<u8> {
-        Id::Queue(reader).write()
+        SubscriptionId::Queue(reader).write()
     }
 
     fn readers(&mut self) -> Option<(&mut Readers<Reader>, &Principal)> {
@@ -156,10 +156,10 @@ impl ConsumerHost for Session {
             return false;
         };
         if let Some(kind) = reader
-            .requested
+            .options
             .selection
             .as_ref()
-            .and_then(|item| item.settle_mismatch(delivery.headers))
+            .and_then(|item| item.ack_for_mismatch(delivery.headers))
         {
             reader.queue_reader.withhold(delivery.delivery_id, kind);
             return false;
@@ -172,10 +172,10 @@ impl ConsumerHost for Session {
             return false;
         };
         let (exchange, _) = mainstem_message::route(delivery.headers).unwrap_or_default();
-        client.principal.account().exchanges.consumed(exchange, 1);
-        if delivery.delivery_id.delivered > 1 {
+        client.principal.account().exchanges.count_consumed(exchange, 1);
+        if delivery.delivery_id.delivery_count > 1 {
             let queue = &*reader.queue_reader.declaration().name;
-            client.principal.account().redeliveries.consumed(queue, 1);
+            client.principal.account().redeliveries.count_consumed(queue, 1);
         }
         reader.write(out, client.version, &format!("{number}.{message}"), delivery);
         true
@@ -185,7 +185,7 @@ impl ConsumerHost for Session {
         match event {
             Event::Confirmed(frame) => dispatch::on_outcome(connection, conn, frame),
             Event::Unconfirmed(frame) => {
-                let receipt = connection.with_client(|client| client.receipts.failed(frame));
+                let receipt = connection.with_client(|client| client.receipts.remove_failed(frame));
                 let reason = "acknowledgement outcome is unknown: the message may be redelivered";
                 connection.close(CloseReason::with_error(Kind::Refused, reason, receipt.flatten()));
             }
@@ -215,7 +215,7 @@ impl ConsumerHost for Session {
 
 impl Reader {
     pub(crate) fn mode(&self) -> AckMode {
-        self.requested.mode
+        self.options.mode
     }
 
     /// For a subscription to an exchange, returns the destination that the message was originally sent to.
@@ -231,11 +231,11 @@ impl Reader {
 
     /// Encodes a delivery as a MESSAGE frame.
     fn write(&self, out: &mut Vec<u8>, version: Version, id: &str, message: &Delivery<'_>) {
-        let (delivered, payload) = (message.delivery_id.delivered, message.payload);
+        let (delivered, payload) = (message.delivery_id.delivery_count, message.payload);
         let delivery = encode::Delivery {
-            subscription: self.requested.key.as_deref(),
+            subscription: self.options.key.as_deref(),
             message_id: id,
-            ack: (self.requested.mode != AckMode::Auto).then_some(id),
+            ack: (self.options.mode != AckMode::Auto).then_some(id),
         };
         encode::delivery(out, version, &delivery);
         let headers = stomp::decode(message.headers, b"");
@@ -257,7 +257,7 @@ impl Reader {
             .or_else(|| self.exchange_destination(message.headers));
         let destination = original_destination
             .as_deref()
-            .unwrap_or(&self.requested.destination);
+            .unwrap_or(&self.options.destination);
         encode::message(out, version, destination, all, payload.len());
         out.extend_from_slice(payload);
         out.extend_from_slice(encode::END);

@@ -33,8 +33,8 @@ thread_local! {
 
 /// A subscription's ID in the core, which encodes its kind and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Id<'a> {
-    Live(Live<'a>),
+pub(crate) enum SubscriptionId<'a> {
+    LiveSubscription(LiveSubscription<'a>),
     /// The inbox of the queue reader with this number.
     Queue(u32),
     /// The inbox on which acknowledgements are confirmed.
@@ -45,36 +45,36 @@ pub(crate) enum Id<'a> {
 
 /// A subscription to live subjects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Live<'a> {
+pub(crate) struct LiveSubscription<'a> {
     /// The client's subscription ID or, without one, its destination.
     pub(crate) key: &'a str,
     pub(crate) has_id: bool,
     /// Whether MESSAGE frames carry an `ack` header.
-    pub(crate) acks: bool,
+    pub(crate) has_ack_header: bool,
     pub(crate) has_selector: bool,
     /// Whether the filter starts with a wildcard.
     pub(crate) starts_with_wildcard: bool,
     /// Marks the second filter of a subscription: `a.#` needs both `a` and `a.>`.
-    pub(crate) is_second: bool,
+    pub(crate) is_second_filter: bool,
 }
 
 const QUEUE: u8 = 0x80;
 const CONFIRMATIONS: u8 = 0x81;
 const OWNER: u8 = 0x82;
 
-impl<'a> Id<'a> {
+impl<'a> SubscriptionId<'a> {
     pub(crate) fn write(self) -> Vec<u8> {
         match self {
             Self::Queue(number) => [&[QUEUE][..], &number.to_le_bytes()].concat(),
             Self::Confirmations => vec![CONFIRMATIONS],
             Self::Owner => vec![OWNER],
-            Self::Live(live) => {
+            Self::LiveSubscription(live) => {
                 let flags = [
                     live.has_id,
-                    live.acks,
+                    live.has_ack_header,
                     live.has_selector,
                     live.starts_with_wildcard,
-                    live.is_second,
+                    live.is_second_filter,
                 ];
                 let bits = (0..).zip(flags).map(|(at, is_set)| u8::from(is_set) << at).sum();
                 [&[bits][..], live.key.as_bytes()].concat()
@@ -90,13 +90,13 @@ impl<'a> Id<'a> {
             OWNER => Self::Owner,
             bits => {
                 let is_set = |at: u8| bits & (1 << at) != 0;
-                Self::Live(Live {
+                Self::LiveSubscription(LiveSubscription {
                     key: std::str::from_utf8(rest).unwrap_or_default(),
                     has_id: is_set(0),
-                    acks: is_set(1),
+                    has_ack_header: is_set(1),
                     has_selector: is_set(2),
                     starts_with_wildcard: is_set(3),
-                    is_second: is_set(4),
+                    is_second_filter: is_set(4),
                 })
             }
         }
@@ -104,14 +104,21 @@ impl<'a> Id<'a> {
 }
 
 impl MessageEncoder {
-    fn put_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, destination: &str) {
+    fn put_head(
+        &self,
+        out: &mut Vec<u8>,
+        run: &Run<'_>,
+        entry: &Entry,
+        id: &LiveSubscription<'_>,
+        destination: &str,
+    ) {
         let number = WRITTEN.get();
         WRITTEN.set(number + 1);
         let message_id = format!("{LIVE_ID_PREFIX}{number}");
         let delivery = encode::Delivery {
             subscription: id.has_id.then_some(id.key),
             message_id: &message_id,
-            ack: id.acks.then_some(&*message_id),
+            ack: id.has_ack_header.then_some(&*message_id),
         };
         encode::delivery(out, self.0, &delivery);
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
@@ -129,7 +136,7 @@ impl MessageEncoder {
         out: &mut Vec<u8>,
         run: &Run<'_>,
         entry: &Entry,
-        id: &Live<'_>,
+        id: &LiveSubscription<'_>,
         payload: &[u8],
     ) {
         self.put_head(out, run, entry, id, &destination::from_subject(run.subject));
@@ -140,7 +147,9 @@ impl MessageEncoder {
 
 impl Encoder for MessageEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
-        let Id::Live(id) = Id::read(id) else { return };
+        let SubscriptionId::LiveSubscription(id) = SubscriptionId::read(id) else {
+            return;
+        };
         let destination = destination::from_subject(run.subject);
         for entry in run.entries {
             self.put_head(out, run, entry, &id, &destination);
@@ -150,7 +159,7 @@ impl Encoder for MessageEncoder {
     }
 
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
-        if let Id::Live(id) = Id::read(id) {
+        if let SubscriptionId::LiveSubscription(id) = SubscriptionId::read(id) {
             self.put_head(out, run, entry, &id, &destination::from_subject(run.subject));
         }
         entry.header_len as usize
@@ -167,21 +176,21 @@ mod tests {
 
     #[test]
     fn subscription_ids_round_trip() {
-        let live = Live {
+        let live = LiveSubscription {
             key: "a",
             has_id: true,
             has_selector: true,
-            is_second: true,
-            ..Live::default()
+            is_second_filter: true,
+            ..LiveSubscription::default()
         };
         for id in [
-            Id::Live(live),
-            Id::Live(Live::default()),
-            Id::Queue(7),
-            Id::Confirmations,
-            Id::Owner,
+            SubscriptionId::LiveSubscription(live),
+            SubscriptionId::LiveSubscription(LiveSubscription::default()),
+            SubscriptionId::Queue(7),
+            SubscriptionId::Confirmations,
+            SubscriptionId::Owner,
         ] {
-            assert_eq!(Id::read(&id.write()), id);
+            assert_eq!(SubscriptionId::read(&id.write()), id);
         }
     }
 }

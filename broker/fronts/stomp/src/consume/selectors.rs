@@ -12,13 +12,13 @@ pub(crate) struct Selection {
     pub(crate) selector: Selector,
     /// For a shared queue, the selector text that its leader applies, leaving non-matching messages to other consumers. `None`:
     /// the queue belongs to this subscription, and non-matching messages are dropped.
-    pub(crate) for_leader: Option<Box<str>>,
+    pub(crate) leader_selector: Option<Box<str>>,
 }
 
 impl Selection {
     /// Returns how to settle a message that does not match; `None` if it matches and goes to the client.
-    pub(crate) fn settle_mismatch(&self, block: &[u8]) -> Option<AckKind> {
-        (!matches_headers(&self.selector, block)).then_some(match self.for_leader {
+    pub(crate) fn ack_for_mismatch(&self, block: &[u8]) -> Option<AckKind> {
+        (!matches_headers(&self.selector, block)).then_some(match self.leader_selector {
             Some(_) => AckKind::Nak {
                 delay_ns: MISMATCH_NAK_DELAY_NS,
             },

@@ -17,11 +17,11 @@ use wire_stomp::{AckMode, Frame, Version};
 use crate::connection::dispatch::{self, Continuation, FrameStatus, PendingTask, complete_frame};
 use crate::connection::{Connection, WithClient};
 use crate::consume::deliver;
-use crate::consume::encoder::{Id, Live};
+use crate::consume::encoder::{LiveSubscription, SubscriptionId};
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
 use crate::session::client::Subscribed;
-use crate::session::destination::{self, Destination, MAX_QUEUE_BYTES, Route, TEMPORARY};
+use crate::session::destination::{self, Destination, MAX_QUEUE_NAME_BYTES, Route, TEMP_QUEUE_PREFIX};
 use crate::session::queue::flag;
 use crate::session::{exchanges, queue};
 
@@ -51,9 +51,10 @@ pub(crate) fn subscribe(
     let selector_text = frame.headers.get("selector").filter(|text| !text.is_empty());
     let selector = selector_text.as_deref().map(Selector::parse).transpose()?;
     let select = |for_leader| {
-        selector
-            .clone()
-            .map(|selector| Selection { selector, for_leader })
+        selector.clone().map(|selector| Selection {
+            selector,
+            leader_selector: for_leader,
+        })
     };
     let mode = frame.ack_mode()?;
     let read = |declaration, for_leader| {
@@ -75,7 +76,7 @@ pub(crate) fn subscribe(
     };
     let subscribed = match Destination::parse(&text)? {
         Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
-        Destination::Topic(name) if needs_binding(connection, conn, frame, &name)? => {
+        Destination::Topic(name) if needs_bound_queue(connection, conn, frame, &name)? => {
             bind(topic_route(&name))?.map(Subscribed::Dedicated)
         }
         Destination::Topic(name) => {
@@ -89,17 +90,17 @@ pub(crate) fn subscribe(
             if is_durable(frame) {
                 read(named_queue(frame, &key, &name, filters)?, None)?.map(Subscribed::Dedicated)
             } else {
-                let live = Live {
+                let live = LiveSubscription {
                     key: &key,
                     has_id,
-                    acks: mode != AckMode::Auto,
+                    has_ack_header: mode != AckMode::Auto,
                     has_selector: selector.is_some(),
-                    ..Live::default()
+                    ..LiveSubscription::default()
                 };
                 Some(Subscribed::Live {
                     ids: subscribe_live(connection, conn, &filters, live)?,
                     selector,
-                    takes_acks: live.acks,
+                    takes_acks: live.has_ack_header,
                 })
             }
         }
@@ -146,7 +147,7 @@ fn topic_route(name: &str) -> Route {
 }
 
 /// Whether a topic subscription needs a queue that is bound to `amq.topic`.
-fn needs_binding(
+fn needs_bound_queue(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
@@ -226,7 +227,7 @@ fn start_reader(
         mode: frame.ack_mode()?,
         prefetch: numeric_header(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
         priority: numeric_header(frame, "x-priority", "a number")?,
-        offset: offset(frame)?,
+        offset: parse_offset(frame)?,
         filter: StreamFilter {
             values: frame
                 .headers
@@ -239,7 +240,7 @@ fn start_reader(
         },
         selection,
     };
-    let Some(stream) = queue::readable(connection, conn, frame, declaration.clone())? else {
+    let Some(stream) = queue::find_for_subscribe(connection, conn, frame, declaration.clone())? else {
         return Ok(None);
     };
     if let Some(store) = connection
@@ -268,7 +269,7 @@ fn start_reader(
             }
         }
     }
-    deliver::begin(connection, conn, (declaration, stream), options).map(Some)
+    deliver::start_queue_reader(connection, conn, (declaration, stream), options).map(Some)
 }
 
 /// Returns the queue declaration for a subscription that is durable, or shared through `x-queue-name`.
@@ -282,7 +283,7 @@ fn named_queue(
         Some(name) => name.into_owned(),
         None => format!("{key}@{topic}"),
     };
-    if name.len() > MAX_QUEUE_BYTES {
+    if name.len() > MAX_QUEUE_NAME_BYTES {
         let reason = "combined with the id is too long for a durable subscription name";
         return Err(Refusal::Destination(topic.into(), reason));
     }
@@ -305,9 +306,9 @@ fn named_queue(
 fn subscription_key(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
     let version = connection.session.borrow().version;
     match frame.headers.get("id").filter(|id| !id.is_empty()) {
-        Some(id) if id.starts_with(TEMPORARY) => {
-            Err(Refusal::session(format!("id must not start with {TEMPORARY}")))
-        }
+        Some(id) if id.starts_with(TEMP_QUEUE_PREFIX) => Err(Refusal::session(format!(
+            "id must not start with {TEMP_QUEUE_PREFIX}"
+        ))),
         Some(id) => Ok(((&*id).into(), true)),
         None if version == Some(Version::V1_0)
             && flag(frame, "durable").or(flag(frame, "persistent")) != Some(true) =>
@@ -325,7 +326,7 @@ fn is_durable(frame: &Frame<'_>) -> bool {
 }
 
 /// Parses the start position for a stream queue.
-fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
+fn parse_offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
     let Some(text) = frame.headers.get(OFFSET) else {
         return Ok(Offset::default());
     };
@@ -348,14 +349,14 @@ fn subscribe_live(
     connection: &Connection,
     conn: &Rc<Conn>,
     filters: &[Vec<u8>],
-    live: Live<'_>,
+    live: LiveSubscription<'_>,
 ) -> Result<Vec<Vec<u8>>, Refusal> {
     let mut ids = Vec::new();
     for (at, filter) in filters.iter().enumerate() {
         let starts_with_wildcard = matches!(filter.split(|&byte| byte == b'.').next(), Some(b"*" | b">"));
-        let id = Id::Live(Live {
+        let id = SubscriptionId::LiveSubscription(LiveSubscription {
             starts_with_wildcard,
-            is_second: at > 0,
+            is_second_filter: at > 0,
             ..live
         });
         let subscribed = connection.local.worker.subscribe(conn, filter, None, &id.write());
@@ -366,7 +367,7 @@ fn subscribe_live(
 }
 
 /// Whether all subscriptions are still permitted after a reload. For live wildcards, the core filters out denied subjects.
-pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> bool {
+pub(crate) fn recheck_permissions(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let ids = connection.with_client(|client| {
         // The cached queues were declared under the old permissions.
         client.queues.clear();
@@ -423,7 +424,7 @@ pub(crate) fn unsubscribe(
                 is_temporary(declaration) || is_durable(frame)
             };
             if let Some(queue) = deliver::end(connection, conn, number).filter(is_deleted) {
-                return Ok(delete(connection, frame, queue));
+                return Ok(delete_queue(connection, frame, queue));
             }
         }
     }
@@ -435,7 +436,7 @@ fn is_temporary(declaration: &QueueDeclaration) -> bool {
 }
 
 /// Deletes a subscription's queue with its messages, and then sends the receipt.
-fn delete(
+fn delete_queue(
     connection: &Connection,
     frame: &Frame<'_>,
     (declaration, queue): (QueueDeclaration, StreamRef),
@@ -445,7 +446,7 @@ fn delete(
     let (Some(store), Some(principal)) = (connection.local.front.store(), principal) else {
         return FrameStatus::Done;
     };
-    connection.with_client(|client| client.exclusive.remove(&declaration.name));
+    connection.with_client(|client| client.exclusive_queues.remove(&declaration.name));
     let deleting = store.runtime.clone().spawn(async move {
         match is_temporary(&declaration) {
             true => Ok(store.queues.expire(&queue).await?),

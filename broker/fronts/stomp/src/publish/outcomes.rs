@@ -39,7 +39,7 @@ pub(crate) fn wants_receipt(connection: &Connection, number: u64) -> bool {
 /// Closes the connection because a message was not stored, or its outcome is unknown.
 fn on_failure(connection: &Connection, number: u64, error: &Error) {
     let receipt = connection
-        .with_client(|client| client.receipts.failed(number))
+        .with_client(|client| client.receipts.remove_failed(number))
         .flatten();
     let reason = match error {
         Error::OutcomeUnknown => "the message may not have been stored: send it again".to_owned(),

@@ -3,18 +3,18 @@
 use std::collections::HashMap;
 
 /// Maximum number of pending frames. At the limit, the connection stops reading.
-const MAX_AWAITED: usize = 4_096;
+const MAX_PENDING_FRAMES: usize = 4_096;
 /// Approximate limit on the total size of pending frames.
-const MAX_AWAITED_BYTES: usize = 8 << 20;
+const MAX_PENDING_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(crate) struct Receipts {
-    awaited: HashMap<u64, Awaited, foldhash::fast::RandomState>,
+    pending: HashMap<u64, PendingFrame, foldhash::fast::RandomState>,
     bytes: usize,
-    last: u64,
+    last_number: u64,
 }
 
-struct Awaited {
+struct PendingFrame {
     bytes: usize,
     receipt: Option<Box<str>>,
     /// Number of outcomes still outstanding.
@@ -25,27 +25,27 @@ impl Receipts {
     /// Registers a frame of `bytes` that completes after `parts` outcomes. Returns the number that identifies it in those
     /// outcomes.
     pub(crate) fn expect(&mut self, receipt: Option<&str>, parts: usize, bytes: usize) -> u64 {
-        self.last += 1;
+        self.last_number += 1;
         self.bytes += bytes;
-        let awaited = Awaited {
+        let awaited = PendingFrame {
             bytes,
             receipt: receipt.map(Into::into),
             remaining: parts,
         };
-        self.awaited.insert(self.last, awaited);
-        self.last
+        self.pending.insert(self.last_number, awaited);
+        self.last_number
     }
 
     /// Adds `parts` to the number of outcomes that the frame awaits.
     pub(crate) fn expect_more(&mut self, number: u64, parts: usize) {
-        if let Some(awaited) = self.awaited.get_mut(&number) {
+        if let Some(awaited) = self.pending.get_mut(&number) {
             awaited.remaining += parts;
         }
     }
 
     /// Records one outcome. If it was the last, returns `Some` with the frame's receipt ID, if it has one.
     pub(crate) fn record_outcome(&mut self, number: u64) -> Option<Option<Box<str>>> {
-        let awaited = self.awaited.get_mut(&number)?;
+        let awaited = self.pending.get_mut(&number)?;
         awaited.remaining = awaited.remaining.saturating_sub(1);
         if awaited.remaining > 0 {
             return None;
@@ -54,29 +54,29 @@ impl Receipts {
     }
 
     fn remove(&mut self, number: u64) -> Option<Option<Box<str>>> {
-        let awaited = self.awaited.remove(&number)?;
+        let awaited = self.pending.remove(&number)?;
         self.bytes -= awaited.bytes;
         Some(awaited.receipt)
     }
 
     /// Removes a failed frame, and returns its receipt ID.
-    pub(crate) fn failed(&mut self, number: u64) -> Option<Box<str>> {
+    pub(crate) fn remove_failed(&mut self, number: u64) -> Option<Box<str>> {
         self.remove(number)?
     }
 
     /// Whether the client requested a receipt for the frame.
     pub(crate) fn wants_receipt(&self, number: u64) -> bool {
-        self.awaited
+        self.pending
             .get(&number)
             .is_some_and(|awaited| awaited.receipt.is_some())
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.awaited.len() >= MAX_AWAITED || self.bytes >= MAX_AWAITED_BYTES
+        self.pending.len() >= MAX_PENDING_FRAMES || self.bytes >= MAX_PENDING_BYTES
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.awaited.is_empty()
+        self.pending.is_empty()
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         let mut receipts = Receipts::default();
         let (two, none) = (
             receipts.expect(Some("r"), 2, 1),
-            receipts.expect(None, 1, MAX_AWAITED_BYTES),
+            receipts.expect(None, 1, MAX_PENDING_BYTES),
         );
         assert_eq!(receipts.record_outcome(two), None);
         assert!(receipts.is_full());

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::Conn;
-use mainstem_message::reply::{self, Correlated};
+use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};
 use mainstem_queues::{
-    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, QueueDeclaration, Ticket, name_of, permissions, priority_of,
-    record, subject_by_priority, subject_of, subject_of_stream,
+    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, QueueDeclaration, Ticket, build_publish, name_of, permissions,
+    priority_of, subject_by_priority, subject_of, subject_of_stream,
 };
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Routes, Sender};
@@ -21,16 +21,16 @@ use wire_stomp::Frame;
 
 use crate::connection::dispatch::{Continuation, FrameStatus, PendingTask, complete_frame, on_outcome};
 use crate::connection::{Connection, WithClient};
-use crate::consume::encoder::{Id, Live};
+use crate::consume::encoder::{LiveSubscription, SubscriptionId};
 use crate::error::Refusal;
 use crate::publish::outcomes;
-use crate::session::destination::{self, Destination, TEMPORARY};
+use crate::session::destination::{self, Destination, TEMP_QUEUE_PREFIX};
 use crate::session::{exchanges, queue, transactions};
 
 /// Maximum length of a reply subject. Clients of other protocols cannot parse lines with longer ones.
 const MAX_REPLY_BYTES: usize = 128;
 /// Approximate memory per queue for a message that is stored once for several queues.
-const SHARE_BYTES: usize = 64;
+const SHARED_REFERENCE_BYTES: usize = 64;
 /// Interval at which a stalled publisher checks whether the stream has capacity again.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -50,29 +50,29 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    fn count(&self, connection: &Connection) {
-        connection.count(|traffic| traffic.in_msgs += 1);
+    fn record_metrics(&self, connection: &Connection) {
+        connection.count_traffic(|traffic| traffic.in_msgs += 1);
         if let Some(exchange) = &self.exchange {
             connection.with_client(|client| {
                 client
                     .principal
                     .account()
                     .exchanges
-                    .routed(&**exchange, self.queues.len())
+                    .count_routed(&**exchange, self.queues.len())
             });
         }
     }
 
     /// Returns the number of outcomes that the message's receipt waits for.
-    pub(crate) fn parts(&self) -> usize {
+    pub(crate) fn outcome_count(&self) -> usize {
         self.queues.len() + usize::from(self.subject.is_some())
     }
 
     /// Returns the memory that the message uses while in flight.
     pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
-        let (message_bytes, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
+        let (message_bytes, parts) = (self.headers.len() + payload.len(), self.outcome_count().max(1));
         match self.shared_format {
-            Some(_) => message_bytes * parts.min(1 + self.separate_copies) + parts * SHARE_BYTES,
+            Some(_) => message_bytes * parts.min(1 + self.separate_copies) + parts * SHARED_REFERENCE_BYTES,
             None => message_bytes * parts,
         }
     }
@@ -100,7 +100,7 @@ pub(crate) fn send(
     let receipt = frame.receipt();
     if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
         publish(connection, conn, &message, (frame.body, buffer), None)?;
-        message.count(connection);
+        message.record_metrics(connection);
         return Ok(complete_frame(connection, conn, frame));
     }
     let bytes = message.bytes(frame.body);
@@ -111,8 +111,11 @@ pub(crate) fn send(
         );
         return Err(Refusal::session(reason));
     }
-    let number =
-        connection.with_client(|client| client.receipts.expect(receipt.as_deref(), message.parts(), bytes));
+    let number = connection.with_client(|client| {
+        client
+            .receipts
+            .expect(receipt.as_deref(), message.outcome_count(), bytes)
+    });
     dispatch(
         connection,
         conn,
@@ -139,7 +142,7 @@ pub(crate) fn authorize(
     text: &str,
     bytes: usize,
 ) -> Result<Destination, Refusal> {
-    let destination = match Correlated::of_destination(text) {
+    let destination = match CorrelatedReply::from_destination(text) {
         Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject))?,
         None => Destination::parse(text)?,
     };
@@ -215,7 +218,7 @@ fn resolve_message(
         )));
     }
     let mut headers = encode_headers(connection, conn, frame, user_headers)?;
-    if let Some(correlated) = Correlated::of_destination(&text) {
+    if let Some(correlated) = CorrelatedReply::from_destination(&text) {
         headers = correlated.apply(&headers);
     }
     if let Some(route) = exchange_route {
@@ -283,7 +286,7 @@ fn encode_headers(
 ) -> Result<Vec<u8>, Refusal> {
     let reply_to = frame.headers.get("reply-to").unwrap_or_default();
     let inbox = reply_to
-        .strip_prefix(TEMPORARY)
+        .strip_prefix(TEMP_QUEUE_PREFIX)
         .map(|name| subscribe_reply_inbox(connection, conn, &reply_to, name))
         .transpose()?;
     let headers = user_headers.into_iter().map(|(name, value)| match &inbox {
@@ -313,10 +316,10 @@ fn subscribe_reply_inbox(
     if subject.len() > MAX_REPLY_BYTES {
         return Err(Refusal::Destination(key.into(), "has a name that is too long"));
     }
-    let id = Id::Live(Live {
+    let id = SubscriptionId::LiveSubscription(LiveSubscription {
         key,
         has_id: true,
-        ..Live::default()
+        ..LiveSubscription::default()
     });
     let max_subscriptions = connection.local.front.config.load().max_subscriptions;
     if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * max_subscriptions {
@@ -349,9 +352,9 @@ fn publish(
     let routes = routes(connection);
     if ack.is_some()
         && routes.is_none()
-        && let Some(client_only) = &*connection.local.front.state.guest.load()
+        && let Some(client_only) = &*connection.local.front.state.client_only_node.load()
         && let Some(account) = connection.local.front.node.accounts.get(conn.account())
-        && !client_only.is_live_only(&account.name)
+        && !client_only.has_no_durable_destination(&account.name)
     {
         return Err(Refusal::session(
             "cannot confirm the message: connect to a node that has streams",
@@ -393,7 +396,7 @@ pub(crate) fn dispatch(
     {
         return Err(Refusal::Forbidden(format!("/queue/{}", name_of(queue))));
     }
-    message.count(connection);
+    message.record_metrics(connection);
     let ticket = Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
@@ -414,7 +417,7 @@ pub(crate) fn dispatch(
         .shared_format
         .zip(store.as_ref())
         .map(|(shared_format, store)| {
-            store.share(
+            store.begin_shared_message(
                 &mut connection.local.state.batch.borrow_mut(),
                 shared_format,
                 &connection.info.message_id(),
@@ -441,7 +444,7 @@ fn enqueue(
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let id = connection.info.message_id();
-    let mut record = record(
+    let mut record = build_publish(
         Some(&store.streams),
         Origin::STOMP,
         subject,

@@ -32,7 +32,7 @@ pub(crate) struct Client {
     pub(crate) queues: HashMap<QueueDeclaration, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
     pub(crate) exchanges: exchanges::ExchangeCache,
     /// Names of the exclusive queues, which are deleted when the connection closes.
-    pub(crate) exclusive: HashSet<Box<str>>,
+    pub(crate) exclusive_queues: HashSet<Box<str>>,
     pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
@@ -65,7 +65,7 @@ impl Client {
             queues: HashMap::default(),
             exchanges: exchanges::ExchangeCache::default(),
             routes: None,
-            exclusive: HashSet::new(),
+            exclusive_queues: HashSet::new(),
             receipts: Receipts::default(),
             transactions: Transactions::default(),
             pending_disconnect: None,

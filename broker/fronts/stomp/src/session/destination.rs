@@ -8,11 +8,11 @@ use mainstem_queues::QueueDeclaration;
 use crate::error::Refusal;
 
 /// Prefix of a `reply-to` header that requests a per-connection reply inbox.
-pub(crate) const TEMPORARY: &str = "/temp-queue/";
-const TOPIC: &str = "/topic/";
-const REPLY: &str = "/reply-queue/";
+pub(crate) const TEMP_QUEUE_PREFIX: &str = "/temp-queue/";
+const TOPIC_PREFIX: &str = "/topic/";
+const REPLY_QUEUE_PREFIX: &str = "/reply-queue/";
 /// Maximum length of a queue name, the same as for AMQP.
-pub(crate) const MAX_QUEUE_BYTES: usize = 200;
+pub(crate) const MAX_QUEUE_NAME_BYTES: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Destination {
@@ -34,7 +34,7 @@ pub(crate) struct Route {
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if &*self.exchange == mainstem_queues::topics::EXCHANGE {
-            return write!(f, "{TOPIC}{}", self.key);
+            return write!(f, "{TOPIC_PREFIX}{}", self.key);
         }
         write!(f, "/exchange/{}", self.exchange.replace('/', "%2F"))?;
         match self.key.is_empty() {
@@ -53,8 +53,8 @@ impl Destination {
             "/queue/",
             "/amq/queue/",
             "/exchange/",
-            REPLY,
-            TEMPORARY,
+            REPLY_QUEUE_PREFIX,
+            TEMP_QUEUE_PREFIX,
         ]
         .iter()
         .find_map(|kind| Some((*kind, text.strip_prefix(kind)?)))
@@ -66,7 +66,7 @@ impl Destination {
             "/queue/" | "/amq/queue/" => {
                 // RabbitMQ's escape for a slash in a queue name.
                 let name = name.replace("%2F", "/");
-                if name.len() > MAX_QUEUE_BYTES {
+                if name.len() > MAX_QUEUE_NAME_BYTES {
                     return bad("has a name longer than 200 bytes");
                 }
                 Ok(Self::Queue(QueueDeclaration {
@@ -87,8 +87,8 @@ impl Destination {
                     key: key.replace("%2F", "/").into(),
                 })),
             },
-            REPLY => Ok(Self::Reply(name.into())),
-            TEMPORARY => bad("is only valid in reply-to"),
+            REPLY_QUEUE_PREFIX => Ok(Self::Reply(name.into())),
+            TEMP_QUEUE_PREFIX => bad("is only valid in reply-to"),
             _ => Ok(Self::Topic(name.into())),
         }
     }
@@ -103,7 +103,7 @@ pub(crate) fn subject_of(name: &str) -> Vec<u8> {
 
 /// Converts a live subject to a `/topic/` destination.
 pub(crate) fn from_subject(subject: &[u8]) -> String {
-    let mut name = TOPIC.as_bytes().to_vec();
+    let mut name = TOPIC_PREFIX.as_bytes().to_vec();
     address::subject_to_dotted(subject, &mut name);
     match String::from_utf8(name) {
         Ok(name) => name,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
-use mainstem_queues::{Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject, stream_of};
+use mainstem_queues::{
+    Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject, stream_name_of,
+};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, Table, Value};
@@ -15,7 +17,7 @@ use wire_stomp::Frame;
 
 use crate::connection::dispatch::{Continuation, PendingTask};
 use crate::connection::{Connection, WithClient};
-use crate::consume::encoder::Id;
+use crate::consume::encoder::SubscriptionId;
 use crate::error::{CloseReason, Kind, Refusal};
 
 use crate::session::destination::Route;
@@ -65,7 +67,7 @@ pub(crate) fn route(
     };
     let (mut queues, mut has_missing_queue) = (Vec::new(), false);
     let reaches_topic = topology.route(&route.exchange, &message, |name| {
-        match store.streams.find(&account, &stream_of(name)) {
+        match store.streams.find(&account, &stream_name_of(name)) {
             Ok(stream) => queues.push(stream),
             Err(_) => has_missing_queue = true,
         }
@@ -97,7 +99,7 @@ pub(crate) fn route(
 /// Subscribes the connection to its owner subject, which shows that the owner of its exclusive queues is still connected.
 /// Returns the owner ID.
 pub(crate) fn register_owner(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
-    let (owner, id) = (connection.local.front.owner(conn), Id::Owner.write());
+    let (owner, id) = (connection.local.front.owner(conn), SubscriptionId::Owner.write());
     if conn.subscription(&id).is_none() {
         // Subscribe before the queue is created, so that it is never mistaken for an orphan.
         let subject = owner_subject(&owner);
@@ -140,7 +142,7 @@ pub(crate) fn bind(
     if topology(connection, frame, &route.exchange)?.is_none() {
         return Ok(false);
     }
-    if queue::readable(connection, conn, frame, declaration.clone())?.is_none() {
+    if queue::find_for_subscribe(connection, conn, frame, declaration.clone())?.is_none() {
         return Ok(false);
     }
     if take_prepared(connection) {

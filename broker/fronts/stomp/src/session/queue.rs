@@ -31,7 +31,7 @@ pub(crate) fn lifetime(frame: &Frame<'_>) -> Lifetime {
     }
 }
 
-fn refusal(error: QueueError, frame: &Frame<'_>, declaration: &QueueDeclaration) -> Refusal {
+fn to_refusal(error: QueueError, frame: &Frame<'_>, declaration: &QueueDeclaration) -> Refusal {
     match error {
         QueueError::Streams(Error::StreamNotFound) => Refusal::NoQueue(declaration.name.to_string()),
         QueueError::Streams(Error::StreamNameInUse) => Refusal::OtherQueue(declaration.name.to_string()),
@@ -55,12 +55,12 @@ pub(crate) fn check_subscription(
         connection.with_client(|client| store.queues.check_subscription(&client.principal, declaration));
     checked
         .unwrap_or(Ok(()))
-        .map_err(|error| refusal(error, frame, declaration))
+        .map_err(|error| to_refusal(error, frame, declaration))
 }
 
 /// Returns the stream of the queue that a SUBSCRIBE consumes, after checking permissions and exclusivity. `None`: a lookup is
 /// pending, and the frame must be retried.
-pub(crate) fn readable(
+pub(crate) fn find_for_subscribe(
     connection: &Connection,
     conn: &Conn,
     frame: &Frame<'_>,
@@ -68,7 +68,7 @@ pub(crate) fn readable(
 ) -> Result<Option<StreamRef>, Refusal> {
     check_subscription(connection, frame, &declaration)?;
     if declaration.lifetime.owner.is_some() {
-        connection.with_client(|client| client.exclusive.insert(declaration.name.clone()));
+        connection.with_client(|client| client.exclusive_queues.insert(declaration.name.clone()));
     }
     let Some(stream) = find(connection, frame, declaration)? else {
         return Ok(None);
@@ -100,7 +100,7 @@ pub(crate) fn find(
     if let Some(cached) = cached.flatten() {
         return cached
             .map(Some)
-            .map_err(|error| refusal(error, frame, &declaration));
+            .map_err(|error| to_refusal(error, frame, &declaration));
     }
 
     let Some(principal) = connection.with_client(|client| client.principal.clone()) else {
@@ -108,7 +108,8 @@ pub(crate) fn find(
     };
     connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
         let (runtime, cached) = (store.runtime.clone(), declaration.clone());
-        let opening = runtime.spawn(async move { store.queues.queue(&principal, &declaration).await });
+        let opening =
+            runtime.spawn(async move { store.queues.resolve_queue(&principal, &declaration).await });
         let opened = opening.await.unwrap_or(Err(Error::NotAvailable.into()));
         let continuation: Continuation = Box::new(move |connection, _| {
             connection.with_client(|client| {

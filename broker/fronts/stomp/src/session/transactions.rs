@@ -14,9 +14,9 @@ use crate::error::Refusal;
 use crate::publish::send::{self, Message};
 
 /// Maximum number of open transactions per connection.
-const MAX_OPEN: usize = 256;
+const MAX_OPEN_TRANSACTIONS: usize = 256;
 /// Approximate memory of one operation, excluding its message.
-const OPERATION_BYTES: usize = 128;
+const OPERATION_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct Transactions {
@@ -34,22 +34,22 @@ impl Operation {
     fn bytes(&self) -> usize {
         match self {
             Self::Send(message, payload, destination) => {
-                OPERATION_BYTES + destination.len() + message.bytes(payload)
+                OPERATION_OVERHEAD_BYTES + destination.len() + message.bytes(payload)
             }
-            Self::Acknowledge(_) => OPERATION_BYTES,
+            Self::Acknowledge(_) => OPERATION_OVERHEAD_BYTES,
         }
     }
 
     /// Returns the number of outcomes that the operation waits for.
-    fn parts(&self) -> usize {
+    fn outcome_count(&self) -> usize {
         match self {
-            Self::Send(message, ..) => message.parts(),
+            Self::Send(message, ..) => message.outcome_count(),
             Self::Acknowledge(_) => 1,
         }
     }
 }
 
-fn unknown(name: &str) -> Refusal {
+fn unknown_transaction(name: &str) -> Refusal {
     Refusal::session(format!("transaction {name:?} not found"))
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn begin(
     let name = frame.require("transaction")?;
     let refused = connection.with_client(|client| {
         let open = &mut client.transactions.open;
-        if open.len() >= MAX_OPEN {
+        if open.len() >= MAX_OPEN_TRANSACTIONS {
             return Some(Refusal::session("too many open transactions"));
         }
         let before = open.insert((&*name).into(), Vec::new());
@@ -96,7 +96,10 @@ fn add(connection: &Connection, name: &str, operation: Operation) -> Result<(), 
     let max_bytes = connection.local.front.config.load().max_transaction_bytes;
     let added = connection.with_client(|client| {
         let transactions = &mut client.transactions;
-        let operations = transactions.open.get_mut(name).ok_or_else(|| unknown(name))?;
+        let operations = transactions
+            .open
+            .get_mut(name)
+            .ok_or_else(|| unknown_transaction(name))?;
         transactions.bytes += operation.bytes();
         operations.push(operation);
         match transactions.bytes > max_bytes {
@@ -115,7 +118,7 @@ fn take(connection: &Connection, name: &str) -> Result<Vec<Operation>, Refusal> 
         client.transactions.bytes -= operations.iter().map(Operation::bytes).sum::<usize>();
         Some(operations)
     });
-    operations.flatten().ok_or_else(|| unknown(name))
+    operations.flatten().ok_or_else(|| unknown_transaction(name))
 }
 
 /// Executes the transaction's operations. The receipt is sent once all of them are stored.
@@ -131,7 +134,7 @@ pub(crate) fn commit(
             send::authorize(connection, conn, destination, payload.len())?;
         }
     }
-    let parts = operations.iter().map(Operation::parts).sum();
+    let parts = operations.iter().map(Operation::outcome_count).sum();
     if parts == 0 {
         operations
             .into_iter()

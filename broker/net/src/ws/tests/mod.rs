@@ -21,7 +21,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// A client's deflated message in frames of at most `step` bytes.
-fn deflated(payload: &[u8], step: usize) -> Vec<u8> {
+fn deflated_frames(payload: &[u8], step: usize) -> Vec<u8> {
     let mut packed = Vec::new();
     deflate::deflate(payload, &mut packed).unwrap();
     fragments(RSV1 | opcode::BINARY, &packed, step)
@@ -37,7 +37,7 @@ fn fragments(kind: u8, payload: &[u8], step: usize) -> Vec<u8> {
         .collect()
 }
 
-fn deflating() -> WsOptions {
+fn deflate_options() -> WsOptions {
     WsOptions {
         deflate: true,
         ..WsOptions::default()
@@ -182,7 +182,7 @@ fn protocol_violations_close_with_nats_server_reasons() {
 
 #[test]
 fn rsv1_is_rejected_on_control_and_continuation_frames() {
-    let control = decode(deflating(), &[&frame(FIN | RSV1 | opcode::PING, b"")]);
+    let control = decode(deflate_options(), &[&frame(FIN | RSV1 | opcode::PING, b"")]);
     assert_eq!(
         control.error.unwrap().reason,
         "control frame must not be compressed"
@@ -193,7 +193,7 @@ fn rsv1_is_rejected_on_control_and_continuation_frames() {
     ]
     .concat();
     assert_eq!(
-        decode(deflating(), &[&continued]).error.unwrap().reason,
+        decode(deflate_options(), &[&continued]).error.unwrap().reason,
         "invalid continuation frame"
     );
 }
@@ -256,7 +256,7 @@ fn unmasked_frames_are_accepted_if_negotiated() {
 
 #[test]
 fn small_payloads_are_not_deflated() {
-    let mut ws = WebSocket::new(deflating());
+    let mut ws = WebSocket::new(deflate_options());
     let mut wire = Vec::new();
     ws.encode(&[b'a'; MIN_DEFLATED_BYTES], &mut wire);
     assert_eq!(wire[0], FIN | opcode::BINARY);
@@ -316,14 +316,14 @@ fn browsers_get_small_frames() {
 #[test]
 fn corrupt_and_truncated_deflate_is_refused() {
     let corrupt = decode(
-        deflating(),
+        deflate_options(),
         &[&frame(FIN | RSV1 | opcode::BINARY, &[0x07, 0xff, 0xff])],
     );
     assert_eq!(corrupt.error.unwrap().code, status::INVALID_PAYLOAD);
     let mut packed = Vec::new();
     deflate::deflate(b"hello hello hello hello hello", &mut packed).unwrap();
     let half = decode(
-        deflating(),
+        deflate_options(),
         &[&frame(FIN | RSV1 | opcode::BINARY, &packed[..packed.len() / 2])],
     );
     assert_eq!(half.error.unwrap().code, status::INVALID_PAYLOAD);
@@ -339,19 +339,19 @@ fn bytes_after_the_final_deflate_block_are_ignored() {
     packed.extend_from_slice(b"\0garbage");
     let raw = [
         frame(FIN | RSV1 | opcode::BINARY, &packed),
-        deflated(b" next", 100),
+        deflated_frames(b" next", 100),
     ]
     .concat();
-    assert_eq!(decode(deflating(), &[&raw]).plain, b"done next");
+    assert_eq!(decode(deflate_options(), &[&raw]).plain, b"done next");
 }
 
 #[test]
 fn a_bomb_is_inflated_in_bounded_steps_and_stopped_at_the_message_bound() {
-    let raw = deflated(&vec![0; 64 << 20], 70_000);
+    let raw = deflated_frames(&vec![0; 64 << 20], 70_000);
     assert!(raw.len() < 1 << 20, "{}", raw.len());
     let mut ws = WebSocket::new(WsOptions {
         max_inflated_bytes: 32 << 20,
-        ..deflating()
+        ..deflate_options()
     });
     let (mut rest, mut total) = (&raw[..], 0);
     let error = loop {

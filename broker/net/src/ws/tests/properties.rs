@@ -21,11 +21,11 @@ proptest! {
         let mut raw = Vec::new();
         let mut sent = Vec::new();
         for (message, packed, step) in &messages {
-            raw.extend(if *packed { deflated(message, *step) } else { fragments(opcode::BINARY, message, *step) });
+            raw.extend(if *packed { deflated_frames(message, *step) } else { fragments(opcode::BINARY, message, *step) });
             raw.extend(frame(FIN | opcode::PING, b"?"));
             sent.extend_from_slice(message);
         }
-        let outcome = decode(deflating(), &pieces(&raw, &cuts));
+        let outcome = decode(deflate_options(), &split_at_cuts(&raw, &cuts));
         prop_assert_eq!(outcome.error, None);
         prop_assert!(outcome.plain == sent);
         prop_assert_eq!(outcome.wire, b"\x8a\x01?".repeat(messages.len()));
@@ -48,7 +48,7 @@ proptest! {
         raw in proptest::collection::vec(prop_oneof![any::<u8>(), Just(0x82), Just(0xc2), Just(0x80), Just(0x85)], 0..400),
         cuts in proptest::collection::vec(any::<prop::sample::Index>(), 0..12),
     ) {
-        prop_assert_eq!(decode(deflating(), &[&raw]), decode(deflating(), &pieces(&raw, &cuts)));
+        prop_assert_eq!(decode(deflate_options(), &[&raw]), decode(deflate_options(), &split_at_cuts(&raw, &cuts)));
     }
 
     #[test]
@@ -62,7 +62,7 @@ proptest! {
     }
 }
 
-fn pieces<'a>(raw: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
+fn split_at_cuts<'a>(raw: &'a [u8], cuts: &[prop::sample::Index]) -> Vec<&'a [u8]> {
     let mut ends: Vec<usize> = cuts
         .iter()
         .map(|cut| cut.index(raw.len() + 1))

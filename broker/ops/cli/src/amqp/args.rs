@@ -209,18 +209,18 @@ pub enum DefinitionsVerb {
     },
 }
 
-fn pair(text: &str) -> Result<(&str, &str), String> {
+fn parse_pair(text: &str) -> Result<(&str, &str), String> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
     pair.ok_or_else(|| format!("{text:?} is not NAME=VALUE"))
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
-    pair(text).map(|(name, value)| (name.to_owned(), value.to_owned()))
+    parse_pair(text).map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
 /// Parses `NAME=VALUE`. Integers, `true` and `false` keep their JSON types; any other value is a string.
 fn argument(text: &str) -> Result<(String, Value), String> {
-    let (name, value) = pair(text)?;
+    let (name, value) = parse_pair(text)?;
     let parsed = match value.parse::<i64>() {
         Ok(number) => Value::from(number),
         Err(_) => match value {

@@ -15,7 +15,7 @@ use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
 use crate::{Server, escape};
 
 /// Each kind of definition with the request that creates it, in import order.
-const KINDS: [(&str, &str); 4] = [
+const DEFINITION_KINDS: [(&str, &str); 4] = [
     ("policies", "POLICY.SET"),
     ("exchanges", "EXCHANGE.DECLARE"),
     ("queues", "QUEUE.DECLARE"),
@@ -49,18 +49,20 @@ impl Server {
     async fn import(&self, definitions: &Value, account: Option<&str>, vhost: Option<&str>) -> Result<()> {
         if definitions["permissions"].is_null()
             && definitions["vhosts"].is_null()
-            && KINDS.iter().all(|(kind, _)| definitions[kind].is_null())
+            && DEFINITION_KINDS
+                .iter()
+                .all(|(kind, _)| definitions[kind].is_null())
         {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
-        let (mut created, mut failed) = ([0_usize; KINDS.len()], 0);
+        let (mut created, mut failed) = ([0_usize; DEFINITION_KINDS.len()], 0);
         let is_selected = |item: &&Value| vhost.is_none_or(|only| only == vhost_of(item));
         let mut own_account = GLOBAL_ACCOUNT.to_owned();
         let mut warnings = unsupported_settings(definitions, vhost);
         let named = items(definitions, "vhosts")
             .iter()
             .filter_map(|item| item["name"].as_str());
-        let used = KINDS
+        let used = DEFINITION_KINDS
             .iter()
             .flat_map(|(kind, _)| items(definitions, kind))
             .map(vhost_of);
@@ -76,7 +78,7 @@ impl Server {
                 warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
             }
         }
-        for ((kind, verb), created) in KINDS.iter().zip(&mut created) {
+        for ((kind, verb), created) in DEFINITION_KINDS.iter().zip(&mut created) {
             for item in items(definitions, kind).iter().filter(is_selected) {
                 if is_predeclared(kind, item) {
                     continue;

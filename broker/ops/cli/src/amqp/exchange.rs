@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
 use super::args::{Binding, Exchange, ExchangeVerb};
-use super::{arguments_cell, flags, table};
+use super::{arguments_cell, arguments_table, flags_cell};
 use crate::admin_request::print_json;
 use crate::{Server, confirm, escape, print};
 
@@ -28,7 +28,7 @@ impl Server {
             } => {
                 let request = json!({
                     "name": name, "type": kind, "auto_delete": auto_delete, "internal": internal,
-                    "arguments": table(arguments),
+                    "arguments": arguments_table(arguments),
                 });
                 let done = self.amqp_request("EXCHANGE.DECLARE", account, request).await?;
                 self.report_success(&done, &format!("declared {}", escape::text(&name)))
@@ -65,7 +65,10 @@ impl Server {
         }
         let row = |exchange: &Value| {
             let names = ["name", "type"].map(|name| escape::cell(&exchange[name]));
-            let rest = [flags(exchange, &FLAGS), arguments_cell(&exchange["arguments"])];
+            let rest = [
+                flags_cell(exchange, &FLAGS),
+                arguments_cell(&exchange["arguments"]),
+            ];
             names.into_iter().chain(rest).collect()
         };
         let rows = exchanges.as_array().into_iter().flatten().map(row).collect();
@@ -91,7 +94,7 @@ impl Server {
         print::pairs(&[
             ("Name", escape::cell(&exchange["name"])),
             ("Type", escape::cell(&exchange["type"])),
-            ("Kind", flags(exchange, &FLAGS)),
+            ("Kind", flags_cell(exchange, &FLAGS)),
             ("Arguments", arguments_cell(&exchange["arguments"])),
         ])?;
         let row = |binding: &Value| {
@@ -115,6 +118,6 @@ fn binding_request(binding: Binding) -> Value {
     let destination_type = if binding.to_exchange { "exchange" } else { "queue" };
     json!({
         "source": binding.exchange, "destination": binding.to, "destination_type": destination_type,
-        "routing_key": binding.key, "arguments": table(binding.arguments),
+        "routing_key": binding.key, "arguments": arguments_table(binding.arguments),
     })
 }

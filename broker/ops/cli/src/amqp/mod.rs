@@ -46,7 +46,7 @@ impl Server {
     }
 }
 
-fn table(arguments: Vec<(String, Value)>) -> Value {
+fn arguments_table(arguments: Vec<(String, Value)>) -> Value {
     Value::Object(arguments.into_iter().collect::<Map<_, _>>())
 }
 
@@ -58,7 +58,7 @@ fn arguments_cell(arguments: &Value) -> String {
 }
 
 /// Lists the flags among `names` that are set in `item`, separated by commas.
-fn flags(item: &Value, names: &[&str]) -> String {
+fn flags_cell(item: &Value, names: &[&str]) -> String {
     let set = names.iter().filter(|name| item[**name] == true);
     let set = set.map(|name| name.replace('_', "-"));
     set.collect::<Vec<_>>().join(", ")

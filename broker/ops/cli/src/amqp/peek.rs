@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::consumer::Info;
 use futures_util::StreamExt as _;
-use mainstem_queues::{CONSUMER, priority_subjects, stream_of};
+use mainstem_queues::{CONSUMER, priority_subjects, stream_name_of};
 use mainstem_streams_model::config::StreamConfig;
 use serde::Deserialize;
 use serde_json::json;
@@ -28,7 +28,7 @@ impl Server {
         let subject = format!(
             "{}.CONSUMER.MSG.NEXT.{}.{CONSUMER}",
             self.api_prefix,
-            stream_of(queue)
+            stream_name_of(queue)
         );
         let inbox = self.client.new_inbox();
         let mut responses = self.client.subscribe(inbox.clone()).await?;
@@ -72,7 +72,7 @@ impl Server {
     /// Fallback for a leader that does not support peek: reads the queue's stream directly. Such a leader does not report which
     /// delivered messages were requeued, so they are shown only if no message is unacknowledged.
     async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
-        let stream = stream_of(queue);
+        let stream = stream_name_of(queue);
         let info = self
             .api_request(&format!("STREAM.INFO.{stream}"), &json!({}))
             .await?;

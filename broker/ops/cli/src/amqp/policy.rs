@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::args::{Policy, PolicyVerb};
-use super::{arguments_cell, table};
+use super::{arguments_cell, arguments_table};
 use crate::admin_request::print_json;
 use crate::{Server, escape, print};
 
@@ -25,7 +25,7 @@ impl Server {
             } => {
                 let request = json!({
                     "name": name, "pattern": pattern, "apply-to": apply_to, "priority": priority,
-                    "definition": table(arguments),
+                    "definition": arguments_table(arguments),
                 });
                 let done = self.amqp_request("POLICY.SET", account, request).await?;
                 self.report_success(&done, &format!("set policy {}", escape::text(&name)))

@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::HeaderMap;
 use async_nats::jetstream::consumer::PullConsumer;
 use futures_util::StreamExt as _;
-use mainstem_queues::{CONSUMER, stream_of, subject_of};
+use mainstem_queues::{CONSUMER, stream_name_of, subject_of};
 use serde_json::{Value, json};
 
 use super::args::{Queue, QueueVerb};
-use super::{arguments_cell, flags, table};
+use super::{arguments_cell, arguments_table, flags_cell};
 use crate::admin_request::print_json;
 use crate::message::{Delivery, StoredMessage, put_headers, put_text_and_bytes};
 use crate::{Server, confirm, escape, print};
@@ -46,7 +46,7 @@ impl Server {
                 arguments,
             } => {
                 let request = json!({
-                    "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": table(arguments),
+                    "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": arguments_table(arguments),
                 });
                 let declared = self.amqp_request("QUEUE.DECLARE", account, request).await?;
                 self.show_queue(&declared["queues"][0])
@@ -124,7 +124,7 @@ impl Server {
                 count => count.to_string(),
             });
             let names = ["name", "account"].map(|name| escape::cell(&queue[name]));
-            let details = [kind(queue), arguments_cell(&queue["arguments"])];
+            let details = [kind_cell(queue), arguments_cell(&queue["arguments"])];
             names.into_iter().chain(counts).chain(details).collect()
         };
         let titles = [
@@ -148,7 +148,7 @@ impl Server {
         print::pairs(&[
             ("Name", text("name")),
             ("Account", text("account")),
-            ("Kind", kind(queue)),
+            ("Kind", kind_cell(queue)),
             ("Arguments", arguments_cell(&queue["arguments"])),
             ("Policy", text("policy")),
             ("Ready", text("messages_ready")),
@@ -167,7 +167,7 @@ impl Server {
 
     async fn get_messages(&self, name: &str, count: usize, ack: bool) -> Result<()> {
         let shown = escape::text(name);
-        let stream = self.context.get_stream(stream_of(name)).await;
+        let stream = self.context.get_stream(stream_name_of(name)).await;
         let stream = stream.with_context(|| format!("queue {shown} not found"))?;
         let consumer: Result<PullConsumer, _> = stream.get_consumer(CONSUMER).await;
         let consumer = consumer.map_err(|error| anyhow::anyhow!("cannot read queue {shown}: {error}"))?;
@@ -249,13 +249,13 @@ impl Server {
     }
 }
 
-fn kind(queue: &Value) -> String {
+fn kind_cell(queue: &Value) -> String {
     let durability = if queue["durable"] == true {
         "durable"
     } else {
         "transient"
     };
-    let rest = flags(queue, &["exclusive", "auto_delete"]);
+    let rest = flags_cell(queue, &["exclusive", "auto_delete"]);
     [durability, &rest]
         .into_iter()
         .filter(|part| !part.is_empty())

@@ -19,7 +19,7 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
             .map_err(|error| Failure::new(Exit::NoInput, format!("cannot read {name}: {error}")))?;
         converter.read(&name, &text).map_err(invalid)?;
     }
-    let yaml = converter.yaml();
+    let yaml = converter.render_yaml();
     for warning in &converter.warnings {
         eprintln!("warning: {warning}");
     }
@@ -45,29 +45,32 @@ struct Connection {
     keys: Keys,
     tls: Option<Keys>,
     topics: Vec<Keys>,
-    is_silent: bool,
+    notifications_disabled: bool,
     notifies_only_locally: bool,
 }
 
 impl Converter {
     fn read(&mut self, file: &str, text: &str) -> Result<()> {
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            let (option, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+            let (apply_option, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
             // Values may be secrets, so messages name only the option.
             let location = format!(
                 "{file}:{number}: {}",
-                option.split('=').next().unwrap_or_default().escape_debug()
+                apply_option.split('=').next().unwrap_or_default().escape_debug()
             );
-            if let Some(caveat) = self.option(option, value.trim()).context(location.clone())? {
+            if let Some(caveat) = self
+                .apply_option(apply_option, value.trim())
+                .context(location.clone())?
+            {
                 self.warnings.push(format!("{location}: {caveat}"));
             }
         }
         Ok(())
     }
 
-    fn option(&mut self, option: &str, value: &str) -> Result<Caveat> {
-        match (option, self.connections.last_mut()) {
-            _ if option.is_empty() || option.starts_with('#') => Ok(None),
+    fn apply_option(&mut self, apply_option: &str, value: &str) -> Result<Caveat> {
+        match (apply_option, self.connections.last_mut()) {
+            _ if apply_option.is_empty() || apply_option.starts_with('#') => Ok(None),
             ("connection", _) => {
                 let name = value
                     .split_whitespace()
@@ -87,12 +90,12 @@ impl Converter {
                 Ok(None)
             }
             ("include_dir", _) => Ok(Some("not followed; pass its files as further arguments")),
-            (_, Some(connection)) => connection.option(option, value),
+            (_, Some(connection)) => connection.apply_option(apply_option, value),
             (_, None) => Ok(None),
         }
     }
 
-    fn yaml(&mut self) -> Result<String> {
+    fn render_yaml(&mut self) -> Result<String> {
         let mut lines = vec!["bridges:".to_owned()];
         for connection in &mut self.connections {
             let name = json!(connection.name);
@@ -108,7 +111,7 @@ impl Converter {
             }
             self.warnings.extend(
                 connection
-                    .notifications()
+                    .convert_notifications()
                     .map(|caveat| format!("connection {name}: {caveat}")),
             );
             lines.push(format!("  - name: {name}"));
@@ -122,14 +125,14 @@ impl Converter {
                 connection
                     .tls
                     .iter()
-                    .map(|tls| format!("    tls: {}", inline(tls))),
+                    .map(|tls| format!("    tls: {}", flow_mapping(tls))),
             );
             lines.push("    topics:".to_owned());
             lines.extend(
                 connection
                     .topics
                     .iter()
-                    .map(|topic| format!("      - {}", inline(topic))),
+                    .map(|topic| format!("      - {}", flow_mapping(topic))),
             );
         }
         ensure!(lines.len() > 1, "found no connection block to convert");
@@ -138,11 +141,11 @@ impl Converter {
 }
 
 impl Connection {
-    fn option(&mut self, option: &str, value: &str) -> Result<Caveat> {
+    fn apply_option(&mut self, option: &str, value: &str) -> Result<Caveat> {
         ensure!(!value.is_empty(), "missing value");
         let (key, value) = match (option, value) {
-            ("address" | "addresses", _) => return self.address(value),
-            ("topic", _) => return self.topic(value),
+            ("address" | "addresses", _) => return self.set_address(value),
+            ("topic", _) => return self.add_topic(value),
             ("bridge_protocol_version", "mqttv50") => ("version", json!("5")),
             ("bridge_protocol_version", "mqttv311") => ("version", json!("3.1.1")),
             ("remote_clientid" | "clientid", _) => ("client_id", json!(value)),
@@ -154,29 +157,30 @@ impl Connection {
             ("bridge_outgoing_retain", _) => ("remote_retain", json!(parse_bool(value)?)),
             ("keepalive_interval", _) => (
                 "keep_alive",
-                json!(format!("{}s", number(value)?.clamp(5, 18 * 3_600))),
+                json!(format!("{}s", parse_number(value)?.clamp(5, 18 * 3_600))),
             ),
             ("bridge_session_expiry_interval", _) => (
                 "session_expiry",
-                json!(format!("{}s", number(value)?.min(10_000 * 3_600))),
+                json!(format!("{}s", parse_number(value)?.min(10_000 * 3_600))),
             ),
-            ("bridge_max_packet_size", size) if size != "0" => {
-                ("max_packet", json!(format!("{}B", number(value)?.min(256 << 20))))
-            }
+            ("bridge_max_packet_size", size) if size != "0" => (
+                "max_packet",
+                json!(format!("{}B", parse_number(value)?.min(256 << 20))),
+            ),
             ("start_type", "once") => ("max_attempts", json!(1)),
-            _ => return self.other(option, value),
+            _ => return self.apply_other_option(option, value),
         };
         self.keys.insert(key, value);
         Ok(None)
     }
 
-    fn other(&mut self, option: &str, value: &str) -> Result<Caveat> {
+    fn apply_other_option(&mut self, option: &str, value: &str) -> Result<Caveat> {
         let mut tls = |key| drop(self.tls.get_or_insert_default().insert(key, json!(value)));
         match option {
             "bridge_cafile" => tls("ca_file"),
             "bridge_certfile" => tls("cert_file"),
             "bridge_keyfile" => tls("key_file"),
-            "notifications" => self.is_silent = !parse_bool(value)?,
+            "notifications" => self.notifications_disabled = !parse_bool(value)?,
             "notifications_local_only" => self.notifies_only_locally = parse_bool(value)?,
             "bridge_tls_use_os_certs" if !parse_bool(value)? => {}
             // These options imply TLS. Enable it even if the option is unsupported, so that the bridge does not fall back to
@@ -190,7 +194,7 @@ impl Connection {
         Ok(None)
     }
 
-    fn address(&mut self, value: &str) -> Result<Caveat> {
+    fn set_address(&mut self, value: &str) -> Result<Caveat> {
         let mut addresses = value.split_whitespace().take_while(|word| !word.starts_with('#'));
         let first = addresses.next().context("missing value")?;
         // Mosquitto's default port is the same with TLS, and its IPv6 addresses have no brackets.
@@ -209,10 +213,10 @@ impl Connection {
             .map(|_| "fallback addresses are unsupported; only the first is used"))
     }
 
-    fn topic(&mut self, value: &str) -> Result<Caveat> {
-        let words = words(value)?;
+    fn add_topic(&mut self, value: &str) -> Result<Caveat> {
+        let words = split_words(value)?;
         let word = |at: usize, default| words.get(at).copied().unwrap_or(default);
-        let (direction, qos) = (word(1, "out").to_ascii_lowercase(), number(word(2, "0"))?);
+        let (direction, qos) = (word(1, "out").to_ascii_lowercase(), parse_number(word(2, "0"))?);
         ensure!(
             matches!(&*direction, "in" | "out" | "both"),
             "the direction must be in, out or both"
@@ -249,8 +253,8 @@ impl Connection {
         Ok(None)
     }
 
-    fn notifications(&mut self) -> Caveat {
-        if self.is_silent || self.notifies_only_locally {
+    fn convert_notifications(&mut self) -> Caveat {
+        if self.notifications_disabled || self.notifies_only_locally {
             self.keys.remove("state_topic");
         } else if !self.keys.contains_key("state_topic") {
             let Some(id) = self.keys.get("client_id").and_then(Value::as_str) else {
@@ -261,7 +265,7 @@ impl Connection {
             self.keys
                 .insert("state_topic", json!(format!("$SYS/broker/connection/{id}/state")));
         }
-        (!self.is_silent).then_some(
+        (!self.notifications_disabled).then_some(
             "notifications: the local topic is now $SYS/broker/connection/NAME/state, with the bridge's name",
         )
     }
@@ -296,7 +300,7 @@ fn caveat(option: &str, value: &str) -> Caveat {
 }
 
 /// Splits at whitespace outside double quotes, up to a comment.
-fn words(mut rest: &str) -> Result<Vec<&str>> {
+fn split_words(mut rest: &str) -> Result<Vec<&str>> {
     let mut words = Vec::new();
     while !rest.is_empty() && (words.is_empty() || !rest.starts_with('#')) {
         let (word, after) = match rest.strip_prefix('"') {
@@ -317,7 +321,7 @@ fn parse_bool(value: &str) -> Result<bool> {
     }
 }
 
-fn number(value: &str) -> Result<u32> {
+fn parse_number(value: &str) -> Result<u32> {
     value
         .split_whitespace()
         .next()
@@ -326,7 +330,7 @@ fn number(value: &str) -> Result<u32> {
 }
 
 /// Formats `keys` as a YAML flow mapping. JSON scalars are valid YAML.
-fn inline(keys: &Keys) -> String {
+fn flow_mapping(keys: &Keys) -> String {
     let pairs: Vec<_> = keys
         .iter()
         .map(|(key, value)| format!("{key}: {value}"))

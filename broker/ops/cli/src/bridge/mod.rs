@@ -16,7 +16,7 @@ impl Server {
         let bridges = merge_bridges(&responses);
         match self.as_json {
             true => print::json(&json!(bridges)),
-            false => show(&bridges),
+            false => print_bridges(&bridges),
         }
     }
 }
@@ -57,7 +57,7 @@ fn problems(bridge: &Value) -> String {
     }
 }
 
-fn show(bridges: &[Value]) -> Result<()> {
+fn print_bridges(bridges: &[Value]) -> Result<()> {
     let undeliverable = |counts: &Value| counts["undeliverable"].as_u64().unwrap_or_default();
     let row = |bridge: &Value| {
         vec![

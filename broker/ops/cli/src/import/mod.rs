@@ -6,7 +6,7 @@ pub mod mosquitto;
 pub(crate) mod rabbitmq;
 
 use mainstem_core::config::{Permissions, SubjectPermission};
-use mainstem_message::filter::{escaped, subjects_of_filter};
+use mainstem_message::filter::{convert_text, subjects_of_filter};
 use serde_json::Value;
 
 use crate::escape;

@@ -18,13 +18,13 @@ pub(super) struct Refusal {
     description: String,
 }
 
-pub(super) fn code(error: &anyhow::Error) -> Option<u32> {
+pub(super) fn error_code(error: &anyhow::Error) -> Option<u32> {
     error.downcast_ref::<Refusal>().map(|refusal| refusal.err_code)
 }
 
 /// Whether a leader change or a lost connection can explain the error.
 pub(super) fn is_transient(error: &anyhow::Error) -> bool {
-    error.is::<async_nats::RequestError>() || code(error) == Some(UNAVAILABLE)
+    error.is::<async_nats::RequestError>() || error_code(error) == Some(UNAVAILABLE)
 }
 
 pub(super) async fn request(server: &Server, subject: &str, body: Vec<u8>) -> Result<async_nats::Message> {
@@ -34,7 +34,7 @@ pub(super) async fn request(server: &Server, subject: &str, body: Vec<u8>) -> Re
     match request.await {
         Ok(response) => Ok(response),
         Err(error) => {
-            let refusal = server.refusal.borrow().clone();
+            let refusal = server.last_server_error.borrow().clone();
             ensure!(!refusal.contains(subject), "{refusal}");
             Err(error).with_context(|| subject.to_owned())
         }
@@ -60,7 +60,7 @@ pub(super) async fn info(server: &Server, stream: &str) -> Result<Value> {
 /// Returns a stream's info, or `None` if the stream does not exist.
 pub(super) async fn find(server: &Server, stream: &str) -> Result<Option<Value>> {
     match info(server, stream).await {
-        Err(error) if code(&error) == Some(STREAM_NOT_FOUND) => Ok(None),
+        Err(error) if error_code(&error) == Some(STREAM_NOT_FOUND) => Ok(None),
         info => info.map(Some),
     }
 }
@@ -103,7 +103,7 @@ pub(super) fn text(value: &Value) -> &str {
 }
 
 /// Parses a timestamp into nanoseconds since the Unix epoch; 0 if it is unset or invalid.
-pub(super) fn nanos(time: &str) -> u64 {
+pub(super) fn parse_unix_nanos(time: &str) -> u64 {
     let time = time.parse::<jiff::Timestamp>().ok();
     time.and_then(|time| time.as_nanosecond().try_into().ok())
         .unwrap_or(0)

@@ -6,15 +6,15 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join;
 use serde_json::{Value, json};
 
-use super::api::{self, nanos, number, text};
+use super::api::{self, number, parse_unix_nanos, text};
 use super::growth::{captures_audit, is_generated};
 use super::reader::{self, Message, Reader};
-use super::stream::{PROGRESS_INTERVAL, Task};
+use super::stream::{PROGRESS_INTERVAL, StreamTask};
 
 const RANGES_PER_REQUEST: usize = 1024;
-const NOT_A_COPY: &str = "the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed";
+const NOT_A_COPY_ERROR: &str = "the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed";
 
-enum Pair {
+enum Comparison {
     Same(Message),
     /// The original's message, and a description of how the copy's differs.
     Different(Message, &'static str),
@@ -23,8 +23,8 @@ enum Pair {
     Extra(u64),
 }
 
-struct Pairs<'a> {
-    task: &'a Task<'a>,
+struct StreamComparer<'a> {
+    task: &'a StreamTask<'a>,
     original: Reader<'a>,
     copy: Reader<'a>,
     last_seq: u64,
@@ -34,12 +34,12 @@ struct Pairs<'a> {
     last_progress: Instant,
 }
 
-impl<'a> Pairs<'a> {
-    fn new(task: &'a Task<'a>, config: &Value, after: u64, last_seq: u64) -> Self {
+impl<'a> StreamComparer<'a> {
+    fn new(task: &'a StreamTask<'a>, config: &Value, after: u64, last_seq: u64) -> Self {
         Self {
             task,
-            original: task.read(task.origin, after, last_seq),
-            copy: task.read(task.target, after, last_seq),
+            original: task.reader(task.origin, after, last_seq),
+            copy: task.reader(task.target, after, last_seq),
             last_seq,
             max_age_ns: number(&config["max_age"]),
             target_ns: 0,
@@ -47,7 +47,7 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Pair>> {
+    async fn next(&mut self) -> Result<Option<Comparison>> {
         loop {
             let (in_original, in_copy) = try_join(self.original.peek(), self.copy.peek()).await?;
             let Some(seq) = in_original.into_iter().chain(in_copy).min() else {
@@ -69,12 +69,12 @@ impl<'a> Pairs<'a> {
                 None
             };
             return Ok(Some(match (original, copy) {
-                (None, _) => Pair::Extra(seq),
+                (None, _) => Comparison::Extra(seq),
                 (Some(original), None) if self.is_removed(&original).await? => continue,
-                (Some(original), None) => Pair::Missing(original),
+                (Some(original), None) => Comparison::Missing(original),
                 (Some(original), Some(copy)) => match difference(&original, &copy) {
-                    Some(description) => Pair::Different(original, description),
-                    None => Pair::Same(original),
+                    Some(description) => Comparison::Different(original, description),
+                    None => Comparison::Same(original),
                 },
             }));
         }
@@ -86,7 +86,7 @@ impl<'a> Pairs<'a> {
         if self.max_age_ns > 0 {
             let expiry_ns = message.time_ns().saturating_add(self.max_age_ns);
             if expiry_ns > self.target_ns {
-                self.target_ns = nanos(text(&api::info(task.target, task.stream).await?["ts"]));
+                self.target_ns = parse_unix_nanos(text(&api::info(task.target, task.stream).await?["ts"]));
             }
             if expiry_ns <= self.target_ns {
                 return Ok(true);
@@ -113,29 +113,31 @@ fn difference(original: &Message, copy: &Message) -> Option<&'static str> {
 /// Compares an incomplete copy with the original, starting after sequence `after`. Deletes messages that the original no longer
 /// has, such as acknowledged work queue messages. Passes the others to `visit` in order, and returns their count.
 pub(super) async fn reconcile(
-    task: &Task<'_>,
+    task: &StreamTask<'_>,
     config: &Value,
     after: u64,
     last_seq: u64,
     mut visit: impl FnMut(&Message) -> Result<()>,
 ) -> Result<u64> {
     const REMEDY: &str = "delete the incomplete copy from the target to start it again";
-    let mut pairs = Pairs::new(task, config, after, last_seq);
+    let mut pairs = StreamComparer::new(task, config, after, last_seq);
     let mut deleted: Vec<(u64, u64)> = Vec::new();
     let mut last_kept = after;
     let mut kept = 0;
     while let Some(pair) = pairs.next().await? {
         match pair {
-            Pair::Same(message) => {
+            Comparison::Same(message) => {
                 visit(&message)?;
                 last_kept = message.seq;
                 kept += 1;
             }
-            Pair::Different(Message { seq, .. }, description) => {
+            Comparison::Different(Message { seq, .. }, description) => {
                 bail!("message {seq} has {description} in the copy; {REMEDY}")
             }
-            Pair::Missing(Message { seq, .. }) => bail!("message {seq} is missing from the copy; {REMEDY}"),
-            Pair::Extra(seq) => match deleted.last_mut() {
+            Comparison::Missing(Message { seq, .. }) => {
+                bail!("message {seq} is missing from the copy; {REMEDY}")
+            }
+            Comparison::Extra(seq) => match deleted.last_mut() {
                 Some((_, last)) if *last > last_kept => *last = seq,
                 _ => deleted.push((seq, seq)),
             },
@@ -153,7 +155,11 @@ pub(super) async fn reconcile(
 
 /// Checks that a stream on the target is a complete copy of `original`, without changing it. Returns notes on the differences
 /// that have arisen since the migration.
-pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Value) -> Result<Vec<String>> {
+pub(super) async fn check_complete(
+    task: &StreamTask<'_>,
+    original: &Value,
+    copy: &Value,
+) -> Result<Vec<String>> {
     let config = &original["config"];
     let state = &original["state"];
     let last_seq = number(&state["last_seq"]);
@@ -164,33 +170,33 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
     // Since the migration, each server may have generated messages itself (such as advisories). A message common to both cannot
     // follow the first of them.
     let mut first_generated = None;
-    let mut pairs = Pairs::new(task, config, 0, last_seq);
+    let mut pairs = StreamComparer::new(task, config, 0, last_seq);
     while let Some(pair) = pairs.next().await? {
         match pair {
-            Pair::Same(_) => {
+            Comparison::Same(_) => {
                 if let Some(seq) = first_generated {
-                    bail!("message {seq} is missing or different on the target: {NOT_A_COPY}");
+                    bail!("message {seq} is missing or different on the target: {NOT_A_COPY_ERROR}");
                 }
                 same += 1;
             }
-            Pair::Extra(_) => extra += 1,
-            Pair::Missing(_) if may_be_consumed => consumed += 1,
-            Pair::Missing(message) | Pair::Different(message, _) if is_generated(&message)? => {
+            Comparison::Extra(_) => extra += 1,
+            Comparison::Missing(_) if may_be_consumed => consumed += 1,
+            Comparison::Missing(message) | Comparison::Different(message, _) if is_generated(&message)? => {
                 // Ignore generated messages before the first common message: the copy's limits may have evicted them.
                 first_generated = first_generated.or((same > 0).then_some(message.seq));
                 generated += 1;
             }
-            Pair::Missing(Message { seq, .. }) => {
-                bail!("message {seq} is missing from the target: {NOT_A_COPY}")
+            Comparison::Missing(Message { seq, .. }) => {
+                bail!("message {seq} is missing from the target: {NOT_A_COPY_ERROR}")
             }
-            Pair::Different(Message { seq, .. }, description) => {
-                bail!("message {seq} has {description} on the target: {NOT_A_COPY}")
+            Comparison::Different(Message { seq, .. }, description) => {
+                bail!("message {seq} has {description} on the target: {NOT_A_COPY_ERROR}")
             }
         }
     }
     let has_only_grown = same > 0 && (generated > 0 || number(&copy["state"]["last_seq"]) > last_seq);
     let is_empty_audit = state["messages"] == 0 && captures_audit(config);
-    ensure!(is_same_end || has_only_grown || is_empty_audit, NOT_A_COPY);
+    ensure!(is_same_end || has_only_grown || is_empty_audit, NOT_A_COPY_ERROR);
     let notes = [
         (consumed, "messages have left the copy, as acknowledged ones do"),
         (extra, "messages of the copy have left the original"),

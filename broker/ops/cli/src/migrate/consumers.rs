@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
 use super::api::{self, STREAM_NOT_FOUND, items, number, text};
-use super::stream::{Task, is_complete};
+use super::stream::{StreamTask, is_complete};
 use crate::Server;
 
 pub(super) async fn list(server: &Server, stream: &str) -> Result<Vec<Value>> {
@@ -12,7 +12,7 @@ pub(super) async fn list(server: &Server, stream: &str) -> Result<Vec<Value>> {
 }
 
 /// The name of the mirror or sourcing stream that this consumer feeds, if any.
-fn holder(consumer: &Value) -> Option<&str> {
+fn downstream_stream(consumer: &Value) -> Option<&str> {
     ["_nats.src.stream", "_nats.mirror.stream", "mainstem.held_for"]
         .into_iter()
         .find_map(|key| consumer["config"]["metadata"][key].as_str())
@@ -54,7 +54,7 @@ fn encode(consumer: &Value, last_seq: u64) -> Value {
 
 /// Makes the copy's consumers match the original's. Returns notes on state that could not be migrated.
 pub(super) async fn copy(
-    task: &Task<'_>,
+    task: &StreamTask<'_>,
     config: &Value,
     consumers: &[Value],
     last_seq: u64,
@@ -79,7 +79,7 @@ pub(super) async fn copy(
             ));
         }
     }
-    for hold in holds(consumers) {
+    for hold in sourcing_consumers(consumers) {
         if !import_hold(task.target, task.stream, hold, last_seq).await? {
             notes.push(format!(
                 "consumer {} is not copied: the target does not have the mirror or source that it serves",
@@ -95,7 +95,7 @@ pub(super) async fn copy(
 
 /// Imports the holds (consumers that feed this stream) into upstream streams whose copies were completed before this stream
 /// existed on the target.
-pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Result<()> {
+pub(super) async fn copy_upstream_holds(task: &StreamTask<'_>, config: &Value) -> Result<()> {
     for source in items(&config["sources"]).iter().chain([&config["mirror"]]) {
         let Some(name) = source["name"].as_str() else {
             continue;
@@ -106,11 +106,11 @@ pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Re
             continue;
         };
         let consumers = match list(task.origin, name).await {
-            Err(error) if api::code(&error) == Some(STREAM_NOT_FOUND) => continue,
+            Err(error) if api::error_code(&error) == Some(STREAM_NOT_FOUND) => continue,
             consumers => consumers?,
         };
-        for hold in holds(&consumers) {
-            if holder(hold) == Some(task.stream) {
+        for hold in sourcing_consumers(&consumers) {
+            if downstream_stream(hold) == Some(task.stream) {
                 import_hold(task.target, name, hold, number(&copy["state"]["last_seq"])).await?;
             }
         }
@@ -120,7 +120,7 @@ pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Re
 
 /// Returns the consumers that feed mirrors and sources, lowest ack floor first, so that the lowest applies if two match one
 /// source.
-fn holds(consumers: &[Value]) -> Vec<&Value> {
+fn sourcing_consumers(consumers: &[Value]) -> Vec<&Value> {
     let mut holds: Vec<_> = consumers
         .iter()
         .filter(|consumer| !is_client_consumer(consumer))
@@ -132,7 +132,7 @@ fn holds(consumers: &[Value]) -> Vec<&Value> {
 /// Imports the position of a hold, which is a consumer that feeds a mirror or sourcing stream. Returns `false` if the target
 /// lacks that stream.
 async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64) -> Result<bool> {
-    let Some(holder) = holder(hold) else {
+    let Some(holder) = downstream_stream(hold) else {
         return Ok(false);
     };
     // The consumer has acknowledged past the end of the copy, so no message needs to be retained for it.
@@ -142,12 +142,12 @@ async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64)
     let head = json!({"hold": {"stream": holder, "consumer": encode(hold, last_seq)}});
     match api::import(target, stream, &head).await {
         Ok(()) => Ok(true),
-        Err(error) if api::code(&error) == Some(STREAM_NOT_FOUND) => Ok(false),
+        Err(error) if api::error_code(&error) == Some(STREAM_NOT_FOUND) => Ok(false),
         Err(error) => Err(error).with_context(|| format!("consumer {} of {stream:?}", hold["name"])),
     }
 }
 
-async fn delete_obsolete(task: &Task<'_>, consumers: &[Value]) -> Result<()> {
+async fn delete_obsolete(task: &StreamTask<'_>, consumers: &[Value]) -> Result<()> {
     for old in list(task.target, task.stream)
         .await?
         .iter()
@@ -162,7 +162,11 @@ async fn delete_obsolete(task: &Task<'_>, consumers: &[Value]) -> Result<()> {
 }
 
 /// Fails if a client has acknowledged messages since `copied` was listed: it would get them again from the copy.
-pub(super) async fn check_stopped(task: &Task<'_>, copied: &[Value], last_seq: u64) -> Result<()> {
+pub(super) async fn check_consumers_stopped(
+    task: &StreamTask<'_>,
+    copied: &[Value],
+    last_seq: u64,
+) -> Result<()> {
     for now in list(task.origin, task.stream)
         .await?
         .iter()

@@ -4,12 +4,12 @@
 use anyhow::{Result, ensure};
 use mainstem_record::headers::value;
 use mainstem_streams_model::matching::{has_wildcard, overlap};
-use mainstem_streams_model::timed::{NEXT, ROLLUP, SCHEDULER};
+use mainstem_streams_model::timed::{NEXT_HEADER, ROLLUP_HEADER, SCHEDULER_HEADER};
 use serde_json::{Value, json};
 
 use super::api::{self, items, number, text};
 use super::reader::Message;
-use super::stream::Task;
+use super::stream::StreamTask;
 
 /// The subject on which the server records API requests, including those of the migration.
 const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
@@ -35,18 +35,22 @@ fn is_advisory(message: &Message) -> Result<bool> {
 }
 
 /// Whether the headers mark a message produced by a schedule, or a delete marker.
-fn is_timed(headers: &[u8]) -> bool {
-    value(headers, SCHEDULER).is_some() || value(headers, "Nats-Marker-Reason").is_some()
+fn is_timer_generated(headers: &[u8]) -> bool {
+    value(headers, SCHEDULER_HEADER).is_some() || value(headers, "Nats-Marker-Reason").is_some()
 }
 
 /// Whether the server generates this message itself, without any client publishing.
 pub(super) fn is_generated(message: &Message) -> Result<bool> {
-    Ok(is_timed(&message.headers()?) || is_advisory(message)?)
+    Ok(is_timer_generated(&message.headers()?) || is_advisory(message)?)
 }
 
 /// Examines the messages that the original stored after `last_seq`, and purges the messages that they replace from the copy.
 /// Fails if a client published any.
-pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> Result<Option<Growth>> {
+pub(super) async fn check_growth(
+    task: &StreamTask<'_>,
+    config: &Value,
+    last_seq: u64,
+) -> Result<Option<Growth>> {
     let state = api::info(task.origin, task.stream).await?["state"].take();
     let end = number(&state["last_seq"]);
     ensure!(end >= last_seq, "the original was replaced during the copy");
@@ -62,19 +66,19 @@ pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> R
     // Only schedules and advisories explain a higher last sequence without any new message, as on an interest stream that keeps
     // none.
     let mut is_explained = has_schedules || has_advisories;
-    let mut reader = task.read(task.origin, last_seq, end);
+    let mut reader = task.reader(task.origin, last_seq, end);
     while let Some(message) = reader.next().await? {
         ensure!(is_generated(&message)?, arrived);
         let headers = message.headers()?;
         is_explained = true;
-        has_advisories |= !is_timed(&headers);
-        let Some(schedule) = value(&headers, SCHEDULER) else {
+        has_advisories |= !is_timer_generated(&headers);
+        let Some(schedule) = value(&headers, SCHEDULER_HEADER) else {
             continue;
         };
-        if has_schedules && value(&headers, NEXT) == Some(b"purge") {
+        if has_schedules && value(&headers, NEXT_HEADER) == Some(b"purge") {
             purge(task, &String::from_utf8_lossy(schedule), message.seq).await?;
         }
-        if config["allow_rollup_hdrs"] == true && value(&headers, ROLLUP) == Some(b"sub") {
+        if config["allow_rollup_hdrs"] == true && value(&headers, ROLLUP_HEADER) == Some(b"sub") {
             purge(task, &message.subject, message.seq).await?;
         }
     }
@@ -86,7 +90,7 @@ pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> R
 }
 
 /// Removes the copy's messages on one subject below a sequence.
-async fn purge(task: &Task<'_>, subject: &str, below_seq: u64) -> Result<()> {
+async fn purge(task: &StreamTask<'_>, subject: &str, below_seq: u64) -> Result<()> {
     if !has_wildcard(subject) {
         let request = json!({"filter": subject, "seq": below_seq});
         api::call(task.target, &format!("STREAM.PURGE.{}", task.stream), &request).await?;

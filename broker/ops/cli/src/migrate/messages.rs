@@ -11,14 +11,14 @@ use tokio::sync::mpsc;
 
 use super::api::{self, number};
 use super::reader::{Message, Reader};
-use super::stream::{PROGRESS_INTERVAL, Task};
+use super::stream::{PROGRESS_INTERVAL, StreamTask};
 
 const BATCH_BYTES: usize = 512 << 10;
 
 /// Appends the messages after `after` to the copy, up to the end of the original's `state`.
-pub(super) async fn transfer(task: &Task<'_>, after: u64, state: &Value) -> Result<()> {
+pub(super) async fn transfer(task: &StreamTask<'_>, after: u64, state: &Value) -> Result<()> {
     let (sender, receiver) = mpsc::channel(4);
-    let reader = task.read(task.origin, after, number(&state["last_seq"]));
+    let reader = task.reader(task.origin, after, number(&state["last_seq"]));
     try_join(read(reader, sender), write(task, after, state, receiver))
         .await
         .map(drop)
@@ -32,7 +32,7 @@ async fn read(mut reader: Reader<'_>, sender: mpsc::Sender<VecDeque<Message>>) -
 }
 
 async fn write(
-    task: &Task<'_>,
+    task: &StreamTask<'_>,
     after: u64,
     state: &Value,
     mut receiver: mpsc::Receiver<VecDeque<Message>>,

@@ -21,7 +21,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use self::api::{items, list};
-use self::stream::{Migration, Task};
+use self::stream::{Migration, StreamTask};
 use crate::args::Client;
 use crate::{Server, connect, describe, secret};
 
@@ -37,11 +37,11 @@ pub struct Migrate {
 #[derive(Clone, Debug, Subcommand)]
 pub enum MigrateVerb {
     /// Copy streams, buckets and consumer positions from a running nats-server; run it again to resume
-    Nats(Box<Nats>),
+    Nats(Box<MigrateNatsArgs>),
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Nats {
+pub struct MigrateNatsArgs {
     /// Comma-separated URLs of the nats-server: nats://[user:password@|token@]host[:port] or tls://...
     #[arg(value_name = "url")]
     url: String,
@@ -58,10 +58,10 @@ pub struct Nats {
     #[arg(long, value_name = "count", value_parser = clap::value_parser!(u8).range(1..=5))]
     replicas: Option<u8>,
     /// User name for the nats-server
-    #[arg(long, value_name = "name", env = "NATS_FROM_USER", value_parser = secret::argument)]
+    #[arg(long, value_name = "name", env = "NATS_FROM_USER", value_parser = secret::parse_argument)]
     from_user: Option<String>,
     /// Password for the nats-server, or a token if --from-user is not set
-    #[arg(long, value_name = "text", env = "NATS_FROM_PASSWORD", hide_env_values = true, value_parser = secret::argument)]
+    #[arg(long, value_name = "text", env = "NATS_FROM_PASSWORD", hide_env_values = true, value_parser = secret::parse_argument)]
     from_password: Option<String>,
     /// Credentials file for the nats-server
     #[arg(long, value_name = "file")]
@@ -83,7 +83,7 @@ pub struct Nats {
     from_domain: Option<String>,
 }
 
-impl Nats {
+impl MigrateNatsArgs {
     /// Connection options for the origin server. They never include the target's credentials.
     fn client(self, timeout: u64) -> Client {
         Client {
@@ -117,16 +117,16 @@ impl Server {
             args: &args,
             snapshots: BTreeMap::new(),
         };
-        let names = plan(&origin, &args.stream).await?;
+        let names = streams_in_copy_order(&origin, &args.stream).await?;
         let mut failures = 0;
-        let mut fail = |task: &Task<'_>, error: &anyhow::Error| {
+        let mut fail = |task: &StreamTask<'_>, error: &anyhow::Error| {
             failures += 1;
             task.print(&describe(error));
         };
         let mut copied = Vec::new();
         for (number, name) in (1..).zip(&names) {
             let label = format!("[{number}/{}] {}", names.len(), name.escape_debug());
-            let mut task = Task::new(&origin, self, name, label);
+            let mut task = StreamTask::new(&origin, self, name, label);
             match task.retry(async |task| migration.copy(task).await).await {
                 Ok(staged) => copied.push((task, staged)),
                 Err(error) => fail(&task, &error),
@@ -162,7 +162,7 @@ impl Server {
 
 /// Returns the streams to copy. A mirror or sourcing stream comes before its upstream streams, so that its copy is never ahead
 /// of theirs.
-async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
+async fn streams_in_copy_order(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
     let mut waiting = BTreeMap::new();
     let mut infos = Vec::new();
     for name in wanted {

@@ -42,7 +42,7 @@ impl Message {
     }
 
     pub(super) fn time_ns(&self) -> u64 {
-        api::nanos(&self.time)
+        api::parse_unix_nanos(&self.time)
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use mainstem_record::headers::value;
-use mainstem_streams_model::timed::{NEXT, SCHEDULE, SCHEDULER};
+use mainstem_streams_model::timed::{NEXT_HEADER, SCHEDULE_HEADER, SCHEDULER_HEADER};
 use serde_json::json;
 
-use super::api::nanos;
+use super::api::parse_unix_nanos;
 use super::reader::Message;
-use super::stream::{Snapshot, Task};
+use super::stream::{Snapshot, StreamTask};
 
 const SCHEDULES_PER_REQUEST: usize = 256;
 /// Time to wait for a due schedule's message to be stored. nats-server stores it up to 250 ms after the deadline.
@@ -26,11 +26,12 @@ impl Schedules {
     pub(super) fn observe(&mut self, message: &Message) -> Result<()> {
         let headers = message.headers()?;
         // A one-shot (`@at`) schedule has its deadline in its own header, so it needs no tracking.
-        if value(&headers, SCHEDULE).is_some_and(|pattern| !pattern.starts_with(b"@at ")) {
+        if value(&headers, SCHEDULE_HEADER).is_some_and(|pattern| !pattern.starts_with(b"@at ")) {
             self.0.insert(message.subject.clone().into(), (message.seq, None));
-        } else if let Some((_, next)) = value(&headers, SCHEDULER).and_then(|subject| self.0.get_mut(subject))
-            && let Some(time) = value(&headers, NEXT).map(String::from_utf8_lossy)
-            && nanos(&time) > 0
+        } else if let Some((_, next)) =
+            value(&headers, SCHEDULER_HEADER).and_then(|subject| self.0.get_mut(subject))
+            && let Some(time) = value(&headers, NEXT_HEADER).map(String::from_utf8_lossy)
+            && parse_unix_nanos(&time) > 0
         {
             *next = Some(time.into_owned());
         }
@@ -44,7 +45,7 @@ impl Schedules {
         }
     }
 
-    pub(super) async fn import(&self, task: &Task<'_>, snapshot: &Snapshot) -> Result<()> {
+    pub(super) async fn import(&self, task: &StreamTask<'_>, snapshot: &Snapshot) -> Result<()> {
         // No firing is later than the last message, whether or not that is still stored.
         let fired_until = &snapshot.info["state"]["last_ts"];
         let schedules: Vec<_> = self.0.values().collect();

@@ -14,10 +14,10 @@ use mainstem_streams_model::config::SubjectTransform;
 use mainstem_streams_model::matching::Filters;
 use serde_json::{Value, json};
 
-use super::api::{self, items, nanos, number, text};
+use super::api::{self, items, number, parse_unix_nanos, text};
 use super::consumers;
 use super::reader::{Message, Reader};
-use super::stream::{Migration, Snapshot, Task};
+use super::stream::{Migration, Snapshot, StreamTask};
 
 /// Wait before reading a source's lag. After a refused message, a source retries in about 2 s and only then updates its lag.
 const LAG_UPDATE_DELAY: Duration = Duration::from_secs(4);
@@ -28,7 +28,7 @@ const UNREPORTED_LAG: u64 = 2;
 /// Maximum assumed clock skew between the origin's nodes.
 const MAX_CLOCK_SKEW_NS: u64 = 1_000_000_000;
 /// Upper bound on the bytes that a stream charges for a message and its source header, excluding the names in the header.
-const MESSAGE_OVERHEAD: usize = 96;
+const MESSAGE_OVERHEAD_BYTES: usize = 96;
 
 /// A source's last stored message.
 #[derive(Clone, Copy, Default)]
@@ -63,7 +63,7 @@ fn filters(source: &Value) -> Vec<&str> {
         .collect()
 }
 
-fn selection(source: &Value) -> String {
+fn format_selection(source: &Value) -> String {
     let or_all = |part: &str| if part.is_empty() { ">" } else { part }.to_owned();
     let transforms = items(&source["subject_transforms"]).iter();
     let destinations: Vec<_> = transforms
@@ -80,7 +80,7 @@ impl<'a> Sources<'a> {
     pub(super) fn new(config: &'a Value) -> Self {
         let source = |config| Source {
             config,
-            selection: selection(config),
+            selection: format_selection(config),
             stored: LastStored::default(),
         };
         Self {
@@ -122,7 +122,7 @@ impl<'a> Sources<'a> {
     pub(super) async fn positions(
         &self,
         migration: &Migration<'_>,
-        task: &Task<'_>,
+        task: &StreamTask<'_>,
         snapshot: &Snapshot,
         notes: &mut Vec<String>,
     ) -> Result<Vec<Value>> {
@@ -135,11 +135,11 @@ impl<'a> Sources<'a> {
             else {
                 continue;
             };
-            let search = Search {
+            let search = PositionSearch {
                 task,
                 source,
                 destination: snapshot,
-                origin: &origin,
+                upstream: &origin,
                 deleted: deleted - source.stored.deleted_before,
             };
             if let Some((seq, time)) = search.run(notes).await? {
@@ -173,16 +173,16 @@ impl Candidates<'_> {
 }
 
 /// Finds the last message that one source has copied.
-struct Search<'a> {
-    task: &'a Task<'a>,
+struct PositionSearch<'a> {
+    task: &'a StreamTask<'a>,
     source: &'a Source<'a>,
     destination: &'a Snapshot,
-    origin: &'a Snapshot,
+    upstream: &'a Snapshot,
     /// Number of destination sequences deleted after the source's last stored message.
     deleted: u64,
 }
 
-impl Search<'_> {
+impl PositionSearch<'_> {
     /// Returns the sequence and time of the last copied message. With `None`, the target keeps the position that it derived from
     /// the headers.
     async fn run(&self, notes: &mut Vec<String>) -> Result<Option<(u64, String)>> {
@@ -221,13 +221,13 @@ impl Search<'_> {
         // upstream's last timestamp.
         let is_header_last =
             self.source.stored.source_seq > 0 && !self.is_recreated() && (left == 0 || deleted == 0);
-        let last_time = text(&self.origin.info["state"]["last_ts"]);
+        let last_time = text(&self.upstream.info["state"]["last_ts"]);
         Ok(copied.or_else(|| is_header_last.then(|| (self.source.stored.source_seq, last_time.to_owned()))))
     }
 
     /// Whether the upstream stream was created after the source's last stored message, so that it may have reused sequences.
     fn is_recreated(&self) -> bool {
-        nanos(text(&self.origin.info["created"])) > self.source.stored.time_ns
+        parse_unix_nanos(text(&self.upstream.info["created"])) > self.source.stored.time_ns
     }
 
     async fn candidates(&self) -> Result<Candidates<'_>> {
@@ -237,7 +237,7 @@ impl Search<'_> {
         let mut start_ns = 0;
         if stored.source_seq == 0 {
             after = number(&config["opt_start_seq"]).saturating_sub(1);
-            start_ns = nanos(text(&config["opt_start_time"]));
+            start_ns = parse_unix_nanos(text(&config["opt_start_time"]));
         }
         let mut filters = Filters::new(filters(config));
         if let Some(named) = config["consumer"]["name"].as_str() {
@@ -251,7 +251,7 @@ impl Search<'_> {
                 after = after.max(consumers::ack_floor_seq(consumer));
             }
         }
-        let last_seq = number(&self.origin.info["state"]["last_seq"]);
+        let last_seq = number(&self.upstream.info["state"]["last_seq"]);
         Ok(Candidates {
             reader: Reader::new(self.task.origin, name, after, last_seq, self.task.max_window),
             filters,
@@ -262,7 +262,7 @@ impl Search<'_> {
 
     /// Returns the source's lag, after waiting for it to reflect both snapshots. `None` if the source is inactive or failing.
     async fn lag(&self) -> Result<Option<u64>> {
-        tokio::time::sleep_until(self.destination.taken.max(self.origin.taken) + LAG_UPDATE_DELAY).await;
+        tokio::time::sleep_until(self.destination.taken.max(self.upstream.taken) + LAG_UPDATE_DELAY).await;
         let config = self.source.config;
         let info = api::info(self.task.origin, self.task.stream).await?;
         let statuses = items(&info["sources"]).iter().filter(|status| {
@@ -281,7 +281,7 @@ impl Search<'_> {
     /// Whether the source has certainly copied `message`. `left` is the number of candidates from this one on; `deleted` is the
     /// number of deleted destination sequences that they may have occupied.
     async fn was_copied(&self, message: &Message, lag: u64, left: u64, deleted: u64) -> Result<bool> {
-        let last_stored_ns = nanos(text(&self.destination.info["state"]["last_ts"]));
+        let last_stored_ns = parse_unix_nanos(text(&self.destination.info["state"]["last_ts"]));
         if message.time_ns() > last_stored_ns.saturating_add(MAX_CLOCK_SKEW_NS) {
             return Ok(false);
         }
@@ -309,7 +309,8 @@ impl Search<'_> {
         ]
         .concat();
         let size =
-            (message.headers()?.len() + message.payload()?.len() + names.len() + MESSAGE_OVERHEAD) as u64;
+            (message.headers()?.len() + message.payload()?.len() + names.len() + MESSAGE_OVERHEAD_BYTES)
+                as u64;
         if exceeds(size, "max_msg_size") || exceeds(size, "max_bytes") {
             return Ok(true);
         }

@@ -13,12 +13,12 @@ use super::api::{self, call, number};
 use super::reader::Reader;
 use super::schedules::Schedules;
 use super::sources::Sources;
-use super::{Nats, compare, consumers, growth, messages};
+use super::{MigrateNatsArgs, compare, consumers, growth, messages};
 use crate::Server;
 
 /// Metadata key that marks an incomplete copy. Its value is the creation time of the original.
-const IMPORTING: &str = "mainstem.importing";
-const ATTEMPTS: usize = 5;
+const IMPORTING_KEY: &str = "mainstem.importing";
+const MAX_ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_WINDOW: usize = 256;
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ impl fmt::Display for Summary {
 }
 
 /// The migration of one stream from the origin server to the target.
-pub(super) struct Task<'a> {
+pub(super) struct StreamTask<'a> {
     pub(super) origin: &'a Server,
     pub(super) target: &'a Server,
     pub(super) stream: &'a str,
@@ -77,7 +77,7 @@ pub(super) struct Task<'a> {
     label: String,
 }
 
-impl<'a> Task<'a> {
+impl<'a> StreamTask<'a> {
     pub(super) fn new(origin: &'a Server, target: &'a Server, stream: &'a str, label: String) -> Self {
         Self {
             origin,
@@ -89,8 +89,11 @@ impl<'a> Task<'a> {
     }
 
     /// Repeats a step after a leader change or a lost connection.
-    pub(super) async fn retry<T>(&mut self, mut step: impl AsyncFnMut(&Task<'a>) -> Result<T>) -> Result<T> {
-        for _ in 1..ATTEMPTS {
+    pub(super) async fn retry<T>(
+        &mut self,
+        mut step: impl AsyncFnMut(&StreamTask<'a>) -> Result<T>,
+    ) -> Result<T> {
+        for _ in 1..MAX_ATTEMPTS {
             match step(self).await {
                 Err(error) if api::is_transient(&error) => self.print("no response; retrying"),
                 result => return result,
@@ -106,7 +109,7 @@ impl<'a> Task<'a> {
         eprintln!("{}: {}", self.label, text.replace(char::is_control, " "));
     }
 
-    pub(super) fn read(&self, server: &'a Server, after: u64, last_seq: u64) -> Reader<'a> {
+    pub(super) fn reader(&self, server: &'a Server, after: u64, last_seq: u64) -> Reader<'a> {
         Reader::new(server, self.stream, after, last_seq, self.max_window)
     }
 
@@ -132,7 +135,7 @@ impl Snapshot {
 }
 
 /// A stream whose messages have been copied, but whose copy is not yet finished.
-pub(super) struct Staged {
+pub(super) struct StagedCopy {
     snapshot: Snapshot,
     /// The configuration of the complete copy.
     config: Value,
@@ -142,12 +145,12 @@ pub(super) struct Staged {
 }
 
 pub(super) struct Migration<'a> {
-    pub(super) args: &'a Nats,
+    pub(super) args: &'a MigrateNatsArgs,
     pub(super) snapshots: BTreeMap<String, Snapshot>,
 }
 
 pub(super) fn is_complete(copy: &Value) -> bool {
-    copy["config"]["metadata"][IMPORTING].is_null()
+    copy["config"]["metadata"][IMPORTING_KEY].is_null()
 }
 
 impl Migration<'_> {
@@ -160,11 +163,11 @@ impl Migration<'_> {
     }
 
     /// Creates or updates the incomplete copy, and appends the messages that it lacks.
-    pub(super) async fn copy(&mut self, task: &Task<'_>) -> Result<Staged> {
+    pub(super) async fn copy(&mut self, task: &StreamTask<'_>) -> Result<StagedCopy> {
         let snapshot = Snapshot::new(api::info(task.origin, task.stream).await?);
         self.snapshots.insert(task.stream.to_owned(), snapshot.clone());
         let mut notes = Vec::new();
-        let config = self.config(&snapshot.info, &mut notes)?;
+        let config = self.target_config(&snapshot.info, &mut notes)?;
         let existing = api::find(task.target, task.stream).await?;
         let mut resumed_after = 0;
         if !existing.as_ref().is_some_and(is_complete) {
@@ -176,7 +179,7 @@ impl Migration<'_> {
             }
             messages::transfer(task, resumed_after, &snapshot.info["state"]).await?;
         }
-        Ok(Staged {
+        Ok(StagedCopy {
             snapshot,
             config,
             resumed_after,
@@ -185,8 +188,8 @@ impl Migration<'_> {
     }
 
     /// Copies the consumers, compares the messages and, without `--keep-open`, marks the copy as complete.
-    pub(super) async fn finish(&self, task: &Task<'_>, staged: &Staged) -> Result<Summary> {
-        let Staged { snapshot, config, .. } = staged;
+    pub(super) async fn finish(&self, task: &StreamTask<'_>, staged: &StagedCopy) -> Result<Summary> {
+        let StagedCopy { snapshot, config, .. } = staged;
         let name = task.stream;
         let copy = api::info(task.target, name).await?;
         if is_complete(&copy) {
@@ -213,11 +216,11 @@ impl Migration<'_> {
             ));
         }
         notes.extend(consumer_notes);
-        consumers::copy_holds_in_origins(task, config).await?;
+        consumers::copy_upstream_holds(task, config).await?;
         let positions = sources.positions(self, task, snapshot, &mut notes).await?;
         schedules.await_firings(snapshot).await;
         // Copy the messages that the origin generated meanwhile. Once is enough: the copy's own timers generate the later ones.
-        if let Some(growth) = growth::examine(task, config, last_seq).await? {
+        if let Some(growth) = growth::check_growth(task, config, last_seq).await? {
             let end = number(&growth.state["last_seq"]);
             messages::transfer(task, last_seq, &growth.state).await?;
             compare::reconcile(task, config, last_seq, end, |message| schedules.observe(message)).await?;
@@ -227,7 +230,7 @@ impl Migration<'_> {
                 ));
             }
         }
-        consumers::check_stopped(task, &consumers, last_seq).await?;
+        consumers::check_consumers_stopped(task, &consumers, last_seq).await?;
         schedules.import(task, snapshot).await?;
         task.import(&json!({"sources": positions})).await?;
         let copy = call(task.target, &format!("STREAM.UPDATE.{name}"), config).await?;
@@ -238,8 +241,8 @@ impl Migration<'_> {
     /// some are unreadable.
     async fn compare(
         &self,
-        task: &Task<'_>,
-        staged: &Staged,
+        task: &StreamTask<'_>,
+        staged: &StagedCopy,
         copy: &Value,
         schedules: &mut Schedules,
         sources: &mut Sources<'_>,
@@ -276,7 +279,7 @@ impl Migration<'_> {
     }
 
     /// Returns the original's configuration without the settings that refer to the origin's cluster.
-    fn config(&self, original: &Value, notes: &mut Vec<String>) -> Result<Value> {
+    fn target_config(&self, original: &Value, notes: &mut Vec<String>) -> Result<Value> {
         let mut config = original["config"]
             .as_object()
             .context("the stream has no configuration")?
@@ -311,10 +314,15 @@ impl Migration<'_> {
 }
 
 /// Creates the incomplete copy, or updates the one that exists. Returns its info.
-async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Option<&Value>) -> Result<Value> {
+async fn stage(
+    task: &StreamTask<'_>,
+    original: &Value,
+    config: &Value,
+    existing: Option<&Value>,
+) -> Result<Value> {
     if let Some(copy) = existing {
         ensure!(
-            copy["config"]["metadata"][IMPORTING] == original["created"]
+            copy["config"]["metadata"][IMPORTING_KEY] == original["created"]
                 && number(&copy["state"]["last_seq"]) <= number(&original["state"]["last_seq"]),
             "the incomplete copy is of another stream of this name: delete it from the target"
         );
@@ -322,7 +330,7 @@ async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Opti
     let mut staged = config.clone();
     staged["sealed"] = false.into();
     staged["deny_delete"] = false.into();
-    staged["metadata"][IMPORTING] = original["created"].clone();
+    staged["metadata"][IMPORTING_KEY] = original["created"].clone();
     let verb = if existing.is_some() { "UPDATE" } else { "CREATE" };
     call(task.target, &format!("STREAM.{verb}.{}", task.stream), &staged)
         .await
@@ -331,7 +339,7 @@ async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Opti
 
 /// Deletes messages that the original has removed since an earlier run. Otherwise, new messages could make the copy's limits
 /// evict messages that must stay.
-async fn prune_removed(task: &Task<'_>, original: &Value, copy_state: &Value) -> Result<()> {
+async fn prune_removed(task: &StreamTask<'_>, original: &Value, copy_state: &Value) -> Result<()> {
     let config = &original["config"];
     let state = &original["state"];
     let before_first = number(&state["first_seq"]).saturating_sub(1);

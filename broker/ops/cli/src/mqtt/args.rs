@@ -79,11 +79,11 @@ pub struct Trace {
     #[arg(long, global = true, value_name = "name")]
     account: Option<String>,
     #[command(subcommand)]
-    protocol: Traced,
+    protocol: TracedProtocol,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum Traced {
+enum TracedProtocol {
     /// Trace an MQTT client's packets on any node, across reconnects, until Ctrl-C
     Mqtt {
         /// Client ID
@@ -97,7 +97,7 @@ enum Traced {
 
 impl From<Trace> for Mqtt {
     fn from(trace: Trace) -> Self {
-        let Traced::Mqtt { client_id, payload } = trace.protocol;
+        let TracedProtocol::Mqtt { client_id, payload } = trace.protocol;
         Self {
             client: trace.client,
             account: trace.account,

@@ -27,7 +27,7 @@ impl Server {
             } => {
                 let request =
                     json!({ "account": account, "client_id": client_id, "subscriptions": subscriptions });
-                self.clients(request, state, subscriptions).await
+                self.list_clients(request, state, subscriptions).await
             }
             MqttVerb::Kick { client_id, forget } => {
                 let request = json!({ "account": account, "client_id": client_id, "forget": forget });
@@ -46,7 +46,7 @@ impl Server {
                         confirm(force, &format!("Delete the retained messages of {shown}"))?;
                         self.delete_retained(request).await
                     }
-                    false => self.retained(request).await,
+                    false => self.list_retained(request).await,
                 }
             }
             MqttVerb::Trace { client_id, payload } => {
@@ -56,7 +56,7 @@ impl Server {
         }
     }
 
-    async fn clients(&self, request: Value, state: Option<State>, subscriptions: bool) -> Result<()> {
+    async fn list_clients(&self, request: Value, state: Option<State>, subscriptions: bool) -> Result<()> {
         let found = self
             .list_from_all_nodes("CLIENT.LIST", request, "clients")
             .await?;
@@ -155,7 +155,7 @@ impl Server {
         Ok(())
     }
 
-    async fn retained(&self, request: Value) -> Result<()> {
+    async fn list_retained(&self, request: Value) -> Result<()> {
         let with_payload = request["payload"] == true;
         let mut found = self
             .list_from_all_nodes("RETAINED.LIST", request, "messages")

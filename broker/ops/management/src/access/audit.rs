@@ -61,7 +61,7 @@ pub(crate) struct AuditPage {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Search {
+pub(crate) struct AuditSearch {
     /// `None` matches all accounts.
     account: Option<String>,
     text: String,
@@ -69,13 +69,13 @@ pub(crate) struct Search {
     limit: usize,
 }
 
-type Request = (Search, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
+type SearchRequest = (AuditSearch, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
 
 /// Sender for search requests to the task that owns the audit files.
 #[derive(Default)]
-pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<Request>>);
+pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<SearchRequest>>);
 
-impl Search {
+impl AuditSearch {
     /// Returns the newest matching entries, up to `limit` from each set of files. The caller sorts them.
     fn newest(&self, files: &[AuditFile]) -> io::Result<Vec<AuditRecord>> {
         let mut found = Vec::new();
@@ -97,7 +97,7 @@ impl Search {
     }
 }
 
-impl NodeCall for Search {
+impl NodeCall for AuditSearch {
     const NAME: &'static str = "audit.search";
     type Reply = Vec<AuditRecord>;
 
@@ -142,7 +142,7 @@ impl Service {
             name,
             max_bytes: MAX_FILE_BYTES,
         });
-        self.runtime.spawn(serve(
+        self.runtime.spawn(run_audit_writer(
             files,
             self.node_name.clone(),
             self.access.audit.subscribe(),
@@ -154,8 +154,8 @@ impl Service {
     pub(crate) async fn audit_log(&self, actor: &Actor, query: &AuditQuery) -> Result<AuditPage> {
         actor.require(Role::Administrator)?;
         let (account, limit) = (&actor.account().name, query.limit.unwrap_or(100).clamp(1, 1000));
-        let search = Search {
-            account: (!actor.sees_all() || *account != self.system_account).then(|| account.clone()),
+        let search = AuditSearch {
+            account: (!actor.sees_all_accounts() || *account != self.system_account).then(|| account.clone()),
             text: query.q.to_lowercase(),
             before: match query.before.as_str() {
                 "" => u64::MAX,
@@ -179,11 +179,11 @@ impl Service {
 }
 
 #[expect(clippy::disallowed_methods, reason = "one blocking task at a time")]
-async fn serve(
+async fn run_audit_writer(
     files: [AuditFile; 2],
     node: String,
     mut entries: mpsc::Receiver<(SystemTime, AuditEntry)>,
-    mut requests: mpsc::Receiver<Request>,
+    mut requests: mpsc::Receiver<SearchRequest>,
 ) {
     let mut last_id = 0;
     loop {

@@ -49,7 +49,7 @@ impl AuditFile {
         file.sync_all()?;
         if length + lines.len() as u64 >= self.max_bytes {
             for pair in paths.windows(2).rev() {
-                unless_missing(fs::rename(&pair[0], &pair[1]))?;
+                ignore_not_found(fs::rename(&pair[0], &pair[1]))?;
             }
         }
         if length == 0 {
@@ -66,7 +66,7 @@ impl AuditFile {
     ) -> io::Result<Vec<T>> {
         let mut found = Vec::new();
         for path in self.paths() {
-            let bytes = unless_missing(fs::read(path))?;
+            let bytes = ignore_not_found(fs::read(path))?;
             let records = bytes
                 .rsplit(|byte| *byte == b'\n')
                 .filter_map(|line| serde_json::from_slice::<T>(line).ok());
@@ -79,7 +79,7 @@ impl AuditFile {
     }
 }
 
-fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+fn ignore_not_found<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
         other => other,

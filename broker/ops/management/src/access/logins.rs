@@ -20,7 +20,7 @@ use crate::{Kind, Result, Service};
 /// session.
 const RECONCILE_AFTER: Duration = Duration::from_secs(10);
 /// Maximum sessions per user. A further login ends the user's oldest session.
-const MAX_PER_USER: usize = 256;
+const MAX_SESSIONS_PER_USER: usize = 256;
 /// Limit on concurrent lookups of unknown tokens. Any unauthenticated client can trigger one, and each calls all nodes.
 const MAX_LOOKUPS: usize = 16;
 const ID_CHARS: usize = 32;
@@ -63,7 +63,7 @@ impl Logins {
         let of_user = sessions
             .iter()
             .filter(|(_, (session, _))| session.user == new.user);
-        if of_user.clone().count() >= MAX_PER_USER {
+        if of_user.clone().count() >= MAX_SESSIONS_PER_USER {
             let oldest = of_user
                 .min_by_key(|(_, (session, _))| session.expires_ms)?
                 .0
@@ -76,12 +76,12 @@ impl Logins {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Reconcile {
+pub(crate) struct ReconcileSession {
     id: String,
     session: Option<Session>,
 }
 
-impl NodeCall for Reconcile {
+impl NodeCall for ReconcileSession {
     const NAME: &'static str = "logins.reconcile";
     type Reply = Option<Session>;
 
@@ -106,7 +106,7 @@ impl Service {
 
     /// Ends a session on all nodes. Returns its principal if it was valid.
     pub(super) async fn end_login(&self, token: &str) -> Result<Option<Principal>> {
-        let Some((id, _)) = split(token) else {
+        let Some((id, _)) = split_token(token) else {
             return Ok(None);
         };
         let principal = self.resume_login(token).await?;
@@ -124,7 +124,7 @@ impl Service {
     }
 
     async fn resume_login(&self, token: &str) -> Result<Option<Principal>> {
-        let Some((id, secret)) = split(token) else {
+        let Some((id, secret)) = split_token(token) else {
             return Ok(None);
         };
         let known = self.logins.sessions.lock().get(id).cloned();
@@ -142,7 +142,7 @@ impl Service {
         };
         let session = session.filter(|session| !session.has_ended && session.expires_ms > now_ms());
         Ok(session.and_then(|session| {
-            self.access.users().resume(
+            self.access.users().resume_session(
                 session.user.as_deref(),
                 Api::Console.section(),
                 secret.as_bytes(),
@@ -152,7 +152,7 @@ impl Service {
     }
 
     async fn reconcile_login(&self, id: &str, session: Option<Session>) -> Option<Session> {
-        let call = Reconcile {
+        let call = ReconcileSession {
             id: id.to_owned(),
             session: self.logins.merge(id, session),
         };
@@ -172,7 +172,7 @@ impl Sessions for Service {
     }
 }
 
-fn split(token: &str) -> Option<(&str, &str)> {
+fn split_token(token: &str) -> Option<(&str, &str)> {
     token.split_once('.').filter(|(id, _)| id.len() == ID_CHARS)
 }
 
@@ -210,10 +210,10 @@ mod tests {
     fn logins_displace_only_the_same_users_sessions() {
         let logins = Logins::default();
         logins.merge("other", Some(session("b", false)));
-        for id in 0..2 * MAX_PER_USER {
+        for id in 0..2 * MAX_SESSIONS_PER_USER {
             logins.merge(&id.to_string(), Some(session("a", false)));
         }
-        assert_eq!(logins.sessions.lock().len(), MAX_PER_USER + 1);
+        assert_eq!(logins.sessions.lock().len(), MAX_SESSIONS_PER_USER + 1);
         assert!(logins.merge("other", None).is_some());
     }
 }

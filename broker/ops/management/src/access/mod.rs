@@ -28,10 +28,13 @@ use crate::{Result, Service};
 /// The app for the console's port: the admin API plus the static `pages`.
 pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
     App {
-        public: &["/api/v1/login", "/api/v1/logout"],
+        public_paths: &["/api/v1/login", "/api/v1/logout"],
         body_role: http::body_role,
         sessions: Some(Arc::<Service>::clone(service)),
-        ..App::new(http::router(Arc::clone(service)).merge(pages), http::error)
+        ..App::new(
+            http::router(Arc::clone(service)).merge(pages),
+            http::error_response,
+        )
     }
 }
 
@@ -49,7 +52,7 @@ impl Service {
         let store = self.store()?;
         // On a broker without users, a virtual host becomes an account on this node only when it is first used.
         for name in store.streams.accounts() {
-            store.queues.enter_vhost(&name);
+            store.queues.vhost_principal(&name);
         }
         let mut names: Vec<_> = actor
             .accounts(&self.node.accounts)
@@ -155,7 +158,7 @@ async fn current_user(
         role: actor.role().to_string(),
         account: actor.account().name.clone(),
         accounts: service.account_names(&actor)?,
-        sees_all: actor.sees_all(),
+        sees_all: actor.sees_all_accounts(),
         logged_in: session.is_some(),
         can_log_in: users.is_required(),
     }))

@@ -16,14 +16,14 @@ use super::window::{Page, PageLimits, Window};
 use super::{parse_time, require};
 use crate::{Kind, Result, Service};
 
-const PAGE_BYTES: usize = 16 << 20;
+const MAX_PAGE_BYTES: usize = 16 << 20;
 /// Partition limit for a page, which reads from every partition and stores a position for each in its cursors.
 const MAX_PARTITIONS: usize = 256;
 /// Maximum long-poll wait. It stays below the ten-second timeout of calls between nodes.
 const MAX_WAIT_MS: u64 = 5_000;
 
 /// Start position of a read.
-enum Start {
+enum ReadStart {
     Default,
     Position(u64),
     Time(u64),
@@ -31,7 +31,7 @@ enum Start {
     Before(Vec<u64>),
 }
 
-impl Start {
+impl ReadStart {
     fn from_query(query: &MessageQuery, logs: &[Log<'_>]) -> Result<Self> {
         Ok(match (query.position, &query.time, &query.after, &query.before) {
             (None, None, None, None) => Self::Default,
@@ -71,7 +71,7 @@ impl Start {
 impl Service {
     /// Reads one page of messages. Without a start position, returns the newest ones.
     pub async fn messages(&self, actor: &Actor, query: &MessageQuery) -> Result<MessagePage> {
-        let logs = self.logs(actor.principal(), query).await?;
+        let logs = self.open_logs(actor.principal(), query).await?;
         let page = self.message_page(actor, query, &logs).await?;
         if query.wait_ms == 0 || page.more || !page.items.is_empty() {
             return Ok(page);
@@ -83,7 +83,7 @@ impl Service {
         )
         .await?;
         let actor = actor.renew()?;
-        let logs = self.logs(actor.principal(), query).await?;
+        let logs = self.open_logs(actor.principal(), query).await?;
         self.message_page(&actor, query, &logs).await
     }
 
@@ -99,17 +99,17 @@ impl Service {
             logs.len() <= MAX_PARTITIONS,
             &format!("the topic has over {MAX_PARTITIONS} partitions: choose one"),
         )?;
-        let start = Start::from_query(query, logs)?;
+        let start = ReadStart::from_query(query, logs)?;
         let (bounds, selected) = start.select_all(logs).await?;
         let extent = PageLimits {
-            is_backward: matches!(start, Start::Default | Start::Before(_)),
+            is_backward: matches!(start, ReadStart::Default | ReadStart::Before(_)),
             entries,
-            bytes: PAGE_BYTES,
+            bytes: MAX_PAGE_BYTES,
         };
         let count = logs.len().max(1);
         let share = PageLimits {
             entries: entries.min(16 * MAX_READ_ENTRIES / count),
-            bytes: PAGE_BYTES / count,
+            bytes: MAX_PAGE_BYTES / count,
             ..extent
         };
         let mut page = Page::new(extent);
@@ -142,7 +142,7 @@ impl Service {
                 .render(
                     actor,
                     page.into_entries(),
-                    max_bytes.min(PAGE_BYTES),
+                    max_bytes.min(MAX_PAGE_BYTES),
                     query.decode != Some(false),
                 )
                 .await?,
@@ -159,9 +159,9 @@ impl Service {
 
     /// Starts an export of the selected messages that exist now, oldest first and one partition after another.
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
-        let logs = self.logs(actor.principal(), &query).await?;
-        let (_, selected) = Start::from_query(&query, &logs)?.select_all(&logs).await?;
-        let parts = logs.iter().zip(selected).map(|(log, unread)| Part {
+        let logs = self.open_logs(actor.principal(), &query).await?;
+        let (_, selected) = ReadStart::from_query(&query, &logs)?.select_all(&logs).await?;
+        let parts = logs.iter().zip(selected).map(|(log, unread)| ExportRange {
             stream: log.stream.id().0,
             partition: log.partition.map(|number| number as u16),
             unread,
@@ -192,13 +192,13 @@ pub struct Export {
     service: Arc<Service>,
     actor: Actor,
     query: MessageQuery,
-    parts: VecDeque<Part>,
+    parts: VecDeque<ExportRange>,
     remaining: usize,
     /// Memory charge for the last batch, held until the client has received it.
     charge: Charge,
 }
 
-struct Part {
+struct ExportRange {
     stream: u64,
     partition: Option<u16>,
     unread: Range<u64>,
@@ -218,7 +218,7 @@ impl Export {
             (self.actor, self.query.partition) = (self.actor.renew()?, part.partition);
             let log = self
                 .service
-                .logs(self.actor.principal(), &self.query)
+                .open_logs(self.actor.principal(), &self.query)
                 .await?
                 .pop();
             let log = log

@@ -13,11 +13,11 @@ use mainstem_streams::StoredMessage;
 use mainstem_topics::records::Record;
 use wire_amqp::{Properties, Value};
 
+use super::lossy_text;
 use super::model::DeadLetter;
-use super::text;
 
 /// Approximate memory and JSON for a message or a header, besides its content.
-const OVERHEAD_BYTES: usize = 128;
+const ITEM_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(super) struct Entry {
@@ -54,7 +54,9 @@ impl Entry {
         } else {
             "PUT"
         };
-        let operation = entry.header("KV-Operation").map_or(default.to_owned(), text);
+        let operation = entry
+            .header("KV-Operation")
+            .map_or(default.to_owned(), lossy_text);
         entry.properties.insert("operation".into(), operation);
         Some(entry)
     }
@@ -77,12 +79,12 @@ impl Entry {
         if is_from_denied_topic(message, principal) {
             return None;
         }
-        let stored = amqp::Stored::read(&message.headers, queue);
+        let stored = amqp::DecodedMessage::read(&message.headers, queue);
         let (fields, mut shown) = (
             Properties::parse(&stored.properties).unwrap_or_default(),
             front_clients::Message::default(),
         );
-        front_clients::amqp::describe(&mut shown, &fields);
+        front_clients::amqp::copy_properties(&mut shown, &fields);
         let table = fields.headers.unwrap_or_default();
         let headers = table
             .iter()
@@ -108,7 +110,7 @@ impl Entry {
             .next()
             .filter(|death| *death.queue != *queue);
         Some(Self {
-            address: text(
+            address: lossy_text(
                 message
                     .subject
                     .strip_prefix(collected.as_bytes())
@@ -117,7 +119,7 @@ impl Entry {
             headers: headers.collect(),
             properties: properties
                 .chain(shown.reply.map(|to| ("reply_to".into(), to)))
-                .chain([("exchange".into(), text(&stored.exchange))])
+                .chain([("exchange".into(), lossy_text(&stored.exchange))])
                 .collect(),
             dead_letter: death.map(|death| DeadLetter {
                 queue: death.queue.into(),
@@ -141,7 +143,7 @@ impl Entry {
             headers: record
                 .headers
                 .into_iter()
-                .map(|header| (text(&header.name), header.value))
+                .map(|header| (lossy_text(&header.name), header.value))
                 .collect(),
             ..Self::default()
         }
@@ -163,14 +165,14 @@ impl Entry {
             header_block: (!is_exact).then(|| message.headers.to_vec()),
             position: message.seq,
             time_ns: message.timestamp_ns.into(),
-            address: text(&message.subject),
+            address: lossy_text(&message.subject),
             key: decoded.key.as_deref().map(Bytes::copy_from_slice),
             // Copy the payload: a slice would keep its whole Raft log entry in memory.
             value: Some(Bytes::copy_from_slice(&message.payload)),
             headers: decoded
                 .headers
                 .iter()
-                .map(|(name, value)| (text(name), Some(Bytes::copy_from_slice(value))))
+                .map(|(name, value)| (lossy_text(name), Some(Bytes::copy_from_slice(value))))
                 .collect(),
             ..Self::default()
         }
@@ -186,7 +188,7 @@ impl Entry {
 
     pub(super) fn bytes(&self) -> usize {
         let size = |name: &str, value: &Option<Bytes>| {
-            OVERHEAD_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
+            ITEM_OVERHEAD_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
         };
         let headers: usize = self.headers.iter().map(|(name, value)| size(name, value)).sum();
         let encoded = self.amqp_properties.as_ref().or(self.header_block.as_ref());
@@ -201,7 +203,7 @@ pub(super) fn is_from_denied_topic(message: &StoredMessage, principal: &Principa
         exchange == topics::EXCHANGE && principal.denies_any(&topics::subject_of(key), WildcardScope::All)
     };
     principal.is_restricted()
-        && (principal.denies_collected(&message.subject)
+        && (principal.denies_subscription_copy(&message.subject)
             || mainstem_message::route(&message.headers)
                 .is_some_and(|(exchange, key)| is_denied(&exchange, &key))
             || Deaths::read(&message.headers).0.iter().any(|death| {

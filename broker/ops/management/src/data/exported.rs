@@ -29,16 +29,20 @@ impl Exported {
         let headers = message
             .headers
             .into_iter()
-            .map(|header| Ok((header.name, bytes(header.value)?)));
+            .map(|header| Ok((header.name, decode_data(header.value)?)));
         Ok(Self {
             partition: message.partition,
             address: message.address,
-            key: bytes(message.key)?,
-            value: bytes(message.value)?,
+            key: decode_data(message.key)?,
+            value: decode_data(message.value)?,
             headers: headers.collect::<Result<_>>()?,
             properties: message.properties,
-            amqp_properties: message.amqp_properties.as_deref().map(base64).transpose()?,
-            header_block: message.header_block.as_deref().map(base64).transpose()?,
+            amqp_properties: message
+                .amqp_properties
+                .as_deref()
+                .map(decode_base64)
+                .transpose()?,
+            header_block: message.header_block.as_deref().map(decode_base64).transpose()?,
         })
     }
 
@@ -51,16 +55,16 @@ impl Exported {
         self.properties.get("exchange").map(String::as_str)
     }
 
-    pub(super) fn number<T: FromStr>(&self, property: &str) -> Result<Option<T>> {
+    pub(super) fn numeric_property<T: FromStr>(&self, property: &str) -> Result<Option<T>> {
         let invalid = |_| Kind::Invalid.with(format!("{property} must be an integer in its valid range"));
         let text = self.properties.get(property);
         text.map(|text| text.parse().map_err(invalid)).transpose()
     }
 
     /// Builds the header block. It is untrusted client input: convert or sanitize it before storing it.
-    pub(super) fn block(&self) -> Result<Vec<u8>> {
+    pub(super) fn to_header_block(&self) -> Result<Vec<u8>> {
         Ok(match &self.header_block {
-            Some(block) => block.clone(),
+            Some(to_header_block) => to_header_block.clone(),
             None if self.exchange().is_some() => amqp::encode(None, &self.amqp_properties()?),
             None => kafka::encode(self.key.as_deref(), self.plain_headers()),
         })
@@ -71,10 +75,10 @@ impl Exported {
         if self.exchange().is_none() {
             return Ok(self.headers.clone());
         }
-        let block = self.block()?;
-        let headers = kafka::decode(&block).headers.into_iter();
+        let to_header_block = self.to_header_block()?;
+        let headers = kafka::decode(&to_header_block).headers.into_iter();
         Ok(headers
-            .map(|(name, value)| (super::text(&name), Some(value.into_owned())))
+            .map(|(name, value)| (super::lossy_text(&name), Some(value.into_owned())))
             .collect())
     }
 
@@ -86,16 +90,16 @@ impl Exported {
                     .map_err(|error| Kind::Invalid.with(format!("invalid amqp_properties: {error}")))?;
                 Ok(encoded.clone())
             }
-            None if self.exchange().is_some() => self.listed_properties(),
-            None => Ok(amqp::Stored::read(&self.block()?, "").properties),
+            None if self.exchange().is_some() => self.rebuild_amqp_properties(),
+            None => Ok(amqp::DecodedMessage::read(&self.to_header_block()?, "").properties),
         }
     }
 
     /// Rebuilds AMQP properties from the listed `properties` and `headers`, for an export that lacks `amqp_properties`. Header
     /// types are lost.
-    fn listed_properties(&self) -> Result<Vec<u8>> {
+    fn rebuild_amqp_properties(&self) -> Result<Vec<u8>> {
         let binary_id = self.properties.get("correlation_id_base64");
-        let binary_id = binary_id.map(|id| base64(id)).transpose()?;
+        let binary_id = binary_id.map(|id| decode_base64(id)).transpose()?;
         let text = |name: &str| {
             self.properties
                 .get(name)
@@ -119,7 +123,7 @@ impl Exported {
             content_encoding: text("content_encoding")?,
             headers: Some(Table::build(&mut table, fields)).filter(|table| !table.is_empty()),
             delivery_mode: persistent.map(|flag| if flag == "true" { 2 } else { 1 }),
-            priority: self.number("priority")?,
+            priority: self.numeric_property("priority")?,
             correlation_id: match &binary_id {
                 Some(id) => Some(short_bytes(id)?),
                 None => text("correlation_id")?,
@@ -127,7 +131,7 @@ impl Exported {
             reply_to: text("reply_to")?,
             expiration: text("expiration")?,
             message_id: text("message_id")?,
-            timestamp: self.number("timestamp")?,
+            timestamp: self.numeric_property("timestamp")?,
             kind: text("type")?,
             user_id: text("user_id")?,
             app_id: text("app_id")?,
@@ -145,20 +149,20 @@ impl Exported {
     }
 }
 
-fn bytes(data: Option<ExportedData>) -> Result<Option<Vec<u8>>> {
+fn decode_data(data: Option<ExportedData>) -> Result<Option<Vec<u8>>> {
     let Some(data) = data else { return Ok(None) };
     require(
         !data.truncated,
         "the message is truncated: import an export, not a page",
     )?;
     match (data.base64, data.text) {
-        (Some(encoded), _) => base64(&encoded).map(Some),
+        (Some(encoded), _) => decode_base64(&encoded).map(Some),
         (None, Some(text)) => Ok(Some(text.into_bytes())),
         (None, None) => Err(Kind::Invalid.with("a key, value or header needs text or base64")),
     }
 }
 
-fn base64(text: &str) -> Result<Vec<u8>> {
+fn decode_base64(text: &str) -> Result<Vec<u8>> {
     BASE64_STANDARD
         .decode(text)
         .map_err(|error| Kind::Invalid.with(format!("invalid base64: {error}")))

@@ -5,7 +5,7 @@ use mainstem_core::auth::{Actor, Principal};
 use mainstem_core::subject;
 use mainstem_message::amqp;
 use mainstem_message::import::sanitize;
-use mainstem_queues::{permissions, stream_of, subject_by_priority};
+use mainstem_queues::{permissions, stream_name_of, subject_by_priority};
 use mainstem_record::Origin;
 use mainstem_streams::StreamKind;
 use wire_amqp::Properties;
@@ -69,7 +69,7 @@ impl Service {
     ) -> Result<Imported> {
         permissions::publish(principal, "", name.as_bytes())?;
         let queue = self
-            .find_stream(principal, &stream_of(name), ("queue", name))
+            .find_stream(principal, &stream_name_of(name), ("queue", name))
             .await?;
         let payload = message.payload();
         if payload.len() > principal.max_payload() {
@@ -104,7 +104,7 @@ impl Service {
         let streams = &self.store()?.streams;
         let subject = subject_by_priority(Some(streams), &queue, properties.priority.unwrap_or(0));
         let record =
-            mainstem_queues::record(Some(streams), Origin::AMQP, subject.as_bytes(), &block, payload);
+            mainstem_queues::build_publish(Some(streams), Origin::AMQP, subject.as_bytes(), &block, payload);
         streams.store(&queue, &record).await?;
         Ok(Imported {
             duplicate: false,
@@ -136,7 +136,7 @@ impl Service {
             .partition
             .filter(|number| (0..topic.partitions as i32).contains(number));
         let producing = scope.produce(&topic, &[(partition, entry)]).await;
-        producing.stored().await.pop().transpose()?;
+        producing.wait_for_commit().await.pop().transpose()?;
         Ok(Imported::default())
     }
 
@@ -162,7 +162,7 @@ impl Service {
             filters.any(|filter| subject::is_subset(subject.as_bytes(), filter.as_bytes())),
             &format!("{noun} {name:?} does not capture the subject {subject:?}"),
         )?;
-        let block = sanitize(&message.block()?);
+        let block = sanitize(&message.to_header_block()?);
         let publish = nats::Publish {
             subject,
             block: &block,
@@ -178,8 +178,8 @@ impl Service {
     }
 
     async fn import_retained(&self, principal: &Principal, message: &Exported) -> Result<Imported> {
-        let qos = message.number("qos")?.unwrap_or(1);
-        let block = message.block()?;
+        let qos = message.numeric_property("qos")?.unwrap_or(1);
+        let block = message.to_header_block()?;
         let mut client = self.mqtt_publisher(principal, &message.address).await?;
         client
             .retain(&message.address, qos, &block, message.payload())

@@ -15,13 +15,13 @@ use wire_kafka::ErrorCode;
 
 use super::entry::Entry;
 use super::model::{MessageQuery, SourceKind};
-use super::{Bounds, Read, Wait, authorize, require};
+use super::{GetBounds, ReadMessages, WaitForMessages, authorize, require};
 use crate::{Error, Kind, Result, Service};
 
 /// Maximum entries per read.
 pub(super) const MAX_READ_ENTRIES: usize = 1024;
 /// Assumed record size, used to convert an entry limit to bytes, because partitions are read by size.
-const RECORD_BYTES: usize = 2048;
+const ESTIMATED_RECORD_BYTES: usize = 2048;
 
 pub(super) struct Log<'a> {
     service: &'a Service,
@@ -37,7 +37,7 @@ pub(super) struct Log<'a> {
 impl Service {
     /// Opens the logs that a query selects: one per partition of a topic, otherwise one. Returns none for retained messages if
     /// MQTT was never used.
-    pub(super) async fn logs<'a>(
+    pub(super) async fn open_logs<'a>(
         &'a self,
         principal: &'a Principal,
         query: &MessageQuery,
@@ -47,7 +47,7 @@ impl Service {
             query.partition.is_none() || kind == SourceKind::Topic,
             "only topics have partitions",
         )?;
-        let log = |stream, partition| Log {
+        let open_log = |stream, partition| Log {
             service: self,
             principal,
             kind,
@@ -66,7 +66,7 @@ impl Service {
                     .map_or(0..topic.partitions as i32, |only| only..only + 1);
                 return numbers
                     .map(|number| {
-                        Ok(log(
+                        Ok(open_log(
                             scope.partition(Some(&topic), number, Topic::may_read)?,
                             Some(number),
                         ))
@@ -86,7 +86,7 @@ impl Service {
                 store
                     .queues
                     .check_subscription(principal, &QueueDeclaration::named(name))?;
-                self.find_stream(principal, &mainstem_queues::stream_of(name), ("queue", name))
+                self.find_stream(principal, &mainstem_queues::stream_name_of(name), ("queue", name))
                     .await?
             }
             SourceKind::Bucket => {
@@ -101,11 +101,11 @@ impl Service {
                 found => found?,
             },
         };
-        Ok(vec![log(stream, None)])
+        Ok(vec![open_log(stream, None)])
     }
 
     /// The log of a stream or a queue.
-    pub(super) async fn log<'a>(
+    pub(super) async fn open_log<'a>(
         &'a self,
         principal: &'a Principal,
         kind: SourceKind,
@@ -116,7 +116,7 @@ impl Service {
             name: name.to_owned(),
             ..MessageQuery::default()
         };
-        self.logs(principal, &query)
+        self.open_logs(principal, &query)
             .await?
             .pop()
             .ok_or_else(|| Error::not_found("stream", name))
@@ -168,7 +168,7 @@ impl Log<'_> {
                 .service
                 .call_replica(
                     &self.stream,
-                    &Bounds {
+                    &GetBounds {
                         stream: self.stream.id().0,
                         since_ns,
                     },
@@ -210,7 +210,7 @@ impl Log<'_> {
     pub(super) async fn read_stored(&self, from: u64, limit: usize) -> Result<(Vec<StoredMessage>, u64)> {
         let (rows, next) = self
             .service
-            .call_replica(&self.stream, &self.request(from, limit))
+            .call_replica(&self.stream, &self.read_request(from, limit))
             .await?;
         Ok((rows.into_iter().map(|row| row.0).collect(), next))
     }
@@ -229,7 +229,7 @@ impl Log<'_> {
         let found = store
             .topics
             .scope(self.principal)
-            .peek(&[cursor], limit * RECORD_BYTES)
+            .peek(&[cursor], limit * ESTIMATED_RECORD_BYTES)
             .await
             .pop()
             .unwrap_or_default();
@@ -263,8 +263,8 @@ impl Log<'_> {
                 log.service
                     .call_replica(
                         &log.stream,
-                        &Wait {
-                            read: log.request(*from, 1),
+                        &WaitForMessages {
+                            read: log.read_request(*from, 1),
                             limit,
                         },
                     )
@@ -297,8 +297,8 @@ impl Log<'_> {
         }
     }
 
-    fn request(&self, from: u64, limit: usize) -> Read {
-        Read {
+    fn read_request(&self, from: u64, limit: usize) -> ReadMessages {
+        ReadMessages {
             stream: self.stream.id().0,
             filters: self.filters.clone(),
             from,

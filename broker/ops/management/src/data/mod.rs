@@ -20,13 +20,13 @@ mod stream_calls;
 mod window;
 
 pub use self::browse::Export;
-pub(crate) use self::flow::Observe;
+pub(crate) use self::flow::ObserveFlow;
 pub(crate) use self::http::routes;
-pub(crate) use self::offsets::Commit;
-pub(crate) use self::stream_calls::{Bounds, Read, Remove, Wait};
+pub(crate) use self::offsets::CommitOffsets;
+pub(crate) use self::stream_calls::{GetBounds, ReadMessages, RemoveMessages, WaitForMessages};
 use crate::{Kind, Result};
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

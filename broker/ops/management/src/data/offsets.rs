@@ -80,10 +80,10 @@ impl Service {
             partition: reset.partition,
             ..MessageQuery::default()
         };
-        let logs = self.logs(principal, &query).await?;
+        let logs = self.open_logs(principal, &query).await?;
         let positions: Vec<_> = logs.iter().map(|log| new_position(log, reset)).collect();
         let positions = try_join_all(positions).await?;
-        let commit = Commit {
+        let commit = CommitOffsets {
             account: scope.account().to_owned(),
             group: group.to_owned(),
             topic: topic.to_owned(),
@@ -119,7 +119,7 @@ impl Service {
     ) -> Result<Vec<OffsetChange>> {
         require(!consumer.contains(['.', '*', '>']), "invalid consumer name")?;
         let (log, client) = (
-            self.log(principal, SourceKind::Stream, stream).await?,
+            self.open_log(principal, SourceKind::Stream, stream).await?,
             nats::Client::connect(&self.clients, principal),
         );
         let info = client
@@ -168,7 +168,7 @@ async fn new_position(log: &Log<'_>, reset: &Reset) -> Result<u64> {
 
 /// Node call that commits offsets at the group coordinator, for a group without members.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Commit {
+pub(crate) struct CommitOffsets {
     account: String,
     group: String,
     topic: String,
@@ -177,7 +177,7 @@ pub(crate) struct Commit {
     is_dry_run: bool,
 }
 
-impl NodeCall for Commit {
+impl NodeCall for CommitOffsets {
     const NAME: &'static str = "groups.commit";
     /// The previous offsets.
     type Reply = Vec<Option<u64>>;
@@ -193,7 +193,7 @@ impl NodeCall for Commit {
             partitions: self.offsets.iter().map(|(partition, _)| *partition).collect(),
         };
         let found = scope
-            .committed(&self.group, Some(vec![wanted]), true)
+            .fetch_committed_offsets(&self.group, Some(vec![wanted]), true)
             .await?
             .pop()
             .unwrap_or_default()

@@ -9,8 +9,8 @@ use mainstem_schema_registry::{Code, Error, Format, Schema, SchemaId, View, comp
 use serde::de::IgnoredAny;
 
 use super::entry::Entry;
+use super::lossy_text;
 use super::model::{Data, DataFormat, Header, Message};
-use super::text;
 use crate::model::U64;
 use crate::{Result, Service};
 
@@ -31,11 +31,11 @@ impl Service {
         }
         let names_schema = entries
             .iter()
-            .flat_map(parts)
+            .flat_map(key_and_value)
             .flatten()
             .any(|part| part.schema_id().is_some());
         let registry = match decodes && names_schema {
-            true => Some(self.registry(actor)?.view().await),
+            true => Some(self.schema_registry(actor)?.view().await),
             false => None,
         };
         let mut renderer = Renderer {
@@ -55,20 +55,20 @@ impl Service {
 }
 
 /// A key or a value.
-struct Part<'a> {
+struct RecordField<'a> {
     role: &'static str,
     /// The schema ID, if a header carries it instead of the data's own prefix.
     prefix: Option<&'a [u8]>,
     bytes: &'a [u8],
 }
 
-fn parts(entry: &Entry) -> [Option<Part<'_>>; 2] {
+fn key_and_value(entry: &Entry) -> [Option<RecordField<'_>>; 2] {
     [
         ("key", "__key_schema_id", &entry.key),
         ("value", "__value_schema_id", &entry.value),
     ]
     .map(|(role, header, bytes)| {
-        Some(Part {
+        Some(RecordField {
             role,
             prefix: entry.header(header),
             bytes: bytes.as_deref()?,
@@ -76,7 +76,7 @@ fn parts(entry: &Entry) -> [Option<Part<'_>>; 2] {
     })
 }
 
-impl Part<'_> {
+impl RecordField<'_> {
     fn schema_id(&self) -> Option<SchemaId> {
         let (id, _) = SchemaId::split(self.prefix.unwrap_or(self.bytes)).ok()?;
         // Ignore ID 0: small big-endian integers, which are common keys, start with the same bytes.
@@ -94,10 +94,10 @@ struct Renderer {
 impl Renderer {
     fn message(&mut self, entry: Entry) -> Message {
         let topic = entry.partition.map(|_| &*entry.address);
-        let [key, value] = parts(&entry).map(|part| Some(self.data(&part?, topic)));
+        let [key, value] = key_and_value(&entry).map(|part| Some(self.data(&part?, topic)));
         let headers = entry.headers.into_iter().map(|(name, value)| Header {
             name,
-            value: value.map(|value| plain(&value, self.max_bytes)),
+            value: value.map(|value| render_plain(&value, self.max_bytes)),
         });
         let encoded = |bytes: Option<Vec<u8>>| {
             let bytes = bytes.filter(|bytes| bytes.len() <= self.max_bytes)?;
@@ -120,17 +120,17 @@ impl Renderer {
         }
     }
 
-    fn data(&mut self, part: &Part<'_>, topic: Option<&str>) -> Data {
+    fn data(&mut self, part: &RecordField<'_>, topic: Option<&str>) -> Data {
         match self.decode(part, topic) {
             Ok(Some(data)) => data,
             other => Data {
                 error: other.err().map(|error| error.message),
-                ..plain(part.bytes, self.max_bytes)
+                ..render_plain(part.bytes, self.max_bytes)
             },
         }
     }
 
-    fn decode(&mut self, part: &Part<'_>, topic: Option<&str>) -> Result<Option<Data>, Error> {
+    fn decode(&mut self, part: &RecordField<'_>, topic: Option<&str>) -> Result<Option<Data>, Error> {
         let (Some(registry), Some(id)) = (&self.registry, part.schema_id()) else {
             return Ok(None);
         };
@@ -159,29 +159,29 @@ impl Renderer {
             Format::Avro => (DataFormat::Avro, value.to_string()),
             Format::Protobuf => (DataFormat::Protobuf, value.to_string()),
             // Use the original text: parsing rounds any number beyond 64 bits.
-            Format::Json => (DataFormat::Json, text(SchemaId::split(&framed)?.1)),
+            Format::Json => (DataFormat::Json, lossy_text(SchemaId::split(&framed)?.1)),
         };
         self.decoded_bytes += json.len();
         Ok(Some(Data {
             format,
-            text: Some(prefix(&json, self.max_bytes)),
+            text: Some(truncate_text(&json, self.max_bytes)),
             truncated: json.len().max(part.bytes.len()) > self.max_bytes,
             schema_id: Some(number),
-            ..binary(part.bytes, self.max_bytes)
+            ..render_binary(part.bytes, self.max_bytes)
         }))
     }
 }
 
-fn plain(bytes: &[u8], max_bytes: usize) -> Data {
+fn render_plain(bytes: &[u8], max_bytes: usize) -> Data {
     let is_printable = |text: &&str| {
         text.bytes()
             .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
     };
     let Some(text) = std::str::from_utf8(bytes).ok().filter(is_printable) else {
-        return binary(bytes, max_bytes);
+        return render_binary(bytes, max_bytes);
     };
-    let is_json =
-        text.trim_start().starts_with(['{', '[']) && front_http_common::json::<IgnoredAny>(bytes).is_ok();
+    let is_json = text.trim_start().starts_with(['{', '['])
+        && front_http_common::parse_json::<IgnoredAny>(bytes).is_ok();
     Data {
         size: bytes.len(),
         format: if is_json {
@@ -189,13 +189,13 @@ fn plain(bytes: &[u8], max_bytes: usize) -> Data {
         } else {
             DataFormat::Text
         },
-        text: Some(prefix(text, max_bytes)),
+        text: Some(truncate_text(text, max_bytes)),
         truncated: bytes.len() > max_bytes,
         ..Data::default()
     }
 }
 
-fn binary(bytes: &[u8], max_bytes: usize) -> Data {
+fn render_binary(bytes: &[u8], max_bytes: usize) -> Data {
     Data {
         size: bytes.len(),
         base64: Some(BASE64_STANDARD.encode(bytes.get(..max_bytes).unwrap_or(bytes))),
@@ -204,7 +204,7 @@ fn binary(bytes: &[u8], max_bytes: usize) -> Data {
     }
 }
 
-fn prefix(text: &str, max_bytes: usize) -> String {
+fn truncate_text(text: &str, max_bytes: usize) -> String {
     (0..=max_bytes.min(text.len()))
         .rev()
         .find_map(|end| text.get(..end))

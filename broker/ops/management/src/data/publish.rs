@@ -44,12 +44,12 @@ impl Service {
         let Some(id) = message.schema_id else {
             return Ok(Some(bytes));
         };
-        let schema = self.registry(actor)?.schema(id).await?;
+        let schema = self.schema_registry(actor)?.schema(id).await?;
         let mut charge = self.node.budget.charge();
         let encode = move || -> Result<Vec<u8>> {
             front_http_common::charge_json(&mut charge, &bytes)?;
             let value: serde_json::Value =
-                front_http_common::json(&bytes).map_err(|error| Kind::Invalid.with(error))?;
+                front_http_common::parse_json(&bytes).map_err(|error| Kind::Invalid.with(error))?;
             let mut framed = schema
                 .encode(id, &value)
                 .map_err(|error| Kind::Invalid.with(error))?;
@@ -152,7 +152,12 @@ impl Service {
         let producing = scope
             .produce(&topic, &[(message.partition.map(i32::from), entry)])
             .await;
-        let produced = producing.stored().await.pop().transpose()?.unwrap_or_default();
+        let produced = producing
+            .wait_for_commit()
+            .await
+            .pop()
+            .transpose()?
+            .unwrap_or_default();
         Ok(Published {
             stream: None,
             partition: Some(produced.partition),
@@ -166,7 +171,7 @@ impl Service {
         message: &NewMessage,
         payload: &[u8],
     ) -> Result<Published> {
-        let (exchange, key) = route(message.kind, &message.name, message.key.as_deref());
+        let (exchange, key) = exchange_and_key(message.kind, &message.name, message.key.as_deref());
         mainstem_queues::permissions::publish(principal, exchange, key.as_bytes())?;
         let headers = amqp::table(
             &message
@@ -202,7 +207,11 @@ impl Service {
 }
 
 /// Returns the exchange and routing key that address an exchange or a queue.
-pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) -> (&'a str, &'a str) {
+pub(super) fn exchange_and_key<'a>(
+    kind: AddressKind,
+    name: &'a str,
+    key: Option<&'a str>,
+) -> (&'a str, &'a str) {
     match (kind, name) {
         (AddressKind::Queue, _) => ("", name),
         (_, "amq.default") => ("", key.unwrap_or_default()),
@@ -213,7 +222,7 @@ pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) 
 /// Checks publish permission, and rejects the broker's API subjects, which would let an operator perform administrator actions.
 pub(super) fn check_subject(principal: &Principal, subject: &[u8], name: &str) -> Result<()> {
     authorize(
-        is_republish_target(subject) && !subject.starts_with(subject::CORRELATED),
+        is_republish_target(subject) && !subject.starts_with(subject::CORRELATED_PREFIX),
         "publish to the reserved address",
         name,
     )?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_core::auth::{Actor, Principal, Role};
 use mainstem_message::deaths::Deaths;
-use mainstem_queues::{name_of, permissions, stream_of, subject_by_priority};
+use mainstem_queues::{name_of, permissions, stream_name_of, subject_by_priority};
 use mainstem_record::{Origin, headers};
 use mainstem_streams::{StoredMessage, StreamRef};
 use tokio::time::Instant;
@@ -18,14 +18,14 @@ use tokio::time::Instant;
 use super::entry::is_from_denied_topic;
 use super::log::{Log, decode_cursor, encode_cursor};
 use super::model::{Replay, Replayed, SourceKind};
-use super::{Remove, authorize, text};
+use super::{RemoveMessages, authorize, lossy_text};
 use crate::{Error, Kind, Result, Service};
 
 const BATCH_SIZE: usize = 256;
 /// Time budget per request. Once it is spent, the request returns a cursor instead of starting another batch.
 const TIME_BUDGET: Duration = Duration::from_secs(3);
 const MAX_REASONS: usize = 10;
-const COUNT_HEADER: &str = "x-replay-count";
+const REPLAY_COUNT_HEADER: &str = "x-replay-count";
 
 impl Service {
     pub async fn replay_dead_letters(&self, actor: &Actor, request: &Replay) -> Result<Replayed> {
@@ -43,9 +43,11 @@ impl Service {
     }
 
     async fn replay(&self, principal: &Principal, request: &Replay) -> Result<Replayed> {
-        let log = self.log(principal, SourceKind::Queue, &request.queue).await?;
+        let log = self
+            .open_log(principal, SourceKind::Queue, &request.queue)
+            .await?;
         let (mut unread, mut report, deadline) = (
-            selection(&log, request).await?,
+            replay_range(&log, request).await?,
             Replayed::default(),
             Instant::now() + TIME_BUDGET,
         );
@@ -96,7 +98,7 @@ impl Service {
         if !sequences.is_empty() && !store.queues.is_stream_queue(source) {
             self.call_leader(
                 source,
-                &Remove {
+                &RemoveMessages {
                     stream: source.id().0,
                     sequences,
                 },
@@ -125,24 +127,24 @@ impl Service {
             .ok_or_else(|| Kind::Conflict.with("the message is not a dead letter"))?;
         permissions::publish(principal, "", death.queue.as_bytes())?;
         let queue = self
-            .find_stream(principal, &stream_of(&death.queue), ("queue", &death.queue))
+            .find_stream(principal, &stream_name_of(&death.queue), ("queue", &death.queue))
             .await?;
 
         let block = deaths.write(
             &letter.headers,
             (&death.exchange, death.routing_keys.first().map_or("", |key| key)),
         );
-        let count = headers::value(&block, COUNT_HEADER)
-            .and_then(|count| text(count).parse::<u64>().ok())
+        let count = headers::value(&block, REPLAY_COUNT_HEADER)
+            .and_then(|count| lossy_text(count).parse::<u64>().ok())
             .unwrap_or(0);
         let block = mainstem_message::with_user_headers(
             &block,
-            &[(COUNT_HEADER, &count.saturating_add(1).to_string())],
+            &[(REPLAY_COUNT_HEADER, &count.saturating_add(1).to_string())],
         );
         let subject = subject_by_priority(Some(&store.streams), &queue, mainstem_message::priority(&block));
         // Include the timestamp, because an in-memory queue reuses its sequences after a restart.
         let id = format!("replay.{}.{}.{}", source.id().0, letter.seq, letter.timestamp_ns);
-        let mut copy = mainstem_queues::record(
+        let mut copy = mainstem_queues::build_publish(
             Some(&store.streams),
             Origin::AMQP,
             subject.as_bytes(),
@@ -159,7 +161,7 @@ impl Service {
 
 /// Returns the sequence range to replay. The first request fixes its end, so that messages that are dead-lettered again are not
 /// replayed forever.
-async fn selection(log: &Log<'_>, request: &Replay) -> Result<Range<u64>> {
+async fn replay_range(log: &Log<'_>, request: &Replay) -> Result<Range<u64>> {
     let bounds = log.bounds(None).await?;
     let cursor = request
         .cursor

@@ -16,17 +16,17 @@ use crate::{Result, Service};
 
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TOPICS: usize = 4_000_000;
-const PAGE_BYTES: usize = 16 << 20;
+const MAX_PAGE_BYTES: usize = 16 << 20;
 const PREVIEW_BYTES: usize = 256;
 
 /// Collects the alphabetically first topic levels under a prefix, from retained values that arrive in any order.
 #[derive(Default)]
-struct Levels {
+struct LevelCollector {
     prefix: String,
     after: Option<String>,
     limit: usize,
     /// The levels on this page, each with its descendant count and its own retained value.
-    kept: BTreeMap<String, (u64, Option<Entry>)>,
+    page_levels: BTreeMap<String, (u64, Option<Entry>)>,
     bytes: usize,
     /// The first level of the next page.
     cutoff: Option<String>,
@@ -55,19 +55,19 @@ impl Service {
             filter: prefix.as_ref().map(|prefix| format!("{prefix}#")),
             ..MessageQuery::default()
         };
-        let mut levels = Levels {
+        let mut levels = LevelCollector {
             prefix: prefix.unwrap_or_default(),
             after: query.after.clone(),
             limit,
-            ..Levels::default()
+            ..LevelCollector::default()
         };
-        let complete = match self.logs(actor.principal(), &source).await?.first() {
+        let complete = match self.open_logs(actor.principal(), &source).await?.first() {
             Some(log) => levels.scan(log, actor.principal()).await?,
             None => true,
         };
-        let next = levels.cutoff.and(levels.kept.keys().next_back().cloned());
+        let next = levels.cutoff.and(levels.page_levels.keys().next_back().cloned());
         let values = levels
-            .kept
+            .page_levels
             .values_mut()
             .filter_map(|(_, value)| value.take())
             .collect();
@@ -76,7 +76,7 @@ impl Service {
             .await?
             .into_iter()
             .peekable();
-        let items = levels.kept.into_iter().map(|(level, (descendants, _))| {
+        let items = levels.page_levels.into_iter().map(|(level, (descendants, _))| {
             let topic = format!("{}{level}", levels.prefix);
             RetainedLevel {
                 message: messages.next_if(|message| message.address == topic),
@@ -93,7 +93,7 @@ impl Service {
     }
 }
 
-impl Levels {
+impl LevelCollector {
     /// Scans the retained messages. Returns `false` if a time or size limit ended the scan early.
     async fn scan(&mut self, log: &Log<'_>, principal: &Principal) -> Result<bool> {
         let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIMEOUT);
@@ -128,7 +128,7 @@ impl Levels {
             return;
         }
         let size = |value: &Option<Entry>| value.as_ref().map_or(0, Entry::bytes);
-        let (descendants, value) = self.kept.entry(level.to_owned()).or_default();
+        let (descendants, value) = self.page_levels.entry(level.to_owned()).or_default();
         if level == rest {
             self.bytes -= size(value);
             *value = entry();
@@ -137,8 +137,9 @@ impl Levels {
             let hash = self.counted.hasher().hash_one(topic);
             *descendants += u64::from(self.counted.insert(hash));
         }
-        while (self.kept.len() > self.limit || (self.bytes > PAGE_BYTES && self.kept.len() > 1))
-            && let Some((level, (_, value))) = self.kept.pop_last()
+        while (self.page_levels.len() > self.limit
+            || (self.bytes > MAX_PAGE_BYTES && self.page_levels.len() > 1))
+            && let Some((level, (_, value))) = self.page_levels.pop_last()
         {
             self.bytes -= size(&value);
             self.cutoff = Some(level);

@@ -11,8 +11,8 @@ use crate::{Error, Kind, Result, Service};
 const ALL_CONTEXTS: &str = ":*:";
 
 impl Service {
-    pub(super) fn registry(&self, actor: &Actor) -> Result<registry::Scope> {
-        Ok(self.store()?.topics.registry().scope(actor.principal()))
+    pub(super) fn schema_registry(&self, actor: &Actor) -> Result<registry::Scope> {
+        Ok(self.store()?.topics.schema_registry().scope(actor.principal()))
     }
 
     /// Lists each subject with its latest version.
@@ -36,11 +36,11 @@ impl Service {
                 missing: Vec::new(),
             })
         };
-        Ok(self.registry(actor)?.read(list).await?)
+        Ok(self.schema_registry(actor)?.read(list).await?)
     }
 
     pub async fn schema_version(&self, actor: &Actor, query: &SchemaQuery) -> Result<SchemaVersion> {
-        let view = self.registry(actor)?.view().await?;
+        let view = self.schema_registry(actor)?.view().await?;
         let version = view.version(
             &query.subject,
             query.version.map_or(VersionId::Latest, VersionId::Number),

@@ -29,7 +29,7 @@ impl Service {
     }
 }
 
-fn locate(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
+fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     let streams = Arc::clone(&service.store()?.streams);
     let stream = streams.by_id(StreamId(id)).ok_or(Error::StreamNotFound)?;
     Ok((streams, stream))
@@ -38,17 +38,17 @@ fn locate(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
 /// Node call that returns a stream's range of readable sequences, which includes every acknowledged one. With `since_ns`, the
 /// range starts at that time.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Bounds {
+pub(crate) struct GetBounds {
     pub(super) stream: u64,
     pub(super) since_ns: Option<u64>,
 }
 
-impl NodeCall for Bounds {
+impl NodeCall for GetBounds {
     const NAME: &'static str = "messages.bounds";
     type Reply = Range<u64>;
 
     async fn run(self, service: &Service) -> Result<Range<u64>> {
-        let (streams, stream) = locate(service, self.stream)?;
+        let (streams, stream) = stream_by_id(service, self.stream)?;
         let (account, name) = (stream.account(), stream.name());
         streams.catch_up(account, name).await?;
         let start = streams.seq_at(account, name, self.since_ns.unwrap_or(0)).await?;
@@ -58,22 +58,22 @@ impl NodeCall for Bounds {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Read {
+pub(crate) struct ReadMessages {
     pub(super) stream: u64,
     pub(super) filters: Vec<String>,
     pub(super) from: u64,
     pub(super) limit: usize,
 }
 
-impl Read {
+impl ReadMessages {
     fn tail(&self, service: &Service) -> Result<Tail> {
-        let (streams, stream) = locate(service, self.stream)?;
+        let (streams, stream) = stream_by_id(service, self.stream)?;
         let tail = streams.tail(stream.account(), stream.name(), self.from)?;
         Ok(tail.matching(Arc::new(Filters::new(&self.filters))))
     }
 }
 
-impl NodeCall for Read {
+impl NodeCall for ReadMessages {
     const NAME: &'static str = "messages.read";
     /// The messages, at most about 512 KiB, and the sequence at which to continue.
     type Reply = (Vec<WireMessage>, u64);
@@ -89,12 +89,12 @@ impl NodeCall for Read {
 
 /// Node call that waits up to `limit` until `read` would return a message.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Wait {
-    pub(super) read: Read,
+pub(crate) struct WaitForMessages {
+    pub(super) read: ReadMessages,
     pub(super) limit: Duration,
 }
 
-impl NodeCall for Wait {
+impl NodeCall for WaitForMessages {
     const NAME: &'static str = "messages.wait";
     type Reply = ();
 
@@ -108,19 +108,19 @@ impl NodeCall for Wait {
 
 /// Node call that deletes the listed messages, skipping those that no longer exist.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Remove {
+pub(crate) struct RemoveMessages {
     pub(super) stream: u64,
     pub(super) sequences: Vec<u64>,
 }
 
-impl NodeCall for Remove {
+impl NodeCall for RemoveMessages {
     const NAME: &'static str = "messages.remove";
     type Reply = ();
 
     async fn run(self, service: &Service) -> Result<()> {
         let id = self.stream;
         let remove = |seq: u64| async move {
-            let (streams, stream) = locate(service, id)?;
+            let (streams, stream) = stream_by_id(service, id)?;
             Result::<bool>::Ok(
                 streams
                     .delete_if_present(stream.account(), stream.name(), seq)

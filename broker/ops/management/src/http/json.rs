@@ -23,7 +23,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
         let body = Bytes::from_request(request, state)
             .await
             .map_err(|error| Rejection::new(error.status(), error.body_text()))?;
-        front_http_common::json(&body).map(Self)
+        front_http_common::parse_json(&body).map(Self)
     }
 }
 

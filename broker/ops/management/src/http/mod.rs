@@ -75,7 +75,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .merge(crate::data::routes())
         .merge(crate::access::routes())
         .split_for_parts();
-    let document = Bytes::from(complete(json!(api)).to_string());
+    let document = Bytes::from(add_shared_openapi_fields(json!(api)).to_string());
     router
         .route(
             "/api/v1/openapi.json",
@@ -93,7 +93,7 @@ pub fn body_role(head: &request::Parts) -> Role {
     }
 }
 
-pub fn error(Rejection { status, message }: Rejection) -> Response {
+pub fn error_response(Rejection { status, message }: Rejection) -> Response {
     (
         status,
         Json(Problem {
@@ -106,12 +106,12 @@ pub fn error(Rejection { status, message }: Rejection) -> Response {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        error(self.into())
+        error_response(self.into())
     }
 }
 
 /// Adds the parts of the OpenAPI document that all operations share.
-fn complete(mut document: Value) -> Value {
+fn add_shared_openapi_fields(mut document: Value) -> Value {
     let scheme = |name| json!({ "type": "http", "scheme": name });
     document["info"] = json!({ "title": "Mainstem admin API", "version": env!("CARGO_PKG_VERSION") });
     // The URL is relative to the document, so that it also works under a path prefix.

@@ -12,7 +12,7 @@ use mainstem_queues::{QueueDeclaration, permissions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{actor, ambiguous, invalid, own_account, queue_list, read};
+use super::{actor, ambiguous_account, invalid, own_account, parse_body, queue_list};
 use crate::model::{Binding, DestinationType, Exchange, ListQuery, NewQueue};
 use crate::{Result, Service, exchanges, queues};
 
@@ -115,12 +115,12 @@ impl Change {
                 )
                 .await);
             }
-            "QUEUE.PURGE" => return service.purge_queue(actor, &self.name).await.map(removed),
+            "QUEUE.PURGE" => return service.purge_queue(actor, &self.name).await.map(removed_response),
             "QUEUE.DELETE" => {
                 return service
                     .delete_queue(actor, &self.name, self.if_unused, self.if_empty)
                     .await
-                    .map(removed);
+                    .map(removed_response);
             }
             "EXCHANGE.DECLARE" => service.create_exchange(actor, &self.exchange()).await?,
             "EXCHANGE.DELETE" => service.delete_exchange(actor, &self.name, self.if_unused).await?,
@@ -132,7 +132,7 @@ impl Change {
     }
 }
 
-fn removed(messages: u64) -> Value {
+fn removed_response(messages: u64) -> Value {
     json!({ "messages": messages })
 }
 
@@ -171,7 +171,7 @@ impl admin_endpoint::AdminHandler for AmqpHandler {
         match verb.split_once('.') {
             Some((_, "LIST") | ("VHOST", _)) => true,
             Some(("POLICY", _)) => permissions::change_policies(principal).is_ok(),
-            _ => read::<Change>(body)
+            _ => parse_body::<Change>(body)
                 .and_then(|change| change.authorize(principal, verb))
                 .unwrap_or(true),
         }
@@ -195,8 +195,8 @@ async fn respond(
     endpoint: &AdminEndpoint<AmqpHandler>,
     request: &AdminRequest,
 ) -> Result<Value> {
-    let store = service.store().map_err(|_| OperationError::no_queues())?;
-    let wanted = read::<Scope>(&request.body)?.account;
+    let store = service.store().map_err(|_| OperationError::queues_disabled())?;
+    let wanted = parse_body::<Scope>(&request.body)?.account;
     if request.verb == "VHOST.ADD" {
         service
             .create_vhost(
@@ -206,16 +206,19 @@ async fn respond(
             .await?;
         return Ok(json!({}));
     }
-    let account = match wanted.as_deref().and_then(|name| store.queues.enter_vhost(name)) {
+    let account = match wanted
+        .as_deref()
+        .and_then(|name| store.queues.vhost_principal(name))
+    {
         Some(anonymous) => Some(Arc::clone(anonymous.account())),
         None => endpoint
             .scope(request.account, wanted.as_deref())
             .map_err(invalid)?,
     };
     if request.verb == "QUEUE.LIST" {
-        return Ok(queue_list::page(&store, account.as_deref(), read(&request.body)?).await);
+        return Ok(queue_list::page(&store, account.as_deref(), parse_body(&request.body)?).await);
     }
-    let actor = actor(service, request, account.ok_or_else(ambiguous)?)?;
+    let actor = actor(service, request, account.ok_or_else(ambiguous_account)?)?;
     match request.verb {
         "EXCHANGE.LIST" => {
             // Read the confirmed topology first, so that an export fails rather than lists a stale copy.
@@ -224,7 +227,7 @@ async fn respond(
             Ok(json!({ "exchanges": page.items }))
         }
         "BINDING.LIST" => {
-            let BindingPage { source, after } = read(&request.body)?;
+            let BindingPage { source, after } = parse_body(&request.body)?;
             let page = service
                 .topology(&actor)
                 .await?
@@ -241,9 +244,13 @@ async fn respond(
         }
         "POLICY.LIST" => Ok(json!({ "policies": service.policies(&actor)? })),
         "POLICY.SET" => service
-            .set_policy(&actor, read(&request.body)?)
+            .set_policy(&actor, parse_body(&request.body)?)
             .await
             .map(|()| json!({})),
-        verb => read::<Change>(&request.body)?.apply(service, &actor, verb).await,
+        verb => {
+            parse_body::<Change>(&request.body)?
+                .apply(service, &actor, verb)
+                .await
+        }
     }
 }

@@ -59,7 +59,7 @@ impl OperatorSubjects {
 fn actor(service: &Service, request: &AdminRequest, account: Arc<Account>) -> Result<Actor> {
     let principal = match (request.account == account.id, &request.principal, &request.user) {
         (true, Some(principal), _) => Some(principal.clone()),
-        (true, None, Some(user)) => service.access.owner(user, &account, None),
+        (true, None, Some(user)) => service.access.owner_principal(user, &account, None),
         // Resources declared anonymously, or by the system account, have no owner.
         _ => Some(Principal::service("operator", account, None)),
     };
@@ -80,7 +80,7 @@ fn own_account(service: &Service, request: &AdminRequest) -> Result<Arc<Account>
         .ok_or_else(|| invalid("account no longer exists"))
 }
 
-fn read<T: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<T> {
+fn parse_body<T: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<T> {
     admin_endpoint::parse_body(body).map_err(invalid)
 }
 
@@ -88,6 +88,6 @@ fn invalid(message: impl ToString) -> Error {
     Kind::Invalid.with(message)
 }
 
-fn ambiguous() -> Error {
+fn ambiguous_account() -> Error {
     invalid("account is ambiguous: specify one with --account")
 }

@@ -12,17 +12,17 @@ use mainstem_mqtt_store::admin::{TraceRequest, retained};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{actor, ambiguous, invalid, own_account, read};
+use super::{actor, ambiguous_account, invalid, own_account, parse_body};
 use crate::calls::NodeCall;
 use crate::connections::may_disconnect;
-use crate::sessions::End;
+use crate::sessions::EndSession;
 use crate::{Result, Service};
 
-const CLIENTS: &str = "CLIENT.LIST";
+const LIST_CLIENTS: &str = "CLIENT.LIST";
 const KICK: &str = "CLIENT.KICK";
 const TRACE: &str = "CLIENT.TRACE";
-const RETAINED: &str = "RETAINED.LIST";
-const REMOVE: &str = "RETAINED.DELETE";
+const LIST_RETAINED: &str = "RETAINED.LIST";
+const DELETE_RETAINED: &str = "RETAINED.DELETE";
 
 /// Request body for all verbs.
 #[derive(Debug, Default, Deserialize)]
@@ -62,26 +62,26 @@ pub(super) struct MqttHandler {
 
 impl admin_endpoint::AdminHandler for MqttHandler {
     const PREFIX: &'static str = "$JS.API.MQTT.";
-    const VERBS: &'static [&'static str] = &[CLIENTS, KICK, TRACE, RETAINED, REMOVE];
+    const VERBS: &'static [&'static str] = &[LIST_CLIENTS, KICK, TRACE, LIST_RETAINED, DELETE_RETAINED];
     const IS_BROADCAST: bool = true;
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         // A malformed request yields no filters, so it is allowed and then gets its parse error.
         let filters = || {
-            read::<MqttParams>(body)
+            parse_body::<MqttParams>(body)
                 .and_then(|params| params.filters())
                 .into_iter()
                 .flatten()
         };
         match verb {
-            CLIENTS => true,
+            LIST_CLIENTS => true,
             KICK => may_disconnect(principal).is_ok(),
             TRACE => principal.may_receive_all(b">", WildcardScope::All),
-            RETAINED => {
+            LIST_RETAINED => {
                 filters().all(|filter| principal.may_receive_all(filter.as_bytes(), WildcardScope::All))
             }
-            REMOVE => {
+            DELETE_RETAINED => {
                 filters().all(|filter| principal.may_publish_all(filter.as_bytes(), WildcardScope::All))
             }
             _ => false,
@@ -103,7 +103,7 @@ impl admin_endpoint::AdminHandler for MqttHandler {
 impl MqttHandler {
     /// Handles a request. `None` means that this node sends no response.
     async fn respond(&self, endpoint: &AdminEndpoint<Self>, request: &AdminRequest) -> Result<Option<Value>> {
-        let (service, params): (_, MqttParams) = (&self.service, read(&request.body)?);
+        let (service, params): (_, MqttParams) = (&self.service, parse_body(&request.body)?);
         if params
             .process
             .as_ref()
@@ -115,7 +115,7 @@ impl MqttHandler {
             .scope(request.account, params.account.as_deref())
             .map_err(invalid)?;
         let data = match request.verb {
-            CLIENTS => {
+            LIST_CLIENTS => {
                 let wanted = ClientQuery {
                     client_id: params.client_id,
                     account,
@@ -125,7 +125,7 @@ impl MqttHandler {
                     after: clients::parse_cursor(params.after.as_deref()).map_err(invalid)?,
                     leader_only: true,
                 };
-                json!(clients::page(&*service.mqtt, wanted).await?)
+                json!(clients::list_page(&*service.mqtt, wanted).await?)
             }
             TRACE => {
                 let trace_request = TraceRequest {
@@ -133,7 +133,7 @@ impl MqttHandler {
                     account: account.map(|account| account.id),
                     with_payload: params.payload,
                     reloads: service.access.reloads(),
-                    to: (own_account(service, request)?, request.reply.clone()),
+                    destination: (own_account(service, request)?, request.reply.clone()),
                 };
                 let is_new = service
                     .mqtt
@@ -142,7 +142,7 @@ impl MqttHandler {
                     .map_err(invalid)?;
                 return Ok(is_new.then(|| json!({})));
             }
-            RETAINED => {
+            LIST_RETAINED => {
                 let filters = params.filters()?;
                 let from = params
                     .after
@@ -157,13 +157,13 @@ impl MqttHandler {
                 }
             }
             KICK => {
-                let (account, name) = (account.ok_or_else(ambiguous)?, params.client_id()?);
+                let (account, name) = (account.ok_or_else(ambiguous_account)?, params.client_id()?);
                 let action = if params.forget {
                     "mqtt_session.delete"
                 } else {
                     "connection.close"
                 };
-                self.change(
+                self.run_audited(
                     request,
                     &account,
                     (action, name),
@@ -172,7 +172,7 @@ impl MqttHandler {
                 .await?
             }
             _ => {
-                let account = account.ok_or_else(ambiguous)?;
+                let account = account.ok_or_else(ambiguous_account)?;
                 // Deleting everything requires an explicit `#`.
                 let filter = params
                     .filter
@@ -185,7 +185,7 @@ impl MqttHandler {
                     };
                     Ok(json!({ "deleted": deleted }))
                 };
-                self.change(request, &account, ("retained.delete", filter), work)
+                self.run_audited(request, &account, ("retained.delete", filter), work)
                     .await?
             }
         };
@@ -193,7 +193,7 @@ impl MqttHandler {
     }
 
     /// Runs this node's part of a change. Only the requester's node knows the user, so only it writes the audit entry.
-    async fn change(
+    async fn run_audited(
         &self,
         request: &AdminRequest,
         account: &Arc<Account>,
@@ -211,8 +211,8 @@ impl MqttHandler {
     }
 
     async fn kick(&self, account: &Account, client_id: &str, forget: bool) -> Result<Value> {
-        let kicked = self.service.mqtt.cut(account.id, client_id, forget).await;
-        let end = End {
+        let kicked = self.service.mqtt.disconnect(account.id, client_id, forget).await;
+        let end = EndSession {
             account: account.name.clone(),
             name: client_id.to_owned(),
             is_stored: true,

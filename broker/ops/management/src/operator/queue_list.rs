@@ -62,7 +62,7 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
 }
 
 pub(super) async fn find_by_name(store: &Store, accounts: &[String], name: &str) -> Value {
-    let stream = mainstem_queues::stream_of(name);
+    let stream = mainstem_queues::stream_name_of(name);
     let found = accounts
         .iter()
         .filter_map(|account| store.streams.find(account, &stream).ok())
@@ -73,7 +73,7 @@ pub(super) async fn find_by_name(store: &Store, accounts: &[String], name: &str)
 
 async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<Value> {
     let rows = streams.into_iter().map(|stream| async move {
-        let queue = queues::definition(&*store.streams.config(stream.account(), stream.name())?);
+        let queue = queues::queue_from_config(&*store.streams.config(stream.account(), stream.name())?);
         let mut row = json!({
             "account": &**stream.account(),
             "name": queue.name,

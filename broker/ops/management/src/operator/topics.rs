@@ -15,10 +15,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::{ErrorCode, RecordContents};
 
-use super::{actor, invalid, own_account, read};
+use super::{actor, invalid, own_account, parse_body};
 use crate::{Result, Service, topics};
 
-const FETCH_BYTES: usize = 256 << 10;
+const MAX_FETCH_BYTES: usize = 256 << 10;
 
 pub(super) struct TopicsHandler(pub(super) Arc<Service>);
 
@@ -70,7 +70,7 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         .ok_or_else(|| invalid("connect directly to a node that has streams"))?;
     let (actor, request): (_, Request) = (
         actor(service, admin_request, own_account(service, admin_request)?)?,
-        read(&admin_request.body)?,
+        parse_body(&admin_request.body)?,
     );
     let (scope, name) = (store.topics.scope(actor.principal()), &*request.topic);
     let spec = TopicSpec {
@@ -149,7 +149,7 @@ async fn produce(
     let produced = scope
         .produce(topic, &[(None, entry)])
         .await
-        .stored()
+        .wait_for_commit()
         .await
         .pop()
         .transpose()?
@@ -164,7 +164,12 @@ async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Resul
         offset,
     }));
     let mut fetched = Vec::new();
-    for (found, cursor) in scope.read(&cursors, FETCH_BYTES).await.into_iter().zip(&cursors) {
+    for (found, cursor) in scope
+        .read(&cursors, MAX_FETCH_BYTES)
+        .await
+        .into_iter()
+        .zip(&cursors)
+    {
         let next = match ErrorCode(found.error as i16) {
             ErrorCode::NONE | ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
                 found.next_offset

@@ -4,7 +4,7 @@ use mainstem_streams::{GroupInfo, RosterNode};
 use serde::{Deserialize, Serialize};
 
 use super::Inventory;
-use super::report::Reply;
+use super::report::NodeReport;
 use crate::Store;
 use crate::model::Severity::{Critical, Warning};
 use crate::model::{Alarm, Replication, Severity};
@@ -54,7 +54,7 @@ fn alarm(severity: Severity, kind: &str, node: Option<&str>, message: impl ToStr
 }
 
 /// Assesses the health of the metadata group and of the groups that hold streams.
-pub(super) fn assess(inventory: &Inventory, replies: &[Reply]) -> (Replication, Vec<Alarm>) {
+pub(super) fn assess(inventory: &Inventory, replies: &[NodeReport]) -> (Replication, Vec<Alarm>) {
     let mut health = Replication {
         under_replicated: inventory.replication.under_replicated,
         ..Replication::default()
@@ -137,7 +137,7 @@ pub(super) fn missing_node_alarm(
 }
 
 /// Returns the alarms that only the node itself can detect.
-pub(super) fn local_alarms(Reply { name, stats, .. }: &Reply, store: Option<&Store>) -> Vec<Alarm> {
+pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: Option<&Store>) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut raise = |severity, kind, description: &str| {
         alarms.push(alarm(

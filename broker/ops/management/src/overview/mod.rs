@@ -9,7 +9,7 @@ use std::sync::Arc;
 use mainstem_core::auth::Actor;
 use mainstem_streams::NodeState;
 
-pub(crate) use self::report::Report;
+pub(crate) use self::report::GetNodeReport;
 use crate::catalog::EntryClass;
 use crate::model::{Node, Overview, Totals, U64};
 use crate::{Result, Service, Store};
@@ -28,7 +28,7 @@ impl Service {
         let (store, account, mut cluster) = (self.store()?, &actor.account().name, self.cluster_query()?);
         let roster = cluster.nodes.clone();
         let replies = cluster
-            .call_all(&Report {
+            .call_all(&GetNodeReport {
                 account: account.clone(),
                 clients_of: self.client_scope(actor),
             })

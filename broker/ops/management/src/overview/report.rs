@@ -14,14 +14,14 @@ use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
 use crate::{Result, Service, Store};
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct GetNodeReport {
     pub(super) account: String,
     /// The account whose clients are counted; `None` for all accounts.
     pub(super) clients_of: Option<String>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
-pub(crate) struct Reply {
+pub(crate) struct NodeReport {
     pub(super) name: String,
     pub(super) stats: NodeStats,
     /// Totals of the streams that this node leads.
@@ -30,11 +30,11 @@ pub(crate) struct Reply {
     pub(super) alarms: Vec<Alarm>,
 }
 
-impl NodeCall for Report {
+impl NodeCall for GetNodeReport {
     const NAME: &'static str = "node.report";
-    type Reply = Reply;
+    type Reply = NodeReport;
 
-    async fn run(self, service: &Service) -> Result<Reply> {
+    async fn run(self, service: &Service) -> Result<NodeReport> {
         let clients_of = self
             .clients_of
             .map(|name| service.node.accounts.get_or_create(&name).id);
@@ -55,10 +55,10 @@ impl NodeCall for Report {
         };
         let (store, mut reply) = (
             service.store().ok(),
-            Reply {
+            NodeReport {
                 name: service.node_name.clone(),
                 stats,
-                ..Reply::default()
+                ..NodeReport::default()
             },
         );
         if let Some(store) = &store {
@@ -69,17 +69,17 @@ impl NodeCall for Report {
                 groups.iter().filter(|group| group.is_leader).count(),
             );
             reply.groups = groups.iter().map(GroupView::of).collect();
-            reply.stored = stored(service, store, &self.account);
+            reply.stored = stored_totals(service, store, &self.account);
         }
         reply.alarms = health::local_alarms(&reply, store.as_deref());
         Ok(reply)
     }
 }
 
-fn stored(service: &Service, store: &Store, account: &str) -> Totals {
-    let totals = service.caches.stored.get(account).unwrap_or_else(|| {
+fn stored_totals(service: &Service, store: &Store, account: &str) -> Totals {
+    let totals = service.caches.totals.get(account).unwrap_or_else(|| {
         let (mut totals, mut scanned) = (Totals::default(), 0);
-        store.streams.visit_led(account, |stream| {
+        store.streams.visit_led_streams(account, |stream| {
             scanned += 1;
             if let Some(class) = (stream.msgs > 0)
                 .then(|| EntryClass::of(&stream.config))
@@ -94,19 +94,19 @@ fn stored(service: &Service, store: &Store, account: &str) -> Totals {
                 };
             }
         });
-        service.caches.stored.insert_if_large(account, scanned, totals)
+        service.caches.totals.insert_if_large(account, scanned, totals)
     });
     Totals::clone(&totals)
 }
 
 async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Protocol, Traffic> {
-    let sources = service.sources.clone();
+    let sources = service.connection_sources.clone();
     let mut parts = service
         .node
         .query_workers(move |worker| worker_traffic(worker, &sources, account))
         .await
         .concat();
-    for (protocol, source) in &service.sources {
+    for (protocol, source) in &service.connection_sources {
         if let ConnectionSource::Tasks(registry) = source {
             parts.push((*protocol, registry.totals(account)));
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::auth::WildcardScope;
-use mainstem_message::amqp::Stored;
-use mainstem_queues::{QueueDeclaration, stream_of};
+use mainstem_message::amqp::DecodedMessage;
+use mainstem_queues::{QueueDeclaration, stream_name_of};
 use mainstem_streams::{LeaderLocation, Streams};
 use serde::{Deserialize, Serialize};
 use wire_amqp::Properties;
@@ -50,7 +50,7 @@ impl Activity {
         for part in request
             .service
             .cluster_query()?
-            .call_all(&Collect { account, queues })
+            .call_all(&CollectActivity { account, queues })
             .await
         {
             for (name, (published, routed)) in part.exchanges {
@@ -67,12 +67,12 @@ impl Activity {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct Collect {
+pub(crate) struct CollectActivity {
     account: String,
     queues: Vec<String>,
 }
 
-impl NodeCall for Collect {
+impl NodeCall for CollectActivity {
     const NAME: &'static str = "rabbitmq.activity";
     type Reply = Activity;
 
@@ -105,7 +105,7 @@ impl NodeCall for Collect {
 
 /// The `timestamp` property of the oldest message, if this node leads the queue.
 async fn head_timestamp(streams: &Arc<Streams>, account: &str, queue: &str) -> Option<u64> {
-    let stream = stream_of(queue);
+    let stream = stream_name_of(queue);
     streams
         .leader_location_by_name(account, &stream)
         .filter(|location| *location == LeaderLocation::Local)?;
@@ -116,7 +116,7 @@ async fn head_timestamp(streams: &Arc<Streams>, account: &str, queue: &str) -> O
         .await
         .ok()?
         .pop()?;
-    Properties::parse(&Stored::read(&head.headers, queue).properties)
+    Properties::parse(&DecodedMessage::read(&head.headers, queue).properties)
         .ok()?
         .timestamp
 }

@@ -62,16 +62,16 @@ pub(super) fn parse(
 
 fn destination(request: &Request) -> Option<(DestinationType, &str)> {
     let queue = request
-        .optional("queue")
+        .optional_path("queue")
         .map(|name| (DestinationType::Queue, name));
-    queue.or_else(|| Some((DestinationType::Exchange, request.optional("destination")?)))
+    queue.or_else(|| Some((DestinationType::Exchange, request.optional_path("destination")?)))
 }
 
 /// Returns the declared bindings between the source and destination in the request path.
-pub(super) async fn declared(request: &Request, vhost: &Vhost) -> Result<Vec<Binding>> {
+pub(super) async fn declared_bindings(request: &Request, vhost: &Vhost) -> Result<Vec<Binding>> {
     let (destination_type, destination) = destination(request).unzip();
     let filter = BindingFilter {
-        source: request.optional("exchange").map(str::to_owned),
+        source: request.optional_path("exchange").map(str::to_owned),
         destination: destination.map(str::to_owned),
         destination_type,
     };
@@ -86,8 +86,8 @@ pub(super) async fn list(request: Request) -> Reply {
     let (vhosts, mut all) = (request.vhosts()?, Vec::new());
     for vhost in &vhosts {
         // Each queue is bound to the default exchange by its name.
-        if request.path("exchange").is_empty() && request.optional("destination").is_none() {
-            let names: Vec<String> = match request.optional("queue") {
+        if request.path("exchange").is_empty() && request.optional_path("destination").is_none() {
+            let names: Vec<String> = match request.optional_path("queue") {
                 // As in RabbitMQ, list this binding whether or not the queue exists.
                 Some(name) => vec![name.to_owned()],
                 None => {
@@ -106,7 +106,7 @@ pub(super) async fn list(request: Request) -> Reply {
                 ));
             }
         }
-        let bindings = declared(&request, vhost).await?;
+        let bindings = declared_bindings(&request, vhost).await?;
         all.extend(bindings.into_iter().map(|binding| (vhost, binding)));
     }
     Ok(request
@@ -115,7 +115,7 @@ pub(super) async fn list(request: Request) -> Reply {
 }
 
 async fn find(request: &Request, vhost: &Vhost) -> Result<Binding> {
-    let (key, all) = (request.path("key"), declared(request, vhost).await?);
+    let (key, all) = (request.path("key"), declared_bindings(request, vhost).await?);
     let exact = all.iter().find(|binding| properties_key(binding) == key);
     // RabbitMQ also accepts a routing key that is not escaped.
     let found = exact.or_else(|| {

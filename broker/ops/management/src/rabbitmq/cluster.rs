@@ -73,7 +73,7 @@ pub(super) async fn overview(request: Request) -> Reply {
         "disable_stats": false,
         "rates_mode": "basic",
         "object_totals": { "connections": connections, "channels": channels, "queues": queues, "exchanges": exchanges, "consumers": sum.consumers },
-        "queue_totals": queues::depth(&sum),
+        "queue_totals": queues::message_counts(&sum),
         "message_stats": queues::message_stats(&sum, rates),
     });
     Ok(request.respond_with(merged(fields, versions())))
@@ -111,7 +111,7 @@ pub(super) async fn nodes(request: Request) -> Reply {
         .nodes
         .iter()
         .map(|node| render_node(node, &overview.alarms));
-    Ok(match request.optional("node") {
+    Ok(match request.optional_path("node") {
         Some(name) => request.respond_with(
             nodes
                 .find(|node| node["name"] == name)
@@ -124,7 +124,7 @@ pub(super) async fn nodes(request: Request) -> Reply {
 /// Serves a health check, which fails on alarms that block publishers. A node that is down while the others keep a quorum does
 /// not fail it.
 pub(super) async fn health(request: Request) -> Reply {
-    let check = request.optional("check").unwrap_or("local-alarms");
+    let check = request.optional_path("check").unwrap_or("local-alarms");
     if !["alarms", "local-alarms", "virtual-hosts"].contains(&check) {
         return Err(Error::not_found("health check", check).into());
     }
@@ -176,7 +176,7 @@ pub(super) async fn vhosts(request: Request) -> Reply {
         }
         items.push(item);
     }
-    request.one_or_all("virtual host", request.optional("vhost"), items.into_iter())
+    request.one_or_all("virtual host", request.optional_path("vhost"), items.into_iter())
 }
 
 pub(super) async fn create_vhost(request: Request) -> Reply {
@@ -187,7 +187,7 @@ pub(super) async fn create_vhost(request: Request) -> Reply {
 
 pub(super) async fn ensure_vhost(request: &Request, name: &str) -> Result<()> {
     request.actor.require(Role::Administrator)?;
-    match request.enter(name) {
+    match request.resolve_vhost(name) {
         Ok(_) => Ok(()),
         Err(_) if request.service.access.users().is_required() => Err(Kind::Invalid.with(format!(
             "virtual host {name:?} must be configured in auth.accounts, and in the user's virtual_hosts"

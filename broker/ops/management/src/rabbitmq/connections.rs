@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mainstem_queues::{consumer_timeout, stream_of};
+use mainstem_queues::{consumer_timeout, stream_name_of};
 use mainstem_streams::Streams;
 use serde_json::{Value, json};
 
@@ -128,7 +128,7 @@ fn render_consumer(
     connection: &Connection,
     consumer: &ClientSubscription,
 ) -> Value {
-    let queue = streams.config(&vhost.actor.account().name, &stream_of(&consumer.target));
+    let queue = streams.config(&vhost.actor.account().name, &stream_name_of(&consumer.target));
     json!({
         "consumer_tag": consumer.id,
         "ack_required": consumer.acknowledges,
@@ -152,10 +152,10 @@ fn render_consumer(
 }
 
 pub(super) async fn channels(request: Request) -> Reply {
-    let (vhosts, only) = (request.vhosts()?, request.optional("channel"));
+    let (vhosts, only) = (request.vhosts()?, request.optional_path("channel"));
     let mut all = list_connections(&request, &vhosts, &[Protocol::Amqp], true).await?;
     all.retain(|(_, connection)| !connection.embedded);
-    if request.optional("connection").is_some() {
+    if request.optional_path("connection").is_some() {
         let (_, wanted) = find(&request).await?;
         all.retain(|(_, connection)| connection.id == wanted.id);
     }

@@ -12,9 +12,9 @@ use crate::model::{DestinationType, ListQuery};
 use crate::{Error, Kind, Result};
 
 /// Kinds of definitions, in import order.
-const KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
+const DEFINITION_KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
 /// Kinds that are not imported: they belong in the configuration, or have no Mainstem equivalent.
-const SKIPPED: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
+const SKIPPED_KINDS: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
 /// An import ends after this many items have failed.
 const MAX_FAILURES: usize = 100;
 
@@ -23,7 +23,7 @@ fn is_predeclared(exchange: &str) -> bool {
 }
 
 pub(super) async fn export(request: Request) -> Reply {
-    let mut lists = KINDS.map(|_| Vec::new());
+    let mut lists = DEFINITION_KINDS.map(|_| Vec::new());
     for vhost in &request.vhosts()? {
         let [vhost_list, policy_list, exchange_list, queue_list, binding_list] = &mut lists;
         let all_exchanges = request
@@ -36,7 +36,7 @@ pub(super) async fn export(request: Request) -> Reply {
             .queues(&vhost.actor, &ListQuery::all())
             .await?
             .items;
-        let mut all_bindings = bindings::declared(&request, vhost).await?;
+        let mut all_bindings = bindings::declared_bindings(&request, vhost).await?;
         // Exclusive and `amq.` queues belong to a connection or to the broker, and cannot be declared.
         all_queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
         let names: HashSet<_> = all_queues.iter().map(|queue| &queue.name).collect();
@@ -59,16 +59,16 @@ pub(super) async fn export(request: Request) -> Reply {
                 .map(|binding| bindings::render(vhost, binding)),
         );
     }
-    if request.optional("vhost").is_some() {
+    if request.optional_path("vhost").is_some() {
         lists[0].clear();
         for item in lists.iter_mut().flatten().filter_map(|item| item.as_object_mut()) {
             item.remove("vhost");
         }
     }
-    let all = KINDS
+    let all = DEFINITION_KINDS
         .into_iter()
         .zip(lists)
-        .chain(SKIPPED.map(|kind| (kind, Vec::new())));
+        .chain(SKIPPED_KINDS.map(|kind| (kind, Vec::new())));
     Ok(request.respond_with(merged(all.collect(), cluster::versions())))
 }
 
@@ -77,16 +77,16 @@ pub(super) async fn export(request: Request) -> Reply {
 pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
     let (all, mut skipped) = (Fields::parse(&body)?, Vec::new());
-    for kind in SKIPPED {
+    for kind in SKIPPED_KINDS {
         skipped.extend((!all.objects(kind)?.is_empty()).then_some(kind));
     }
-    let lists = KINDS
+    let lists = DEFINITION_KINDS
         .iter()
         .map(|kind| all.objects(kind))
         .collect::<Result<Vec<_>>>()?;
     let mut differences = Vec::new();
     let mut failures = Vec::new();
-    for (kind, items) in KINDS.into_iter().zip(lists) {
+    for (kind, items) in DEFINITION_KINDS.into_iter().zip(lists) {
         for (index, item) in items.into_iter().enumerate() {
             match import_one(&request, kind, item).await {
                 Ok(None) => {}
@@ -103,14 +103,14 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
                     if matches!(error.kind, Kind::Unavailable | Kind::Timeout)
                         || failures.len() == MAX_FAILURES
                     {
-                        return Err(summary(&failures, "the import stopped there").into());
+                        return Err(combine_failures(&failures, "the import stopped there").into());
                     }
                 }
             }
         }
     }
     if !failures.is_empty() {
-        return Err(summary(&failures, "the other items were imported").into());
+        return Err(combine_failures(&failures, "the other items were imported").into());
     }
     let mut warnings = Vec::new();
     if !skipped.is_empty() {
@@ -134,7 +134,7 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
 }
 
 /// Combines an import's failures into one error. It has the status of the last failure, which may have ended the import.
-fn summary(failures: &[Error], conclusion: &str) -> Error {
+fn combine_failures(failures: &[Error], conclusion: &str) -> Error {
     let kind = failures
         .last()
         .map(|error| error.kind)
@@ -151,9 +151,9 @@ async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<O
         item.0.insert("durable".to_owned(), true.into());
     }
     let item = &item;
-    let (service, only) = (&request.service, request.optional("vhost"));
+    let (service, only) = (&request.service, request.optional_path("vhost"));
     let actor = request
-        .enter(only.or(item.text("vhost")?).unwrap_or(DEFAULT_VHOST))?
+        .resolve_vhost(only.or(item.text("vhost")?).unwrap_or(DEFAULT_VHOST))?
         .actor;
     let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
     let created = match kind {

@@ -67,7 +67,7 @@ impl Request {
     }
 
     pub(super) fn respond_with(&self, item: Value) -> Response {
-        Json(self.columns(item)).into_response()
+        Json(self.select_columns(item)).into_response()
     }
 
     /// Responds with the first item if the path has a `name`, otherwise with the whole list.
@@ -89,12 +89,12 @@ impl Request {
         !self.flag("disable_stats") && (names("columns") != Some(false) || names("sort") == Some(true))
     }
 
-    fn columns(&self, item: Value) -> Value {
-        let Some(columns) = self.query("columns") else {
+    fn select_columns(&self, item: Value) -> Value {
+        let Some(select_columns) = self.query("columns") else {
             return item;
         };
         let mut picked = json!({});
-        for column in columns.split(',').take(MAX_COLUMNS) {
+        for column in select_columns.split(',').take(MAX_COLUMNS) {
             if let Some(value) = lookup(&item, column) {
                 // Indexing cannot panic: each path prefix is an object in `item`, so in `picked` it is an object or absent.
                 *column
@@ -163,7 +163,7 @@ impl Listing<'_> {
     }
 
     pub(super) fn encode(&self, item: Value) -> Box<RawValue> {
-        to_raw_value(&self.request.columns(item)).unwrap_or_default()
+        to_raw_value(&self.request.select_columns(item)).unwrap_or_default()
     }
 
     /// Builds the response from `items`, which are already limited to the [window](Self::window).

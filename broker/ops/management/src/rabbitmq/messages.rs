@@ -120,7 +120,7 @@ pub(super) async fn get(request: Request, body: Bytes) -> Reply {
             && bytes < buffer_limit()
             && let Some(message) = client.get(queue).await?
         {
-            bytes += message.bytes();
+            bytes += message.size_bytes();
             verdicts.extend(message.tag.map(|tag| (tag, verdict)));
             messages.push(message);
         }

@@ -25,7 +25,7 @@ use front_http_common::{App, Rejection};
 use mainstem_core::auth::Role;
 use serde_json::{Value, json};
 
-pub(crate) use self::activity::Collect;
+pub(crate) use self::activity::CollectActivity;
 use self::rates::Rates;
 use crate::{Error, Kind, Result, Service};
 
@@ -128,7 +128,7 @@ pub fn app(service: &Arc<Service>) -> App {
         .fallback((StatusCode::NOT_FOUND, unknown));
     App {
         body_role,
-        ..App::new(router, error)
+        ..App::new(router, error_response)
     }
 }
 
@@ -142,7 +142,7 @@ fn body_role(head: &Parts) -> Role {
     }
 }
 
-fn error(Rejection { status, message }: Rejection) -> Response {
+fn error_response(Rejection { status, message }: Rejection) -> Response {
     let (status, error) = match status.as_u16() {
         401 | 403 => (StatusCode::UNAUTHORIZED, "not_authorised"),
         400 | 409 | 422 => (StatusCode::BAD_REQUEST, "bad_request"),
@@ -160,7 +160,7 @@ impl<E: Into<Error>> From<E> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        error(self.0.into())
+        error_response(self.0.into())
     }
 }
 

@@ -4,20 +4,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_queues::{policy_of, stream_of};
+use mainstem_queues::{policy_of, stream_name_of};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
 use super::list::Listing;
-use super::rates::{MIN_SPAN, add_counter};
+use super::rates::{MIN_SAMPLE_SPAN, add_counter};
 use super::request::{Fields, Request, Vhost};
 use super::{Reply, merged, no_content, put_response};
 use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
 use crate::{Kind, Result};
 
 /// Maximum number of queues in a list that is read a second time to obtain its first rates.
-const MAX_RESAMPLED: usize = 500;
+const MAX_RESAMPLED_QUEUES: usize = 500;
 
 pub(super) struct Row<'a> {
     vhost: &'a Vhost,
@@ -55,9 +55,9 @@ async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
                 .is_some_and(|counts| counts.published > 0)
     };
     let must_wait =
-        request.wants("message_stats") && rows.len() <= MAX_RESAMPLED && rows.iter().any(lacks_rates);
+        request.wants("message_stats") && rows.len() <= MAX_RESAMPLED_QUEUES && rows.iter().any(lacks_rates);
     if must_wait {
-        sleep(MIN_SPAN).await;
+        sleep(MIN_SAMPLE_SPAN).await;
     }
     must_wait
 }
@@ -70,14 +70,14 @@ pub(super) async fn list(request: Request) -> Reply {
             .query("sort")
             .is_none_or(|key| key == "name" && vhosts.len() == 1);
     let window = listing.window().filter(|_| is_in_order);
-    let (mut rows, mut filtered, mut total) = read(&request, &vhosts, &listing, window).await?;
+    let (mut rows, mut filtered, mut total) = read_rows(&request, &vhosts, &listing, window).await?;
     if await_rates(&request, &rows).await {
-        (rows, filtered, total) = read(&request, &vhosts, &listing, window).await?;
+        (rows, filtered, total) = read_rows(&request, &vhosts, &listing, window).await?;
     }
     if request.query("name").is_some() && window.is_some() {
         rows.iter().try_for_each(require_counts)?;
     }
-    let render = renderer(&request, &vhosts, activities(&request, &rows).await?)?;
+    let render = renderer(&request, &vhosts, fetch_activities(&request, &rows).await?)?;
     let items = rows.iter().map(render);
     Ok(match window {
         Some(_) => listing.page(items.map(|item| listing.encode(item)).collect(), filtered, total)?,
@@ -86,7 +86,7 @@ pub(super) async fn list(request: Request) -> Reply {
 }
 
 /// Returns the rows in `window`, or all rows, with the counts of matching queues and of all queues.
-async fn read<'a>(
+async fn read_rows<'a>(
     request: &Request,
     vhosts: &'a [Vhost],
     listing: &Listing<'_>,
@@ -142,12 +142,12 @@ pub(super) async fn show(request: Request) -> Reply {
         row = Row::new(&request, vhost, request.service.queue(&vhost.actor, name).await?);
     }
     require_counts(&row)?;
-    let activities = activities(&request, std::slice::from_ref(&row)).await?;
+    let activities = fetch_activities(&request, std::slice::from_ref(&row)).await?;
     Ok(request.respond_with(renderer(&request, &vhosts, activities)?(&row)))
 }
 
 /// Fetches the activity of each virtual host. Rows of the same virtual host must be adjacent.
-async fn activities(request: &Request, mut rows: &[Row<'_>]) -> Result<HashMap<String, Activity>> {
+async fn fetch_activities(request: &Request, mut rows: &[Row<'_>]) -> Result<HashMap<String, Activity>> {
     let mut all = HashMap::new();
     while let Some(Row { vhost, .. }) = rows.first() {
         let (own, rest) = rows.split_at(rows.partition_point(|row| row.vhost.name == vhost.name));
@@ -195,7 +195,7 @@ fn renderer(
         if queue.kind == "quorum"
             && let Some(config) = store
                 .streams
-                .config(&vhost.actor.account().name, &stream_of(&queue.name))
+                .config(&vhost.actor.account().name, &stream_name_of(&queue.name))
         {
             item["delivery_limit"] = policy_of(&config)
                 .max_deliver
@@ -236,11 +236,11 @@ fn renderer(
         {
             item["idle_since"] = json!(time);
         }
-        merged(item, depth(counts))
+        merged(item, message_counts(counts))
     })
 }
 
-pub(super) fn depth(counts: &QueueCounts) -> Value {
+pub(super) fn message_counts(counts: &QueueCounts) -> Value {
     json!({ "messages": counts.ready + counts.unacknowledged, "messages_ready": counts.ready, "messages_unacknowledged": counts.unacknowledged })
 }
 

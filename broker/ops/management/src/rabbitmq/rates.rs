@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// Minimum time between two samples for a rate. A request that took the first sample waits this long for a second.
-pub(super) const MIN_SPAN: Duration = Duration::from_millis(500);
+pub(super) const MIN_SAMPLE_SPAN: Duration = Duration::from_millis(500);
 /// Minimum time between two stored samples. With frequent requests, a rate is the average over one to two such intervals.
-const INTERVAL: Duration = Duration::from_secs(5);
-const MAX_AGE: Duration = Duration::from_secs(120);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(120);
 const MAX_SERIES: usize = 200_000;
 
 /// Counters that reset together. A decrease of the first one indicates a reset.
@@ -25,7 +25,7 @@ pub(super) struct Rates(Mutex<Samples>);
 struct Samples {
     /// The older and the newer sample, by account, kind and name.
     series: HashMap<(String, &'static str, String), [Sample; 2]>,
-    pruned: Option<Instant>,
+    last_pruned: Option<Instant>,
 }
 
 impl Rates {
@@ -42,22 +42,27 @@ impl Rates {
             (account.to_owned(), kind, name.to_owned()),
             (now, counters),
         );
-        if samples.pruned.is_none_or(|pruned| now - pruned > MAX_AGE) {
-            samples.series.retain(|_, [_, newer]| now - newer.0 <= MAX_AGE);
-            samples.pruned = Some(now);
+        if samples
+            .last_pruned
+            .is_none_or(|pruned| now - pruned > MAX_SAMPLE_AGE)
+        {
+            samples
+                .series
+                .retain(|_, [_, newer]| now - newer.0 <= MAX_SAMPLE_AGE);
+            samples.last_pruned = Some(now);
         }
         if samples.series.len() >= MAX_SERIES && !samples.series.contains_key(&key) {
             samples.series.clear();
         }
         let [older, newer] = samples.series.entry(key).or_insert([sample; 2]);
         let was_recreated = counters[0] < newer.1[0];
-        if was_recreated || now - newer.0 > MAX_AGE {
+        if was_recreated || now - newer.0 > MAX_SAMPLE_AGE {
             (*older, *newer) = (sample, sample);
-        } else if now - newer.0 >= INTERVAL {
+        } else if now - newer.0 >= SAMPLE_INTERVAL {
             (*older, *newer) = (*newer, sample);
         }
         let span = now - older.0;
-        (span >= MIN_SPAN).then(|| {
+        (span >= MIN_SAMPLE_SPAN).then(|| {
             [0, 1, 2].map(|index| counters[index].saturating_sub(older.1[index]) as f64 / span.as_secs_f64())
         })
     }

@@ -52,7 +52,7 @@ impl FromRequestParts<State> for Request {
 
 impl Request {
     /// Returns a path parameter that only some of the handler's routes have.
-    pub(super) fn optional(&self, name: &str) -> Option<&str> {
+    pub(super) fn optional_path(&self, name: &str) -> Option<&str> {
         match (name, self.path.get(name)?.as_str()) {
             ("exchange" | "destination", "amq.default") => Some(""),
             (_, value) => Some(value),
@@ -60,7 +60,7 @@ impl Request {
     }
 
     pub(super) fn path(&self, name: &str) -> &str {
-        self.optional(name).unwrap_or_default()
+        self.optional_path(name).unwrap_or_default()
     }
 
     /// Returns a query parameter, treating an empty value as absent.
@@ -86,13 +86,13 @@ impl Request {
     }
 
     /// Resolves a virtual host for the actor. One that it may not access is reported as not found.
-    pub(super) fn enter(&self, name: &str) -> Result<Vhost> {
+    pub(super) fn resolve_vhost(&self, name: &str) -> Result<Vhost> {
         let account = if name == DEFAULT_VHOST {
             self.default_account()
         } else {
             name
         };
-        self.service.store()?.queues.enter_vhost(account);
+        self.service.store()?.queues.vhost_principal(account);
         match self.actor.in_account(&self.service.node.accounts, account) {
             Ok(actor) if account != self.service.system_account => Ok(Vhost {
                 name: name.to_owned(),
@@ -103,13 +103,13 @@ impl Request {
     }
 
     pub(super) fn vhost(&self) -> Result<Vhost> {
-        self.enter(self.optional("vhost").unwrap_or(DEFAULT_VHOST))
+        self.resolve_vhost(self.optional_path("vhost").unwrap_or(DEFAULT_VHOST))
     }
 
     /// The virtual host in the path, or else all that the actor may access.
     pub(super) fn vhosts(&self) -> Result<Vec<Vhost>> {
-        if let Some(name) = self.optional("vhost") {
-            return Ok(vec![self.enter(name)?]);
+        if let Some(name) = self.optional_path("vhost") {
+            return Ok(vec![self.resolve_vhost(name)?]);
         }
         let (store, accounts) = (self.service.store()?, self.service.account_names(&self.actor)?);
         let names = accounts
@@ -122,7 +122,7 @@ impl Request {
                     name
                 }
             });
-        let mut vhosts: Vec<_> = names.filter_map(|name| self.enter(name).ok()).collect();
+        let mut vhosts: Vec<_> = names.filter_map(|name| self.resolve_vhost(name).ok()).collect();
         vhosts.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(vhosts)
     }
@@ -135,7 +135,7 @@ impl Fields {
     pub(super) fn parse(body: &[u8]) -> Result<Self> {
         match body.trim_ascii() {
             b"" => Ok(Self(Map::new())),
-            body => front_http_common::json(body)
+            body => front_http_common::parse_json(body)
                 .map(Self)
                 .map_err(|error| Kind::Invalid.with(error)),
         }

@@ -43,14 +43,18 @@ fn grants<'a>(
 }
 
 /// Returns the user in the path, or else all users. Only the system account sees the users of other virtual hosts.
-fn select<'a>(request: &Request, users: &'a Authenticator, vhosts: &[Vhost]) -> Result<Vec<&'a UserConfig>> {
+fn select_users<'a>(
+    request: &Request,
+    users: &'a Authenticator,
+    vhosts: &[Vhost],
+) -> Result<Vec<&'a UserConfig>> {
     request.actor.require(Role::Administrator)?;
-    let only = request.optional("user");
+    let only = request.optional_path("user");
     let mut found: Vec<_> = users
         .all()
         .filter(|user| only.is_none_or(|name| name == user.name))
         .collect();
-    found.retain(|user| request.actor.sees_all() || grants(user, vhosts).next().is_some());
+    found.retain(|user| request.actor.sees_all_accounts() || grants(user, vhosts).next().is_some());
     found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     match only {
         Some(name) if found.is_empty() => Err(Error::not_found("user", name)),
@@ -60,11 +64,11 @@ fn select<'a>(request: &Request, users: &'a Authenticator, vhosts: &[Vhost]) -> 
 
 pub(super) async fn list(request: Request) -> Reply {
     let users = request.service.access.users();
-    let found = select(&request, &users, &request.vhosts()?)?;
+    let found = select_users(&request, &users, &request.vhosts()?)?;
     let items = found
         .into_iter()
         .map(|user| render(&user.name, users.role_of(user)));
-    request.one_or_all("user", request.optional("user"), items)
+    request.one_or_all("user", request.optional_path("user"), items)
 }
 
 /// Formats subject rules for a RabbitMQ permission field: `.*` for all, `^$` for none, and otherwise plain text, because they
@@ -88,21 +92,23 @@ pub(super) async fn permissions(request: Request) -> Reply {
         request.vhosts()?,
         &Permissions::default(),
     );
-    let items = select(&request, &users, &vhosts)?.into_iter().flat_map(|user| {
-        grants(user, &vhosts).map(move |(vhost, rules)| {
-            let rules = rules.unwrap_or(unrestricted);
-            json!({
-                "user": user.name,
-                "vhost": vhost.name,
-                "configure": describe(&rules.configure),
-                "write": describe(&rules.publish),
-                "read": describe(&rules.subscribe),
+    let items = select_users(&request, &users, &vhosts)?
+        .into_iter()
+        .flat_map(|user| {
+            grants(user, &vhosts).map(move |(vhost, rules)| {
+                let rules = rules.unwrap_or(unrestricted);
+                json!({
+                    "user": user.name,
+                    "vhost": vhost.name,
+                    "configure": describe(&rules.configure),
+                    "write": describe(&rules.publish),
+                    "read": describe(&rules.subscribe),
+                })
             })
-        })
-    });
+        });
     request.one_or_all(
         "user",
-        request.optional("vhost").and(request.optional("user")),
+        request.optional_path("vhost").and(request.optional_path("user")),
         items,
     )
 }

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLLS_PER_WARNING: usize = 300;
 
 /// Logs duplicate node names periodically for as long as they exist.
-pub(super) async fn watch(live: Weak<Cluster>, own: NodeId, name: String) {
+pub(super) async fn warn_about_duplicates(live: Weak<Cluster>, own: NodeId, name: String) {
     let mut last_warning: Option<(BTreeMap<String, Vec<NodeId>>, usize)> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

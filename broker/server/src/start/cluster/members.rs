@@ -11,12 +11,12 @@ use tokio::sync::{Notify, watch};
 
 /// Keeps the peer lists of the transport and the live links up to date.
 pub(in crate::start) struct Members {
-    own: NodeId,
+    own_id: NodeId,
     transport: Arc<Transport>,
     live: Arc<Cluster>,
     peers_state: Mutex<PeerAddresses>,
     /// Notified when discovery reports the reachable nodes.
-    seen_changed: Notify,
+    reachable_changed: Notify,
     /// The other members, to be saved for the next start.
     to_save: watch::Sender<BTreeMap<NodeId, String>>,
 }
@@ -24,7 +24,7 @@ pub(in crate::start) struct Members {
 #[derive(Default)]
 struct PeerAddresses {
     /// Reachable nodes, with the address at which each was reached.
-    seen: BTreeMap<NodeId, String>,
+    reachable: BTreeMap<NodeId, String>,
     /// Cluster members, with their last known addresses.
     members: BTreeMap<NodeId, String>,
     /// Set after a cluster rename until a known member is reached under the new name. Until then, other reachable nodes may
@@ -41,10 +41,10 @@ impl Members {
         is_renamed: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
-            own: transport.node_id(),
+            own_id: transport.node_id(),
             transport: Arc::clone(transport),
             live: Arc::clone(live),
-            seen_changed: Notify::new(),
+            reachable_changed: Notify::new(),
             to_save: watch::Sender::new(saved.clone()),
             peers_state: Mutex::new(PeerAddresses {
                 // A node without peers has no member to wait for.
@@ -75,7 +75,7 @@ impl Members {
     /// Waits until a known member confirms that the renamed cluster is the same cluster.
     pub(super) async fn wait_for_rename_confirmation(&self) {
         while self.lock().is_renamed {
-            self.seen_changed.notified().await;
+            self.reachable_changed.notified().await;
         }
     }
 
@@ -84,40 +84,40 @@ impl Members {
     }
 
     /// Records the result of a startup probe, unless reachable nodes are already known, since discovery has better information.
-    pub(super) fn set_initial_seen(&self, seen: BTreeMap<NodeId, String>) {
-        if self.lock().seen.is_empty() {
-            self.set_seen(seen);
+    pub(super) fn set_initial_reachable(&self, seen: BTreeMap<NodeId, String>) {
+        if self.lock().reachable.is_empty() {
+            self.set_reachable(seen);
         }
     }
 
-    pub(super) fn set_seen(&self, seen: BTreeMap<NodeId, String>) {
+    pub(super) fn set_reachable(&self, seen: BTreeMap<NodeId, String>) {
         let mut peers_state = self.lock();
-        peers_state.set_seen(seen);
-        self.seen_changed.notify_one();
+        peers_state.set_reachable(seen);
+        self.reachable_changed.notify_one();
         self.publish(&peers_state);
     }
 
     /// Whether the links to all reachable nodes are up.
     pub(super) fn are_linked(&self) -> bool {
         let peers_state = self.lock();
-        let mut others = peers_state.seen.keys().filter(|id| **id != self.own);
+        let mut others = peers_state.reachable.keys().filter(|id| **id != self.own_id);
         others.all(|id| self.live.is_linked(*id))
     }
 
     /// Applies the replicated membership, which has each node's self-reported address.
-    pub(super) fn set_recorded(&self, recorded: &BTreeMap<NodeId, String>) {
+    pub(super) fn set_membership(&self, recorded: &BTreeMap<NodeId, String>) {
         let mut peers_state = self.lock();
-        peers_state.set_recorded(recorded);
+        peers_state.set_membership(recorded);
         self.publish(&peers_state);
     }
 
     fn publish(&self, peers_state: &PeerAddresses) {
         let mut peers = peers_state.peers();
-        peers.remove(&self.own);
+        peers.remove(&self.own_id);
         self.transport.set_peers(peers.clone());
         self.live.set_peers(peers);
         let mut members = peers_state.members.clone();
-        members.remove(&self.own);
+        members.remove(&self.own_id);
         self.to_save.send_if_modified(|to_save| {
             let has_changed = *to_save != members;
             *to_save = members;
@@ -127,24 +127,28 @@ impl Members {
 }
 
 impl PeerAddresses {
-    fn set_seen(&mut self, seen: BTreeMap<NodeId, String>) {
-        self.is_renamed &= !seen.keys().any(|id| self.members.contains_key(id));
-        self.seen = if self.is_renamed { BTreeMap::new() } else { seen };
+    fn set_reachable(&mut self, reachable: BTreeMap<NodeId, String>) {
+        self.is_renamed &= !reachable.keys().any(|id| self.members.contains_key(id));
+        self.reachable = if self.is_renamed {
+            BTreeMap::new()
+        } else {
+            reachable
+        };
         for (id, address) in &mut self.members {
-            if let Some(seen) = self.seen.get(id) {
-                address.clone_from(seen);
+            if let Some(reachable) = self.reachable.get(id) {
+                address.clone_from(reachable);
             }
         }
     }
 
-    fn set_recorded(&mut self, recorded: &BTreeMap<NodeId, String>) {
+    fn set_membership(&mut self, recorded: &BTreeMap<NodeId, String>) {
         // A node that has restarted without data does not know the membership yet.
         if recorded.is_empty() {
             return;
         }
         // Prefer the address at which a node was reached: its self-reported name may not resolve for others.
         let with_address = |(id, reported): (&NodeId, &String)| {
-            let reached = self.seen.get(id).or_else(|| self.members.get(id));
+            let reached = self.reachable.get(id).or_else(|| self.members.get(id));
             (*id, reached.unwrap_or(reported).clone())
         };
         self.members = recorded.iter().map(with_address).collect();
@@ -152,7 +156,7 @@ impl PeerAddresses {
 
     fn peers(&self) -> BTreeMap<NodeId, String> {
         let mut peers = self.members.clone();
-        peers.extend(self.seen.clone());
+        peers.extend(self.reachable.clone());
         peers
     }
 }
@@ -169,14 +173,14 @@ mod tests {
             is_renamed: true,
             ..PeerAddresses::default()
         };
-        peers_state.set_seen(address_map(&[(8, "eight:1"), (9, "nine:1")]));
+        peers_state.set_reachable(address_map(&[(8, "eight:1"), (9, "nine:1")]));
         assert_eq!(peers_state.peers(), members, "they may be of another cluster");
-        peers_state.set_seen(address_map(&[(2, "two:2"), (9, "nine:1")]));
+        peers_state.set_reachable(address_map(&[(2, "two:2"), (9, "nine:1")]));
         assert_eq!(
             peers_state.peers(),
             address_map(&[(1, "one:1"), (2, "two:2"), (9, "nine:1")])
         );
-        peers_state.set_seen(address_map(&[(9, "nine:1")]));
+        peers_state.set_reachable(address_map(&[(9, "nine:1")]));
         assert_eq!(peers_state.peers().len(), 3);
     }
 
@@ -188,22 +192,22 @@ mod tests {
     fn observed_address_overrides_reported_address() {
         let mut peers_state = PeerAddresses::default();
         let recorded = address_map(&[(1, "one:1"), (2, "two:1")]);
-        peers_state.set_recorded(&recorded);
+        peers_state.set_membership(&recorded);
         assert_eq!(peers_state.peers(), recorded);
-        peers_state.set_seen(address_map(&[(2, "10.0.0.2:1"), (9, "10.0.0.9:1")]));
+        peers_state.set_reachable(address_map(&[(2, "10.0.0.2:1"), (9, "10.0.0.9:1")]));
         let reached = address_map(&[(1, "one:1"), (2, "10.0.0.2:1"), (9, "10.0.0.9:1")]);
         assert_eq!(peers_state.peers(), reached);
-        peers_state.set_recorded(&recorded);
+        peers_state.set_membership(&recorded);
         assert_eq!(peers_state.peers(), reached);
         // An unreachable member keeps its last address, and unreachable non-members are forgotten.
-        peers_state.set_seen(address_map(&[]));
+        peers_state.set_reachable(address_map(&[]));
         assert_eq!(
             peers_state.peers(),
             address_map(&[(1, "one:1"), (2, "10.0.0.2:1")])
         );
-        peers_state.set_recorded(&address_map(&[(1, "one:1")]));
+        peers_state.set_membership(&address_map(&[(1, "one:1")]));
         assert_eq!(peers_state.peers(), address_map(&[(1, "one:1")]));
-        peers_state.set_recorded(&address_map(&[]));
+        peers_state.set_membership(&address_map(&[]));
         assert_eq!(peers_state.peers(), address_map(&[(1, "one:1")]));
     }
 }

@@ -35,10 +35,10 @@ const MAX_DEFAULT_GROUPS: usize = 8;
 /// This node's cluster transport, identity and background tasks.
 pub(super) struct ClusterNode {
     pub(super) transport: Arc<Transport>,
-    pub(super) live: Arc<Cluster>,
+    pub(super) live_cluster: Arc<Cluster>,
     tls: Option<Tls>,
     /// The cluster listener's bound address.
-    pub(super) bound: SocketAddr,
+    pub(super) bound_addr: SocketAddr,
     /// The address that this node advertises to its peers.
     address: String,
     pub(super) identity: NodeIdentity,
@@ -50,7 +50,7 @@ pub(super) struct ClusterNode {
     /// This node's handshake message.
     own_hello: Hello,
     stop: watch::Sender<bool>,
-    listening: Option<JoinHandle<()>>,
+    listener_task: Option<JoinHandle<()>>,
     /// The task that probes for running peers at startup.
     initial_probe: Option<JoinHandle<()>>,
     pub(super) tasks: Vec<JoinHandle<()>>,
@@ -69,10 +69,10 @@ impl ClusterNode {
         let node_identity = identity::load(options)?;
         let dir = super::streams::store_dir(options);
         let listener = bind(listen)?;
-        let bound = listener.local_addr();
-        let (address, anywhere) = own_address(&options.cluster, bound);
+        let bound_addr = listener.local_addr();
+        let (address, anywhere) = own_address(&options.cluster, bound_addr);
         let name = front.server_name();
-        let tls = options.cluster.tls.as_ref().map(tls).transpose()?;
+        let tls = options.cluster.tls.as_ref().map(load_tls).transpose()?;
         let transport = Transport::new(mainstem_transport::Options {
             node_id: node_identity.node_id,
             cluster: options.cluster.name.clone(),
@@ -80,11 +80,11 @@ impl ClusterNode {
             format_version: mainstem_streams::FORMAT_VERSION,
             max_connections,
             tls: tls.clone(),
-            login: options.cluster.login.clone(),
+            required_login: options.cluster.login.clone(),
             own_login: options.cluster.own_login.clone(),
             ..mainstem_transport::Options::default()
         });
-        let live = Cluster::new(
+        let live_cluster = Cluster::new(
             Arc::clone(&front.node),
             Arc::clone(&transport),
             mainstem_cluster::Options {
@@ -94,13 +94,13 @@ impl ClusterNode {
         );
         front.set_cluster(
             &options.cluster.name,
-            snapshot_source(&options.cluster, &address, &live),
+            snapshot_source(&options.cluster, &address, &live_cluster),
         );
         tracing::info!("Cluster name is {}", options.cluster.name);
-        tracing::info!("Listening for route connections on {bound}");
-        if !bound.ip().to_canonical().is_loopback() && tls.is_none() && options.cluster.login.is_none() {
+        tracing::info!("Listening for route connections on {bound_addr}");
+        if !bound_addr.ip().to_canonical().is_loopback() && tls.is_none() && options.cluster.login.is_none() {
             tracing::warn!(
-                "the cluster port {bound} has no authentication: anyone who can reach it can read and write all data; \
+                "the cluster port {bound_addr} has no authentication: anyone who can reach it can read and write all data; \
                  set `cluster.tls`, or restrict access to the port"
             );
         }
@@ -119,7 +119,7 @@ impl ClusterNode {
         } else {
             BTreeMap::new()
         };
-        let members = Members::new(&transport, &live, saved_peers, node_identity.is_renamed);
+        let members = Members::new(&transport, &live_cluster, saved_peers, node_identity.is_renamed);
         let save_task =
             has_streams.then(|| tokio::spawn(peer_file::save_on_change(dir.clone(), members.subscribe())));
         transport.set_hello(own.clone());
@@ -136,9 +136,9 @@ impl ClusterNode {
         ));
         Ok(Some(Self {
             transport,
-            live,
+            live_cluster,
             tls,
-            bound,
+            bound_addr,
             address,
             identity: node_identity,
             is_forced_recovery: options.streams.enabled && recover::is_requested(&dir),
@@ -146,7 +146,7 @@ impl ClusterNode {
             members,
             own_hello: own,
             stop,
-            listening: Some(listening),
+            listener_task: Some(listening),
             initial_probe: Some(tokio::spawn(initial_probe)),
             tasks: save_task.into_iter().collect(),
         }))
@@ -164,7 +164,7 @@ impl ClusterNode {
             ..self.own_hello.clone()
         });
         for address in &options.cluster.peers {
-            let response = self.transport.hello(address, HELLO_TIMEOUT).await.ok();
+            let response = self.transport.request_hello(address, HELLO_TIMEOUT).await.ok();
             let other = response.filter(|hello| {
                 // Compare ID, address and name: hosts may share a name, and all standalone nodes have the same ID.
                 let own = &self.own_hello;
@@ -202,7 +202,7 @@ impl ClusterNode {
     ) {
         let shared_front = Arc::clone(front);
         let runtime = tokio::runtime::Handle::current();
-        self.live.on_urls_changed(move |urls| {
+        self.live_cluster.on_urls_changed(move |urls| {
             shared_front.set_connect_urls(ConnectUrls {
                 tcp: urls.tcp,
                 websocket: urls.websocket,
@@ -225,18 +225,21 @@ impl ClusterNode {
                 "this node has no data and is waiting to join the cluster: it will resynchronize from its \
                  peers"
             );
-            self.tasks.push(tokio::spawn(rejoin(dir, Arc::clone(streams))));
+            self.tasks
+                .push(tokio::spawn(clear_marker_after_rejoin(dir, Arc::clone(streams))));
         }
         let mut discovery = Discovery::new(Arc::clone(&self.transport), options.peers.clone(), own);
         if let Some(founder) = &options.founder {
             discovery = discovery.require_founder(founder);
         }
         let seen = discovery.discovered();
-        self.tasks
-            .push(tokio::spawn(follow_seen(Arc::clone(&self.members), seen)));
+        self.tasks.push(tokio::spawn(forward_reachable_nodes(
+            Arc::clone(&self.members),
+            seen,
+        )));
         self.tasks.push(tokio::spawn(discover(discovery, streams)));
-        let names = duplicate_names::watch(
-            Arc::downgrade(&self.live),
+        let names = duplicate_names::warn_about_duplicates(
+            Arc::downgrade(&self.live_cluster),
             self.own_hello.node_id,
             self.own_hello.name.clone(),
         );
@@ -245,7 +248,7 @@ impl ClusterNode {
 
     /// Advertises this node's client addresses to its peers.
     pub(super) fn advertise_urls(&self, front: &Front) {
-        self.live.set_urls(urls::client_urls(front));
+        self.live_cluster.set_urls(urls::client_urls(front));
     }
 
     /// Uses `tls` for future connections to and from peers.
@@ -257,7 +260,7 @@ impl ClusterNode {
 
     /// Stops advertising this node's client addresses.
     pub(super) fn withdraw_urls(&self) {
-        self.live.set_urls(ClientUrls::default());
+        self.live_cluster.set_urls(ClientUrls::default());
     }
 
     /// Waits briefly for the links to running peers, because peers advertise this node to their clients as soon as it starts
@@ -289,7 +292,7 @@ impl ClusterNode {
             return BTreeSet::new();
         }
         let present = self.probe_peers(options).await;
-        self.members.set_initial_seen(present.nodes);
+        self.members.set_initial_reachable(present.nodes);
         present.members
     }
 
@@ -318,19 +321,19 @@ impl ClusterNode {
                 0 => front.node.limits.pools.cores().min(MAX_DEFAULT_GROUPS),
                 groups => groups,
             },
-            members_changed: Arc::new(move |recorded| members.set_recorded(recorded)),
+            members_changed: Arc::new(move |recorded| members.set_membership(recorded)),
         }
     }
 
     /// Stops all traffic to and from peers.
     pub(super) async fn stop(&mut self) {
-        self.live.set_peers(BTreeMap::new());
+        self.live_cluster.set_peers(BTreeMap::new());
         self.transport.set_peers(BTreeMap::new());
         self.stop.send_replace(true);
         for task in self.tasks.drain(..) {
             task.abort();
         }
-        if let Some(listening) = self.listening.take() {
+        if let Some(listening) = self.listener_task.take() {
             // The listener task exits on the stop signal.
             let _ = listening.await;
         }
@@ -351,7 +354,7 @@ pub(super) fn node_id_error(source: std::io::Error) -> StartError {
 }
 
 /// Removes the rejoin marker once the cluster has added this node again.
-async fn rejoin(dir: PathBuf, streams: Arc<Streams>) {
+async fn clear_marker_after_rejoin(dir: PathBuf, streams: Arc<Streams>) {
     while !streams.is_member() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -398,17 +401,17 @@ async fn probe_at_startup(
     own: Hello,
 ) {
     let present = mainstem_cluster::probe_peers(&transport, &addresses, &own, PROBE_TIMEOUT).await;
-    members.set_initial_seen(present.nodes);
+    members.set_initial_reachable(present.nodes);
 }
 
-async fn follow_seen(members: Arc<Members>, mut seen: watch::Receiver<BTreeMap<NodeId, String>>) {
+async fn forward_reachable_nodes(members: Arc<Members>, mut seen: watch::Receiver<BTreeMap<NodeId, String>>) {
     while seen.changed().await.is_ok() {
         let now = seen.borrow_and_update().clone();
-        members.set_seen(now);
+        members.set_reachable(now);
     }
 }
 
-pub(super) fn tls(files: &ClusterTls) -> Result<Tls, StartError> {
+pub(super) fn load_tls(files: &ClusterTls) -> Result<Tls, StartError> {
     // Called only for its more precise errors about the files.
     mainstem_net::tls::server_config(&files.settings())?;
     let read = |path: &Path| {

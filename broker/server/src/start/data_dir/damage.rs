@@ -40,7 +40,7 @@ fn is_other_node(cluster: &ClusterOptions, peer: &str) -> bool {
 }
 
 /// Returns the damage that made the store read-only, if any. A full disk is not damage.
-pub(in crate::start) fn of_store(store: &Storage) -> Option<StorageError> {
+pub(in crate::start) fn store_damage(store: &Storage) -> Option<StorageError> {
     store.read_only().filter(is_damage)
 }
 
@@ -75,7 +75,7 @@ fn restart_cause(handles: &StreamHandles, options: &Options, is_clustered: bool)
         return Some(StartError::MustReopen(reason.to_owned()));
     }
     let rolled_back = "data directory is stale: it was rolled back";
-    let cause = of_store(&handles.store).map(|damage| damage.to_string());
+    let cause = store_damage(&handles.store).map(|damage| damage.to_string());
     let cause = cause.or_else(|| {
         handles
             .streams

@@ -59,7 +59,7 @@ pub(in crate::start) fn load(options: &Options) -> Result<NodeIdentity, StartErr
         what: "the node ID file".to_owned(),
         source,
     };
-    quarantine::recover(&dir).map_err(failed)?;
+    quarantine::complete_interrupted(&dir).map_err(failed)?;
     let has_store = mainstem_storage::has_store(&dir);
     // An earlier start failed before it created the store, for example on a busy port, so its ID was never used.
     if !has_store && (!peer_file::has_any(&dir) || quarantine::is_rejoining(&dir)) {

@@ -12,16 +12,16 @@ use tokio::sync::watch;
 use super::identity;
 
 const MAGIC: &[u8; 8] = b"MSPEERS1";
-pub(in crate::start) const peer_file: &str = "peers";
+pub(in crate::start) const PEERS_FILE: &str = "peers";
 
 /// Whether the node has saved peers.
 pub fn has_any(dir: &Path) -> bool {
-    dir.join(peer_file).exists()
+    dir.join(PEERS_FILE).exists()
 }
 
 /// Returns the saved peers, or none if the file is unreadable: the peers will connect to this node anyway.
 pub(in crate::start) fn read(dir: &Path) -> BTreeMap<NodeId, String> {
-    let bytes = fs::read(dir.join(peer_file)).unwrap_or_default();
+    let bytes = fs::read(dir.join(PEERS_FILE)).unwrap_or_default();
     decode(&bytes).unwrap_or_default()
 }
 
@@ -47,7 +47,7 @@ pub(in crate::start) async fn save_on_change(
 pub(in crate::start) fn write(dir: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {
     match peers.is_empty() {
         true => remove(dir),
-        false => identity::write_atomically(&dir.join(peer_file), &encode(peers)),
+        false => identity::write_atomically(&dir.join(PEERS_FILE), &encode(peers)),
     }
 }
 
@@ -56,7 +56,7 @@ pub(in crate::start) fn write(dir: &Path, peers: &BTreeMap<NodeId, String>) -> i
 /// # Errors
 /// The file cannot be removed.
 pub(in crate::start) fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(peer_file)) {
+    match fs::remove_file(dir.join(PEERS_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::open(dir)?.sync_all(),
     }

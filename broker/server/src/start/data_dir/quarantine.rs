@@ -61,7 +61,7 @@ pub(in crate::start) fn quarantine_dir(dir: &Path) -> io::Result<PathBuf> {
 }
 
 /// Completes a [`quarantine_dir`] that a crash interrupted.
-pub(in crate::start) fn recover(dir: &Path) -> io::Result<()> {
+pub(in crate::start) fn complete_interrupted(dir: &Path) -> io::Result<()> {
     let new = with_suffix(dir, "new");
     match dir.exists() || !new.join(REJOIN_MARKER).exists() {
         true => Ok(()),
@@ -114,7 +114,7 @@ fn move_to_subdirectory(dir: &Path) -> io::Result<PathBuf> {
         let entry = entry?;
         let name = entry.file_name();
         let is_kept = name == REJOIN_MARKER
-            || name == peer_file::peer_file
+            || name == peer_file::PEERS_FILE
             || name == crate::start::http::AUDIT_DIRECTORY
             || name.to_string_lossy().starts_with(QUARANTINE_PREFIX);
         if !is_kept {
@@ -141,7 +141,7 @@ fn sync_parent(dir: &Path) -> io::Result<()> {
 fn sibling_target(dir: &Path) -> (PathBuf, usize) {
     let prefix = with_suffix(dir, QUARANTINE_PREFIX);
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let count = count(parent.unwrap_or(Path::new(".")), &prefix);
+    let count = count_with_prefix(parent.unwrap_or(Path::new(".")), &prefix);
     (
         with_suffix(dir, &format!("{QUARANTINE_PREFIX}-{}", now_ms())),
         count,
@@ -150,11 +150,11 @@ fn sibling_target(dir: &Path) -> (PathBuf, usize) {
 
 /// Returns an unused quarantine path inside `dir`, and the number of existing ones.
 fn nested_target(dir: &Path) -> (PathBuf, usize) {
-    let count = count(dir, &dir.join(QUARANTINE_PREFIX));
+    let count = count_with_prefix(dir, &dir.join(QUARANTINE_PREFIX));
     (dir.join(format!("{QUARANTINE_PREFIX}-{}", now_ms())), count)
 }
 
-fn count(within: &Path, prefix: &Path) -> usize {
+fn count_with_prefix(within: &Path, prefix: &Path) -> usize {
     let prefix = prefix
         .file_name()
         .unwrap_or_default()
@@ -242,10 +242,10 @@ mod tests {
         let new = with_suffix(&dir, "new");
         fs::create_dir(&new).unwrap();
         write_rejoin_marker(&new).unwrap();
-        recover(&dir).unwrap();
+        complete_interrupted(&dir).unwrap();
         assert!(!is_rejoining(&dir), "the folder is there");
         fs::rename(&dir, with_suffix(&dir, "damaged-1")).unwrap();
-        recover(&dir).unwrap();
+        complete_interrupted(&dir).unwrap();
         assert!(is_rejoining(&dir));
     }
 }

@@ -39,13 +39,13 @@ pub(super) async fn start(
     (streams, readiness): (&streams::CurrentStreams, &Arc<Readiness>),
     mut stopping: watch::Receiver<bool>,
     runtime: &Handle,
-) -> Result<mainstem_monitoring::Serving, StartError> {
+) -> Result<mainstem_monitoring::MonitoringServer, StartError> {
     let monitoring = announce::monitoring_address(options);
     let digest = options.config_digest.clone().unwrap_or_default();
     let source: Arc<dyn front_nats::monitor::MonitorSource> =
         Arc::new(Collector::new(Arc::clone(front), monitoring, digest));
     let mut registry = Registry::new();
-    registry.metrics(Arc::new(BuildInfo {
+    registry.add_metric_source(Arc::new(BuildInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         revision: String::new(),
     }));
@@ -53,8 +53,8 @@ pub(super) async fn start(
     front_jetstream::register(&mut registry, &front.jetstream_context);
     frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);
-    registry.metrics(Arc::new(streams.clone()));
-    registry.health("JETSTREAM", streams.health());
+    registry.add_metric_source(Arc::new(streams.clone()));
+    registry.add_health_check("JETSTREAM", streams.health());
     front_nats::system::serve(front, &source, &registry);
     readiness::register(&mut registry, readiness, &front.node);
     let stopped = async move {

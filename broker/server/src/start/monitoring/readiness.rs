@@ -30,7 +30,7 @@ pub(in crate::start) struct Readiness(watch::Sender<Stage>);
 
 impl Readiness {
     /// Marks the start of serving. The node becomes ready once its replicas have caught up.
-    pub(in crate::start) fn serve(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
+    pub(in crate::start) fn mark_serving(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
         let Some(streams) = streams else {
             return self.advance(Stage::Starting, Stage::Ready);
         };
@@ -50,7 +50,7 @@ impl Readiness {
     }
 
     /// Marks the node as shutting down, so that clients are sent elsewhere.
-    pub(in crate::start) fn leave(&self) {
+    pub(in crate::start) fn mark_leaving(&self) {
         self.0.send_replace(Stage::Leaving);
     }
 
@@ -137,9 +137,9 @@ mod tests {
     async fn without_streams_ready_from_serving_until_shutdown() {
         let readiness = Arc::new(Readiness::default());
         assert_eq!(status(&readiness), 503);
-        readiness.serve(None);
+        readiness.mark_serving(None);
         assert_eq!(status(&readiness), 200);
-        readiness.leave();
+        readiness.mark_leaving();
         assert_eq!(status(&readiness), 503);
     }
 
@@ -162,7 +162,7 @@ mod tests {
         let readiness = Readiness::default();
         readiness.advance(Stage::Starting, Stage::CatchingUp);
         assert_eq!(status(&readiness), 503);
-        readiness.leave();
+        readiness.mark_leaving();
         readiness.advance(Stage::CatchingUp, Stage::Ready);
         assert_eq!(status(&readiness), 503);
     }

@@ -8,12 +8,12 @@ pub(in crate::start) fn available() -> u64 {
     let info = rustix::system::sysinfo();
     let all = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    limit(Path::new("/sys/fs/cgroup"), &groups).map_or(all, |limit| limit.min(all))
+    cgroup_limit(Path::new("/sys/fs/cgroup"), &groups).map_or(all, |limit| limit.min(all))
 }
 
 /// Returns the lowest memory limit of the process's cgroups and their ancestors, for cgroup v1 and v2. `groups` is the text of
 /// `/proc/[pid]/cgroup`; see cgroups(7). In a container, the path may be the host's, and only the root exists.
-fn limit(mounted: &Path, groups: &str) -> Option<u64> {
+fn cgroup_limit(mounted: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
@@ -50,7 +50,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         };
-        let limit = |groups: &str| limit(root.path(), groups);
+        let limit = |groups: &str| cgroup_limit(root.path(), groups);
         assert_eq!(limit(""), None);
         // The layout that systemd creates for `MemoryMax=` on a service and on its slice.
         put("system.slice/a.service/memory.max", "max\n");

@@ -5,7 +5,7 @@ use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The action that a signal requests.
-pub(in crate::start) enum Trapped {
+pub(in crate::start) enum SignalAction {
     Interrupt,
     Terminate,
     LameDuck,
@@ -35,14 +35,14 @@ impl Signals {
 
     /// Waits for the next signal. If several are pending, the lame duck signal comes first, because launchers send SIGTERM right
     /// after it.
-    pub(in crate::start) async fn next(&mut self) -> Trapped {
+    pub(in crate::start) async fn next(&mut self) -> SignalAction {
         tokio::select! {
             biased;
-            _ = self.lame_duck.recv() => Trapped::LameDuck,
-            _ = self.interrupt.recv() => Trapped::Interrupt,
-            _ = self.terminate.recv() => Trapped::Terminate,
-            _ = self.reopen.recv() => Trapped::ReopenLog,
-            _ = self.reload.recv() => Trapped::Reload,
+            _ = self.lame_duck.recv() => SignalAction::LameDuck,
+            _ = self.interrupt.recv() => SignalAction::Interrupt,
+            _ = self.terminate.recv() => SignalAction::Terminate,
+            _ = self.reopen.recv() => SignalAction::ReopenLog,
+            _ = self.reload.recv() => SignalAction::Reload,
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 
 /// Extra time requested beyond the planned shutdown duration.
-const MARGIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
 /// Reports that startup or a reload has completed.
 pub(in crate::start) fn ready() {
@@ -23,7 +23,7 @@ pub(in crate::start) fn reloading() {
 
 /// Reports that the process will exit within the given time. systemd waits that long even if `TimeoutStopSec` is shorter.
 pub(in crate::start) fn stopping(within: Duration) {
-    let within = u32::try_from((within + MARGIN).as_micros()).unwrap_or(u32::MAX);
+    let within = u32::try_from((within + STOP_TIMEOUT_MARGIN).as_micros()).unwrap_or(u32::MAX);
     notify(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(within)]);
 }
 

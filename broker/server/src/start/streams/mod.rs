@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 
 use self::settings::{
-    StorageLimits, account_limits, announce, default_limits, enabled, format_bytes, front_config,
-    service_options, signed,
+    StorageLimits, account_limits, default_limits, enabled_accounts, format_bytes, front_config, log_banner,
+    service_options, signed_limit,
 };
 use super::cluster::{ClusterNode, node_id_error};
 use super::data_dir::{damage, identity, recover};
@@ -51,7 +51,7 @@ pub(super) struct StreamHandles {
 pub(super) struct CurrentStreams(Arc<Mutex<Option<StreamHandles>>>);
 
 impl CurrentStreams {
-    pub(super) fn set(&self, running: Option<&Running>) {
+    pub(super) fn set(&self, running: Option<&RunningStreams>) {
         *self.0.lock() = running.map(|running| StreamHandles {
             store: Arc::clone(&running.store),
             streams: Arc::clone(&running.streams),
@@ -84,12 +84,12 @@ impl CurrentStreams {
 const MAX_DEFAULT_STORES: usize = 64;
 
 /// The running stream service, its store, and the frontends attached to it.
-pub(super) struct Running {
+pub(super) struct RunningStreams {
     republisher: Arc<Republisher>,
     pub(super) store: Arc<Storage>,
     pub(super) streams: Arc<Streams>,
     pub(super) router: Arc<Router>,
-    pub(super) front: Arc<JetStream>,
+    pub(super) jetstream: Arc<JetStream>,
     pub(super) queues: Arc<Queues>,
     mqtt: Arc<front_mqtt::Front>,
     stomp: Arc<front_stomp::Front>,
@@ -108,13 +108,13 @@ pub(super) async fn start(
     front: &Arc<Front>,
     frontends: &Frontends,
     cluster: Option<&ClusterNode>,
-) -> Result<Option<Running>, StartError> {
+) -> Result<Option<RunningStreams>, StartError> {
     if !options.streams.enabled {
         return Ok(None);
     }
     tracing::info!("Starting JetStream");
     let began = Instant::now();
-    let Opened { dir, bounds, store } = match cluster {
+    let OpenedStore { dir, bounds, store } = match cluster {
         Some(_) => open_in(options, store_dir(options)).await?,
         None => open_standalone(options).await?,
     };
@@ -128,13 +128,13 @@ pub(super) async fn start(
         }
         (store, _) => store?,
     };
-    if let (Some(what), true) = (damage::of_store(&store), has_peers) {
+    if let (Some(what), true) = (damage::store_damage(&store), has_peers) {
         return Err(StartError::Damaged {
             what: what.to_string(),
             directory: dir,
         });
     }
-    if let Some(cluster) = cluster.filter(|_| damage::of_store(&store).is_none()) {
+    if let Some(cluster) = cluster.filter(|_| damage::store_damage(&store).is_none()) {
         identity::record_start(&dir, cluster.identity.start_count).map_err(node_id_error)?;
     }
     let is_forced_recovery = cluster.is_some() && recover::is_requested(&dir);
@@ -172,8 +172,11 @@ pub(super) async fn start(
         cluster.is_some(),
         Handle::current(),
     );
-    let tickets =
-        mainstem_mqtt_store::outcomes::Tickets::new(&front.node, &router, &front_mqtt::WorkerConnections);
+    let tickets = mainstem_mqtt_store::outcomes::TicketDispatcher::new(
+        &front.node,
+        &router,
+        &front_mqtt::WorkerConnections,
+    );
     let queues = Arc::new(Queues::new(&router, &front.node, Arc::clone(&front.access)));
     let topics = front_kafka::TopicRoutes::new(&router, &front.node, &front.access);
     let republisher = Republisher::new(&router, &front.access);
@@ -199,7 +202,7 @@ pub(super) async fn start(
     });
     let streams = match runtime_guard.handle().spawn(starting).await {
         Ok(Ok(streams)) => streams,
-        Ok(Err(error)) if has_peers && (error.is_loss() || damage::of_store(&store).is_some()) => {
+        Ok(Err(error)) if has_peers && (error.is_loss() || damage::store_damage(&store).is_some()) => {
             return Err(StartError::Damaged {
                 what: error.to_string(),
                 directory: dir,
@@ -272,13 +275,13 @@ pub(super) async fn start(
     }
     http::attach(&http, &streams, front, kafka, &frontends.management);
     tracing::info!("Took {:.3} s to start JetStream", began.elapsed().as_secs_f64());
-    Ok(Some(Running {
+    Ok(Some(RunningStreams {
         store,
         management: Arc::clone(&frontends.management),
         streams,
         router,
         republisher,
-        front: jetstream,
+        jetstream,
         queues,
         mqtt: Arc::clone(mqtt),
         stomp: Arc::clone(stomp),
@@ -291,27 +294,27 @@ pub(super) async fn start(
 }
 
 /// The result of opening the store in a directory.
-struct Opened {
+struct OpenedStore {
     dir: PathBuf,
     bounds: StorageLimits,
     store: Result<Storage, StartError>,
 }
 
-async fn open_in(options: &Options, dir: PathBuf) -> Result<Opened, StartError> {
+async fn open_in(options: &Options, dir: PathBuf) -> Result<OpenedStore, StartError> {
     let bounds = StorageLimits::resolve(&options.streams, &dir)?;
-    announce(&options.streams, &dir, &bounds);
+    log_banner(&options.streams, &dir, &bounds);
     let opening = (options.streams.clone(), dir.clone());
     let jobs = options.limits.pools.storage_jobs();
     // Open on a blocking thread, so that signals are still handled while a large store opens.
     #[allow(clippy::disallowed_methods, reason = "once, at the start")]
     let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs)).await;
     let store = opened.map_err(|panic| StartError::Streams(panic.to_string()))?;
-    Ok(Opened { dir, bounds, store })
+    Ok(OpenedStore { dir, bounds, store })
 }
 
 /// Opens a standalone node's store. In nats-server mode without `store_dir`, all processes default to the same directory, so a
 /// process that finds it locked uses a numbered alternative.
-async fn open_standalone(options: &Options) -> Result<Opened, StartError> {
+async fn open_standalone(options: &Options) -> Result<OpenedStore, StartError> {
     let is_explicit = options.personality == Personality::Mainstem || options.data_dir != default_store_dir();
     let mut dir = store_dir(options);
     let mut number = 1;
@@ -343,7 +346,7 @@ async fn open_standalone(options: &Options) -> Result<Opened, StartError> {
 }
 
 /// Whether startup has no existing store to open.
-pub(super) fn is_new(options: &Options) -> bool {
+pub(super) fn has_no_existing_store(options: &Options) -> bool {
     !options.streams.enabled || !mainstem_storage::has_store(&store_dir(options))
 }
 
@@ -366,7 +369,7 @@ pub(super) fn start_client_only(
         .stomp
         .front
         .state
-        .guest
+        .client_only_node
         .store(Some(Arc::clone(&client_only)));
     frontends
         .clients
@@ -396,10 +399,10 @@ impl Drop for RuntimeGuard {
     }
 }
 
-impl Running {
+impl RunningStreams {
     /// Completes accepted requests, and durably saves the consumers' positions.
     pub(super) async fn stop(&self) {
-        self.front.close();
+        self.jetstream.close();
         self.mqtt.set_store(None);
         self.stomp.set_store(None);
         self.clients.streams.store(None);
@@ -424,12 +427,12 @@ impl Running {
     pub(super) fn reload(&self, old: &StreamsOptions, options: &StreamsOptions) {
         let bytes = |options: &StreamsOptions| (options.max_memory_bytes, options.max_store_bytes);
         if bytes(old) != bytes(options) {
-            match StorageLimits::resolve(options, &self.front.config().store_dir) {
+            match StorageLimits::resolve(options, &self.jetstream.config().store_dir) {
                 Ok(bounds) => self.set_bounds(&bounds),
                 Err(error) => tracing::error!("cannot update stream storage limits: {error}"),
             }
         }
-        for account in self.front.tap_accounts(&enabled(options)) {
+        for account in self.jetstream.tap_accounts(&enabled_accounts(options)) {
             tracing::warn!(
                 "streams are disabled for account {account}: stored data stays readable until a restart"
             );
@@ -440,8 +443,9 @@ impl Running {
 
     fn set_bounds(&self, bounds: &StorageLimits) {
         let (memory, store) = (bounds.memory_bytes, bounds.store_bytes);
-        self.streams.set_limits(signed(Some(memory)), signed(Some(store)));
-        self.front.set_storage_limits(memory, store);
+        self.streams
+            .set_limits(signed_limit(Some(memory)), signed_limit(Some(store)));
+        self.jetstream.set_storage_limits(memory, store);
         tracing::info!(
             "Stream storage limits: {} in memory and {} on disk",
             format_bytes(memory),
@@ -454,7 +458,7 @@ impl Running {
         self.stop().await;
         self.republisher.close();
         self.router.close();
-        self.front.uninstall().await;
+        self.jetstream.uninstall().await;
         if let Some(runtime) = self.runtime.take() {
             // Wait for the runtime's tasks, which hold the store open.
             #[allow(clippy::disallowed_methods, reason = "once, at the end")]
@@ -467,7 +471,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningStreams {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

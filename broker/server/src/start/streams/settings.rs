@@ -62,8 +62,8 @@ pub(super) fn service_options(options: &StreamsOptions, bounds: &StorageLimits) 
         max_ack_pending: limits.max_ack_pending,
         max_request_batch: limits.max_request_batch,
         max_duplicate_window_ns: limits.max_duplicate_window_ns,
-        max_memory_bytes: signed(Some(bounds.memory_bytes)),
-        max_store_bytes: signed(Some(bounds.store_bytes)),
+        max_memory_bytes: signed_limit(Some(bounds.memory_bytes)),
+        max_store_bytes: signed_limit(Some(bounds.store_bytes)),
         account_limits: account_limits(options),
         default_limits: default_limits(options),
         ..mainstem_streams::Options::default()
@@ -109,19 +109,19 @@ fn limits(account: &AccountStreams) -> AccountLimits {
     let count = |count: Option<u32>| count.map_or(-1, i64::from);
     AccountLimits {
         enabled: account.enabled,
-        max_memory_bytes: signed(account.max_memory_bytes),
-        max_store_bytes: signed(account.max_store_bytes),
+        max_memory_bytes: signed_limit(account.max_memory_bytes),
+        max_store_bytes: signed_limit(account.max_store_bytes),
         max_streams: count(account.max_streams),
         max_consumers: count(account.max_consumers),
         max_ack_pending: count(account.max_ack_pending),
-        memory_max_stream_bytes: signed(account.max_memory_stream_bytes),
-        store_max_stream_bytes: signed(account.max_store_stream_bytes),
+        memory_max_stream_bytes: signed_limit(account.max_memory_stream_bytes),
+        store_max_stream_bytes: signed_limit(account.max_store_stream_bytes),
         max_bytes_required: account.max_bytes_required,
     }
 }
 
 /// Converts a limit to the form in which -1 means no limit.
-pub(super) fn signed(bytes: Option<u64>) -> i64 {
+pub(super) fn signed_limit(bytes: Option<u64>) -> i64 {
     bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
@@ -129,7 +129,7 @@ pub(super) fn front_config(options: &Options, dir: &Path, bounds: &StorageLimits
     JetStreamConfig {
         domain: options.streams.domain.as_deref().map(Into::into),
         strict: options.streams.strict,
-        accounts: enabled(&options.streams),
+        accounts: enabled_accounts(&options.streams),
         store_dir: dir.to_owned(),
         max_memory_bytes: bounds.memory_bytes,
         max_store_bytes: bounds.store_bytes,
@@ -137,7 +137,7 @@ pub(super) fn front_config(options: &Options, dir: &Path, bounds: &StorageLimits
     }
 }
 
-pub(super) fn enabled(options: &StreamsOptions) -> EnabledAccounts {
+pub(super) fn enabled_accounts(options: &StreamsOptions) -> EnabledAccounts {
     let named = |enabled: bool| {
         let accounts = options
             .accounts
@@ -152,7 +152,7 @@ pub(super) fn enabled(options: &StreamsOptions) -> EnabledAccounts {
 }
 
 /// Logs nats-server's JetStream banner, which client test suites parse.
-pub(super) fn announce(options: &StreamsOptions, dir: &Path, bounds: &StorageLimits) {
+pub(super) fn log_banner(options: &StreamsOptions, dir: &Path, bounds: &StorageLimits) {
     let dir = fs::canonicalize(dir).unwrap_or_else(|_: io::Error| dir.to_owned());
     tracing::info!("---------------- JETSTREAM ----------------");
     tracing::info!("  Strict:          {}", options.strict);
@@ -229,7 +229,8 @@ mod tests {
             accounts: vec![account("A", true), account("B", false)],
             ..StreamsOptions::default()
         };
-        let has = |options: &StreamsOptions| ["A", "B", "C"].map(|name| enabled(options).contains(name));
+        let has =
+            |options: &StreamsOptions| ["A", "B", "C"].map(|name| enabled_accounts(options).contains(name));
         assert_eq!(has(&options), [true, false, true]);
         options.others_enabled = false;
         assert_eq!(has(&options), [true, false, false]);

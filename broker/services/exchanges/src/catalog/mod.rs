@@ -18,11 +18,11 @@ use crate::view::Change;
 /// The indexes needed to validate and apply changes. Messages are routed by a separate [`View`](crate::view::View).
 #[derive(Debug)]
 pub(crate) struct Catalog {
-    numbers: HashMap<Arc<str>, u64>,
+    numbers_by_name: HashMap<Arc<str>, u64>,
     exchanges: BTreeMap<u64, ExchangeEntry>,
     /// The encoded row of each binding.
     bindings: BTreeMap<RowRef, Arc<[u8]>>,
-    seqs: HashMap<BindingId, u64>,
+    binding_seqs: HashMap<BindingId, u64>,
     by_target: BTreeSet<(Target, RowRef)>,
     /// Owners of bindings, and of exchanges that have an alternate.
     owners: BTreeMap<RowRef, Owners>,
@@ -37,17 +37,17 @@ pub(crate) struct ExchangeEntry {
     pub(crate) name: Arc<str>,
     pub(crate) exchange: Arc<Exchange>,
     /// The number of bindings with this exchange as their source.
-    pub(crate) bindings: usize,
+    pub(crate) binding_count: usize,
 }
 
 impl Catalog {
     /// Creates a catalog with the predeclared exchanges, and appends their declarations to `changes`.
     pub(crate) fn new(changes: &mut Vec<Change>) -> Self {
         let mut catalog = Self {
-            numbers: HashMap::default(),
+            numbers_by_name: HashMap::default(),
             exchanges: BTreeMap::new(),
             bindings: BTreeMap::new(),
-            seqs: HashMap::default(),
+            binding_seqs: HashMap::default(),
             by_target: BTreeSet::new(),
             owners: BTreeMap::new(),
             suspended: BTreeSet::new(),
@@ -61,7 +61,7 @@ impl Catalog {
     }
 
     pub(crate) fn exchange(&self, name: &str) -> Option<&ExchangeEntry> {
-        self.exchanges.get(self.numbers.get(name)?)
+        self.exchanges.get(self.numbers_by_name.get(name)?)
     }
 
     /// Iterates in declaration order.
@@ -79,7 +79,7 @@ impl Catalog {
 
     /// Finds a binding by its encoded row.
     pub(crate) fn find(&self, source: u64, row: &[u8]) -> Option<RowRef> {
-        let seq = *self.seqs.get(&row::binding_id(row))?;
+        let seq = *self.binding_seqs.get(&row::binding_id(row))?;
         Some(RowRef { source, seq })
     }
 
@@ -143,7 +143,7 @@ impl Catalog {
             *lost += 1;
             let source = self.exchanges.get(&row_ref.source);
             let is_auto_deleted =
-                source.is_some_and(|entry| entry.exchange.auto_delete && entry.bindings == *lost);
+                source.is_some_and(|entry| entry.exchange.auto_delete && entry.binding_count == *lost);
             let exchange = seq_of(row_ref.source).map(RowRef::of_exchange);
             if let Some(exchange) = exchange.filter(|exchange| is_auto_deleted && seen.insert(*exchange)) {
                 all.push(exchange);
@@ -204,12 +204,12 @@ impl Catalog {
 
     fn add_exchange(&mut self, number: u64, name: &str, exchange: Exchange) -> Change {
         let (name, exchange): (Arc<str>, _) = (name.into(), Arc::new(exchange));
-        self.numbers.insert(Arc::clone(&name), number);
+        self.numbers_by_name.insert(Arc::clone(&name), number);
         let entry = ExchangeEntry {
             number,
             name: Arc::clone(&name),
             exchange: Arc::clone(&exchange),
-            bindings: 0,
+            binding_count: 0,
         };
         self.exchanges.insert(number, entry);
         Change::Declare {
@@ -228,7 +228,7 @@ impl Catalog {
         changes: &mut Vec<Change>,
     ) -> Option<()> {
         let (id, target) = (row::binding_id(row), binding.to.target());
-        if let Some(seq) = self.seqs.get(&id) {
+        if let Some(seq) = self.binding_seqs.get(&id) {
             // The binding already exists, because its row is rewritten when its owners change. Remove the old one first.
             let before = RowRef { seq: *seq, ..row_ref };
             let unbound = self.remove_binding(before, changes);
@@ -242,7 +242,7 @@ impl Catalog {
         if !target_exists {
             return None;
         }
-        source.bindings += 1;
+        source.binding_count += 1;
         let exchange = Arc::clone(&source.name);
         if let BindingTarget::Queue(name) = binding.to
             && self.bindings_to(target).next().is_none()
@@ -253,7 +253,7 @@ impl Catalog {
             });
         }
         let row: Arc<[u8]> = row.into();
-        self.seqs.insert(id, row_ref.seq);
+        self.binding_seqs.insert(id, row_ref.seq);
         self.by_target.insert((target, row_ref));
         self.bindings.insert(row_ref, Arc::clone(&row));
         changes.push(Change::Bind { exchange, row });
@@ -264,7 +264,7 @@ impl Catalog {
     fn remove_binding(&mut self, row_ref: RowRef, changes: &mut Vec<Change>) -> Option<Change> {
         let row = self.bindings.remove(&row_ref)?;
         let was_suspended = self.forget_owners(row_ref);
-        self.seqs.remove(&row::binding_id(&row));
+        self.binding_seqs.remove(&row::binding_id(&row));
         let target = row::binding(&row)?.to.target();
         self.by_target.remove(&(target, row_ref));
         if let Target::Queue(number) = target
@@ -273,7 +273,7 @@ impl Catalog {
             changes.push(Change::RemoveQueue { number });
         }
         let source = self.exchanges.get_mut(&row_ref.source)?;
-        source.bindings -= 1;
+        source.binding_count -= 1;
         (!was_suspended).then(|| Change::Unbind {
             exchange: Arc::clone(&source.name),
             row,
@@ -301,7 +301,7 @@ impl Catalog {
             self.forget_owners(RowRef::of_exchange(seq));
         }
         if let Some(entry) = self.exchanges.remove(&number) {
-            self.numbers.remove(&entry.name);
+            self.numbers_by_name.remove(&entry.name);
             changes.push(Change::Delete(entry.name));
         }
         incoming

@@ -11,7 +11,7 @@ use crate::row::{self, BindingTarget, Row, RowRef};
 use crate::view::Change;
 
 /// Maximum links (bindings and alternate exchanges) whose permissions are checked without yielding.
-const PAGE_LINKS: usize = 1_024;
+const LINKS_PER_PAGE: usize = 1_024;
 
 impl Catalog {
     /// Records the owners of the row that was just applied. Returns the row of the binding or alternate exchange whose
@@ -35,16 +35,16 @@ impl Catalog {
     }
 
     /// Returns the row's owners after `user` has repeated the declaration; `None` if they stay the same.
-    pub(crate) fn joined_by(&self, row_ref: RowRef, user: Option<&str>) -> Option<Owners> {
-        self.owners.get(&row_ref)?.joined_by(user)
+    pub(crate) fn owners_after_redeclaration(&self, row_ref: RowRef, user: Option<&str>) -> Option<Owners> {
+        self.owners.get(&row_ref)?.after_redeclaration(user)
     }
 
     /// Returns the next page of bindings and alternate exchanges that have owners.
-    pub(crate) fn owned(&self, after: Bound<RowRef>) -> Vec<RowRef> {
+    pub(crate) fn owned_links(&self, after: Bound<RowRef>) -> Vec<RowRef> {
         self.owners
             .range((after, Bound::Unbounded))
             .map(|(row_ref, _)| *row_ref)
-            .take(PAGE_LINKS)
+            .take(LINKS_PER_PAGE)
             .collect()
     }
 

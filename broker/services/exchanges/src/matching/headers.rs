@@ -61,13 +61,13 @@ impl Headers {
         if targets.is_empty() {
             self.rules.remove(&rule);
             for condition in rule.conditions.iter().chain([&Condition::default()]) {
-                self.unlist(condition, &rule);
+                self.remove_from_index(condition, &rule);
             }
         }
         existed
     }
 
-    fn unlist(&mut self, condition: &Condition, rule: &Rule) {
+    fn remove_from_index(&mut self, condition: &Condition, rule: &Rule) {
         let Some(rules) = self.by_condition.get_mut(condition) else {
             return;
         };
@@ -82,8 +82,8 @@ impl Headers {
     pub(crate) fn find(&self, headers: &Table<'_>, found: &mut Vec<Target>) {
         let mut fulfilled = vec![Condition::default()];
         for (name, value) in headers.iter() {
-            fulfilled.push(condition(name.0, Value::Void));
-            fulfilled.push(condition(name.0, value));
+            fulfilled.push(encode_condition(name.0, Value::Void));
+            fulfilled.push(encode_condition(name.0, value));
         }
         fulfilled.sort_unstable();
         fulfilled.dedup();
@@ -109,7 +109,9 @@ impl Rule {
         };
         let is_condition = |name: &[u8]| name != b"x-match" && (with_x || !name.starts_with(b"x-"));
         let conditions = arguments.iter().filter(|(name, _)| is_condition(name.0));
-        let mut conditions: Vec<_> = conditions.map(|(name, value)| condition(name.0, value)).collect();
+        let mut conditions: Vec<_> = conditions
+            .map(|(name, value)| encode_condition(name.0, value))
+            .collect();
         conditions.sort_unstable();
         conditions.dedup();
         Ok(Self {
@@ -120,7 +122,7 @@ impl Rule {
 }
 
 /// Encodes a condition. `Void` tests for presence. Numbers compare equal across widths, but an integer never equals a float.
-pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
+pub(crate) fn encode_condition(name: &[u8], value: Value<'_>) -> Condition {
     let mut bytes = vec![name.len() as u8];
     bytes.extend_from_slice(name);
     match value {
@@ -129,8 +131,8 @@ pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
             bytes.push(b'S');
             bytes.extend_from_slice(text);
         }
-        Value::F32(number) => float(&mut bytes, number.into()),
-        Value::F64(number) => float(&mut bytes, number),
+        Value::F32(number) => encode_float(&mut bytes, number.into()),
+        Value::F64(number) => encode_float(&mut bytes, number),
         _ => match value.integer() {
             Some(number) => {
                 bytes.push(b'l');
@@ -144,7 +146,7 @@ pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
     bytes.into()
 }
 
-fn float(bytes: &mut Vec<u8>, number: f64) {
+fn encode_float(bytes: &mut Vec<u8>, number: f64) {
     bytes.push(b'd');
     // Adding 0.0 turns -0 into 0, so that both encode alike.
     bytes.extend_from_slice(&(number + 0.0).to_be_bytes());

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use thiserror::Error;
 use wire_amqp::{Table, Value};
 
-use crate::matching::headers::{Rule, condition};
-use crate::matching::ring::weight;
+use crate::matching::headers::{Rule, encode_condition};
+use crate::matching::ring::parse_weight;
 use crate::matching::{BindingError, Message};
 
 /// The delayed-message exchange type. It routes as the type in `x-delayed-type`, and its messages may request a delay.
@@ -80,7 +80,7 @@ impl Kind {
             Self::Direct | Self::Fanout => Ok(()),
             Self::Topic => crate::matching::topic::check_key(key),
             Self::Headers => Rule::new(arguments).map(drop),
-            Self::ConsistentHash(_) => weight(key).map(drop),
+            Self::ConsistentHash(_) => parse_weight(key).map(drop),
         }
     }
 }
@@ -111,7 +111,7 @@ impl HashOn {
             Self::Header(name) => {
                 let value = properties.headers.and_then(|headers| headers.get(name));
                 return value
-                    .map_or(Vec::new(), |value| condition(b"", value).into())
+                    .map_or(Vec::new(), |value| encode_condition(b"", value).into())
                     .into();
             }
         };

@@ -24,14 +24,14 @@ pub(crate) struct Ring {
 impl Ring {
     /// Adds a binding, whose `key` is its weight in decimal digits.
     pub(crate) fn add(&mut self, key: &[u8], target: Target) -> Result<(), BindingError> {
-        let weight = weight(key)?;
+        let weight = parse_weight(key)?;
         self.weights.entry(target).or_default().push(weight);
         self.points.extend(points(target, 0..weight));
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, key: &[u8], target: Target) -> bool {
-        let (Ok(weight), Some(weights)) = (weight(key), self.weights.get_mut(&target)) else {
+        let (Ok(weight), Some(weights)) = (parse_weight(key), self.weights.get_mut(&target)) else {
             return false;
         };
         let Some(at) = weights.iter().position(|other| *other == weight) else {
@@ -59,7 +59,7 @@ impl Ring {
     }
 }
 
-pub(crate) fn weight(key: &[u8]) -> Result<u64, BindingError> {
+pub(crate) fn parse_weight(key: &[u8]) -> Result<u64, BindingError> {
     let weight = std::str::from_utf8(key).ok().and_then(|key| key.parse().ok());
     weight
         .filter(|weight| (1..=MAX_WEIGHT).contains(weight))

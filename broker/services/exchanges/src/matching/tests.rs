@@ -8,7 +8,7 @@ use wire_amqp::Value;
 
 use super::*;
 
-fn by_key(exchanges: &Exchanges, exchange: &str, key: &str) -> Vec<u64> {
+fn route_by_key(exchanges: &Exchanges, exchange: &str, key: &str) -> Vec<u64> {
     let message = Message {
         keys: &[key.as_bytes()],
         properties: &Properties::default(),
@@ -17,7 +17,7 @@ fn by_key(exchanges: &Exchanges, exchange: &str, key: &str) -> Vec<u64> {
 }
 
 #[test]
-fn topics() {
+fn topic_patterns_match_routing_keys() {
     let mut exchanges = Exchanges::default();
     exchanges.declare("t", 1, Kind::Topic, None);
     let patterns = [
@@ -37,7 +37,7 @@ fn topics() {
         (".", &["#", "*.*", "*.#.*", "#.#"]),
         ("*", &["#", "*", "#.#"]),
     ] {
-        let found = by_key(&exchanges, "t", key);
+        let found = route_by_key(&exchanges, "t", key);
         let found: Vec<_> = found.iter().map(|queue| patterns[*queue as usize]).collect();
         assert_eq!(found, expected, "{key:?}");
     }
@@ -47,19 +47,19 @@ fn topics() {
 fn unmatched_messages_go_to_the_alternate_exchange() {
     let mut exchanges = Exchanges::default();
     exchanges.declare("d", 1, Kind::Direct, Some("rest"));
-    assert_eq!(by_key(&exchanges, "d", "x"), [0; 0]);
+    assert_eq!(route_by_key(&exchanges, "d", "x"), [0; 0]);
     exchanges.declare("rest", 2, Kind::Fanout, Some("d"));
-    assert_eq!(by_key(&exchanges, "d", "x"), [0; 0], "a circle ends");
+    assert_eq!(route_by_key(&exchanges, "d", "x"), [0; 0], "a circle ends");
     exchanges
         .bind("rest", Target::Queue(7), b"", &Table::default())
         .unwrap();
     exchanges
         .bind("d", Target::Queue(8), b"y", &Table::default())
         .unwrap();
-    assert_eq!(by_key(&exchanges, "d", "x"), [7]);
-    assert_eq!(by_key(&exchanges, "d", "y"), [8]);
+    assert_eq!(route_by_key(&exchanges, "d", "x"), [7]);
+    assert_eq!(route_by_key(&exchanges, "d", "y"), [8]);
     exchanges.delete("rest");
-    assert_eq!(by_key(&exchanges, "d", "x"), [0; 0]);
+    assert_eq!(route_by_key(&exchanges, "d", "x"), [0; 0]);
     let message = Message {
         keys: &[b"x"],
         properties: &Properties::default(),
@@ -68,7 +68,7 @@ fn unmatched_messages_go_to_the_alternate_exchange() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_bindings_and_types_are_refused() {
     let mut exchanges = Exchanges::default();
     let nothing = Table::default();
     let queue = Target::Queue(1);
@@ -116,8 +116,8 @@ fn refusals() {
 }
 
 /// The queue that each of 10,000 keys routes to.
-fn shares(exchanges: &Exchanges) -> Vec<u64> {
-    let route = |key: u32| by_key(exchanges, "c", &key.to_string());
+fn queue_per_key(exchanges: &Exchanges) -> Vec<u64> {
+    let route = |key: u32| route_by_key(exchanges, "c", &key.to_string());
     (0..10_000)
         .map(|key| <[u64; 1]>::try_from(route(key)).unwrap()[0])
         .collect()
@@ -136,7 +136,7 @@ fn consistent_hashing() {
         exchanges
     };
     let mut exchanges = ring(&[(1, b"1"), (2, b"1"), (3, b"2")]);
-    let before = shares(&exchanges);
+    let before = queue_per_key(&exchanges);
     for (queue, expected) in [(1, 2500), (2, 2500), (3, 5000_usize)] {
         let share = before.iter().filter(|found| **found == queue).count();
         assert!(
@@ -145,7 +145,7 @@ fn consistent_hashing() {
         );
     }
     assert_eq!(
-        shares(&ring(&[(3, b"2"), (2, b"1"), (1, b"1")])),
+        queue_per_key(&ring(&[(3, b"2"), (2, b"1"), (1, b"1")])),
         before,
         "the order does not matter"
     );
@@ -153,7 +153,7 @@ fn consistent_hashing() {
     exchanges
         .bind("c", Target::Queue(4), b"1", &Table::default())
         .unwrap();
-    let with_another = shares(&exchanges);
+    let with_another = queue_per_key(&exchanges);
     assert!(with_another.contains(&4));
     let moves = before
         .iter()
@@ -162,7 +162,7 @@ fn consistent_hashing() {
     assert!(moves.clone().all(|(_, after)| *after == 4), "only to the new one");
     assert!(exchanges.unbind("c", Target::Queue(4), b"1", &Table::default()));
     assert!(!exchanges.unbind("c", Target::Queue(4), b"1", &Table::default()));
-    assert_eq!(shares(&exchanges), before);
+    assert_eq!(queue_per_key(&exchanges), before);
 
     // With two bindings to one queue, the higher weight applies.
     let bind = |exchanges: &mut Exchanges, weight: &[u8]| {
@@ -172,11 +172,11 @@ fn consistent_hashing() {
     };
     bind(&mut exchanges, b"2");
     assert_eq!(
-        shares(&exchanges),
-        shares(&ring(&[(1, b"2"), (2, b"1"), (3, b"2")]))
+        queue_per_key(&exchanges),
+        queue_per_key(&ring(&[(1, b"2"), (2, b"1"), (3, b"2")]))
     );
     assert!(exchanges.unbind("c", Target::Queue(1), b"2", &Table::default()));
-    assert_eq!(shares(&exchanges), before);
+    assert_eq!(queue_per_key(&exchanges), before);
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -260,7 +260,12 @@ fn matches_headers(headers: &[(&str, Value<'_>)], arguments: &[(&str, Value<'_>)
 }
 
 /// Reference implementation: routes by scanning all bindings.
-fn naive(bindings: &[Binding], from: usize, key: &str, headers: &[(&str, Value<'_>)]) -> BTreeSet<u64> {
+fn route_naively(
+    bindings: &[Binding],
+    from: usize,
+    key: &str,
+    headers: &[(&str, Value<'_>)],
+) -> BTreeSet<u64> {
     let split = |key: &'_ str| {
         key.split('.')
             .map(str::to_owned)
@@ -329,7 +334,7 @@ proptest! {
             let properties = Properties { headers: Some(table), ..Properties::default() };
             let message = Message { keys: &[key.as_bytes()], properties: &properties };
             let queues = exchanges.route(NAMES[exchange], &message).unwrap();
-            prop_assert_eq!(BTreeSet::from_iter(queues), naive(&bindings, exchange, &key, &headers));
+            prop_assert_eq!(BTreeSet::from_iter(queues), route_naively(&bindings, exchange, &key, &headers));
         }
     }
 }

@@ -78,7 +78,7 @@ struct Patterns {
 #[derive(Debug)]
 struct Word {
     number: u32,
-    edges: u32,
+    edge_count: u32,
 }
 
 #[derive(Debug, Default)]
@@ -143,12 +143,18 @@ impl Patterns {
             return number;
         }
         if let Some(known) = self.words.get_mut(word) {
-            known.edges += 1;
+            known.edge_count += 1;
             return known.number;
         }
         let number = self.free_words.pop().unwrap_or(self.next_word);
         self.next_word = self.next_word.max(number + 1);
-        self.words.insert(word.into(), Word { number, edges: 1 });
+        self.words.insert(
+            word.into(),
+            Word {
+                number,
+                edge_count: 1,
+            },
+        );
         number
     }
 
@@ -185,8 +191,8 @@ impl Patterns {
 
     fn release_word(&mut self, word: &[u8]) {
         if let Some(known) = self.words.get_mut(word) {
-            known.edges -= 1;
-            if known.edges == 0 {
+            known.edge_count -= 1;
+            if known.edge_count == 0 {
                 self.free_words.push(known.number);
                 self.words.remove(word);
             }
@@ -201,7 +207,7 @@ impl Patterns {
         }
         let mut reached = Vec::new();
         let mut next = Vec::new();
-        self.reach(ROOT, &mut reached);
+        self.add_with_hash_descendants(ROOT, &mut reached);
         for word in words(key) {
             let number = self.number(word).filter(|number| *number >= FIRST_WORD);
             for &node in &reached {
@@ -212,7 +218,7 @@ impl Patterns {
                 if children > 0 {
                     let by_word = number.and_then(|number| self.edge(node, number));
                     for child in by_word.into_iter().chain(self.edge(node, STAR)) {
-                        self.reach(child, &mut next);
+                        self.add_with_hash_descendants(child, &mut next);
                     }
                 }
             }
@@ -227,7 +233,7 @@ impl Patterns {
     }
 
     /// Adds a node and its `#` descendants, which match without consuming a word.
-    fn reach(&self, node: u32, reached: &mut Vec<u32>) {
+    fn add_with_hash_descendants(&self, node: u32, reached: &mut Vec<u32>) {
         let mut next = Some(node);
         while let Some(node) = next {
             reached.push(node);

@@ -28,12 +28,12 @@ async fn confirmed_changes_apply_on_all_nodes() {
         declare(&all[round % 3], &name, "direct").await;
         bind(&all[(round + 1) % 3], &name, &queue, "a").await;
         for topology in &all {
-            topology.refreshed().await;
+            topology.wait_until_current().await;
             assert_eq!(route(topology, &name, "a").unwrap(), [&*queue]);
         }
         unbind(&all[(round + 2) % 3], &name, &queue, "a").await;
         for topology in &all {
-            topology.refreshed().await;
+            topology.wait_until_current().await;
             assert_eq!(route(topology, &name, "a").unwrap(), [""; 0]);
         }
     }
@@ -60,7 +60,7 @@ async fn partitioned_node_does_not_route_by_stale_bindings() {
     println!("later ones {:?} each", began.elapsed() / 50);
     assert_eq!(route(&all[2], "amq.direct", "a"), Err(Refusal::Stale));
     nodes.heal();
-    all[2].refreshed().await;
+    all[2].wait_until_current().await;
     assert_eq!(route(&all[2], "amq.direct", "a").unwrap(), ["before", "q"]);
     assert_eq!(route(&all[2], "amq.direct", "49").unwrap(), ["q"]);
     drop(all);
@@ -110,7 +110,7 @@ async fn confirmed_changes_survive_leadership_transfers() {
         let bound = binding.await.unwrap();
         assert!(!bound.is_empty());
         for topology in &all {
-            topology.refreshed().await;
+            topology.wait_until_current().await;
             for key in &bound {
                 let queues = route(topology, "amq.direct", key).unwrap();
                 assert!(queues.contains(&format!("q{at}")), "{key} {queues:?}");
@@ -138,7 +138,7 @@ async fn a_node_without_a_replica_routes_as_well() {
         let queue = format!("q{at}");
         bind(&all[at], "amq.topic", &queue, "a.*").await;
         for topology in &all {
-            topology.refreshed().await;
+            topology.wait_until_current().await;
             assert!(route(topology, "amq.topic", "a.b").unwrap().contains(&queue));
         }
     }

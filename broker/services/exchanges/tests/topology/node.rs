@@ -30,7 +30,7 @@ impl StreamEvents for NoopEvents {
         DeliveryCapacity::Available
     }
 
-    fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
+    fn send_status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
 
     fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
@@ -40,13 +40,13 @@ impl StreamEvents for NoopEvents {
         false
     }
 
-    fn published(&self, _: FrontId, _account: &str, _outcomes: &mut dyn Iterator<Item = Published<'_>>) {}
+    fn on_published(&self, _: FrontId, _account: &str, _outcomes: &mut dyn Iterator<Item = Published<'_>>) {}
 
-    fn confirmed(&self, _account: &str, _reply: Bytes) {}
+    fn on_ack_committed(&self, _account: &str, _reply: Bytes) {}
 
     fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
-    fn advisory(&self, _account: &str, _advisory: Advisory) {}
+    fn publish_advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
 /// The system clock, with a wall time that tests can advance.

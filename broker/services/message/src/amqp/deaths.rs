@@ -5,10 +5,10 @@ use wire_amqp::{Array, Table, Value};
 use crate::deaths::{Death, Deaths};
 
 pub(super) fn from_array(array: Array<'_>) -> Option<Deaths> {
-    array.iter().map(death).collect::<Option<_>>().map(Deaths)
+    array.iter().map(decode_death).collect::<Option<_>>().map(Deaths)
 }
 
-fn death(value: Value<'_>) -> Option<Death> {
+fn decode_death(value: Value<'_>) -> Option<Death> {
     let Value::Table(table) = value else { return None };
     let text = |name| Some(Box::from(table.get(name)?.text()?));
     let keys = match table.get("routing-keys") {
@@ -28,14 +28,14 @@ fn death(value: Value<'_>) -> Option<Death> {
 
 pub(super) fn to_array<'a>(json: &[u8], buffer: &'a mut Vec<u8>) -> Option<Value<'a>> {
     let deaths: Vec<Death> = serde_json::from_slice(json).ok()?;
-    let tables: Vec<Vec<u8>> = deaths.iter().map(table).collect();
+    let tables: Vec<Vec<u8>> = deaths.iter().map(encode_death).collect();
     let tables = tables
         .iter()
         .map(|table| Value::Table(Table::new(table).unwrap_or_default()));
     Some(Value::Array(Array::build(buffer, tables)))
 }
 
-fn table(death: &Death) -> Vec<u8> {
+fn encode_death(death: &Death) -> Vec<u8> {
     let (mut keys, mut table) = (Vec::new(), Vec::new());
     let key_values = death.routing_keys.iter().map(|key| Value::Text(key.as_bytes()));
     let key_values = Array::build(&mut keys, key_values);

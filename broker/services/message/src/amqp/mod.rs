@@ -11,7 +11,7 @@ use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, ShortBytes, Table, Value};
 
 use crate::block::{self, Header, Tag, Writer};
 use crate::table::{
-    self, AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION, DEATHS, DELAY, EXCHANGE, EXPIRATION, MESSAGE_ID,
+    self, AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION_ID, DEATHS, DELAY, EXCHANGE, EXPIRATION, MESSAGE_ID,
     OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY, USER_ID,
 };
 use crate::{reply, routing};
@@ -22,13 +22,13 @@ const NO_PROPERTIES: [u8; 2] = [0, 0];
 pub type ExchangeRoute<'a> = Option<(&'a str, &'a [u8])>;
 
 /// The string properties, each with its cross-protocol header name.
-fn strings<'p, 'a>(
+fn string_properties<'p, 'a>(
     properties: &'p mut Properties<'a>,
 ) -> [(&'static str, &'p mut Option<ShortBytes<'a>>); 10] {
     [
         (CONTENT_TYPE, &mut properties.content_type),
         ("content-encoding", &mut properties.content_encoding),
-        (CORRELATION, &mut properties.correlation_id),
+        (CORRELATION_ID, &mut properties.correlation_id),
         (REPLY_TO, &mut properties.reply_to),
         (EXPIRATION, &mut properties.expiration),
         (MESSAGE_ID, &mut properties.message_id),
@@ -43,29 +43,31 @@ fn strings<'p, 'a>(
 pub fn encode(route: ExchangeRoute<'_>, raw: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     if raw != NO_PROPERTIES {
-        let lines = to_lines(Properties::parse(raw).unwrap_or_default());
+        let lines = to_header_block(Properties::parse(raw).unwrap_or_default());
         writer = Writer::without(&lines, |_| false);
         // Earlier releases ignore tags and do not decode binary values.
         let needs_tags = |header: Header<'_>| {
             header.tag == Tag::User && table::is_property(&header.name)
                 || std::str::from_utf8(&header.value).is_err()
         };
-        if block::headers(&lines).any(needs_tags) || from_lines(&lines) != raw {
-            writer.plain(AMQP_PROPERTIES, STANDARD_NO_PAD.encode(raw));
+        if block::headers(&lines).any(needs_tags) || properties_from_headers(&lines) != raw {
+            writer.write_plain(AMQP_PROPERTIES, STANDARD_NO_PAD.encode(raw));
         }
     }
     if let Some((exchange, key)) = route {
-        writer.property(EXCHANGE, exchange);
-        writer.property(ROUTING_KEY, key);
+        writer.write_property(EXCHANGE, exchange);
+        writer.write_property(ROUTING_KEY, key);
     }
     writer.finish()
 }
 
 /// Builds a header block with one line for each property and table entry that other protocols can read.
-fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
+fn to_header_block(mut properties: Properties<'_>) -> Vec<u8> {
     let mut writer = Writer::default();
-    for (name, value) in strings(&mut properties) {
-        value.iter().for_each(|value| writer.property(name, value.0));
+    for (name, value) in string_properties(&mut properties) {
+        value
+            .iter()
+            .for_each(|value| writer.write_property(name, value.0));
     }
     for (name, value) in [
         (PRIORITY, properties.priority.map(u64::from)),
@@ -73,18 +75,18 @@ fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
     ] {
         value
             .iter()
-            .for_each(|value| writer.property(name, value.to_string()));
+            .for_each(|value| writer.write_property(name, value.to_string()));
     }
     if let Some(mode) = properties.delivery_mode {
-        writer.property("persistent", if mode == 2 { "true" } else { "false" });
+        writer.write_property("persistent", if mode == 2 { "true" } else { "false" });
     }
     for (ShortBytes(name), value) in properties.headers.unwrap_or_default().iter() {
         match to_bytes(name, value) {
             // An ID that is too long for the native field is delivered, and echoed, as a header.
-            Some(id) if name == CORRELATION.as_bytes() && id.len() > MAX_SHORT_STRING_BYTES => {
-                writer.property(CORRELATION, id)
+            Some(id) if name == CORRELATION_ID.as_bytes() && id.len() > MAX_SHORT_STRING_BYTES => {
+                writer.write_property(CORRELATION_ID, id)
             }
-            Some(value) if !name.is_empty() => writer.user(name, &value),
+            Some(value) if !name.is_empty() => writer.write_user(name, &value),
             _ => {}
         }
     }
@@ -106,52 +108,52 @@ fn to_bytes<'a>(name: &[u8], value: Value<'a>) -> Option<Cow<'a, [u8]>> {
 
 /// The route and properties that an AMQP consumer receives with the body.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct DecodedMessage {
     pub exchange: Vec<u8>,
     pub routing_key: Vec<u8>,
     /// In AMQP's wire encoding.
     pub properties: Vec<u8>,
 }
 
-impl Stored {
+impl DecodedMessage {
     /// Decodes the header block of a message stored in `queue`.
     pub fn read(block: &[u8], queue: &str) -> Self {
         let (exchange, routing_key) = routing::route(block).unwrap_or_else(|| (String::new(), queue.into()));
         Self {
             exchange: exchange.into_bytes(),
             routing_key,
-            properties: from_original(block).unwrap_or_else(|| from_lines(block)),
+            properties: original_properties(block).unwrap_or_else(|| properties_from_headers(block)),
         }
     }
 
     /// The properties with `x-delivery-count` set to the number of earlier deliveries.
     pub fn with_delivery_count(&self, earlier_deliveries: u64) -> Vec<u8> {
         let count = Value::I64(i64::try_from(earlier_deliveries).unwrap_or(i64::MAX));
-        with_fields(
+        encode_with_fields(
             Properties::parse(&self.properties).unwrap_or_default(),
             &[(b"x-delivery-count", count)],
         )
     }
 }
 
-fn without_route(block: &[u8]) -> Vec<Header<'_>> {
-    let mut headers = table::common(block);
+fn headers_without_route(block: &[u8]) -> Vec<Header<'_>> {
+    let mut headers = table::common_headers(block);
     headers.retain(|header| !header.is_trusted(EXCHANGE) && !header.is_trusted(ROUTING_KEY));
     headers
 }
 
 /// Decodes the publisher's original properties from the `AMQP-Properties` header, if present, and applies the broker's later
 /// changes to the headers and the expiration.
-fn from_original(block: &[u8]) -> Option<Vec<u8>> {
+fn original_properties(block: &[u8]) -> Option<Vec<u8>> {
     let raw = STANDARD_NO_PAD
-        .decode(block::trusted(block, AMQP_PROPERTIES)?.value)
+        .decode(block::find_trusted(block, AMQP_PROPERTIES)?.value)
         .ok()?;
     let mut properties = Properties::parse(&raw).ok()?;
-    let published = to_lines(properties);
+    let published = to_header_block(properties);
     let published: HashMap<_, _> = block::headers(&published)
         .map(|header| (header.name, header.value))
         .collect();
-    let mut added = without_route(block);
+    let mut added = headers_without_route(block);
     if !added.iter().any(|header| header.is_trusted(EXPIRATION)) {
         properties.expiration = None;
     }
@@ -162,12 +164,13 @@ fn from_original(block: &[u8]) -> Option<Vec<u8>> {
                 .get(&*header.name)
                 .is_none_or(|value| is_updated && *value != header.value)
     });
-    Some(with_headers(properties, &added))
+    Some(encode_with_headers(properties, &added))
 }
 
-fn from_lines(block: &[u8]) -> Vec<u8> {
-    let mut headers = without_route(block);
-    let is_from_amqp = reply::native(block).is_some_and(|to| to.is(REPLY_TO) && !to.value.starts_with(b"/"));
+fn properties_from_headers(block: &[u8]) -> Vec<u8> {
+    let mut headers = headers_without_route(block);
+    let is_from_amqp =
+        reply::native_address(block).is_some_and(|to| to.is(REPLY_TO) && !to.value.starts_with(b"/"));
     if !is_from_amqp && let Some(subject) = reply::subject(block) {
         headers.retain(|header| !header.is(REPLY_TO) || header.tag == Tag::User);
         let (name, value) = (REPLY_TO.as_bytes().into(), reply::to_routing_key(&subject).into());
@@ -188,38 +191,38 @@ fn from_lines(block: &[u8]) -> Vec<u8> {
         .collect();
     properties.message_id = properties
         .message_id
-        .or_else(|| short(table::message_id(&headers)?));
+        .or_else(|| as_short_string(table::message_id(&headers)?));
     fields.retain(|field| {
         !field.is(table::STOMP_MESSAGE_ID) || properties.message_id.is_none_or(|id| *id.0 != *field.value)
     });
-    with_headers(properties, &fields)
+    encode_with_headers(properties, &fields)
 }
 
-fn short<'a>(header: &'a Header<'_>) -> Option<ShortBytes<'a>> {
+fn as_short_string<'a>(header: &'a Header<'_>) -> Option<ShortBytes<'a>> {
     (header.value.len() <= MAX_SHORT_STRING_BYTES).then_some(ShortBytes(&header.value))
 }
 
 /// Sets the AMQP property that has the header's name. Returns false if the header belongs in the `headers` table instead.
 fn set_property<'a>(properties: &mut Properties<'a>, header: &'a Header<'_>) -> bool {
-    fn fill<T>(field: &mut Option<T>, value: Option<T>) -> bool {
+    fn set_if_unset<T>(field: &mut Option<T>, value: Option<T>) -> bool {
         field.is_none() && value.map(|value| *field = Some(value)).is_some()
     }
     match &*header.name {
         _ if !header.may_set_property() => false,
-        b"priority" => fill(&mut properties.priority, header.number()),
-        b"timestamp" => fill(&mut properties.timestamp, header.number()),
-        b"persistent" => fill(
+        b"priority" => set_if_unset(&mut properties.priority, header.number()),
+        b"timestamp" => set_if_unset(&mut properties.timestamp, header.number()),
+        b"persistent" => set_if_unset(
             &mut properties.delivery_mode,
             Some(1 + u8::from(header.value.eq_ignore_ascii_case(b"true"))),
         ),
-        _ => strings(properties)
+        _ => string_properties(properties)
             .into_iter()
-            .any(|(name, field)| header.is(name) && fill(field, short(header))),
+            .any(|(name, field)| header.is(name) && set_if_unset(field, as_short_string(header))),
     }
 }
 
 /// Encodes the properties with `headers` added to their table, restoring the AMQP types of the broker's own headers.
-fn with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Vec<u8> {
+fn encode_with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     let history = headers.iter().find(|header| header.is_trusted(DEATHS));
     let history = history.and_then(|header| deaths::to_array(&header.value, &mut buffer));
@@ -236,11 +239,11 @@ fn with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Vec<u8> {
         };
         fields.push((&*header.name, typed.unwrap_or(Value::Text(&header.value))));
     }
-    with_fields(properties, &fields)
+    encode_with_fields(properties, &fields)
 }
 
 /// Encodes the properties with `fields` in their table, in place of any entries of the same names.
-fn with_fields(properties: Properties<'_>, fields: &[(&[u8], Value<'_>)]) -> Vec<u8> {
+fn encode_with_fields(properties: Properties<'_>, fields: &[(&[u8], Value<'_>)]) -> Vec<u8> {
     let (mut buffer, mut raw) = (Vec::new(), Vec::new());
     let mut headers = properties.headers;
     if !fields.is_empty() {

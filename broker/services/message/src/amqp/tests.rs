@@ -5,8 +5,8 @@ use wire_amqp::Array;
 
 use super::*;
 
-fn encoded(properties: &Properties<'_>) -> Vec<u8> {
-    with_fields(*properties, &[])
+fn encode_properties(properties: &Properties<'_>) -> Vec<u8> {
+    encode_with_fields(*properties, &[])
 }
 
 fn stomp_headers(block: &[u8]) -> Vec<(String, String)> {
@@ -28,7 +28,7 @@ fn other_protocols_read_properties_as_headers() {
         headers: Some(Table::build(&mut buffer, table)),
         ..Properties::default()
     };
-    let block = encode(Some(("shop", b"a.b")), &encoded(&properties));
+    let block = encode(Some(("shop", b"a.b")), &encode_properties(&properties));
     let expected = [
         ("content-type", "text/plain"),
         ("persistent", "true"),
@@ -41,13 +41,13 @@ fn other_protocols_read_properties_as_headers() {
         stomp_headers(&block),
         expected.map(|(name, value)| (name.into(), value.into()))
     );
-    assert!(encode(None, &encoded(&Properties::default())).is_empty());
+    assert!(encode(None, &encode_properties(&Properties::default())).is_empty());
 }
 
 #[test]
 fn headers_from_other_protocols_become_properties() {
     let block = b"NATS/1.0\r\ntype: x\r\npriority: 9\r\npriority: high\r\nkind: book\r\n\r\n";
-    let stored = Stored::read(block, "q");
+    let stored = DecodedMessage::read(block, "q");
     let properties = Properties::parse(&stored.properties).unwrap();
     assert_eq!(
         (properties.kind, properties.priority),
@@ -62,12 +62,12 @@ fn headers_from_other_protocols_become_properties() {
 #[test]
 fn route_can_be_added_to_any_block() {
     for block in [&b""[..], b"NATS/1.0\r\nkind: x\r\n\r\n"] {
-        let stored = Stored::read(&routing::with_route(block, "amq.topic", b"a.b"), "q");
+        let stored = DecodedMessage::read(&routing::with_route(block, "amq.topic", b"a.b"), "q");
         assert_eq!(
             (&stored.exchange[..], &stored.routing_key[..]),
             (&b"amq.topic"[..], &b"a.b"[..])
         );
-        assert_eq!(stored.properties, Stored::read(block, "q").properties);
+        assert_eq!(stored.properties, DecodedMessage::read(block, "q").properties);
     }
 }
 
@@ -79,17 +79,17 @@ fn headers_added_by_the_broker_reach_the_consumer() {
         headers: Some(table),
         ..Properties::default()
     };
-    let block = encode(None, &encoded(&properties));
+    let block = encode(None, &encode_properties(&properties));
     let block = mainstem_record::headers::Builder::from(&block)
         .line("x-why", "expired")
         .finish();
-    let stored = Stored::read(&block, "q");
+    let stored = DecodedMessage::read(&block, "q");
     let table = Properties::parse(&stored.properties).unwrap().headers.unwrap();
     assert_eq!(table.get("n"), Some(Value::U8(1)));
     assert_eq!(table.get("x-why"), Some(Value::Text(b"expired")));
 }
 
-fn value(bytes: &[u8], kind: u8) -> Value<'_> {
+fn table_value(bytes: &[u8], kind: u8) -> Value<'_> {
     let number = bytes.len() as i64 - 3;
     match kind % 9 {
         0 => Value::Text(bytes),
@@ -106,7 +106,7 @@ fn value(bytes: &[u8], kind: u8) -> Value<'_> {
 
 proptest! {
     #[test]
-    fn properties_come_back(
+    fn properties_round_trip(
         texts in proptest::collection::vec(proptest::option::of("[a %\r\n:é]{0,5}"), 4),
         bytes in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..6)),
         numbers: (Option<u8>, Option<u8>, Option<u64>),
@@ -119,7 +119,7 @@ proptest! {
         let text = |at: usize| texts[at].as_ref().map(|text| ShortBytes(text.as_bytes()));
         let (mut buffer, mut list, mut inner) = (Vec::new(), Vec::new(), Vec::new());
         let table = fields.as_ref().map(|fields| {
-            let all = || fields.iter().map(|(name, bytes, kind)| (&**name, value(bytes, *kind)));
+            let all = || fields.iter().map(|(name, bytes, kind)| (&**name, table_value(bytes, *kind)));
             let list = Array::build(&mut list, all().map(|(_, value)| value));
             let inner = Table::build(&mut inner, all());
             let nested = [("list", Value::Array(list)), ("table", Value::Table(inner))];
@@ -137,9 +137,9 @@ proptest! {
             headers: table,
             ..Properties::default()
         };
-        let raw = encoded(&properties);
+        let raw = encode_properties(&properties);
         let place = place.as_ref().map(|(exchange, key)| (&**exchange, key.as_bytes()));
-        let stored = Stored::read(&encode(place, &raw), "q");
+        let stored = DecodedMessage::read(&encode(place, &raw), "q");
         let (exchange, key) = place.unwrap_or(("", b"q"));
         prop_assert_eq!(Properties::parse(&stored.properties), Ok(properties));
         prop_assert_eq!(stored.properties, raw);

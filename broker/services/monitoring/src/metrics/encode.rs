@@ -50,7 +50,7 @@ fn write_family(text: &mut String, family: &Family) -> fmt::Result {
 fn write_sample(text: &mut String, name: &str, sample: &Sample) -> fmt::Result {
     match &sample.value {
         Value::Integer(value) => write_line(text, name, "", &sample.labels, None, &value.to_string()),
-        Value::Float(value) => write_line(text, name, "", &sample.labels, None, &float(*value)),
+        Value::Float(value) => write_line(text, name, "", &sample.labels, None, &format_float(*value)),
         Value::Histogram(histogram) => write_histogram(text, name, &sample.labels, histogram),
     }
 }
@@ -62,7 +62,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &[Label], histogram: &
             name,
             "_bucket",
             labels,
-            Some(&float(*bound)),
+            Some(&format_float(*bound)),
             &count.to_string(),
         )?;
     }
@@ -74,7 +74,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &[Label], histogram: &
         Some("+Inf"),
         &histogram.count.to_string(),
     )?;
-    write_line(text, name, "_sum", labels, None, &float(histogram.sum))?;
+    write_line(text, name, "_sum", labels, None, &format_float(histogram.sum))?;
     write_line(text, name, "_count", labels, None, &histogram.count.to_string())
 }
 
@@ -99,7 +99,7 @@ fn write_line(
     writeln!(text, " {value}")
 }
 
-fn float(value: f64) -> String {
+fn format_float(value: f64) -> String {
     if value.is_nan() {
         "NaN".into()
     } else if value.is_infinite() {
@@ -174,10 +174,10 @@ mod tests {
 
     #[test]
     fn special_float_values() {
-        assert_eq!(float(f64::NAN), "NaN");
-        assert_eq!(float(f64::INFINITY), "+Inf");
-        assert_eq!(float(f64::NEG_INFINITY), "-Inf");
-        assert_eq!(float(1e21), "1000000000000000000000");
+        assert_eq!(format_float(f64::NAN), "NaN");
+        assert_eq!(format_float(f64::INFINITY), "+Inf");
+        assert_eq!(format_float(f64::NEG_INFINITY), "-Inf");
+        assert_eq!(format_float(1e21), "1000000000000000000000");
     }
 
     fn unescape(text: &str) -> String {

@@ -83,13 +83,13 @@ pub struct ClientEntry {
 
 impl ClientEntry {
     /// Replaces the client ID with the name under which it was requested.
-    pub fn named(mut self, name: &str) -> Self {
+    pub fn with_client_id(mut self, name: &str) -> Self {
         self.info.client_id = name.to_owned();
         self
     }
 }
 
-pub fn time(at: Option<Timestamp>) -> String {
+pub fn format_time(at: Option<Timestamp>) -> String {
     format!("{:.3}", at.unwrap_or_default())
 }
 
@@ -146,14 +146,14 @@ pub(super) fn describe_session(
             seq: stored.seq,
         }),
         info: ClientInfo {
-            client_id: client_id(&stored.subject),
+            client_id: client_id_from_subject(&stored.subject),
             state,
             account: account.name.clone(),
             user: Some(record.user.to_string()).filter(|user| !user.is_empty()),
             connection: None,
             address: None,
             protocol: None,
-            since: time(Timestamp::from_millisecond(detached_ms as i64).ok()),
+            since: format_time(Timestamp::from_millisecond(detached_ms as i64).ok()),
             keep_alive_s: None,
             expiry_s: record.expiry_s,
             will_topic: record.will.as_ref().map(|will| will.topic.to_string()),
@@ -169,7 +169,7 @@ pub(super) fn describe_session(
 }
 
 /// The client ID in a session's subject. For a very long ID, this is its digest.
-fn client_id(subject: &[u8]) -> String {
+fn client_id_from_subject(subject: &[u8]) -> String {
     let mut id = Vec::new();
     address::token_to_name(subject.get(SESSIONS.prefix.len()..).unwrap_or_default(), &mut id);
     String::from_utf8_lossy(&id).into_owned()
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn ids_are_read_from_subjects() {
         for id in ["a", "a b.c", "*", "50%", "a/b", "%252F", "%2F", "a+#"] {
-            assert_eq!(client_id(&crate::store::session_subject(id)), id);
+            assert_eq!(client_id_from_subject(&crate::store::session_subject(id)), id);
         }
     }
 }

@@ -86,7 +86,7 @@ pub struct Page {
 ///
 /// # Errors
 /// The stored sessions cannot be read.
-pub async fn page(front: &dyn Frontend, query: ClientQuery) -> Result<Page, Error> {
+pub async fn list_page(front: &dyn Frontend, query: ClientQuery) -> Result<Page, Error> {
     let limit = match query.limit {
         0 => DEFAULT_PAGE_SIZE,
         limit => limit.min(MAX_PAGE_SIZE),
@@ -142,7 +142,7 @@ async fn stored_sessions(
     };
     let mut found = Vec::new();
     let next = scan
-        .page(from, |account, stored| {
+        .scan_page(from, |account, stored| {
             if found.len() >= max {
                 return false;
             }

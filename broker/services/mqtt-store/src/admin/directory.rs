@@ -15,7 +15,7 @@ use super::clients::count_backlogs;
 use crate::journal;
 use crate::store::{DIGEST_PREFIX, MAX_ID_BYTES, SESSIONS, Store, session_client_id, session_subject};
 
-pub fn name_of(client_id: &str) -> Cow<'_, str> {
+pub fn session_name(client_id: &str) -> Cow<'_, str> {
     match client_id.len() <= MAX_ID_BYTES {
         true => client_id.into(),
         false => name_from_subject(&session_subject(client_id)).into(),
@@ -36,7 +36,11 @@ pub fn is_digest(name: &str) -> bool {
 
 /// Returns the session subject for a name or a client ID. If `name` looks like a digest, a stored session with exactly that
 /// client ID takes precedence.
-pub(super) async fn subject_of(store: &Store, account: &str, name: &str) -> Result<String, Error> {
+pub(super) async fn resolve_session_subject(
+    store: &Store,
+    account: &str,
+    name: &str,
+) -> Result<String, Error> {
     let literal = String::from_utf8_lossy(&session_subject(name)).into_owned();
     match is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {
         true => Ok(format!("{}{name}", SESSIONS.prefix)),
@@ -51,7 +55,7 @@ fn store_if_leader(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
 }
 
 /// The names of the stored sessions, if this node leads their stream. Reads only subjects, so a name may repeat.
-pub async fn stored(front: &dyn Frontend, account: &str) -> Result<Vec<String>, Error> {
+pub async fn stored_session_names(front: &dyn Frontend, account: &str) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     if let Some(store) = store_if_leader(front, account) {
         let filter = format!("{}*", SESSIONS.prefix);
@@ -80,11 +84,11 @@ pub async fn describe(
         for name in names {
             let (store, account, name) = (Arc::clone(&store), Arc::clone(account), name.clone());
             reads.spawn(async move {
-                let subject = subject_of(&store, &account.name, &name).await?;
+                let subject = resolve_session_subject(&store, &account.name, &name).await?;
                 let row = journal::get(store.table(&account.name, &SESSIONS), &subject).await?;
                 Ok::<_, Error>(
                     row.and_then(|row| client_info::describe_session(&store, &account, &row, subscriptions))
-                        .map(|found| found.named(&name)),
+                        .map(|found| found.with_client_id(&name)),
                 )
             });
         }

@@ -33,8 +33,9 @@ pub fn retained_filters(filter: &str) -> Option<Vec<String>> {
 /// The topic and QoS of a row of [`RETAINED_STREAM`]; `None` if a subscription of `principal` would not get it.
 pub fn retained_value(row: &StoredMessage, principal: &Principal) -> Option<(String, u8)> {
     let message = Message::new(row, RETAINED.prefix, true);
-    let is_delivered =
-        !row.payload.is_empty() && !message.is_expired() && message.check(principal, None).is_ok();
+    let is_delivered = !row.payload.is_empty()
+        && !message.is_expired()
+        && message.check_deliverable(principal, None).is_ok();
     is_delivered.then(|| {
         (
             String::from_utf8_lossy(&message.topic).into_owned(),
@@ -77,7 +78,9 @@ pub async fn stored_subscribers(
         let client_id = session_client_id(&row.subject)
             .or_else(|| record.extension.client_id.as_deref().map(str::to_owned))
             .unwrap_or_else(|| String::from_utf8_lossy(&row.subject).into_owned());
-        let owner = store.access.owner(&record.user, account, Some(&client_id));
+        let owner = store
+            .access
+            .owner_principal(&record.user, account, Some(&client_id));
         let Some(filter) = matching_filter(&record, subject)
             .filter(|_| owner.is_none_or(|owner| owner.may_receive(subject)))
         else {

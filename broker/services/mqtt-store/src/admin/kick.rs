@@ -8,7 +8,7 @@ use mainstem_streams::LeaderLocation;
 use mainstem_streams::error::Error;
 use tokio::time::Instant;
 
-use super::directory::subject_of;
+use super::directory::resolve_session_subject;
 use crate::journal;
 use crate::record::Record;
 use crate::store::{SESSIONS, Store};
@@ -34,7 +34,7 @@ pub async fn delete_session(
     {
         return Ok(false);
     }
-    let subject = subject_of(store, &account.name, client_id).await?;
+    let subject = resolve_session_subject(store, &account.name, client_id).await?;
     let deadline = Instant::now() + DETACH_TIMEOUT;
     let sessions = store.table(&account.name, &SESSIONS);
     let mut first = None;

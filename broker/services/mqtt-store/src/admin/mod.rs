@@ -31,7 +31,7 @@ pub trait Frontend: Send + Sync {
     /// Up to `limit` connected clients, starting at the connection `from`, and the cursor of the next one.
     fn connected_page<'a>(
         &'a self,
-        wanted: &'a ClientQuery,
+        query: &'a ClientQuery,
         from: u64,
         limit: usize,
     ) -> BoxFuture<'a, (Vec<ClientEntry>, Option<Cursor>)>;
@@ -48,16 +48,17 @@ pub trait Frontend: Send + Sync {
     ) -> BoxFuture<'_, Vec<ClientEntry>>;
 
     /// The number of a session's unacknowledged messages; `None` if this node cannot count them now.
-    fn waiting<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>>;
+    fn count_unacked<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>>;
 
     /// Disconnects a client, and returns the number of closed connections. With `forget`, its session ends too.
-    fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, forget: bool) -> BoxFuture<'a, usize>;
+    fn disconnect<'a>(&'a self, account: AccountId, client_id: &'a str, forget: bool)
+    -> BoxFuture<'a, usize>;
 
     /// Starts a packet trace, or renews it and returns false. Fails if too many are running.
     fn trace<'a>(
         &'a self,
         node_name: &'a str,
-        order: TraceRequest,
+        request: TraceRequest,
     ) -> BoxFuture<'a, Result<bool, &'static str>>;
 }
 
@@ -71,17 +72,17 @@ pub struct TraceRequest {
     /// permitted.
     pub reloads: watch::Receiver<()>,
     /// The requester's account, and the subject that it listens on.
-    pub to: (Arc<Account>, Box<[u8]>),
+    pub destination: (Arc<Account>, Box<[u8]>),
 }
 
 /// This node's bridges, as operators see them.
 pub trait BridgeStatus: Send + Sync {
     /// The bridges that this node runs for a local topic.
-    fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound>;
+    fn outbound(&self, account: &str, topic: &str) -> Vec<OutboundBridge>;
 }
 
 /// A bridge that forwards a topic to its peer.
-pub struct Outbound {
+pub struct OutboundBridge {
     pub name: String,
     /// The client ID of its session on this broker.
     pub session: String,

@@ -76,7 +76,7 @@ pub async fn list(
     };
     let (mut messages, mut bytes) = (Vec::new(), 0);
     let next = scan
-        .page(from, |account, stored| {
+        .scan_page(from, |account, stored| {
             if messages.len() >= MAX_PAGE_SIZE || bytes >= MAX_PAGE_BYTES {
                 return false;
             }

@@ -40,7 +40,7 @@ impl StreamScan<'_> {
     ///
     /// # Errors
     /// A stream cannot be read.
-    pub async fn page(
+    pub async fn scan_page(
         &self,
         from: ScanPosition,
         mut take: impl FnMut(&Arc<Account>, &StoredMessage) -> bool,
@@ -53,7 +53,7 @@ impl StreamScan<'_> {
         let filters = Filters::new(self.subjects().iter().map(|subject| subject.as_bytes()));
         for account in all.iter() {
             let is_selected = self.account.as_ref().is_none_or(|only| only.id == account.id);
-            if account.id.0 < from.account || !is_selected || !self.covers(account) {
+            if account.id.0 < from.account || !is_selected || !self.should_scan(account) {
                 continue;
             }
             let mut position = ScanPosition {
@@ -105,7 +105,7 @@ impl StreamScan<'_> {
         Ok(None)
     }
 
-    fn covers(&self, account: &Account) -> bool {
+    fn should_scan(&self, account: &Account) -> bool {
         let (streams, name) = (&self.store.streams, self.stream.name);
         match self.leader_only {
             true => streams.leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local),

@@ -14,16 +14,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::SessionRoute;
-use super::levels::{ANNOUNCED_FOR, ANY, Levels};
+use super::levels::{ANNOUNCEMENT_TTL, CATCH_ALL, Levels};
 use crate::message::now_ms;
 use crate::store::{SESSIONS, Store};
 
 /// Subject prefix of announcements, which have one more token than a session's subject.
 const PREFIX: &[u8] = b"$MQTT.sess.level.";
-const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
+const CATCH_ALL_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
 /// How long this node reuses an announcement for new subscriptions. Far less than [`ANNOUNCEMENT_TTL`], so that their sessions
 /// are stored before it expires.
-const RELIED_ON_FOR: Duration = Duration::from_secs(120);
+const ANNOUNCEMENT_REUSE_PERIOD: Duration = Duration::from_secs(120);
 /// A starting node treats an older row as expired. The margin covers any clock skew.
 const MAX_ROW_AGE_MS: u64 = 24 * 3_600_000;
 /// A SUBSCRIBE with more filters than this announces the catch-all levels instead of each filter's first level.
@@ -62,17 +62,19 @@ impl SessionRoute {
                 && !key.starts_with(b"$")
                 && store.streams.connected_peers().len() + 1 < store.streams.node_ids().len()
             {
-                key = ANY;
+                key = CATCH_ALL;
             }
             if announcements
                 .get(key)
-                .is_none_or(|last| last.started.elapsed() >= RELIED_ON_FOR)
+                .is_none_or(|last| last.started.elapsed() >= ANNOUNCEMENT_REUSE_PERIOD)
             {
                 let (started, done) = (
                     Instant::now(),
                     OnceCell::new_with((!store.streams.is_clustered()).then_some(())),
                 );
-                self.update(key, |level| level.until = Some(started + ANNOUNCED_FOR));
+                self.update_level(key, |level| {
+                    level.announced_until = Some(started + ANNOUNCEMENT_TTL)
+                });
                 announcements.insert(
                     key.into(),
                     Arc::new(Announcement {
@@ -99,7 +101,7 @@ impl SessionRoute {
             tasks.spawn(async move {
                 announcement
                     .done
-                    .get_or_try_init(|| route.enforce(&announcement.key))
+                    .get_or_try_init(|| route.publish_announcement(&announcement.key))
                     .await
                     .copied()
             });
@@ -107,11 +109,11 @@ impl SessionRoute {
         tasks.join_all().await.into_iter().collect()
     }
 
-    async fn enforce(&self, key: &[u8]) -> Result<(), Error> {
+    async fn publish_announcement(&self, key: &[u8]) -> Result<(), Error> {
         let store = self.store()?;
         let sessions = store.streams.find(&self.account.name, SESSIONS.name)?;
-        let subject = if key == ANY {
-            ANY_SUBJECT.to_vec()
+        let subject = if key == CATCH_ALL {
+            CATCH_ALL_SUBJECT.to_vec()
         } else {
             [PREFIX, key].concat()
         };
@@ -120,8 +122,8 @@ impl SessionRoute {
             .levels
             .load()
             .get(key)
-            .witnessed
-            .filter(|at| at.elapsed() < ANNOUNCED_FOR / 2);
+            .announcement_seen_at
+            .filter(|at| at.elapsed() < ANNOUNCEMENT_TTL / 2);
         for attempt in 1.. {
             match store
                 .publish(&sessions, &subject, (b"", b""), Conditions::default())
@@ -144,17 +146,18 @@ impl SessionRoute {
         let Some(key) = row
             .subject
             .strip_prefix(PREFIX)
-            .or((row.subject == ANY_SUBJECT).then_some(ANY))
+            .or((row.subject == CATCH_ALL_SUBJECT).then_some(CATCH_ALL))
         else {
             return;
         };
         let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > MAX_ROW_AGE_MS;
         let now = Instant::now();
-        self.update(self.levels.load().key(key), |level| {
-            level.until = level
-                .until
-                .max(Some(if is_expired { now } else { now + ANNOUNCED_FOR }));
-            level.witnessed = is_new.then_some(now);
+        self.update_level(self.levels.load().key(key), |level| {
+            level.announced_until =
+                level
+                    .announced_until
+                    .max(Some(if is_expired { now } else { now + ANNOUNCEMENT_TTL }));
+            level.announcement_seen_at = is_new.then_some(now);
         });
     }
 }

@@ -8,14 +8,14 @@ use mainstem_core::subject;
 use tokio::time::Instant;
 
 /// Catch-all for levels that do not start with `$`.
-pub(super) const ANY: &[u8] = b"*";
+pub(super) const CATCH_ALL: &[u8] = b"*";
 /// Catch-all for levels that start with `$`.
-const ANY_SYSTEM: &[u8] = b"$";
+const SYSTEM_CATCH_ALL: &[u8] = b"$";
 /// Levels beyond these limits fall back to a catch-all.
 const MAX_LEVELS: usize = 10_000;
 const MAX_LEVEL_BYTES: usize = 256;
 /// How long an announced level is routed without a stored session or a live subscriber.
-pub(super) const ANNOUNCED_FOR: Duration = Duration::from_secs(600);
+pub(super) const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Default)]
 pub(super) struct Levels {
@@ -28,34 +28,34 @@ pub(super) struct Level {
     /// Whether a stored session has subscribed to it since this node started.
     pub(super) is_stored: bool,
     /// Expiry of its last announcement.
-    pub(super) until: Option<Instant>,
+    pub(super) announced_until: Option<Instant>,
     /// The time at which this node saw an announcement being committed.
-    pub(super) witnessed: Option<Instant>,
+    pub(super) announcement_seen_at: Option<Instant>,
 }
 
 impl Value for Level {
     fn is_empty(&self) -> bool {
-        !self.is_stored && self.until.is_none()
+        !self.is_stored && self.announced_until.is_none()
     }
 }
 
 /// The first level, and the catch-all that covers it.
-fn keys(subject: &[u8]) -> [&[u8]; 2] {
+fn level_and_catch_all(subject: &[u8]) -> [&[u8]; 2] {
     let any = if subject.starts_with(b"$") {
-        ANY_SYSTEM
+        SYSTEM_CATCH_ALL
     } else {
-        ANY
+        CATCH_ALL
     };
     [subject::tokens(subject).next().unwrap_or(any), any]
 }
 
 impl Levels {
-    pub(super) const ALL: [&'static [u8]; 2] = [ANY, ANY_SYSTEM];
+    pub(super) const ALL: [&'static [u8]; 2] = [CATCH_ALL, SYSTEM_CATCH_ALL];
 
     /// Returns the key under which a filter is routed: its first level, or a catch-all if that is a wildcard or exceeds the
     /// limits.
     pub(super) fn key<'a>(&self, filter: &'a [u8]) -> &'a [u8] {
-        let [level, any] = keys(filter);
+        let [level, any] = level_and_catch_all(filter);
         let fits = (1..=MAX_LEVEL_BYTES).contains(&level.len())
             && (self.count < MAX_LEVELS || !self.get(level).is_empty());
         if fits && level != b">" { level } else { any }
@@ -74,10 +74,13 @@ impl Levels {
         let is_routed = |level: Level| {
             level.is_stored
                 || level
-                    .until
+                    .announced_until
                     .is_some_and(|until| Instant::now() < until || has_subscriber())
         };
-        self.count > 0 && keys(subject).into_iter().any(|key| is_routed(self.get(key)))
+        self.count > 0
+            && level_and_catch_all(subject)
+                .into_iter()
+                .any(|key| is_routed(self.get(key)))
     }
 }
 
@@ -116,7 +119,7 @@ mod tests {
     #[test]
     fn an_expired_announcement_needs_a_live_subscriber() {
         let mut levels = Levels::default();
-        levels.update(b"a", |level| level.until = Some(Instant::now()));
+        levels.update(b"a", |level| level.announced_until = Some(Instant::now()));
         assert!(levels.may_match(b"a", || true) && !levels.may_match(b"a", || false));
     }
 }

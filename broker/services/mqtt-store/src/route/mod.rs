@@ -24,7 +24,7 @@ use self::levels::{Level, Levels};
 use crate::journal;
 use crate::store::{MESSAGES, SESSIONS, Store};
 
-const BATCH: usize = 1_024;
+const READ_BATCH_SIZE: usize = 1_024;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The session routes of all accounts.
@@ -132,7 +132,7 @@ impl SessionRoute {
         self.store.borrow().upgrade().ok_or(Error::NotAvailable)
     }
 
-    fn update(&self, key: &[u8], change: impl Fn(&mut Level)) {
+    fn update_level(&self, key: &[u8], change: impl Fn(&mut Level)) {
         self.levels.rcu(|levels| {
             let mut levels = Levels::clone(levels);
             levels.update(key, &change);
@@ -171,19 +171,19 @@ impl SessionRoute {
     }
 
     async fn watch(&self) -> Result<std::convert::Infallible, Error> {
-        let end = self.require_end().await?;
+        let end = self.extend_load_target().await?;
         let from = self.progress.borrow().next_seq;
         let mut rows = SESSIONS
             .schema()
             .watch(&self.store()?.streams, &self.account.name, from)?;
         loop {
-            for row in rows.next(BATCH).await? {
+            for row in rows.next(READ_BATCH_SIZE).await? {
                 self.apply_announcement(&row, row.seq > end);
                 for filter in filters_of(&row) {
                     let levels = self.levels.load();
                     let key = levels.key(&filter);
                     if !levels.get(key).is_stored {
-                        self.update(key, |level| level.is_stored = true);
+                        self.update_level(key, |level| level.is_stored = true);
                     }
                 }
             }
@@ -197,7 +197,7 @@ impl SessionRoute {
     }
 
     /// Returns the last committed sequence of the session stream, and makes loading continue at least that far.
-    async fn require_end(&self) -> Result<u64, Error> {
+    async fn extend_load_target(&self) -> Result<u64, Error> {
         let store = self.store()?;
         let end = store.last_seq_of(&self.account.name, &SESSIONS).await?;
         self.has_old_peers.store(
@@ -223,7 +223,7 @@ fn filters_of(row: &StoredMessage) -> Vec<Vec<u8>> {
 impl RouteSource for SessionRoute {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async {
-            let (end, mut progress) = (self.require_end().await?, self.progress.subscribe());
+            let (end, mut progress) = (self.extend_load_target().await?, self.progress.subscribe());
             let is_covered =
                 |progress: &Progress| progress.next_seq > end || self.is_loading.load(Ordering::Acquire);
             progress

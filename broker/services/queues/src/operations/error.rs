@@ -38,14 +38,14 @@ impl OperationError {
         )
     }
 
-    pub fn no_queue(queue: &str, vhost: &str) -> Self {
+    pub fn queue_not_found(queue: &str, vhost: &str) -> Self {
         Self::new(
             ReplyCode::NOT_FOUND,
             format!("no queue '{queue}' in vhost '{vhost}'"),
         )
     }
 
-    pub fn no_queues() -> Self {
+    pub fn queues_disabled() -> Self {
         Self::new(
             ReplyCode::RESOURCE_ERROR,
             "queues are unavailable: streams are disabled (streams.enabled)",
@@ -63,7 +63,7 @@ impl OperationError {
     /// Converts a stream error from an operation on a queue.
     pub fn from_queue_error(error: &Error, queue: &str, vhost: &str) -> Self {
         match error {
-            Error::StreamNotFound => Self::no_queue(queue, vhost),
+            Error::StreamNotFound => Self::queue_not_found(queue, vhost),
             error => Self {
                 cause: Some(Box::new(error.clone())),
                 ..Self::precondition(format!(
@@ -89,7 +89,7 @@ pub(super) fn inequivalent(differs: &Inequivalent, vhost: &str) -> OperationErro
 }
 
 /// Converts a topology error to RabbitMQ's code and text.
-pub fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> OperationError {
+pub fn from_topology_refusal(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> OperationError {
     use mainstem_exchanges::Refusal as TopologyRefusal;
     match refusal {
         TopologyRefusal::NoExchange(name) => {

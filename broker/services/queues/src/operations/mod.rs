@@ -12,7 +12,7 @@ use mainstem_streams::error::Error;
 use wire_amqp::ReplyCode;
 
 use self::error::inequivalent;
-pub use self::error::{OperationError, refused};
+pub use self::error::{OperationError, from_topology_refusal};
 use crate::counts::Counts;
 use crate::lifetime::Lifetime;
 use crate::ownership::is_owner_connected;
@@ -47,17 +47,20 @@ impl QueueRequester {
     }
 
     /// Runs a permission check before the operation: as in RabbitMQ, a missing permission is reported before a missing queue.
-    pub fn check(&self, rule: impl FnOnce(&Principal) -> Result<(), Denied>) -> Result<(), OperationError> {
+    pub fn check_permission(
+        &self,
+        rule: impl FnOnce(&Principal) -> Result<(), Denied>,
+    ) -> Result<(), OperationError> {
         rule(&self.principal).map_err(|denied| OperationError::denied(&denied, &self.vhost, &self.principal))
     }
 
     /// The reply to a failed operation on `name`.
-    pub fn refusal(&self, error: &QueueError, name: &str) -> OperationError {
+    pub fn to_operation_error(&self, error: &QueueError, name: &str) -> OperationError {
         match error {
             QueueError::Streams(error) => OperationError::from_queue_error(error, name, &self.vhost),
             QueueError::Inequivalent(differs) => inequivalent(differs, &self.vhost),
             QueueError::Denied(denied) => OperationError::denied(denied, &self.vhost, &self.principal),
-            QueueError::Topology(refusal) => refused(refusal, &self.vhost),
+            QueueError::Topology(refusal) => from_topology_refusal(refusal, &self.vhost),
             QueueError::Disabled => OperationError::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
         }
     }
@@ -82,8 +85,8 @@ impl QueueRequester {
         declaration: &QueueDeclaration,
     ) -> Result<StreamRef, OperationError> {
         for _ in 0..MAX_POLLS {
-            let found = store.queues.queue(&self.principal, declaration).await;
-            let found = found.map_err(|error| self.refusal(&error, &declaration.name))?;
+            let found = store.queues.resolve_queue(&self.principal, declaration).await;
+            let found = found.map_err(|error| self.to_operation_error(&error, &declaration.name))?;
             match store.queues.lifetime_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
                 Some(owner) if is_owner_connected(self.principal.account(), &owner) => break,
@@ -163,7 +166,7 @@ pub async fn delete_queue(
     (if_unused, if_empty): (bool, bool),
 ) -> Result<u64, OperationError> {
     let declaration = QueueDeclaration::named(name);
-    requester.check(|principal| permissions::delete_queue(principal, &declaration))?;
+    requester.check_permission(|principal| permissions::delete_queue(principal, &declaration))?;
     let stream = match requester.find(store, name).await {
         // Deleting a missing queue succeeds.
         Err(refusal) if refusal.code == ReplyCode::NOT_FOUND => return Ok(0),
@@ -182,7 +185,7 @@ pub async fn delete_queue(
         .queues
         .delete(&requester.principal, &declaration, &stream)
         .await;
-    deleted.map_err(|error| requester.refusal(&error, name))?;
+    deleted.map_err(|error| requester.to_operation_error(&error, name))?;
     Ok(counts.ready)
 }
 
@@ -201,5 +204,5 @@ pub async fn purge_queue(
         .await_prior_publishes(stream.account(), stream.name())
         .await;
     let purged = store.queues.purge(&requester.principal, &stream).await;
-    purged.map_err(|error| requester.refusal(&error, name))
+    purged.map_err(|error| requester.to_operation_error(&error, name))
 }

@@ -56,7 +56,7 @@ fn require(is_allowed: bool, right: &str, resource: Resource<'_>) -> Decision {
     }
 }
 
-fn on_queue(
+fn require_on_queue(
     principal: &Principal,
     right: &str,
     name: &str,
@@ -70,7 +70,7 @@ fn on_queue(
     require(is_allowed, right, Resource::Queue(name))
 }
 
-fn on_exchange(
+fn require_on_exchange(
     principal: &Principal,
     right: &str,
     name: &str,
@@ -86,7 +86,7 @@ fn on_exchange(
 /// Checks permission to publish with one routing key. The keys of the default exchange, `""`, are queue names.
 pub fn publish(principal: &Principal, exchange: &str, key: &[u8]) -> Decision {
     match exchange {
-        "" => on_queue(
+        "" => require_on_queue(
             principal,
             WRITE,
             &String::from_utf8_lossy(key),
@@ -100,7 +100,7 @@ pub fn publish(principal: &Principal, exchange: &str, key: &[u8]) -> Decision {
                 Resource::Topic(key),
             )
         }
-        _ => on_exchange(principal, WRITE, exchange, Principal::may_publish),
+        _ => require_on_exchange(principal, WRITE, exchange, Principal::may_publish),
     }
 }
 
@@ -130,12 +130,12 @@ fn forward(principal: &Principal, exchange: &str) -> Decision {
 
 /// Checks permission to get or purge messages.
 pub fn read_queue(principal: &Principal, name: &str) -> Decision {
-    on_queue(principal, READ, name, Principal::may_receive)
+    require_on_queue(principal, READ, name, Principal::may_receive)
 }
 
 /// Checks permission to have a queue collect topics. A queue has many readers, so denied subjects cannot be filtered out on
 /// delivery.
-pub(crate) fn collect(principal: &Principal, filter: &[u8]) -> Decision {
+pub(crate) fn collect_topics(principal: &Principal, filter: &[u8]) -> Decision {
     require(
         !filter.starts_with(b"$") && principal.may_receive_all(filter, WildcardScope::Topics),
         READ,
@@ -152,7 +152,7 @@ pub(crate) fn consume(
     declaration
         .topics
         .iter()
-        .try_for_each(|filter| collect(principal, filter))?;
+        .try_for_each(|filter| collect_topics(principal, filter))?;
     for filter in collected {
         require(
             !principal.denies_any(filter, WildcardScope::Topics),
@@ -165,7 +165,7 @@ pub(crate) fn consume(
     }
     match (declaration.is_implicit, &declaration.lifetime.owner) {
         (false, _) => read_queue(principal, &declaration.name),
-        (true, None) => on_queue(principal, READ, &declaration.name, |principal, queue| {
+        (true, None) => require_on_queue(principal, READ, &declaration.name, |principal, queue| {
             !principal.denies_any(queue, WildcardScope::All)
         }),
         (true, Some(_)) => Ok(()),
@@ -178,7 +178,7 @@ pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> D
     } else {
         Principal::may_declare
     };
-    on_queue(principal, CONFIGURE, &declaration.name, may)?;
+    require_on_queue(principal, CONFIGURE, &declaration.name, may)?;
     declaration.arguments.as_ref().map_or(Ok(()), |arguments| {
         dead_letter(principal, &declaration.name, arguments)
     })
@@ -188,7 +188,7 @@ pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> D
 pub fn delete_queue(principal: &Principal, declaration: &QueueDeclaration) -> Decision {
     match declaration.is_implicit || !declaration.topics.is_empty() {
         true => consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration)),
-        false => on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage),
+        false => require_on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage),
     }
 }
 
@@ -223,7 +223,7 @@ pub fn change_policies(principal: &Principal) -> Decision {
 }
 
 pub fn declare_exchange(principal: &Principal, name: &str, alternate: Option<&str>) -> Decision {
-    on_exchange(principal, CONFIGURE, name, Principal::may_declare)?;
+    require_on_exchange(principal, CONFIGURE, name, Principal::may_declare)?;
     let Some(alternate) = alternate else { return Ok(()) };
     bind(
         principal,
@@ -236,13 +236,13 @@ pub fn declare_exchange(principal: &Principal, name: &str, alternate: Option<&st
 }
 
 pub fn delete_exchange(principal: &Principal, name: &str) -> Decision {
-    on_exchange(principal, CONFIGURE, name, Principal::may_manage)
+    require_on_exchange(principal, CONFIGURE, name, Principal::may_manage)
 }
 
 /// Checks permission to create a binding or an alternate exchange, and to keep it active.
 pub fn bind(principal: &Principal, link: Link<'_>) -> Decision {
     read_exchange(principal, link.source, link.key.unwrap_or(b"#"))?;
-    bind_to(principal, link.destination)
+    check_bind_destination(principal, link.destination)
 }
 
 /// Checks permission to remove a binding. Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can
@@ -258,26 +258,26 @@ pub fn unbind(principal: &Principal, link: Link<'_>) -> Decision {
         READ,
         Resource::Topic(key),
     )?;
-    bind_to(principal, link.destination)
+    check_bind_destination(principal, link.destination)
 }
 
 fn read_exchange(principal: &Principal, exchange: &str, key: &[u8]) -> Decision {
     if exchange != topics::EXCHANGE {
-        return on_exchange(principal, READ, exchange, Principal::may_receive);
+        return require_on_exchange(principal, READ, exchange, Principal::may_receive);
     }
     require(
         topics::filters_of(key)
             .iter()
-            .all(|filter| collect(principal, filter).is_ok()),
+            .all(|filter| collect_topics(principal, filter).is_ok()),
         READ,
         Resource::Topic(key),
     )
 }
 
-fn bind_to(principal: &Principal, destination: Destination<'_>) -> Decision {
+fn check_bind_destination(principal: &Principal, destination: Destination<'_>) -> Decision {
     match destination {
         // `.bind` is RabbitMQ's write permission on a queue, which does not include publishing to it.
-        Destination::Queue(name) => on_queue(principal, WRITE, name, |principal, queue| {
+        Destination::Queue(name) => require_on_queue(principal, WRITE, name, |principal, queue| {
             principal.may_publish(queue) || principal.may_publish(&[queue, b".bind"].concat())
         }),
         // No exchange routes to the default exchange.

@@ -64,7 +64,7 @@ fn dead_letters_need_permission_for_all_they_can_reach() {
 }
 
 #[test]
-fn links_of_amq_topic_must_not_overlap_a_deny_rule() {
+fn amq_topic_bindings_must_not_overlap_a_deny_rule() {
     let principal = user("> -hr.pay", "> -hr.pay", ">");
     for to in [Destination::Queue("q"), Destination::Exchange("x")] {
         for key in ["#", "*.pay", "hr.#", "#.pay", "hr.pay.#", "$SYS.#"] {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::address;
 use mainstem_exchanges::{TopicChange, Topology};
-use mainstem_message::amqp::Stored;
+use mainstem_message::amqp::DecodedMessage;
 use mainstem_routing::{BoxFuture, Destination, Message, RouteSource, Target};
 use mainstem_streams::{Error, StreamRef, Streams};
 use parking_lot::Mutex;
@@ -70,7 +70,7 @@ impl Queues {
         })
     }
 
-    pub(crate) fn topic_changed(&self, account: &str, changes: &[TopicChange]) {
+    pub(crate) fn on_topic_bindings_changed(&self, account: &str, changes: &[TopicChange]) {
         let bindings = self.bindings(account);
         let (added, removed) = bindings.apply(changes);
         self.routes(account)
@@ -120,7 +120,7 @@ impl Bindings {
         let stored = self
             .needs_headers
             .load(Ordering::Acquire)
-            .then(|| Stored::read(message.headers, ""));
+            .then(|| DecodedMessage::read(message.headers, ""));
         let properties = stored
             .as_ref()
             .and_then(|stored| Properties::parse(&stored.properties).ok());
@@ -129,7 +129,7 @@ impl Bindings {
             properties: &properties.unwrap_or_default(),
         };
         let routed = topology.route_without_lease(topics::EXCHANGE, &message, |name| {
-            if let Ok(queue) = streams.find(&self.account, &names::stream_of(name)) {
+            if let Ok(queue) = streams.find(&self.account, &names::stream_name_of(name)) {
                 each(streams, queue, &key);
             }
         });
@@ -179,7 +179,7 @@ impl RouteSource for Bindings {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async {
             let (topology, _) = self.service.get().ok_or(Error::NotAvailable)?;
-            topology.refreshed().await;
+            topology.wait_until_current().await;
             Ok(())
         })
     }

@@ -27,7 +27,7 @@ pub(crate) struct QueueRoutes {
     bindings: Mutex<HashMap<Box<str>, Weak<Bindings>>>,
     /// The time at which this node learned of each durable subscription.
     subscriptions: Mutex<HashMap<StreamId, Instant>>,
-    consumed: Mutex<HashMap<StreamId, Weak<Presence>>>,
+    consumer_presence: Mutex<HashMap<StreamId, Weak<Presence>>>,
 }
 
 impl QueueRoutes {
@@ -36,7 +36,7 @@ impl QueueRoutes {
             router: Arc::clone(router),
             bindings: Mutex::default(),
             subscriptions: Mutex::default(),
-            consumed: Mutex::default(),
+            consumer_presence: Mutex::default(),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Queues {
     ///
     /// # Errors
     /// There is no quorum.
-    pub async fn route_copies(
+    pub async fn route_cc_keys(
         &self,
         account: &str,
         keys: &[Box<[u8]>],
@@ -88,7 +88,7 @@ impl Queues {
             return self.route_bindings(stream);
         }
         if config.is_none() {
-            self.routes.consumed.lock().remove(&stream.id());
+            self.routes.consumer_presence.lock().remove(&stream.id());
         }
         let filters = config
             .filter(|_| names::is_queue(stream))

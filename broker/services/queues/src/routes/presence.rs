@@ -16,9 +16,9 @@ pub struct Presence {
     tap: Option<TapId>,
 }
 
-struct Marker;
+struct NoopTap;
 
-impl Tap for Marker {
+impl Tap for NoopTap {
     fn take(&self, _: Source, _: &Run<'_>) {}
 
     fn is_shared(&self) -> bool {
@@ -26,7 +26,7 @@ impl Tap for Marker {
     }
 }
 
-fn subject(queue: &StreamRef) -> Vec<u8> {
+fn presence_subject(queue: &StreamRef) -> Vec<u8> {
     format!("$MAINSTEM.consumed.{}", queue.id().0).into_bytes()
 }
 
@@ -34,18 +34,18 @@ pub(super) fn has_consumer(account: &Account, queue: &StreamRef) -> bool {
     let mut found = false;
     account
         .interest
-        .visit(&subject(queue), |interest| found |= !interest.is_empty());
+        .visit(&presence_subject(queue), |interest| found |= !interest.is_empty());
     found
 }
 
 impl Queues {
     pub fn presence(&self, queue: &StreamRef) -> Arc<Presence> {
-        let mut consumed = self.routes.consumed.lock();
+        let mut consumed = self.routes.consumer_presence.lock();
         let known = consumed.entry(queue.id()).or_default();
         known.upgrade().unwrap_or_else(|| {
             let account = Arc::clone(self.routes(queue.account()).account());
             let presence = Arc::new(Presence {
-                tap: account.add_tap(&subject(queue), Arc::new(Marker)),
+                tap: account.add_tap(&presence_subject(queue), Arc::new(NoopTap)),
                 account,
             });
             *known = Arc::downgrade(&presence);

@@ -11,14 +11,14 @@ use mainstem_core::subject::is_valid_literal;
 use mainstem_record::headers;
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, is_republish_target};
-use mainstem_streams::{Outgoing, StoredMessage, StreamRef, Streams};
+use mainstem_streams::{OutboxMessage, StoredMessage, StreamRef, Streams};
 use mainstem_text::time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::pump::Pump;
-use crate::{Forwarded, Router, permissions};
+use crate::{ForwardedMessage, Router, permissions};
 
 type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
 
@@ -67,7 +67,7 @@ impl Republisher {
     pub fn destination(&self, stream: &StreamRef, subject: &[u8]) -> Option<Result<Vec<u8>, &'static str>> {
         let config = Arc::clone(&self.configs().get(&stream.id())?.1);
         let destination = config.active_republish()?.transform.apply(subject)?;
-        let reason = refusal(
+        let reason = refusal_reason(
             &config,
             self.owner(stream, &config).as_ref(),
             subject,
@@ -131,7 +131,7 @@ impl Republisher {
 
     /// Returns the principal of the stream's owner; `None` if the stream has no owner, or if that user was removed.
     fn owner(&self, stream: &StreamRef, config: &StreamConfig) -> Option<Principal> {
-        self.access.owner(
+        self.access.owner_principal(
             config.owner()?,
             self.router.routes(stream.account()).account(),
             None,
@@ -143,7 +143,7 @@ impl Republisher {
     }
 }
 
-fn refusal(
+fn refusal_reason(
     config: &StreamConfig,
     owner: Option<&Principal>,
     subject: &[u8],
@@ -164,7 +164,7 @@ fn refusal(
 }
 
 /// Adds nats-server's republish headers.
-fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
+fn with_republish_headers(stream: &str, outgoing: OutboxMessage) -> ForwardedMessage {
     let StoredMessage {
         seq,
         timestamp_ns,
@@ -184,7 +184,7 @@ fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
         block = block.number("Nats-Msg-Size", payload.len() as u64);
         payload = Bytes::new();
     }
-    Forwarded {
+    ForwardedMessage {
         seq: SourceSeq {
             seq,
             stored_ns: timestamp_ns,

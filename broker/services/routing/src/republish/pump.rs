@@ -13,8 +13,8 @@ use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Republisher, annotate, refusal};
-use crate::{Forwarded, Forwarder};
+use super::{Republisher, refusal_reason, with_republish_headers};
+use crate::{ForwardedMessage, Forwarder};
 
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -26,7 +26,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 const STALLED_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A message that one stream has republished this many times is considered to be in a cycle through other streams.
-const MAX_ROUNDS: usize = 8;
+const MAX_REPUBLISH_COUNT: usize = 8;
 
 /// Pseudo source ID under which a stream stores [`Progress::live`] during a stall, so that a new leader does not publish the
 /// whole outbox to live subscribers again. No stream has an ID this high.
@@ -53,7 +53,7 @@ impl Progress {
 }
 
 struct Batch {
-    messages: Vec<Forwarded>,
+    messages: Vec<ForwardedMessage>,
     /// The sequence to continue after.
     through: u64,
     /// The messages that were left out to end a cycle.
@@ -103,14 +103,14 @@ impl Pump {
     }
 
     pub(super) async fn run(self) {
-        tokio::join!(self.keep_offering(), self.keep_resending(), self.keep_trimming());
+        tokio::join!(self.first_pass_loop(), self.resend_loop(), self.trim_loop());
     }
 
     fn progress(&self) -> Progress {
         *self.progress.borrow()
     }
 
-    async fn keep_offering(&self) {
+    async fn first_pass_loop(&self) {
         let mut retry = Retry::default();
         loop {
             let Err(error) = self.offer(&mut retry).await;
@@ -139,7 +139,7 @@ impl Pump {
                 STALLED_TIMEOUT
             };
             let is_stored = match timeout(STORE_TIMEOUT, forwarder.submit(&batch.messages)).await {
-                Ok(Ok(submitted)) => matches!(timeout(wait, submitted.stored()).await, Ok(Ok(()))),
+                Ok(Ok(submitted)) => matches!(timeout(wait, submitted.wait_until_stored()).await, Ok(Ok(()))),
                 _ => false,
             };
             let is_new = |seq: SourceSeq| seq.seq > progress.offered && !saved.covers(seq);
@@ -162,7 +162,7 @@ impl Pump {
         }
     }
 
-    async fn keep_resending(&self) {
+    async fn resend_loop(&self) {
         let mut changes = self.progress.subscribe();
         let mut retry = Retry::default();
         while changes.wait_for(|progress| progress.is_stalled()).await.is_ok() {
@@ -178,7 +178,7 @@ impl Pump {
         let mut forwarder = self.forwarder().await?;
         // A destination reports a full outbox as `TooManyRequests`.
         if retry.error == Some(Error::TooManyRequests) {
-            let upstream = self.streams.upstream(&self.stream);
+            let upstream = self.streams.upstream_streams(&self.stream);
             if upstream.contains(&self.stream.id())
                 && let Some(format) = self.streams.require_format_6().await?
             {
@@ -188,7 +188,11 @@ impl Pump {
         while self.progress().is_stalled() {
             let batch = self.read(self.progress().stored, retry).await?;
             forwarder.reset();
-            forwarder.submit(&batch.messages).await?.stored().await?;
+            forwarder
+                .submit(&batch.messages)
+                .await?
+                .wait_until_stored()
+                .await?;
             self.progress
                 .send_modify(|progress| progress.stored = progress.stored.max(batch.through));
             retry.error = None;
@@ -224,27 +228,31 @@ impl Pump {
         };
         for outgoing in waiting {
             let message = &outgoing.message;
-            if let Some(reason) = refusal(&config, owner.as_ref(), &message.subject, &outgoing.destination) {
+            if let Some(reason) =
+                refusal_reason(&config, owner.as_ref(), &message.subject, &outgoing.destination)
+            {
                 if is_log_due(&mut retry.refusal_logged) {
                     tracing::warn!(?stream, seq = message.seq, "message is not republished: {reason}");
                 }
-            } else if Cycle::republish_count(stream.name(), &message.headers) >= MAX_ROUNDS {
+            } else if Cycle::republish_count(stream.name(), &message.headers) >= MAX_REPUBLISH_COUNT {
                 batch.cycling.push(SourceSeq {
                     seq: message.seq,
                     stored_ns: message.timestamp_ns,
                 });
             } else {
-                batch.messages.push(annotate(stream.name(), outgoing));
+                batch
+                    .messages
+                    .push(with_republish_headers(stream.name(), outgoing));
             }
         }
         Ok(batch)
     }
 
-    async fn keep_trimming(&self) {
+    async fn trim_loop(&self) {
         let mut changes = self.progress.subscribe();
         let mut recorded = Progress::default();
         while changes.changed().await.is_ok() {
-            while self.record(&mut recorded).await.is_err() {
+            while self.persist_progress(&mut recorded).await.is_err() {
                 sleep(MAX_BACKOFF).await;
             }
             sleep(TRIM_INTERVAL).await;
@@ -252,7 +260,7 @@ impl Pump {
     }
 
     /// Trims the outbox and stores the live position, as far as either has advanced since `recorded`.
-    async fn record(&self, recorded: &mut Progress) -> Result<(), Error> {
+    async fn persist_progress(&self, recorded: &mut Progress) -> Result<(), Error> {
         let progress = self.progress();
         if progress.completed() > recorded.completed() {
             self.streams
@@ -264,7 +272,7 @@ impl Pump {
             && let Some(format) = self.streams.require_format_6().await?
         {
             self.streams
-                .set_mark(format, &self.stream, LIVE_MARK, progress.live)
+                .set_source_position(format, &self.stream, LIVE_MARK, progress.live)
                 .await?;
         }
         *recorded = progress;

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Cycle, Import, Link, Publish, SourceSeq};
+use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
@@ -25,10 +25,10 @@ const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Upper bound on a stream's accounted size per message, beyond its subject, headers and payload.
-const MESSAGE_OVERHEAD: usize = 34;
+const MESSAGE_OVERHEAD_BYTES: usize = 34;
 
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum FeedError {
     #[error("the user who configured it may not read the origin or publish to the transformed subjects")]
     Forbidden,
     #[error("{0}")]
@@ -42,11 +42,11 @@ pub(super) enum Fault {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct State {
+pub(super) struct FeedState {
     /// The filters and the next sequence to copy.
     pub(super) backlog: Option<(Arc<Filters>, u64)>,
     /// The error that stalled the feed, and when the stall began.
-    pub(super) fault: Option<(Fault, Instant)>,
+    pub(super) fault: Option<(FeedError, Instant)>,
 }
 
 pub(super) struct Feed {
@@ -55,13 +55,13 @@ pub(super) struct Feed {
     pub(super) source: StreamSource,
     pub(super) origin: StreamRef,
     pub(super) origin_config: Arc<StreamConfig>,
-    pub(super) lead: Option<Leadership>,
-    pub(super) state: watch::Sender<State>,
+    pub(super) leadership: Option<Leadership>,
+    pub(super) state: watch::Sender<FeedState>,
     pub(super) restart: Notify,
 }
 
 /// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
-struct Session {
+struct CopyAttempt {
     format: Format5,
     /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
     cycle: Option<Format6>,
@@ -101,7 +101,7 @@ impl Feed {
                 backoff = since.map_or(MIN_BACKOFF, |_| MAX_BACKOFF.min(2 * backoff));
                 state.fault = Some((fault.clone(), since.unwrap_or_else(Instant::now)));
             });
-            if (backoff == MAX_BACKOFF || matches!(fault, Fault::Forbidden))
+            if (backoff == MAX_BACKOFF || matches!(fault, FeedError::Forbidden))
                 && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
             {
                 logged = Some(Instant::now());
@@ -111,13 +111,13 @@ impl Feed {
             }
             match fault {
                 // A reload restarts this task, and an update of either stream replaces it.
-                Fault::Forbidden | Fault::Paused(_) => std::future::pending().await,
+                FeedError::Forbidden | FeedError::Paused(_) => std::future::pending().await,
                 _ => sleep(backoff).await,
             }
         }
     }
 
-    async fn copy(&self, service: &Service) -> Result<Infallible, Fault> {
+    async fn copy(&self, service: &Service) -> Result<Infallible, FeedError> {
         let (streams, origin) = (&*service.streams, &self.origin);
         let mut session = self.start_session(service).await?;
         let mut tail = streams
@@ -128,7 +128,7 @@ impl Feed {
             self.state.send_modify(|state| state.fault = None);
         }
         let (mut in_flight, mut batch_size) = (FuturesOrdered::new(), MIN_BATCH);
-        let mut stop: Option<Fault> = None;
+        let mut stop: Option<FeedError> = None;
         loop {
             if let Some(fault) = stop.take_if(|_| in_flight.is_empty()) {
                 return Err(fault);
@@ -147,7 +147,7 @@ impl Feed {
             tokio::select! {
                 biased;
                 Some((refusals, last_seq, _)) = in_flight.next() => {
-                    self.complete(service, &session, refusals, last_seq).await?;
+                    self.complete_batch(service, &session, refusals, last_seq).await?;
                     batch_size = MAX_BATCH.min(4 * batch_size);
                 }
                 permit = readable, if has_capacity => {
@@ -181,25 +181,25 @@ impl Feed {
         self.origin_config.retention != Retention::Limits
     }
 
-    fn owner(&self, service: &Service) -> Result<Option<Principal>, Fault> {
+    fn owner(&self, service: &Service) -> Result<Option<Principal>, FeedError> {
         let Some(user) = self.config.owner() else {
             return Ok(None);
         };
         let account = service.sources.node.accounts.get_or_create(self.origin.account());
-        let owner = service.sources.access.owner(user, &account, None);
+        let owner = service.sources.access.owner_principal(user, &account, None);
         owner
             .filter(|owner| rules::may_request(owner, &self.source, self.consumes_origin()))
             .map(Some)
-            .ok_or(Fault::Forbidden)
+            .ok_or(FeedError::Forbidden)
     }
 
-    async fn start_session(&self, service: &Service) -> Result<Session, Fault> {
+    async fn start_session(&self, service: &Service) -> Result<CopyAttempt, FeedError> {
         let (streams, origin) = (&*service.streams, &self.origin);
         if self.config.sealed {
-            return Err(Fault::Paused("the stream is sealed"));
+            return Err(FeedError::Paused("the stream is sealed"));
         }
         if self.config.is_importing() || self.origin_config.is_importing() {
-            return Err(Fault::Paused("a migration is in progress"));
+            return Err(FeedError::Paused("a migration is in progress"));
         }
         let (owner, format) = (
             self.owner(service)?,
@@ -218,11 +218,11 @@ impl Feed {
         if let Some(named) = &self.source.consumer {
             let (config, floor) = streams.ack_floor(origin, &named.name)?;
             if config.ack_policy != AckPolicy::FlowControl {
-                return Err(Fault::AckPolicy);
+                return Err(FeedError::AckPolicy);
             }
             if source.is_none() && self.consumes_origin() && self.would_skip(streams, previous, floor).await?
             {
-                return Err(Fault::Paused(
+                return Err(FeedError::Paused(
                     "the origin was created again: create the mirror again too",
                 ));
             }
@@ -230,7 +230,7 @@ impl Feed {
             consumer = Some(named.name.to_string());
         } else if self.consumes_origin() {
             let name = consumer.insert(rules::hold_name(&self.config, &self.source));
-            let hold = ConsumerConfig::hold(
+            let hold = ConsumerConfig::for_holder(
                 name,
                 &self.config.name,
                 rules::filters(&self.source).into_iter().map(Box::from).collect(),
@@ -239,7 +239,7 @@ impl Feed {
         }
         if let Some(consumer) = &consumer {
             streams
-                .release(origin, consumer, &filters, previous.seq.min(start_seq - 1))
+                .ack_up_to(origin, consumer, &filters, previous.seq.min(start_seq - 1))
                 .await?;
         }
         if source.is_none()
@@ -258,9 +258,9 @@ impl Feed {
         let filters = Arc::new(filters);
         self.state
             .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
-        Ok(Session {
+        Ok(CopyAttempt {
             format,
-            cycle: self.cycle(streams).await?,
+            cycle: self.detect_cycle(streams).await?,
             owner,
             filters,
             consumer,
@@ -269,14 +269,16 @@ impl Feed {
         })
     }
 
-    async fn cycle(&self, streams: &Streams) -> Result<Option<Format6>, Error> {
+    async fn detect_cycle(&self, streams: &Streams) -> Result<Option<Format6>, Error> {
         let was_refused = matches!(
             self.state.borrow().fault,
-            Some((Fault::Streams(Error::TooManyRequests), _))
+            Some((FeedError::Streams(Error::TooManyRequests), _))
         );
         if was_refused
             && self.consumes_origin()
-            && streams.upstream(&self.origin).contains(&self.destination.id())
+            && streams
+                .upstream_streams(&self.origin)
+                .contains(&self.destination.id())
         {
             return streams.require_format_6().await;
         }
@@ -312,11 +314,14 @@ impl Feed {
     /// Adds copies of `messages` to `batch`. Stops with an error at the first message that must not be copied.
     fn encode(
         &self,
-        session: &mut Session,
+        session: &mut CopyAttempt,
         messages: &[StoredMessage],
         batch: &mut StoreBatch,
-    ) -> Result<(), Fault> {
-        let (source, selection) = (rules::source_id(&self.source), rules::selection(&self.source));
+    ) -> Result<(), FeedError> {
+        let (source, selection) = (
+            rules::source_id(&self.source),
+            rules::format_selection(&self.source),
+        );
         let is_mirror = self.config.mirror.is_some();
         for message in messages {
             if session
@@ -324,7 +329,7 @@ impl Feed {
                 .as_ref()
                 .is_some_and(|owner| !owner.may_read_stored(&message.subject))
             {
-                return Err(Fault::Forbidden);
+                return Err(FeedError::Forbidden);
             }
             let (seq, stored_ns, previous) = (message.seq, message.timestamp_ns, session.previous);
             let origin = (!is_mirror).then(|| {
@@ -335,13 +340,13 @@ impl Feed {
                 .concat()
             });
             let (subject, headers) = (
-                rules::subject(
+                rules::transformed_subject(
                     &self.config,
                     &self.source,
                     session.owner.as_ref(),
                     &message.subject,
                 ),
-                rules::headers(&message.headers, origin.as_deref()),
+                rules::rewrite_headers(&message.headers, origin.as_deref()),
             );
             let properties = if headers.len() > usize::from(u16::MAX) {
                 Native::LONG_HEADERS
@@ -357,7 +362,7 @@ impl Feed {
             };
             // Stall instead of skipping an oversized message: the origin would then delete the only copy.
             if self.consumes_origin() && !self.fits(&native) {
-                return Err(Fault::TooLarge(seq));
+                return Err(FeedError::TooLarge(seq));
             }
             let conditions = Conditions {
                 cycle: session.cycle.map_or(Cycle::None, |format| {
@@ -377,7 +382,7 @@ impl Feed {
                     record: Some(record),
                 });
             } else {
-                let link = Some(Link {
+                let link = Some(ForwardingLink {
                     source,
                     previous,
                     seq: session.previous,
@@ -396,20 +401,20 @@ impl Feed {
         let bytes = message.headers.len() + message.payload.len();
         is_within(bytes, self.config.max_msg_size.into())
             && is_within(
-                bytes + message.subject.len() + MESSAGE_OVERHEAD,
+                bytes + message.subject.len() + MESSAGE_OVERHEAD_BYTES,
                 self.config.max_bytes,
             )
     }
 
-    async fn complete(
+    async fn complete_batch(
         &self,
         service: &Service,
-        session: &Session,
+        session: &CopyAttempt,
         refusals: Result<Vec<Error>, Error>,
         last_seq: u64,
     ) -> Result<(), Error> {
         for refusal in refusals? {
-            if !refusal.is_skipped_by_links() {
+            if !refusal.is_skipped_when_forwarding() {
                 return Err(refusal);
             }
             service
@@ -417,7 +422,7 @@ impl Feed {
                 .skipped
                 .record(self.destination.account(), Some(&self.config.name), &refusal);
         }
-        self.state.send_replace(State {
+        self.state.send_replace(FeedState {
             backlog: Some((Arc::clone(&session.filters), last_seq + 1)),
             fault: None,
         });
@@ -425,7 +430,7 @@ impl Feed {
             Some(consumer) => {
                 service
                     .streams
-                    .release(&self.origin, consumer, &session.filters, last_seq)
+                    .ack_up_to(&self.origin, consumer, &session.filters, last_seq)
                     .await
             }
             None => Ok(()),

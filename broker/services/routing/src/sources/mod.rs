@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
 use self::feed::Feed;
-pub use self::rewind::rewind_added;
+pub use self::rewind::rewind_added_sources;
 pub(crate) use self::rules::conditions;
 pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
 use crate::failures::Failures;
@@ -160,12 +160,12 @@ impl Sources {
             for source in config.origins().filter(selects) {
                 let owner = config
                     .owner()
-                    .and_then(|user| self.access.owner(user, &account, None));
+                    .and_then(|user| self.access.owner_principal(user, &account, None));
                 copies.push(SourcedCopy {
                     stream: stream.clone(),
                     source: source.clone(),
                     is_mirror: config.mirror.is_some(),
-                    subject: rules::subject(config, source, owner.as_ref(), subject).into_owned(),
+                    subject: rules::transformed_subject(config, source, owner.as_ref(), subject).into_owned(),
                 });
             }
         }

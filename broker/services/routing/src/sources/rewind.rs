@@ -15,7 +15,11 @@ const FIRST_WINDOW: u64 = 256;
 ///
 /// # Errors
 /// The stream is unavailable, or a node does not support format 6.
-pub async fn rewind_added(streams: &Streams, account: &str, config: &StreamConfig) -> Result<(), Error> {
+pub async fn rewind_added_sources(
+    streams: &Streams,
+    account: &str,
+    config: &StreamConfig,
+) -> Result<(), Error> {
     let before = streams
         .config(account, &config.name)
         .ok_or(Error::StreamNotFound)?;
@@ -34,7 +38,7 @@ pub async fn rewind_added(streams: &Streams, account: &str, config: &StreamConfi
         let held = if starts_after(source, mark) {
             None
         } else {
-            last_copy(streams, &stream, config, id).await?
+            last_copied_seq(streams, &stream, config, id).await?
         };
         let position = held
             .map(|seq| SourceSeq {
@@ -49,7 +53,7 @@ pub async fn rewind_added(streams: &Streams, account: &str, config: &StreamConfi
                 .require_format_6()
                 .await?
                 .ok_or(Error::InvalidStream(reason.into()))?;
-            streams.set_mark(format, &stream, id, position).await?;
+            streams.set_source_position(format, &stream, id, position).await?;
         }
     }
     Ok(())
@@ -63,7 +67,7 @@ fn starts_after(source: &StreamSource, position: SourceSeq) -> bool {
 }
 
 /// The origin's sequence of the newest message that `stream` holds from a source of `config`.
-async fn last_copy(
+async fn last_copied_seq(
     streams: &Streams,
     stream: &StreamRef,
     config: &StreamConfig,

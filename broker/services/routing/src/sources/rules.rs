@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_record::headers::{self, Builder};
-use mainstem_streams::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
+use mainstem_streams::command::{Conditions, ForwardingLink, Rollup, SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
 
 const SOURCE_HEADER: &str = "Nats-Stream-Source";
@@ -25,13 +25,16 @@ pub fn filters(source: &StreamSource) -> Vec<&str> {
 pub fn source_id(source: &StreamSource) -> StreamId {
     let consumer = source.consumer.as_ref().map_or("", |consumer| &*consumer.name);
     // No stream has an ID this high.
-    StreamId(hash(&[&source.name, &selection(source), consumer]) | (1 << 63))
+    StreamId(hash(&[&source.name, &format_selection(source), consumer]) | (1 << 63))
 }
 
 /// The name of the holding consumer, which keeps the origin's messages until they are copied.
 pub fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
     let kind = if config.mirror.is_some() { "MIRROR" } else { "SRC" };
-    format!("JS_{kind}_{:016x}", hash(&[&config.name, &selection(source)]))
+    format!(
+        "JS_{kind}_{:016x}",
+        hash(&[&config.name, &format_selection(source)])
+    )
 }
 
 /// FNV-1a. The result is stored, so it must not change.
@@ -43,7 +46,7 @@ fn hash(parts: &[&str]) -> u64 {
 }
 
 /// Formats a source's filters and their transform destinations as the `Nats-Stream-Source` header shows them.
-pub(super) fn selection(source: &StreamSource) -> String {
+pub(super) fn format_selection(source: &StreamSource) -> String {
     let list = |parts: Vec<&str>| match parts.is_empty() {
         true => ">".to_owned(),
         false => parts.join("\x0c"),
@@ -83,7 +86,7 @@ pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool)
 }
 
 /// The subject after the source's first matching transform, and then the stream's own if the owner may publish to the result.
-pub(super) fn subject<'a>(
+pub(super) fn transformed_subject<'a>(
     config: &StreamConfig,
     source: &StreamSource,
     owner: Option<&Principal>,
@@ -103,7 +106,7 @@ pub(super) fn subject<'a>(
 }
 
 /// Drops the headers that only concerned the origin, and replaces the source header if there is a new value.
-pub(super) fn headers<'a>(block: &'a [u8], source: Option<&[u8]>) -> Cow<'a, [u8]> {
+pub(super) fn rewrite_headers<'a>(block: &'a [u8], source: Option<&[u8]>) -> Cow<'a, [u8]> {
     let is_kept = |line: &&[u8]| {
         let is_replaced = source.is_some() && line.starts_with(b"Nats-Stream-Source:");
         !(is_replaced || line.starts_with(b"Nats-Expected-") || line.starts_with(b"Nats-Batch-"))
@@ -144,11 +147,11 @@ pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns
         let selected = fields.take(2).collect::<Vec<_>>().join(" ");
         let is_match = |source: &&StreamSource| {
             name.split(":C=").next() == Some(&*source.name)
-                && (selected.is_empty() || selected == selection(source))
+                && (selected.is_empty() || selected == format_selection(source))
         };
         let mut matching = config.sources.iter().filter(is_match);
         let source = source_id(matching.next().filter(|_| matching.next().is_none())?);
-        Some(Link {
+        Some(ForwardingLink {
             source,
             previous: SourceSeq::default(),
             seq: SourceSeq { seq, stored_ns },
@@ -167,14 +170,14 @@ mod tests {
 
     #[test]
     fn headers_of_the_origin_are_dropped() {
-        assert!(headers(b"NATS/1.0\r\nNats-Expected-Stream: a\r\n\r\n", None).is_empty());
+        assert!(rewrite_headers(b"NATS/1.0\r\nNats-Expected-Stream: a\r\n\r\n", None).is_empty());
         let block = b"NATS/1.0\r\nNats-Stream-Source: old\r\nNats-Batch-Id: 1\r\nA:b\r\n\r\n";
         assert_eq!(
-            &headers(block, None)[..],
+            &rewrite_headers(block, None)[..],
             b"NATS/1.0\r\nNats-Stream-Source: old\r\nA:b\r\n\r\n"
         );
         assert_eq!(
-            &headers(block, Some(b"new"))[..],
+            &rewrite_headers(block, Some(b"new"))[..],
             b"NATS/1.0\r\nA:b\r\nNats-Stream-Source: new\r\n\r\n"
         );
     }

@@ -11,7 +11,7 @@ use mainstem_streams::config::{StreamConfig, StreamSource};
 use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::time::timeout;
 
-use super::feed::{Fault, Feed};
+use super::feed::{Feed, FeedError};
 use super::{Destination, Feeds, Service, Sources, source_id};
 
 /// Time limit for a mirror's or source's status request. It leaves time to respond before a client's default timeout.
@@ -50,7 +50,7 @@ impl Sources {
 
     pub async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
         if source.external.is_some() {
-            return failed(&Fault::Paused(
+            return error_status(&FeedError::Paused(
                 "origins in other accounts or domains are not supported",
             ));
         }
@@ -67,15 +67,15 @@ impl Sources {
         let status = timeout(STATUS_TIMEOUT, request)
             .await
             .unwrap_or(Err(Error::NotAvailable));
-        status.unwrap_or_else(|error| failed(&error.into()))
+        status.unwrap_or_else(|error| error_status(&error.into()))
     }
 }
 
-fn failed(fault: &Fault) -> Status {
+fn error_status(fault: &FeedError) -> Status {
     let problem = match fault {
-        Fault::Streams(Error::StreamNotFound) => Problem::StreamNotFound,
-        Fault::Streams(Error::ConsumerNotFound) => Problem::ConsumerNotFound,
-        Fault::AckPolicy => Problem::AckPolicy,
+        FeedError::Streams(Error::StreamNotFound) => Problem::StreamNotFound,
+        FeedError::Streams(Error::ConsumerNotFound) => Problem::ConsumerNotFound,
+        FeedError::AckPolicy => Problem::AckPolicy,
         _ => Problem::Other,
     };
     Status {
@@ -183,7 +183,7 @@ impl Service {
         let state = state
             .wait_for(|state| {
                 let is_final =
-                    |fault: &Fault| !matches!(fault, Fault::Streams(error) if crate::is_transient(error));
+                    |fault: &FeedError| !matches!(fault, FeedError::Streams(error) if crate::is_transient(error));
                 state.backlog.is_some() || state.fault.as_ref().is_some_and(|(fault, _)| is_final(fault))
             })
             .await
@@ -192,7 +192,7 @@ impl Service {
         let mut status = state
             .fault
             .as_ref()
-            .map(|(fault, _)| failed(fault))
+            .map(|(fault, _)| error_status(fault))
             .unwrap_or_default();
         let Some((filters, next_seq)) = &state.backlog else {
             return Some(status);
@@ -203,7 +203,7 @@ impl Service {
             .ok()?
             .last_seq;
         if feed.config.mirror.is_some() && *next_seq > feed.source.opt_start_seq.max(last_seq + 1) {
-            status = failed(&Fault::Paused(
+            status = error_status(&FeedError::Paused(
                 "the origin was recreated, and has not reached the mirror's last sequence",
             ));
         }

@@ -21,7 +21,7 @@ const SWEEP_DELAY: Duration = Duration::from_millis(250);
 
 impl Service {
     pub(super) async fn run(self: Arc<Self>) {
-        tokio::join!(self.supervise(), self.sweep_loop());
+        tokio::join!(self.supervise(), self.hold_cleanup_loop());
     }
 
     async fn supervise(self: &Arc<Self>) {
@@ -51,7 +51,7 @@ impl Service {
                     {
                         running.extend(obsolete.remove_entry(&key));
                     } else if let Some(feed) = self
-                        .feed(destination, source)
+                        .new_feed(destination, source)
                         .filter(|_| !running.contains_key(&key))
                     {
                         let task = tasks.spawn(Arc::clone(&feed).run(Arc::clone(self)));
@@ -77,12 +77,12 @@ impl Service {
     fn is_current(&self, feed: &Feed) -> bool {
         let streams = &self.streams;
         streams.leader_location(&feed.origin) == LeaderLocation::Local
-            && streams.leadership_of(&feed.origin) == feed.lead
+            && streams.leadership_of(&feed.origin) == feed.leadership
             && feed.check_current(streams).is_ok()
     }
 
     /// Creates the feed for one source of a destination. Returns `None` unless this node leads the origin.
-    fn feed(&self, (stream, config): &Destination, source: &StreamSource) -> Option<Arc<Feed>> {
+    fn new_feed(&self, (stream, config): &Destination, source: &StreamSource) -> Option<Arc<Feed>> {
         let origin = self
             .streams
             .find(stream.account(), &source.name)
@@ -93,7 +93,7 @@ impl Service {
             config: Arc::clone(config),
             source: source.clone(),
             origin_config: self.streams.config(stream.account(), &source.name)?,
-            lead: self.streams.leadership_of(&origin),
+            leadership: self.streams.leadership_of(&origin),
             origin,
             state: watch::Sender::default(),
             restart: Notify::new(),
@@ -121,7 +121,7 @@ impl Service {
         }
     }
 
-    async fn sweep_loop(&self) {
+    async fn hold_cleanup_loop(&self) {
         loop {
             // A stopped feed may still have been creating its holding consumer.
             for delay in [SWEEP_DELAY, 4 * RETRY_DELAY] {
@@ -129,7 +129,7 @@ impl Service {
                     () = sleep(delay) => {}
                     () = self.sources.holds_changed.notified(), if delay != SWEEP_DELAY => self.sources.holds_changed.notify_one(),
                 }
-                while self.sweep().await.is_err() {
+                while self.delete_unused_holds().await.is_err() {
                     sleep(RETRY_DELAY).await;
                 }
             }
@@ -137,7 +137,7 @@ impl Service {
         }
     }
 
-    async fn sweep(&self) -> Result<(), Error> {
+    async fn delete_unused_holds(&self) -> Result<(), Error> {
         for (origin, hold) in self.streams.holds() {
             if self.is_hold_in_use(origin, &hold) {
                 continue;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribedConsumers, DescribedGroup,
-    ListGroupsRequest, ListGroupsResponse, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
-    UncommittedPartitionResult, UncommittedTopicResult,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup, OffsetDeletePartitionResult, OffsetDeleteRequest,
+    OffsetDeleteResponse, OffsetDeleteTopicResult,
 };
 
 use super::members::Members;
@@ -24,10 +24,10 @@ impl Scope<'_> {
     }
 
     pub async fn describe_classic(&self, group: &str) -> Result<DescribedGroup, ErrorCode> {
-        let entry = self.entry(group).await?;
+        let entry = self.group_entry(group).await?;
         let mut described = entry.members().classic.describe(group);
         if described.members.is_empty() && described.protocol_type.is_empty() {
-            let listed = entry.members().listing(group);
+            let listed = entry.members().to_listed_group(group);
             (described.state, described.protocol_type) =
                 match entry.load_offsets(self.store, None).await?.0.is_empty() {
                     true if entry.members().len() == 0 => ("Dead".to_owned(), String::new()),
@@ -40,8 +40,8 @@ impl Scope<'_> {
     /// Describes a KIP-848 group. Any other group gets `GROUP_ID_NOT_FOUND`, after which clients fall back to the classic
     /// request.
     pub async fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
-        match &*self.entry(group).await?.members() {
-            members if members.is_assigned() => Ok(members
+        match &*self.group_entry(group).await?.members() {
+            members if members.is_server_assigned() => Ok(members
                 .assigned
                 .describe(group, &|id| Some(self.topic_by_id(id)?.name))),
             _ => Err(ErrorCode::GROUP_ID_NOT_FOUND),
@@ -62,12 +62,12 @@ impl Scope<'_> {
         }
         let mut groups = BTreeMap::new();
         for entry in self.store.active_groups(account) {
-            groups.insert(entry.name.clone(), entry.members().listing(&entry.name));
+            groups.insert(entry.name.clone(), entry.members().to_listed_group(&entry.name));
         }
         let read = offsets::for_each(&self.store.streams, account, None, |group, _, _, _| {
             groups
                 .entry(group)
-                .or_insert_with_key(|group| Members::default().listing(group));
+                .or_insert_with_key(|group| Members::default().to_listed_group(group));
         });
         let error = read
             .await
@@ -114,7 +114,7 @@ impl Scope<'_> {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         self.check_forwarder_group(group)?;
-        let entry = self.entry(group).await?;
+        let entry = self.group_entry(group).await?;
         // Block commits during the deletion.
         let mut offsets = entry.offsets.lock().await;
         entry.save(self.store).await?;
@@ -140,7 +140,7 @@ impl Scope<'_> {
             if self.describe_classic(&request.group).await?.state == "Dead" {
                 return Err(ErrorCode::GROUP_ID_NOT_FOUND);
             }
-            self.entry(&request.group).await
+            self.group_entry(&request.group).await
         };
         let entry = match entry.await {
             Ok(entry) => entry,
@@ -175,12 +175,12 @@ impl Scope<'_> {
                             .unwrap_or_default()
                     }
                 };
-                partitions.push(UncommittedPartitionResult {
+                partitions.push(OffsetDeletePartitionResult {
                     partition: requested.partition,
                     error,
                 });
             }
-            topics.push(UncommittedTopicResult {
+            topics.push(OffsetDeleteTopicResult {
                 name: topic.name,
                 partitions,
             });

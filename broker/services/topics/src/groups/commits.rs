@@ -10,7 +10,7 @@ use wire_kafka::messages::{
 };
 
 use super::group::MemberRef;
-use super::offsets::{Committed, Partition};
+use super::offsets::{CommittedOffset, Partition};
 use crate::records::epochs;
 use crate::scope::Scope;
 use crate::topic::Topic;
@@ -38,7 +38,7 @@ impl Scope<'_> {
             instance: request.instance.as_deref(),
         };
         let stored = async {
-            let entry = self.entry(&request.group).await?;
+            let entry = self.group_entry(&request.group).await?;
             entry
                 .members()
                 .may_commit(member_ref, request.generation, Instant::now())?;
@@ -56,7 +56,7 @@ impl Scope<'_> {
         &self,
         group: &str,
         topics: Vec<CommitTopic>,
-    ) -> (Vec<CommittedTopic>, BTreeMap<Partition, Committed>) {
+    ) -> (Vec<CommittedTopic>, BTreeMap<Partition, CommittedOffset>) {
         let allowed = self.check_forwarder_group(group);
         let (mut results, mut commits) = (Vec::new(), BTreeMap::new());
         for CommitTopic { name, partitions } in topics {
@@ -70,11 +70,11 @@ impl Scope<'_> {
                 {
                     return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
                 }
-                let committed = Committed {
+                let committed = CommittedOffset {
                     offset: item.offset,
                     leader_epoch: item.leader_epoch,
                     is_known_epoch: item.leader_epoch >= 0
-                        && epochs::current(&self.store.streams, &stream)
+                        && epochs::current_epoch(&self.store.streams, &stream)
                             .is_none_or(|now| item.leader_epoch <= now),
                     metadata,
                     stream: stream.id().0,
@@ -93,22 +93,26 @@ impl Scope<'_> {
     }
 
     /// A group's committed offsets for some partitions, or for all that the principal may read.
-    pub async fn committed(
+    pub async fn fetch_committed_offsets(
         &self,
         group: &str,
         wanted: Option<Vec<OffsetsTopic>>,
         must_be_stable: bool,
     ) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let (entry, account) = (self.entry(group).await?, self.account());
+        let (entry, account) = (self.group_entry(group).await?, self.account());
         let mut guard = entry.offsets.lock().await;
         let loaded = entry.load_offsets(self.store, guard.take()).await?;
         let known = &guard.insert(loaded).0;
         let pending = match must_be_stable {
-            true => self.store.transaction_table(account).await?.pending(group),
+            true => self
+                .store
+                .transaction_table(account)
+                .await?
+                .pending_offset_partitions(group),
             false => BTreeSet::new(),
         };
-        self.store.confirm_lead(account, entry.lead).await?;
+        self.store.confirm_leadership(account, entry.leadership).await?;
         let is_all = wanted.is_none();
         let wanted = wanted.unwrap_or_else(|| {
             let mut all = BTreeMap::<&str, Vec<i32>>::new();
@@ -144,7 +148,7 @@ impl Scope<'_> {
                     (Ok(stream), Some((_, committed))) if stream.id().0 == committed.stream => FoundOffset {
                         offset: committed.offset,
                         // After disaster recovery, clients would wait for the partition to reach that epoch again.
-                        leader_epoch: match epochs::current(&self.store.streams, &stream) {
+                        leader_epoch: match epochs::current_epoch(&self.store.streams, &stream) {
                             Some(now) if committed.is_known_epoch && committed.leader_epoch > now => -1,
                             _ => committed.leader_epoch,
                         },

@@ -35,11 +35,11 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
     let (entries, is_due) = {
         let mut accounts = store.groups.lock();
         let account_groups = accounts.get_mut(account).ok_or(Error::NotAvailable)?;
-        let (at, seq) = *account_groups.cleaned.get_or_insert((Instant::now(), 0));
+        let (at, seq) = *account_groups.last_cleanup.get_or_insert((Instant::now(), 0));
         let is_due = at.elapsed() >= retention.unwrap_or(SCAN_INTERVAL).min(SCAN_INTERVAL)
             && (retention.is_some() || seq != last_seq);
         if is_due {
-            account_groups.cleaned = Some((Instant::now(), last_seq));
+            account_groups.last_cleanup = Some((Instant::now(), last_seq));
         }
         (Vec::from_iter(account_groups.groups.values().cloned()), is_due)
     };
@@ -54,7 +54,11 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
         store.streams.wall_ns().saturating_sub(age.as_nanos() as u64)
     });
     let mut groups = BTreeSet::new();
-    for filter in retention.map(|_| "*.*.*").into_iter().chain([stored::ALL]) {
+    for filter in retention
+        .map(|_| "*.*.*")
+        .into_iter()
+        .chain([stored::MEMBERSHIP_FILTER])
+    {
         let mut rows = offsets::TABLE.table(&store.streams, account).scan(Some(filter));
         while let Some(row) = rows.next().await? {
             if row.timestamp_ns < before_ns || row.payload.is_empty() {
@@ -79,7 +83,7 @@ impl GroupEntry {
         let (streams, account) = (&store.streams, self.stream.account());
         let table = offsets::TABLE.table(streams, account);
         let mut cached = self.offsets.lock().await;
-        let mut rows = table.scan(Some(&format!("{}.*.*", offsets::token(&self.name))));
+        let mut rows = table.scan(Some(&format!("{}.*.*", offsets::name_token(&self.name))));
         let (mut expired, mut count) = (Vec::new(), 0);
         while let Some(row) = rows.next().await? {
             let topic = || Topic::find(streams, account, &offsets::partition_of(&row.subject)?.0);
@@ -92,7 +96,7 @@ impl GroupEntry {
         }
         // A member may have left just now.
         self.save(store).await.map_err(|_| Error::NotAvailable)?;
-        let membership = table.get(&stored::key(&self.name)).await?;
+        let membership = table.get(&stored::membership_subject(&self.name)).await?;
         if *self.is_unsaved.lock().await
             || membership
                 .as_ref()

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use mainstem_streams::command::Conditions;
-use mainstem_streams::table::Expected;
+use mainstem_streams::table::WriteCondition;
 use mainstem_streams::{Format5, Leadership, WriteChain};
 use wire_kafka::ErrorCode;
 
-use super::offsets::{STREAM, TABLE, token};
+use super::offsets::{STREAM, TABLE, name_token};
 use crate::error::coordinator_code;
 use crate::service::Topics;
 
@@ -16,21 +16,21 @@ const INFIX: &str = "rest.consumer.instance";
 /// An account's instance rows, valid for one term of this node as its coordinator.
 pub struct InstanceTable {
     account: String,
-    lead: Leadership,
+    leadership: Leadership,
 }
 
 impl InstanceTable {
     pub fn open(store: &Topics, _: Format5, account: &str) -> Result<Self, ErrorCode> {
         Ok(Self {
             account: account.to_owned(),
-            lead: store.coordinated_stream(account)?.1,
+            leadership: store.coordinated_stream(account)?.1,
         })
     }
 
     pub fn is_current(&self, store: &Topics) -> bool {
         store
             .coordinated_stream(&self.account)
-            .is_ok_and(|(_, lead)| lead == self.lead)
+            .is_ok_and(|(_, leadership)| leadership == self.leadership)
     }
 
     pub async fn load(&self, store: &Topics) -> Result<Vec<Bytes>, ErrorCode> {
@@ -47,21 +47,24 @@ impl InstanceTable {
     }
 
     pub async fn put(&self, store: &Topics, group: &str, name: &str, value: &[u8]) -> Result<(), ErrorCode> {
-        let ((stream, _), key) = (store.coordinated_stream(&self.account)?, key(group, name));
-        let mut row = TABLE.row(&key, value, Expected::Row(0));
+        let ((stream, _), key) = (
+            store.coordinated_stream(&self.account)?,
+            instance_subject(group, name),
+        );
+        let mut row = TABLE.row(&key, value, WriteCondition::Row(0));
         // The write chain of this leadership term fences earlier coordinators, so the row needs no condition.
         row.conditions = Conditions::default();
         let stored = store
             .streams
-            .store_next(&WriteChain::during(self.lead), &stream, &row);
+            .store_next(&WriteChain::for_leadership(self.leadership), &stream, &row);
         stored.await.map(drop).map_err(|error| coordinator_code(&error))
     }
 
     pub async fn remove(&self, store: &Topics, group: &str, name: &str) -> Result<(), ErrorCode> {
-        store.confirm_lead(&self.account, self.lead).await?;
+        store.confirm_leadership(&self.account, self.leadership).await?;
         let purged = TABLE
             .table(&store.streams, &self.account)
-            .purge(&key(group, name))
+            .purge(&instance_subject(group, name))
             .await;
         purged.map(drop).map_err(|error| coordinator_code(&error))
     }
@@ -74,6 +77,6 @@ impl Topics {
     }
 }
 
-fn key(group: &str, name: &str) -> String {
-    format!("{}.{INFIX}.{}", token(group), token(name))
+fn instance_subject(group: &str, name: &str) -> String {
+    format!("{}.{INFIX}.{}", name_token(group), name_token(name))
 }

@@ -38,7 +38,7 @@ pub struct PartitionLag {
 
 impl GroupLag {
     fn new(account: &str, group: &str, members: &Members) -> Self {
-        let listed = members.listing(group);
+        let listed = members.to_listed_group(group);
         Self {
             account: account.to_owned(),
             group: listed.group,
@@ -52,7 +52,11 @@ impl GroupLag {
 }
 
 /// An account's groups in name order, or just `only`, without end offsets and lag. Empty unless this node coordinates them.
-pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+pub async fn committed_groups(
+    store: &Topics,
+    account: &str,
+    only: Option<&str>,
+) -> Result<Vec<GroupLag>, Error> {
     if store.load_groups(account).await.is_err() {
         return Ok(Vec::new());
     }
@@ -101,7 +105,7 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
 
 /// Like [`committed_groups`], with end offsets and lag.
 pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
-    let mut groups = committed(store, account, only).await?;
+    let mut groups = committed_groups(store, account, only).await?;
     let id = |partition: &PartitionLag| {
         Some(
             store
@@ -118,7 +122,7 @@ pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> R
         .collect();
     let mut ends = BTreeMap::new();
     for chunk in Vec::from_iter(ids).chunks(END_OFFSET_BATCH) {
-        let infos = store.streams.infos(chunk).await;
+        let infos = store.streams.fetch_stream_infos(chunk).await;
         ends.extend(
             infos
                 .into_iter()
@@ -140,11 +144,11 @@ pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> R
 }
 
 /// The stable groups that this node coordinates and whose members subscribe to a topic, even if they have committed nothing.
-pub fn subscribed(store: &Topics, account: &str, topic: &str) -> BTreeSet<String> {
+pub fn subscribed_groups(store: &Topics, account: &str, topic: &str) -> BTreeSet<String> {
     let topic = Topic::find(&store.streams, account, topic);
     let groups = store.active_groups(account).into_iter().filter_map(|entry| {
         let members = entry.members();
-        let listed = members.listing(&entry.name);
+        let listed = members.to_listed_group(&entry.name);
         (listed.protocol_type == "consumer"
             && listed.state == "Stable"
             && members.subscribes_to(topic.as_ref()?))

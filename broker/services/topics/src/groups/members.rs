@@ -24,12 +24,12 @@ impl Members {
         self.classic.bytes() + self.assigned.bytes()
     }
 
-    pub(super) fn is_assigned(&self) -> bool {
+    pub(super) fn is_server_assigned(&self) -> bool {
         self.assigned.len() > 0
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.classic.is_idle() && !self.is_assigned()
+        self.classic.is_idle() && !self.is_server_assigned()
     }
 
     pub(super) fn expire_members(&mut self, now: Instant) {
@@ -47,7 +47,7 @@ impl Members {
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        match self.is_assigned() {
+        match self.is_server_assigned() {
             true => self.assigned.may_commit(member_ref.member, generation),
             false => self.classic.may_commit(member_ref, generation, now),
         }
@@ -69,7 +69,7 @@ impl Members {
     }
 
     pub(super) fn leave(&mut self, member_ref: MemberRef<'_>, now: Instant) -> Result<(), ErrorCode> {
-        match self.is_assigned() {
+        match self.is_server_assigned() {
             true => self
                 .assigned
                 .remove_by_operator(member_ref.member, member_ref.instance),
@@ -77,8 +77,8 @@ impl Members {
         }
     }
 
-    pub(super) fn listing(&self, group: &str) -> ListedGroup {
-        let (kind, state) = match self.is_assigned() {
+    pub(super) fn to_listed_group(&self, group: &str) -> ListedGroup {
+        let (kind, state) = match self.is_server_assigned() {
             true => ("consumer", self.assigned.state()),
             false => ("classic", self.classic.state().name()),
         };

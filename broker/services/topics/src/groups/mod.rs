@@ -40,7 +40,7 @@ const MAX_MEMBERS: usize = 10_000;
 /// Memory limit for the members of all of an account's groups.
 const MAX_ACCOUNT_BYTES: usize = 128 << 20;
 /// Estimated memory of a member or a group, besides what clients supply.
-const OVERHEAD_BYTES: usize = 512;
+const ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// The groups that this node coordinates, by account.
 #[derive(Default)]
@@ -53,10 +53,10 @@ struct AccountGroups {
     /// Set once the stored groups are in `groups`.
     loaded: Arc<OnceCell<()>>,
     /// The time of the last removal of expired rows, and the stream's last sequence then.
-    cleaned: Option<(Instant, u64)>,
+    last_cleanup: Option<(Instant, u64)>,
     groups: HashMap<String, Arc<GroupEntry>>,
     /// The number of groups left after the last eviction.
-    retained: usize,
+    count_after_eviction: usize,
     /// An upper estimate of the groups' memory, recounted when it reaches the limit.
     bytes: usize,
 }
@@ -65,7 +65,7 @@ struct AccountGroups {
 pub(crate) struct GroupEntry {
     name: String,
     stream: StreamRef,
-    lead: Leadership,
+    leadership: Leadership,
     members: Mutex<Members>,
     /// Whether the stored membership is outdated. The lock is held while the membership is written.
     is_unsaved: tokio::sync::Mutex<bool>,
@@ -90,7 +90,7 @@ impl Topics {
     }
 
     /// Confirms with a quorum that this node has been the coordinator throughout `lead`.
-    pub(crate) async fn confirm_lead(&self, account: &str, lead: Leadership) -> Result<(), ErrorCode> {
+    pub(crate) async fn confirm_leadership(&self, account: &str, lead: Leadership) -> Result<(), ErrorCode> {
         self.streams
             .catch_up(account, offsets::STREAM)
             .await
@@ -155,15 +155,15 @@ impl Topics {
         if let Some(entry) = account_groups.groups.get(name) {
             return Ok(Arc::clone(entry));
         }
-        if account_groups.groups.len() >= EVICTION_THRESHOLD.max(2 * account_groups.retained) {
+        if account_groups.groups.len() >= EVICTION_THRESHOLD.max(2 * account_groups.count_after_eviction) {
             account_groups.evict_idle(&stream, lead);
         }
         Ok(account_groups.insert(name.to_owned(), stream, lead, Members::default()))
     }
 
     /// Accounts for memory that a request may add to a group.
-    fn reserve(&self, entry: &GroupEntry, bytes: usize) -> Result<(), ErrorCode> {
-        let bytes = bytes + 2 * (entry.name.len() + OVERHEAD_BYTES);
+    fn reserve_group_memory(&self, entry: &GroupEntry, bytes: usize) -> Result<(), ErrorCode> {
+        let bytes = bytes + 2 * (entry.name.len() + ENTRY_OVERHEAD_BYTES);
         let mut accounts = self.groups.lock();
         let account = accounts
             .get_mut(&**entry.stream.account())
@@ -174,7 +174,7 @@ impl Topics {
             account.bytes = account
                 .groups
                 .values()
-                .map(|group| OVERHEAD_BYTES + 2 * group.name.len() + group.members().bytes())
+                .map(|group| ENTRY_OVERHEAD_BYTES + 2 * group.name.len() + group.members().bytes())
                 .sum();
         }
         if account.bytes + bytes > MAX_ACCOUNT_BYTES {
@@ -230,7 +230,7 @@ impl AccountGroups {
         let entry = Arc::new(GroupEntry {
             name: name.clone(),
             stream,
-            lead,
+            leadership: lead,
             is_unsaved: false.into(),
             is_stored: (members.len() > 0).into(),
             members: members.into(),
@@ -249,7 +249,7 @@ impl AccountGroups {
         };
         self.groups
             .retain(|_, entry| entry.is_in_term(stream, lead) && is_needed(entry));
-        self.retained = self.groups.len();
+        self.count_after_eviction = self.groups.len();
     }
 }
 
@@ -261,7 +261,7 @@ impl GroupEntry {
         members
     }
 
-    fn is_in_term(&self, stream: &StreamRef, lead: Leadership) -> bool {
-        (self.stream.id(), self.lead) == (stream.id(), lead)
+    fn is_in_term(&self, stream: &StreamRef, leadership: Leadership) -> bool {
+        (self.stream.id(), self.leadership) == (stream.id(), leadership)
     }
 }

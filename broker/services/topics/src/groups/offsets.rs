@@ -9,7 +9,7 @@ use mainstem_core::reserved;
 use mainstem_core::subject;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::table::{Expected, Schema};
+use mainstem_streams::table::{Schema, WriteCondition};
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef, Streams, WriteChain};
 use wire_kafka::ErrorCode;
 
@@ -30,7 +30,7 @@ pub(crate) type Partition = (String, i32);
 
 /// A committed offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedOffset {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
     /// Whether the partition had already reached `leader_epoch` when the offset was committed.
@@ -42,9 +42,9 @@ pub(crate) struct Committed {
 
 /// One group's committed offsets by partition, each with the sequence of its row.
 #[derive(Default)]
-pub(crate) struct Offsets(pub(crate) BTreeMap<Partition, (u64, Committed)>);
+pub(crate) struct Offsets(pub(crate) BTreeMap<Partition, (u64, CommittedOffset)>);
 
-impl Committed {
+impl CommittedOffset {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         out.put_varint(self.offset as u64);
@@ -70,31 +70,34 @@ impl Committed {
     }
 }
 
-pub(crate) fn token(name: &str) -> String {
+pub(crate) fn name_token(name: &str) -> String {
     let mut token = Vec::new();
     address::name_to_token(name.as_bytes(), &mut token);
     String::from_utf8_lossy(&token).into_owned()
 }
 
-pub(crate) fn name(token: &[u8]) -> Option<String> {
+pub(crate) fn decode_name(token: &[u8]) -> Option<String> {
     let mut name = Vec::new();
     address::token_to_name(token, &mut name).then(|| String::from_utf8_lossy(&name).into_owned())
 }
 
 pub(super) fn group_of(subject: &[u8]) -> String {
-    subject::tokens(subject).next().and_then(name).unwrap_or_default()
+    subject::tokens(subject)
+        .next()
+        .and_then(decode_name)
+        .unwrap_or_default()
 }
 
 /// Parses the topic and partition from an offset row's subject.
 pub(super) fn partition_of(subject: &[u8]) -> Option<(String, i32)> {
     let mut tokens = subject::tokens(subject).skip(1);
-    let topic = name(tokens.next()?)?;
+    let topic = decode_name(tokens.next()?)?;
     let number = std::str::from_utf8(tokens.next()?).ok()?.parse().ok()?;
     Some((topic, number))
 }
 
 /// Finds or creates an account's offsets stream.
-pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
+pub(crate) async fn get_or_create_stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
     let config = StreamConfig {
         name: STREAM.into(),
         max_msgs_per_subject: 1,
@@ -110,10 +113,10 @@ pub(crate) async fn for_each(
     streams: &Streams,
     account: &str,
     group: Option<&str>,
-    mut visit: impl FnMut(String, Partition, u64, Committed),
+    mut visit: impl FnMut(String, Partition, u64, CommittedOffset),
 ) -> Result<(), Error> {
     // Scan without a filter for all groups: with `*.*.*`, every page would visit all subjects.
-    let filter = group.map(|group| format!("{}.*.*", token(group)));
+    let filter = group.map(|group| format!("{}.*.*", name_token(group)));
     let mut rows = TABLE.table(streams, account).scan(filter.as_deref());
     while let Some(message) = rows.next().await? {
         if message.subject.split(|&byte| byte == b'.').count() != 3 {
@@ -122,7 +125,7 @@ pub(crate) async fn for_each(
         let group = group_of(&message.subject);
         match (
             partition_of(&message.subject),
-            Committed::decode(&message.payload),
+            CommittedOffset::decode(&message.payload),
         ) {
             (Some(key), Ok(committed)) => visit(group, key, message.seq, committed),
             _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
@@ -139,8 +142,8 @@ pub(crate) async fn delete(
     key: Option<(&str, i32)>,
 ) -> Result<u64, Error> {
     let filter = match key {
-        Some((topic, partition)) => format!("{}.{}.{partition}", token(group), token(topic)),
-        None => format!("{}.>", token(group)),
+        Some((topic, partition)) => format!("{}.{}.{partition}", name_token(group), name_token(topic)),
+        None => format!("{}.>", name_token(group)),
     };
     TABLE.table(streams, account).purge(&filter).await
 }
@@ -177,21 +180,21 @@ impl GroupEntry {
     pub(crate) async fn commit(
         &self,
         store: &Topics,
-        commits: BTreeMap<Partition, Committed>,
+        commits: BTreeMap<Partition, CommittedOffset>,
         decided_seq: u64,
     ) -> Result<(), ErrorCode> {
         let mut guard = self.offsets.lock().await;
         // The cache stays empty after an error, so the next caller reloads it.
         let mut offsets = self.load_offsets(store, guard.take()).await?;
-        let (chain, mut in_flight) = (WriteChain::during(self.lead), Vec::new());
+        let (chain, mut in_flight) = (WriteChain::for_leadership(self.leadership), Vec::new());
         for (key, committed) in commits {
             let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
             if before < decided_seq {
-                let subject = format!("{}.{}.{}", token(&self.name), token(&key.0), key.1);
+                let subject = format!("{}.{}.{}", name_token(&self.name), name_token(&key.0), key.1);
                 let stored = store.streams.store_next(
                     &chain,
                     &self.stream,
-                    &TABLE.row(&subject, &committed.encode(), Expected::Row(before)),
+                    &TABLE.row(&subject, &committed.encode(), WriteCondition::Row(before)),
                 );
                 in_flight.push((key, committed, stored));
             }
@@ -211,7 +214,7 @@ mod tests {
 
     #[test]
     fn committed_offsets_round_trip() {
-        let committed = Committed {
+        let committed = CommittedOffset {
             offset: 1 << 40,
             leader_epoch: -1,
             metadata: "a b".into(),
@@ -219,12 +222,12 @@ mod tests {
             stream: 7,
         };
         let payload = committed.encode();
-        assert_eq!(Committed::decode(&payload), Ok(committed));
-        let without_flag = Committed::decode(&payload[..payload.len() - 1]);
+        assert_eq!(CommittedOffset::decode(&payload), Ok(committed));
+        let without_flag = CommittedOffset::decode(&payload[..payload.len() - 1]);
         assert!(without_flag.is_ok_and(|older| !older.is_known_epoch));
-        assert!(Committed::decode(&payload[..payload.len() - 2]).is_err());
-        assert!(Committed::decode(&[9]).is_err());
-        let subject = format!("{}.{}.3", token("my group.>"), token("a.b"));
+        assert!(CommittedOffset::decode(&payload[..payload.len() - 2]).is_err());
+        assert!(CommittedOffset::decode(&[9]).is_err());
+        let subject = format!("{}.{}.3", name_token("my group.>"), name_token("a.b"));
         assert_eq!(subject, "my%20group%2E>.a%2Eb.3");
         assert_eq!(partition_of(subject.as_bytes()), Some(("a.b".to_owned(), 3)));
     }

@@ -9,7 +9,8 @@ use tokio::time::timeout;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, HeartbeatRequest, HeartbeatResponse,
-    JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
+    JoinGroupRequest, JoinGroupResponse, LeaveMemberResult, LeavingMember, SyncGroupRequest,
+    SyncGroupResponse,
 };
 
 use super::assigned::{HeartbeatContext, MAX_PATTERN_BYTES, PartitionCounts, Subscription, text_bytes};
@@ -23,7 +24,7 @@ use crate::topic::Topic;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Scope<'_> {
-    pub(crate) async fn entry(&self, group: &str) -> Result<Arc<GroupEntry>, ErrorCode> {
+    pub(crate) async fn group_entry(&self, group: &str) -> Result<Arc<GroupEntry>, ErrorCode> {
         if !self.is_enabled {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
@@ -32,9 +33,9 @@ impl Scope<'_> {
 
     /// Returns the group after reserving `bytes` of its account's memory.
     async fn entry_with_reservation(&self, group: &str, bytes: usize) -> Result<Arc<GroupEntry>, ErrorCode> {
-        let entry = self.entry(group).await?;
+        let entry = self.group_entry(group).await?;
         if bytes > 0 {
-            self.store.reserve(&entry, bytes)?;
+            self.store.reserve_group_memory(&entry, bytes)?;
         }
         Ok(entry)
     }
@@ -46,7 +47,7 @@ impl Scope<'_> {
             return Err(refused(Error::AccountDisabled));
         }
         let unavailable = |reason: &str| (ErrorCode::COORDINATOR_NOT_AVAILABLE, reason.to_owned());
-        let stream = offsets::stream(streams, self.account()).await;
+        let stream = offsets::get_or_create_stream(streams, self.account()).await;
         let stream = stream.map_err(|error| unavailable(&error.to_string()))?;
         match streams.await_leader_location(&stream).await {
             LeaderLocation::Local => Ok(streams.node_id()),
@@ -78,7 +79,9 @@ impl Scope<'_> {
         };
         let (responder, response) = oneshot::channel();
         match &mut *entry.members() {
-            members if members.is_assigned() => return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            members if members.is_server_assigned() => {
+                return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            }
             members => members.classic.join(request, caller, Instant::now(), responder),
         }
         self.await_response(&entry, response)
@@ -116,7 +119,7 @@ impl Scope<'_> {
                     return response.map_err(|_| ErrorCode::NOT_COORDINATOR);
                 }
                 // This node is no longer the same coordinator, so the other members have moved on and the wait would never end.
-                Err(_) if self.store.coordinated_stream(self.account())?.1 != entry.lead => {
+                Err(_) if self.store.coordinated_stream(self.account())?.1 != entry.leadership => {
                     return Err(ErrorCode::NOT_COORDINATOR);
                 }
                 Err(_) => drop(entry.members()),
@@ -172,7 +175,7 @@ impl Scope<'_> {
             caller,
             now: Instant::now(),
             session: Duration::from_millis(self.store.options.load().session_timeout_ms),
-            resolve: &|subscription| self.resolve(subscription),
+            resolve: &|subscription| self.resolve_subscription(subscription),
         };
         match &mut *entry.members() {
             members if members.classic.len() == 0 => members.assigned.heartbeat(request, &context),
@@ -184,8 +187,8 @@ impl Scope<'_> {
     }
 
     /// Resolves a subscription to topics. A pattern matches only topics that the client may read.
-    fn resolve(&self, subscription: &Subscription) -> Result<PartitionCounts, ErrorCode> {
-        let may_read = |topic: &Topic| self.may(topic, Topic::may_read);
+    fn resolve_subscription(&self, subscription: &Subscription) -> Result<PartitionCounts, ErrorCode> {
+        let may_read = |topic: &Topic| self.is_permitted(topic, Topic::may_read);
         let mut topics: Vec<_> = subscription
             .names
             .iter()
@@ -209,7 +212,7 @@ impl Scope<'_> {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
-        let result = self.entry(&request.group).await.and_then(|entry| {
+        let result = self.group_entry(&request.group).await.and_then(|entry| {
             entry
                 .members()
                 .classic
@@ -225,8 +228,8 @@ impl Scope<'_> {
         &self,
         group: &str,
         members: Vec<LeavingMember>,
-    ) -> Result<Vec<LeftMember>, ErrorCode> {
-        let entry = self.entry(group).await?;
+    ) -> Result<Vec<LeaveMemberResult>, ErrorCode> {
+        let entry = self.group_entry(group).await?;
         if members.len() > MAX_MEMBERS {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -236,7 +239,7 @@ impl Scope<'_> {
                 instance: member.instance.as_deref(),
             };
             let left = entry.members().leave(member_ref, Instant::now());
-            LeftMember {
+            LeaveMemberResult {
                 error: left.err().unwrap_or_default(),
                 member: member.member,
                 instance: member.instance,

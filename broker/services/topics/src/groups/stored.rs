@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use mainstem_rpc::Message as _;
 use mainstem_rpc::topics::Membership;
 use mainstem_streams::command::{Conditions, Publish};
-use mainstem_streams::table::Expected;
+use mainstem_streams::table::WriteCondition;
 use mainstem_streams::{Error, WriteChain};
 use wire_kafka::ErrorCode;
 
@@ -20,11 +20,11 @@ use super::{GroupEntry, offsets};
 use crate::error::coordinator_code;
 use crate::service::Topics;
 
-pub(super) const ALL: &str = "*.members";
+pub(super) const MEMBERSHIP_FILTER: &str = "*.members";
 const MAX_ROW_BYTES: usize = 32 << 20;
 
-pub(super) fn key(group: &str) -> String {
-    format!("{}.members", offsets::token(group))
+pub(super) fn membership_subject(group: &str) -> String {
+    format!("{}.members", offsets::name_token(group))
 }
 
 /// Loads the groups that have members. Their session timeouts restart.
@@ -39,7 +39,9 @@ pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String
     };
     let (mut groups, mut rows) = (
         HashMap::default(),
-        offsets::TABLE.table(&store.streams, account).scan(Some(ALL)),
+        offsets::TABLE
+            .table(&store.streams, account)
+            .scan(Some(MEMBERSHIP_FILTER)),
     );
     while let Some(row) = rows.next().await? {
         let group = offsets::group_of(&row.subject);
@@ -63,8 +65,8 @@ impl Members {
 
     /// Encodes the membership row, which is empty if there are no members to restore.
     fn encode(&self) -> Vec<u8> {
-        let classic = Some(self.classic.stored()).filter(|group| !group.members.is_empty());
-        let assigned = self.is_assigned().then(|| self.assigned.stored());
+        let classic = Some(self.classic.to_stored()).filter(|group| !group.members.is_empty());
+        let assigned = self.is_server_assigned().then(|| self.assigned.to_stored());
         Membership { classic, assigned }.encode_to_vec()
     }
 }
@@ -107,14 +109,17 @@ impl GroupEntry {
         }
         let has_members = !value.is_empty();
         if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
-            let (key, chain) = (key(&self.name), WriteChain::during(self.lead));
+            let (key, chain) = (
+                membership_subject(&self.name),
+                WriteChain::for_leadership(self.leadership),
+            );
             if !store.streams.is_chain_valid(&chain, &self.stream) {
                 return Err(Error::NotAvailable);
             }
             // The chain fences a deposed coordinator, so the row needs no condition.
             let row = Publish {
                 conditions: Conditions::default(),
-                ..offsets::TABLE.row(&key, &value, Expected::Row(0))
+                ..offsets::TABLE.row(&key, &value, WriteCondition::Row(0))
             };
             let stored = store.streams.store_next(&chain, &self.stream, &row);
             stored.await?;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstem_record::{Batch as Stored, Origin, Record};
-use mainstem_streams::command::{Conditions, Numbering, Publish, Storable, Write};
+use mainstem_streams::command::{Conditions, ProducerSequence, Publish, Storable, Write};
 use mainstem_streams::{Error, FrontId, PublishBatch, Stored as StoredPosition, StreamRef};
 use tokio::time::{Instant, timeout_at};
 use wire_kafka::messages::ProduceTopic;
 use wire_kafka::{Batch, ErrorCode};
 
 use super::convert;
-use super::sequences::{ProducerPartition, SequencedBatch, Sequences};
+use super::sequences::{ProducerPartition, ProducerSequences, SequencedBatch};
 use super::validate::{self, Refusal, ValidBatch};
 use crate::scope::Scope;
 use crate::service::{Topics, count};
@@ -43,7 +43,7 @@ impl Scope<'_> {
         topic: &str,
         partition: i32,
         records: &[u8],
-        sequences: &Sequences,
+        sequences: &ProducerSequences,
         enlisted: Result<(), ErrorCode>,
     ) -> Result<PendingAppend, Refusal> {
         tokio::task::coop::consume_budget().await;
@@ -52,20 +52,20 @@ impl Scope<'_> {
             .filter(|(batch, _)| batch.producer_id() >= 0);
         let sequence_key = sequenced.map(|(batch, _)| {
             (
-                ProducerPartition::of(batch.producer_id(), topic, partition),
+                ProducerPartition::new(batch.producer_id(), topic, partition),
                 batch.base_sequence(),
             )
         });
         let appending = async {
             let topic = self.topic(topic).ok_or(Error::StreamNotFound)?;
-            let stream = self.writable(&topic, partition)?;
+            let stream = self.writable_stream(&topic, partition)?;
             enlisted
                 .map_err(|error| Refusal::new(error, "the partition was not added to the transaction"))?;
-            store(self, &topic, stream, records, sequences, sequence_key, b"").await
+            submit_batch(self, &topic, stream, records, sequences, sequence_key, b"").await
         };
         let appending = appending.await;
         if let (Err(refusal), Some(sequence_key)) = (&appending, sequence_key) {
-            sequences.refused(sequence_key, refusal.error);
+            sequences.on_refused(sequence_key, refusal.error);
         }
         appending
     }
@@ -86,17 +86,17 @@ impl Scope<'_> {
             .ok_or(Error::NotAvailable)?;
         let (topic, sequences) = (
             self.topic(topic).ok_or(Error::StreamNotFound)?,
-            Sequences::default(),
+            ProducerSequences::default(),
         );
-        let stream = self.writable(&topic, partition)?;
-        store(self, &topic, stream, records, &sequences, None, id)
+        let stream = self.writable_stream(&topic, partition)?;
+        submit_batch(self, &topic, stream, records, &sequences, None, id)
             .await?
-            .stored(deadline, &sequences)
+            .wait_for_commit(deadline, &sequences)
             .await
             .map(drop)
     }
 
-    fn writable(&self, topic: &Topic, partition: i32) -> Result<StreamRef, Refusal> {
+    fn writable_stream(&self, topic: &Topic, partition: i32) -> Result<StreamRef, Refusal> {
         if topic.subject().is_none() {
             let reason = "the stream captures several subjects, and a record does not specify one";
             return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, reason));
@@ -106,14 +106,14 @@ impl Scope<'_> {
     }
 
     /// Adds the partitions of these batches to their transaction, unless they are part of it (KIP-890).
-    pub async fn enlist(&self, id: &str, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
+    pub async fn add_to_transaction(&self, id: &str, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
         let mut enlistment = None;
         for produce_topic in topics {
             let topic = self.topic(produce_topic.name);
             for produce_partition in &produce_topic.partitions {
                 if let Ok(stream) =
                     self.partition(topic.as_ref(), produce_partition.partition, Topic::may_write)
-                    && let Some(Numbering {
+                    && let Some(ProducerSequence {
                         writer,
                         is_transactional: true,
                         ..
@@ -143,20 +143,20 @@ impl Scope<'_> {
     }
 }
 
-fn numbering(batch: &Batch<'_>) -> Option<Numbering> {
-    (batch.producer_id() >= 0).then(|| Numbering {
+fn numbering(batch: &Batch<'_>) -> Option<ProducerSequence> {
+    (batch.producer_id() >= 0).then(|| ProducerSequence {
         writer: writer(batch.producer_id(), batch.producer_epoch()),
         first: batch.base_sequence() as u32,
         is_transactional: batch.is_transactional(),
     })
 }
 
-async fn store(
+async fn submit_batch(
     scope: &Scope<'_>,
     topic: &Topic,
     stream: StreamRef,
     records: &[u8],
-    sequences: &Sequences,
+    sequences: &ProducerSequences,
     sequence_key: Option<(ProducerPartition, i32)>,
     batch_id: &[u8],
 ) -> Result<PendingAppend, Refusal> {
@@ -185,7 +185,7 @@ async fn store(
         .principal
         .account()
         .topics
-        .produced(&topic.name, batch.count() as u64);
+        .count_produced(&topic.name, batch.count() as u64);
     count(&counts.bytes_in, batch.bytes().len() as u64);
     let (subject, id) = (
         topic.subject().unwrap_or_default(),
@@ -249,10 +249,10 @@ fn batch_message_id(batch: &Batch<'_>) -> Vec<u8> {
 
 impl PendingAppend {
     /// Waits for the commit. Returns the first record's offset, and the log append time if the topic sets one.
-    pub async fn stored(
+    pub async fn wait_for_commit(
         self,
         deadline: Instant,
-        sequences: &Sequences,
+        sequences: &ProducerSequences,
     ) -> Result<(i64, Option<i64>), Refusal> {
         // After a timeout, the batch may or may not be stored.
         let outcome = timeout_at(deadline, self.outcome).await;

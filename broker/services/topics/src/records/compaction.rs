@@ -70,8 +70,11 @@ impl KeyIndex {
 
 /// Compacts the partitions that this node leads and that are due.
 pub(crate) async fn compact_all(store: Arc<Topics>) {
-    for stream in store.streams.select(|config| Compaction::of(config).is_some()) {
-        if let Err(error) = (Round {
+    for stream in store
+        .streams
+        .select(|config| Compaction::from_config(config).is_some())
+    {
+        if let Err(error) = (CompactionRound {
             store: &store,
             stream: &stream,
         })
@@ -86,16 +89,16 @@ pub(crate) async fn compact_all(store: Arc<Topics>) {
     }
 }
 
-struct Round<'a> {
+struct CompactionRound<'a> {
     store: &'a Topics,
     stream: &'a StreamRef,
 }
 
-impl Round<'_> {
+impl CompactionRound<'_> {
     /// Returns `None` if this node does not lead the partition, or it is not compacted.
     fn settings(&self) -> Option<Compaction> {
         self.store.streams.leadership_of(self.stream)?;
-        Compaction::of(
+        Compaction::from_config(
             &*self
                 .store
                 .streams
@@ -104,7 +107,7 @@ impl Round<'_> {
     }
 
     /// The last sequence that was stored at least `age_ms` ago.
-    async fn older_than(&self, age_ms: i64) -> Result<u64, Error> {
+    async fn last_seq_older_than(&self, age_ms: i64) -> Result<u64, Error> {
         let at_ns = (self.store.now_ms() - age_ms).max(0) as u64 * 1_000_000;
         Ok(self
             .store
@@ -122,12 +125,12 @@ impl Round<'_> {
         let ends = streams.bounds(self.stream.account(), self.stream.name())?;
         let checkpoint = Checkpoint::decode(&streams.compaction_note(self.stream)?).unwrap_or_default();
         let tombstones_expired = checkpoint.tombstones_seq > 0
-            && self.store.now_ms() - checkpoint.tombstones_since_ms >= settings.tombstones_ms;
+            && self.store.now_ms() - checkpoint.tombstones_since_ms >= settings.tombstone_retention_ms;
         if ends.stable_seq <= checkpoint.clean_seq && !tombstones_expired {
             return Ok(());
         }
         let cleanable_seq = self
-            .older_than(settings.min_lag_ms)
+            .last_seq_older_than(settings.min_lag_ms)
             .await?
             .min(ends.stable_seq)
             .max(checkpoint.clean_seq);
@@ -135,13 +138,14 @@ impl Round<'_> {
         let is_dirty_enough =
             dirty as f64 >= settings.dirty_ratio * (dirty + checkpoint.kept.min(ends.msgs)) as f64;
         let is_due = dirty > 0
-            && (is_dirty_enough || self.older_than(settings.max_lag_ms).await? > checkpoint.clean_seq);
+            && (is_dirty_enough
+                || self.last_seq_older_than(settings.max_lag_ms).await? > checkpoint.clean_seq);
         if !is_due && !tombstones_expired {
             return Ok(());
         }
         let format = streams.require_format_2().await?.ok_or(Error::NotAvailable)?;
         let (latest, clean_seq) = self.find_latest(checkpoint.clean_seq + 1, cleanable_seq).await?;
-        self.remove(
+        self.remove_superseded(
             format,
             &latest,
             Checkpoint {
@@ -175,7 +179,7 @@ impl Round<'_> {
         Ok((latest, to))
     }
 
-    async fn remove(
+    async fn remove_superseded(
         &self,
         format: Format2,
         latest: &KeyIndex,
@@ -241,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn notes_come_back(clean_seq: u64, kept: u64, tombstones_seq: u64, tombstones_since_ms: i64) {
+        fn checkpoints_round_trip(clean_seq: u64, kept: u64, tombstones_seq: u64, tombstones_since_ms: i64) {
             let checkpoint = Checkpoint { clean_seq, kept, tombstones_seq, tombstones_since_ms };
             prop_assert_eq!(Checkpoint::decode(&checkpoint.encode()), Ok(checkpoint));
         }

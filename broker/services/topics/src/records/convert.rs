@@ -9,19 +9,19 @@ use mainstem_record::{Batch as Stored, Native, Origin};
 use mainstem_streams::FetchedRecord;
 use wire_kafka::{Batch, BatchBuilder, Compression, InvalidRecords, NextRecord, Record, RecordContents};
 
-use super::decode::{INLINE_BYTES, MAX_RECORD_BYTES, STORED_BYTES, read};
+use super::decode::{MAX_INLINE_BYTES, MAX_RECORD_BYTES, MAX_STORED_BYTES, read};
 
 /// The record header for a subject that is not the key.
 const SUBJECT_HEADER: &[u8] = b"Mainstem-Subject";
 
 /// Visits a batch's records as messages, starting at index `from`. Returns the number of unreadable records that were skipped.
 pub fn unpack(stored: &Stored<'_>, from: u32, visit: MessageVisitor<'_>) -> u64 {
-    unpack_within(stored, from, STORED_BYTES, visit).unwrap_or_default()
+    unpack_within(stored, from, MAX_STORED_BYTES, visit).unwrap_or_default()
 }
 
 /// Like [`unpack`], but returns `None` if the batch is too large to decompress on an async task.
 pub fn try_unpack(stored: &Stored<'_>, from: u32, visit: MessageVisitor<'_>) -> Option<u64> {
-    unpack_within(stored, from, INLINE_BYTES, visit)
+    unpack_within(stored, from, MAX_INLINE_BYTES, visit)
 }
 
 type MessageVisitor<'a> = &'a mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>;
@@ -53,7 +53,7 @@ fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, visit: MessageVis
         }
     };
     if let Err(error) = read(stored.data, limit, &mut each) {
-        if limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge) {
+        if limit == MAX_INLINE_BYTES && matches!(error, InvalidRecords::TooLarge) {
             return None;
         }
         tracing::warn!("skipping records of a batch: {error}");
@@ -112,7 +112,7 @@ pub(crate) fn rebuild_without(
 ) -> Result<Vec<u8>, InvalidRecords> {
     let mut builder = BatchBuilder::new(offset_of(first_seq));
     if let Err(error) = copy_records(&mut builder, data, first_seq, deleted, max_bytes, limit) {
-        if builder.is_empty() || (limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge)) {
+        if builder.is_empty() || (limit == MAX_INLINE_BYTES && matches!(error, InvalidRecords::TooLarge)) {
             return Err(error);
         }
         tracing::warn!(
@@ -125,14 +125,14 @@ pub(crate) fn rebuild_without(
 
 /// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack): visits a Kafka batch's records as native
 /// messages, and counts the unreadable ones.
-pub fn thin(stored: &Stored<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
+pub fn compact_batch(stored: &Stored<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
     let (batch, _) = Batch::read(stored.data)
         .ok()
         .filter(|_| stored.origin == Origin::KAFKA)?;
     if omits_exactly(&batch, deleted) {
         return None;
     }
-    let remaining = rebuild(stored.data, 0, deleted, MAX_RECORD_BYTES, STORED_BYTES).ok()??;
+    let remaining = rebuild(stored.data, 0, deleted, MAX_RECORD_BYTES, MAX_STORED_BYTES).ok()??;
     let remaining = match batch.compression().ok()? {
         Compression::None => remaining.finish(),
         _ => remaining.finish_compressed(Compression::Gzip, Some(3)).ok()?,
@@ -259,9 +259,9 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_thinned_batch_keep_their_numbers() {
+    fn records_of_a_compacted_batch_keep_their_indexes() {
         let thinned = |data: &[u8], deleted: &[u64]| {
-            thin(
+            compact_batch(
                 &Stored {
                     origin: Origin::KAFKA,
                     messages: 3,
@@ -272,7 +272,7 @@ mod tests {
             )
         };
         let plain = batch(&["x", "y", "z"]);
-        let packed = rebuild(&plain, 1, &[], usize::MAX, STORED_BYTES)
+        let packed = rebuild(&plain, 1, &[], usize::MAX, MAX_STORED_BYTES)
             .unwrap()
             .unwrap()
             .finish_compressed(Compression::Gzip, Some(3))
@@ -290,26 +290,26 @@ mod tests {
     #[test]
     fn a_malformed_batch_keeps_its_readable_records_and_its_offsets() {
         let mut data = batch(&["x", "y", "z"]);
-        assert!(is_well_formed(&data, INLINE_BYTES).unwrap());
+        assert!(is_well_formed(&data, MAX_INLINE_BYTES).unwrap());
         // The length of the third record becomes -1.
         data[batch(&["x", "y"]).len()] = 1;
-        assert!(is_well_formed(&data, INLINE_BYTES).is_err());
-        let remaining = rebuild_without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap();
-        assert!(is_well_formed(&remaining, INLINE_BYTES).unwrap());
+        assert!(is_well_formed(&data, MAX_INLINE_BYTES).is_err());
+        let remaining = rebuild_without(&data, 1, &[], usize::MAX, MAX_INLINE_BYTES).unwrap();
+        assert!(is_well_formed(&remaining, MAX_INLINE_BYTES).unwrap());
         let (remaining, _) = Batch::read(&remaining).unwrap();
         assert_eq!((remaining.count(), remaining.last_offset_delta()), (2, 2));
-        assert!(rebuild_without(&data, 1, &[1, 2], usize::MAX, INLINE_BYTES).is_err());
+        assert!(rebuild_without(&data, 1, &[1, 2], usize::MAX, MAX_INLINE_BYTES).is_err());
     }
 
     #[test]
-    fn a_claimed_length_does_not_evade_validation() {
+    fn huge_declared_record_length_fails_validation() {
         let mut data = batch(&["x"]);
         // One Snappy literal: a record length of 128 MiB, and nothing else.
         data.truncate(61);
         data.extend([5, 4 << 2, 0x80, 0x80, 0x80, 0x80, 1]);
         (data[11], data[22]) = (data.len() as u8 - 12, Compression::Snappy as u8);
         assert!(matches!(
-            is_well_formed(&data, STORED_BYTES),
+            is_well_formed(&data, MAX_STORED_BYTES),
             Err(InvalidRecords::Record(_))
         ));
     }
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn rebuilt_batch_omits_deleted_records() {
         let data = batch(&["x", "y", "z"]);
-        let remaining = rebuild_without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap();
-        let truncated = rebuild_without(&data, 8, &[], 100, STORED_BYTES).unwrap();
+        let remaining = rebuild_without(&data, 8, &[8, 10], 100, MAX_STORED_BYTES).unwrap();
+        let truncated = rebuild_without(&data, 8, &[], 100, MAX_STORED_BYTES).unwrap();
         assert!(truncated.len() > 100);
         assert_eq!(Batch::read(&truncated).unwrap().0.last_offset_delta(), 1);
         let (batch, _) = Batch::read(&remaining).unwrap();

@@ -4,7 +4,7 @@ use mainstem_streams::{StreamRef, Streams};
 use wire_kafka::ErrorCode;
 
 use super::convert::offset_of;
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
@@ -14,28 +14,31 @@ pub struct Epochs {
     current: Option<i32>,
     /// Each epoch that has records, with its first offset.
     starts: Vec<(i32, i64)>,
-    end: i64,
+    end_offset: i64,
 }
 
-pub(crate) fn current(streams: &Streams, stream: &StreamRef) -> Option<i32> {
+pub(crate) fn current_epoch(streams: &Streams, stream: &StreamRef) -> Option<i32> {
     streams.leader_and_epoch(stream).1?.try_into().ok()
 }
 
 impl Epochs {
     pub(super) fn read(streams: &Streams, stream: &StreamRef, last_seq: u64) -> Result<Self, ErrorCode> {
-        let starts = streams.epochs(stream).map_err(|error| code(&error))?.into_iter();
+        let starts = streams
+            .leader_epochs(stream)
+            .map_err(|error| kafka_code(&error))?
+            .into_iter();
         Ok(Self {
-            current: current(streams, stream),
+            current: current_epoch(streams, stream),
             starts: starts
                 .map(|(epoch, seq)| (epoch as i32, offset_of(seq)))
                 .collect(),
-            end: offset_of(last_seq) + 1,
+            end_offset: offset_of(last_seq) + 1,
         })
     }
 
     /// The epoch in which an offset was or will be written.
     pub fn at_offset(&self, offset: i64) -> i32 {
-        let epoch = match offset < self.end {
+        let epoch = match offset < self.end_offset {
             true => self
                 .starts
                 .iter()
@@ -66,10 +69,10 @@ impl Epochs {
                 let next = later.first().filter(|(at_offset, _)| *at_offset <= current);
                 (
                     earlier.last().map_or(epoch, |(at_offset, _)| *at_offset),
-                    next.map_or(self.end, |(_, start)| *start),
+                    next.map_or(self.end_offset, |(_, start)| *start),
                 )
             }
-            _ => (epoch, self.end),
+            _ => (epoch, self.end_offset),
         }
     }
 }
@@ -80,7 +83,7 @@ impl Scope<'_> {
         if epoch < 0 {
             return Ok(());
         }
-        match current(
+        match current_epoch(
             &self.store.streams,
             &self.partition(topic, partition, Topic::may_read)?,
         ) {
@@ -106,7 +109,7 @@ mod tests {
         let mut epochs = Epochs {
             current: Some(6),
             starts: vec![(2, 5), (4, 10)],
-            end: 20,
+            end_offset: 20,
         };
         assert_eq!(
             [-1, 4, 5, 9, 10, 20].map(|offset| epochs.at_offset(offset)),

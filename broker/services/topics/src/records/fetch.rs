@@ -8,14 +8,14 @@ use wire_kafka::messages::FetchedPartition;
 use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
 
 use super::{Epochs, convert, decode};
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
 /// Messages from other protocols are packed into batches of about this size.
-const PACKED_BYTES: usize = 256 << 10;
+const PACKED_BATCH_BYTES: usize = 256 << 10;
 /// A rebuilt batch is uncompressed. It is split at this size, because clients refuse very large responses.
-const REBUILT_BYTES: usize = 16 << 20;
+const MAX_REBUILT_BATCH_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
@@ -81,7 +81,7 @@ impl Fetch {
     }
 
     /// Reads a partition that this node leads.
-    pub async fn partition(
+    pub async fn read_partition(
         &mut self,
         scope: &Scope<'_>,
         topic: Option<&Topic>,
@@ -94,7 +94,7 @@ impl Fetch {
         let from = offset.saturating_add(1);
         if from > ends.last_seq as i64 + 1 {
             // The previous leader may have acknowledged records that this node has not applied yet.
-            (stream, ends) = scope.caught_up(topic, partition).await?;
+            (stream, ends) = scope.caught_up_partition(topic, partition).await?;
         }
         if from < ends.start_seq as i64 || from > ends.last_seq as i64 + 1 {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -118,7 +118,7 @@ impl Fetch {
                 Err(Error::NotAvailable) if !streams.is_clustered() => {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
                 }
-                Err(error) => return Err(code(&error)),
+                Err(error) => return Err(kafka_code(&error)),
             }
         }
         self.is_full |= records.is_full;
@@ -187,7 +187,7 @@ impl RecordCollector {
                 !scope.principal.denies_any(subject, WildcardScope::All)
             });
             if found.is_empty() {
-                self.skip(from, end, streams.has_transactions(stream).await?);
+                self.skip_gap(from, end, streams.has_transactions(stream).await?);
                 return Ok(());
             }
             for record in found {
@@ -205,7 +205,7 @@ impl RecordCollector {
         }
         if next > last && !self.is_full {
             // All records may have been unreadable.
-            self.skip(from, last, false);
+            self.skip_gap(from, last, false);
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ impl RecordCollector {
                     let offset = convert::offset_of(record.first_seq);
                     let packed = self.packed.get_or_insert_with(|| BatchBuilder::new(offset));
                     convert::pack(packed, record, subject, headers, payload);
-                    if packed.len() >= PACKED_BYTES {
+                    if packed.len() >= PACKED_BATCH_BYTES {
                         self.finish_packed();
                     }
                 }
@@ -271,7 +271,7 @@ impl RecordCollector {
         if let Ok((batch, _)) = Batch::read(data)
             && convert::omits_exactly(&batch, &record.deleted)
         {
-            let checked = decode::bounded(streams, data, decode::is_well_formed).await?;
+            let checked = decode::decode_bounded(streams, data, decode::is_well_formed).await?;
             if matches!(checked, Ok(true)) {
                 self.push_stored(&batch, data, offset);
                 return Ok(());
@@ -279,7 +279,7 @@ impl RecordCollector {
         }
         let is_first = self.is_first && self.pieces.is_empty();
         let max_bytes = if is_first {
-            REBUILT_BYTES
+            MAX_REBUILT_BATCH_BYTES
         } else {
             self.budget.saturating_sub(self.bytes)
         };
@@ -287,7 +287,7 @@ impl RecordCollector {
         let deleted: Vec<u64> = (first_seq..from)
             .chain(record.deleted.iter().copied().filter(|seq| *seq >= from))
             .collect();
-        match decode::bounded(streams, data, move |data, limit| {
+        match decode::decode_bounded(streams, data, move |data, limit| {
             convert::rebuild_without(data, first_seq, &deleted, max_bytes, limit)
         })
         .await?
@@ -304,14 +304,14 @@ impl RecordCollector {
     }
 
     /// Moves a consumer that fetches at `from_seq` past a gap that ends at `last_seq`.
-    fn skip(&mut self, from_seq: u64, last_seq: u64, has_transactions: bool) {
+    fn skip_gap(&mut self, from_seq: u64, last_seq: u64, has_transactions: bool) {
         self.finish_packed();
         let (from, last) = (convert::offset_of(from_seq), convert::offset_of(last_seq));
         if has_transactions {
             // librdkafka commits past a control record, so its groups show no lag.
             self.push_built(BatchBuilder::marker(last).finish());
         } else if self.pieces.is_empty() {
-            self.push_built(filler(from, last));
+            self.push_built(gap_filler_batch(from, last));
         }
     }
 
@@ -349,7 +349,7 @@ impl RecordCollector {
 /// Builds a batch that moves a consumer over offsets without records. A control record or an empty batch would not do:
 /// segmentio/kafka-go delivers the former, and continues at offset 1 after the latter. So the batch looks compacted instead: its
 /// only record precedes the fetch offset, where every consumer discards it.
-fn filler(from: i64, last: i64) -> Vec<u8> {
+fn gap_filler_batch(from: i64, last: i64) -> Vec<u8> {
     if from == 0 {
         return BatchBuilder::new(last).finish();
     }

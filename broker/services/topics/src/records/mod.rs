@@ -17,13 +17,13 @@ mod times;
 mod validate;
 
 pub use append::PendingAppend;
-pub use convert::{thin, try_unpack, unpack};
+pub use convert::{compact_batch, try_unpack, unpack};
 pub use epochs::Epochs;
 pub use fetch::{Fetch, Isolation, ReadAhead};
 pub use mainstem_rpc::http::{Cursor, PartitionRecords, Record, RecordHeader};
 pub use offsets::Seek;
 pub use producer::{PendingProduce, Produced};
 pub use reader::{BEGINNING, END};
-pub use sequences::Sequences;
+pub use sequences::ProducerSequences;
 pub(crate) use validate::MAX_RECORD_ERRORS;
 pub use validate::Refusal;

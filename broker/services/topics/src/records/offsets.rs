@@ -7,7 +7,7 @@ use super::convert::offset_of;
 use super::fetch::Isolation;
 use super::times::TimestampSearch;
 use crate::admin::Operation;
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::routes::rules::FROM;
 use crate::scope::Scope;
 use crate::settings::has_policy;
@@ -31,7 +31,7 @@ impl Scope<'_> {
         partition: i32,
         before: Option<i64>,
     ) -> Result<i64, ErrorCode> {
-        let (stream, ends) = self.caught_up(topic, partition).await?;
+        let (stream, ends) = self.caught_up_partition(topic, partition).await?;
         let (first, last, streams) = (ends.start_seq, ends.last_seq, &self.store.streams);
         if !self.may_administer(Operation::Purge, stream.name()) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
@@ -57,11 +57,11 @@ impl Scope<'_> {
             ..PurgeOptions::default()
         };
         let purged = streams.purge(stream.account(), stream.name(), purge).await;
-        purged.map_err(|error| code(&error))?;
+        purged.map_err(|error| kafka_code(&error))?;
         // If leadership has just moved, this replica may not have applied the purge yet.
         let ends = streams.bounds(stream.account(), stream.name());
         ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
-            .map_err(|error| code(&error))
+            .map_err(|error| kafka_code(&error))
     }
 
     /// Returns an offset and, for a timestamp lookup, its record's timestamp. Missing values are -1.
@@ -72,16 +72,18 @@ impl Scope<'_> {
         seek: Seek,
         isolation: Isolation,
     ) -> Result<(i64, i64), ErrorCode> {
-        let (stream, ends) = self.caught_up(topic, partition).await?;
+        let (stream, ends) = self.caught_up_partition(topic, partition).await?;
         let last = isolation.last_seq(&ends);
         let times = || {
             TimestampSearch::new(
                 &self.store.streams,
                 &stream,
-                topic.is_some_and(|topic| topic.is_own() && !topic.config.metadata.contains_key(FROM)),
+                topic.is_some_and(|topic| {
+                    topic.is_created_as_topic() && !topic.config.metadata.contains_key(FROM)
+                }),
                 last,
             )
-            .map_err(|error| code(&error))
+            .map_err(|error| kafka_code(&error))
         };
         let found = match seek {
             Seek::Latest => Ok(Some((last + 1, -1))),
@@ -89,7 +91,7 @@ impl Scope<'_> {
             Seek::MaxTimestamp => times()?.newest().await,
             Seek::Timestamp(timestamp_ms) => times()?.first_since(timestamp_ms).await,
         };
-        let found = found.map_err(|error| code(&error))?;
+        let found = found.map_err(|error| kafka_code(&error))?;
         Ok(found.map_or((-1, -1), |(seq, timestamp_ms)| (offset_of(seq), timestamp_ms)))
     }
 }

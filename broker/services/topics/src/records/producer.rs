@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wire_kafka::{BatchBuilder, ErrorCode, RecordContents};
 
-use super::{PendingAppend, Refusal, Sequences};
+use super::{PendingAppend, ProducerSequences, Refusal};
 use crate::error::Refused;
 use crate::routes::Partitioner;
 use crate::routes::rules::PARTITIONER;
@@ -33,7 +33,7 @@ pub struct Produced {
 pub struct PendingProduce {
     /// Each batch with its partition and the indexes of its records.
     batches: Vec<(i32, Vec<usize>, Result<PendingAppend, Refusal>)>,
-    sequences: Sequences,
+    sequences: ProducerSequences,
 }
 
 impl Scope<'_> {
@@ -45,7 +45,7 @@ impl Scope<'_> {
     ) -> PendingProduce {
         let mut producing = PendingProduce::default();
         let limit = settings::max_batch_bytes(&topic.config, self.store.options.load().max_batch_bytes);
-        let mut pending = batches(topic, records, limit.min(BATCH_BYTES));
+        let mut pending = split_into_batches(topic, records, limit.min(BATCH_BYTES));
         pending.reverse();
         while let Some((partition, mut indexes)) = pending.pop() {
             let mut batch = BatchBuilder::new(0);
@@ -78,7 +78,7 @@ impl Scope<'_> {
     }
 }
 
-fn batches(
+fn split_into_batches(
     topic: &Topic,
     records: &[(Option<i32>, RecordContents<'_>)],
     limit: usize,
@@ -123,13 +123,13 @@ fn batches(
 
 impl PendingProduce {
     /// The outcome of each record. After `REQUEST_TIMED_OUT`, it may or may not be stored.
-    pub async fn stored(self) -> Vec<Result<Produced, Refused>> {
+    pub async fn wait_for_commit(self) -> Vec<Result<Produced, Refused>> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let count = self.batches.iter().map(|(_, indexes, _)| indexes.len()).sum();
         let mut outcomes = vec![Ok(Produced::default()); count];
         for (partition, indexes, appending) in self.batches {
             let stored = match appending {
-                Ok(appending) => appending.stored(deadline, &self.sequences).await,
+                Ok(appending) => appending.wait_for_commit(deadline, &self.sequences).await,
                 Err(refusal) => Err(refusal),
             };
             for (index, delta) in indexes.into_iter().zip(0..) {

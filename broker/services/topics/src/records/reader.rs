@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use wire_kafka::{Batch, ErrorCode, InvalidRecords, NextRecord};
 
 use super::{Fetch, Isolation, Seek, decode};
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::scope::Scope;
 use crate::service::{Topics, count};
 use crate::topic::Topic;
@@ -32,7 +32,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay when a partition cannot be watched.
 const BACKOFF: Duration = Duration::from_millis(200);
 /// Minimum accounted size of each record and header, so that a size limit also bounds their number.
-const MIN_BYTES: usize = 64;
+const MIN_ITEM_BYTES: usize = 64;
 
 /// The part of a read that goes to one leader.
 struct LeaderRead {
@@ -58,7 +58,7 @@ impl Scope<'_> {
         max_bytes: usize,
         is_peek: bool,
     ) -> Vec<PartitionRecords> {
-        let (leader_reads, mut results) = self.by_leader(cursors);
+        let (leader_reads, mut results) = self.group_by_leader(cursors);
         let max_bytes = (max_bytes / leader_reads.len().max(1)) as u64;
         let reads = leader_reads
             .into_iter()
@@ -83,7 +83,7 @@ impl Scope<'_> {
 
     /// Waits until there may be records at one of the cursors. It can return early.
     pub async fn wait(&self, cursors: &[Cursor], mut limit: Duration) {
-        let (leader_reads, results) = self.by_leader(cursors);
+        let (leader_reads, results) = self.group_by_leader(cursors);
         if results.iter().any(|result| result.error != 0) {
             limit = limit.min(BACKOFF);
         }
@@ -135,7 +135,7 @@ impl Scope<'_> {
     }
 
     /// Groups cursors by leader. Also returns an empty result for each cursor, with an error if it cannot be read.
-    fn by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, LeaderRead>, Vec<PartitionRecords>) {
+    fn group_by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, LeaderRead>, Vec<PartitionRecords>) {
         let (streams, mut leader_reads) = (&self.store.streams, BTreeMap::new());
         let mut assign = |index, cursor: &Cursor| {
             let stream = self.partition(
@@ -164,7 +164,7 @@ impl Scope<'_> {
         let results = cursors
             .iter()
             .enumerate()
-            .map(|(index, cursor)| empty(cursor, assign(index, cursor).err().unwrap_or_default()))
+            .map(|(index, cursor)| empty_result(cursor, assign(index, cursor).err().unwrap_or_default()))
             .collect();
         (leader_reads, results)
     }
@@ -256,12 +256,12 @@ impl Scope<'_> {
             let found = self
                 .read_one(cursor, &mut budget)
                 .await
-                .unwrap_or_else(|error| empty(cursor, error));
+                .unwrap_or_else(|error| empty_result(cursor, error));
             if !request.is_peek && !found.records.is_empty() {
                 self.principal
                     .account()
                     .topics
-                    .consumed(&cursor.topic, found.records.len() as u64);
+                    .count_consumed(&cursor.topic, found.records.len() as u64);
             }
             response.partitions.push(found);
         }
@@ -289,11 +289,11 @@ impl Scope<'_> {
             Fetch::new(Some(*budget), Isolation::ReadCommitted),
         );
         let batches = fetch
-            .partition(self, topic.as_ref(), cursor.partition, cursor.offset, *budget)
+            .read_partition(self, topic.as_ref(), cursor.partition, cursor.offset, *budget)
             .await?
             .records
             .concat();
-        let (mut found, mut rest) = (empty(cursor, ErrorCode::NONE), &batches[..]);
+        let (mut found, mut rest) = (empty_result(cursor, ErrorCode::NONE), &batches[..]);
         while *budget > 0
             && let Ok((batch, after)) = Batch::read(rest)
         {
@@ -303,12 +303,12 @@ impl Scope<'_> {
             if batch.is_control() {
                 continue;
             }
-            let decoded = decode::bounded(&self.store.streams, batch.bytes(), move |data, limit| {
+            let decoded = decode::decode_bounded(&self.store.streams, batch.bytes(), move |data, limit| {
                 unpack(data, limit, from, max_bytes)
             })
             .await;
             let decoded = decoded
-                .map_err(|error| code(&error))?
+                .map_err(|error| kafka_code(&error))?
                 .unwrap_or_else(|_| Decoded {
                     unreadable: batch.count() as u64,
                     ..Decoded::default()
@@ -332,7 +332,7 @@ impl Scope<'_> {
     }
 }
 
-fn empty(cursor: &Cursor, error: ErrorCode) -> PartitionRecords {
+fn empty_result(cursor: &Cursor, error: ErrorCode) -> PartitionRecords {
     PartitionRecords {
         error: error.0.into(),
         records: Vec::new(),
@@ -350,7 +350,8 @@ struct Decoded {
 /// The records from an offset on, up to the one that reaches `max_bytes`.
 fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Decoded, InvalidRecords> {
     let ((batch, _), mut decoded) = (Batch::read(data)?, Decoded::default());
-    let size = |key: &[u8], value: Option<&[u8]>| MIN_BYTES.max(key.len() + value.map_or(0, <[u8]>::len));
+    let size =
+        |key: &[u8], value: Option<&[u8]>| MIN_ITEM_BYTES.max(key.len() + value.map_or(0, <[u8]>::len));
     decode::read(data, limit, &mut |number, seen| {
         let offset = batch.base_offset() + i64::from(number);
         match seen {

@@ -98,7 +98,7 @@ async fn visit_records(
     if !Batch::read(data).is_ok_and(|(batch, _)| batch.max_timestamp_ms() >= since_ms) {
         return Ok(());
     }
-    let Index { keys, records } = decode::bounded(streams, data, Index::of)
+    let BatchIndex { keys, records } = decode::decode_bounded(streams, data, BatchIndex::build)
         .await?
         .unwrap_or_default();
     for (number, timestamp_ms, key, has_value) in records {
@@ -119,14 +119,14 @@ async fn visit_records(
 
 /// The readable records of a batch, without their values.
 #[derive(Default)]
-struct Index {
+struct BatchIndex {
     keys: Vec<u8>,
     /// For each record: its index in the batch, its timestamp, the range of its key in `keys`, and whether it has a value.
     records: Vec<(u32, i64, Option<Range<usize>>, bool)>,
 }
 
-impl Index {
-    fn of(data: &[u8], limit: usize) -> Result<Self, InvalidRecords> {
+impl BatchIndex {
+    fn build(data: &[u8], limit: usize) -> Result<Self, InvalidRecords> {
         let (batch, mut index) = (Batch::read(data)?.0, Self::default());
         let read = decode::read(data, limit, &mut |number, seen| {
             if let NextRecord::Record(record) = seen {
@@ -141,7 +141,7 @@ impl Index {
             ControlFlow::Continue(())
         });
         match read {
-            Err(error @ InvalidRecords::TooLarge) if limit == decode::INLINE_BYTES => return Err(error),
+            Err(error @ InvalidRecords::TooLarge) if limit == decode::MAX_INLINE_BYTES => return Err(error),
             Err(error) => tracing::debug!("skipping records of a batch: {error}"),
             Ok(()) => {}
         }

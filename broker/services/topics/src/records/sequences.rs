@@ -14,7 +14,7 @@ use mainstem_streams::{Error, StreamRef, Streams, WriteChain};
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::ErrorCode;
 
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::records::validate::Refusal;
 
 /// Maximum (producer, partition) pairs tracked per connection.
@@ -28,7 +28,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct ProducerPartition(i64, u64);
 
 #[derive(Clone, Default)]
-pub struct Sequences(Arc<Mutex<HashMap<ProducerPartition, SequenceState>>>);
+pub struct ProducerSequences(Arc<Mutex<HashMap<ProducerPartition, SequenceState>>>);
 
 /// The ordering state of one producer on one partition.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(crate) struct SequencedBatch {
 }
 
 impl ProducerPartition {
-    pub(crate) fn of(producer: i64, topic: &str, partition: i32) -> Self {
+    pub(crate) fn new(producer: i64, topic: &str, partition: i32) -> Self {
         Self(producer, FixedState::default().hash_one((topic, partition)))
     }
 }
@@ -98,7 +98,7 @@ impl SequenceState {
     }
 }
 
-impl Sequences {
+impl ProducerSequences {
     /// Orders a batch after the producer's earlier ones, or refuses it if one of them must be retried first.
     pub(crate) fn next(
         &self,
@@ -143,7 +143,7 @@ impl Sequences {
     }
 
     /// Records a batch that was refused before it was submitted.
-    pub(crate) fn refused(&self, (key, base_sequence): (ProducerPartition, i32), error: ErrorCode) {
+    pub(crate) fn on_refused(&self, (key, base_sequence): (ProducerPartition, i32), error: ErrorCode) {
         let mut states = self.lock();
         if is_retriable(error) && (states.len() < MAX_TRACKED || states.contains_key(&key)) {
             states.entry(key).or_default().fail(base_sequence);
@@ -163,7 +163,7 @@ impl Sequences {
         };
         if let Some(state) = state.filter(is_current) {
             state.in_flight -= 1;
-            if error.is_some_and(|error| is_retriable(code(error))) {
+            if error.is_some_and(|error| is_retriable(kafka_code(error))) {
                 state.fail(batch.base_sequence);
             }
         }
@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn later_batches_wait_for_the_retry_of_a_refused_one() {
-        let sequences = Sequences::default();
-        let key = ProducerPartition::of(7, "t", 0);
+        let sequences = ProducerSequences::default();
+        let key = ProducerPartition::new(7, "t", 0);
         let is_too_early = |base_sequence| {
             sequences
                 .lock()
@@ -189,14 +189,14 @@ mod tests {
                 .or_default()
                 .is_too_early(base_sequence)
         };
-        sequences.refused((key, 10), ErrorCode::MESSAGE_TOO_LARGE);
+        sequences.on_refused((key, 10), ErrorCode::MESSAGE_TOO_LARGE);
         assert!(!is_too_early(12));
         // The earliest failure applies, regardless of reporting order.
         for base_sequence in [12, 10, 14] {
-            sequences.refused((key, base_sequence), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            sequences.on_refused((key, base_sequence), ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         assert!(is_too_early(12) && is_too_early(11) && !is_too_early(10));
-        assert!(!sequences.lock().contains_key(&ProducerPartition::of(7, "t", 1)));
+        assert!(!sequences.lock().contains_key(&ProducerPartition::new(7, "t", 1)));
         // Sequences wrap around.
         assert!(is_after(0, i32::MAX) && !is_after(i32::MAX, 0));
     }

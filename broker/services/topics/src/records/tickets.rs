@@ -13,8 +13,8 @@ pub(crate) struct Tickets(Mutex<Waiting>);
 
 #[derive(Default)]
 struct Waiting {
-    last: u64,
-    all: HashMap<u64, oneshot::Sender<Outcome>>,
+    last_ticket: u64,
+    senders: HashMap<u64, oneshot::Sender<Outcome>>,
 }
 
 impl Tickets {
@@ -22,9 +22,9 @@ impl Tickets {
     pub(crate) fn issue(&self) -> ([u8; 8], oneshot::Receiver<Outcome>) {
         let (sender, outcome) = oneshot::channel();
         let mut waiting = self.0.lock();
-        waiting.last += 1;
-        let number = waiting.last;
-        waiting.all.insert(number, sender);
+        waiting.last_ticket += 1;
+        let number = waiting.last_ticket;
+        waiting.senders.insert(number, sender);
         (number.to_le_bytes(), outcome)
     }
 
@@ -33,7 +33,7 @@ impl Tickets {
         let mut waiting = self.0.lock();
         for published in outcomes {
             let number = published.ticket.try_into().map(u64::from_le_bytes);
-            let sender = number.ok().and_then(|number| waiting.all.remove(&number));
+            let sender = number.ok().and_then(|number| waiting.senders.remove(&number));
             if let Some(sender) = sender {
                 // The client may have disconnected.
                 let _ = sender.send(published.result);

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-use mainstem_streams::{Error, Period, StreamRef, Streams};
+use mainstem_streams::{Error, StreamRef, Streams, TimestampPeriod};
 
 use crate::records::scan::Scan;
 
@@ -15,7 +15,7 @@ pub(crate) struct TimestampSearch<'a> {
     stream: &'a StreamRef,
     /// The stream's periods (ranges of sequences for which it tracks the highest producer timestamp), each with its last
     /// sequence.
-    periods: Vec<(Period, u64)>,
+    periods: Vec<(TimestampPeriod, u64)>,
 }
 
 impl<'a> TimestampSearch<'a> {
@@ -27,14 +27,14 @@ impl<'a> TimestampSearch<'a> {
         last_seq: u64,
     ) -> Result<Self, Error> {
         // Records outside any recorded period are assumed to have been created before they were stored.
-        let untracked = Period {
+        let untracked = TimestampPeriod {
             first_seq: 0,
             max_produced_ms: i64::MAX,
             max_ahead_ms: 0,
         };
         let mut periods = vec![(untracked, last_seq)];
         for period in streams
-            .periods(stream)?
+            .timestamp_periods(stream)?
             .into_iter()
             .filter(|period| period.first_seq <= last_seq)
         {
@@ -91,7 +91,7 @@ impl<'a> TimestampSearch<'a> {
         Ok(best.map(|(timestamp_ms, Reverse(seq))| (seq, timestamp_ms)))
     }
 
-    async fn first_in(&self, period: &(Period, u64), since_ms: i64) -> Result<Option<Hit>, Error> {
+    async fn first_in(&self, period: &(TimestampPeriod, u64), since_ms: i64) -> Result<Option<Hit>, Error> {
         if period.0.max_produced_ms < since_ms {
             return Ok(None);
         }
@@ -110,7 +110,11 @@ impl<'a> TimestampSearch<'a> {
     }
 
     /// Scans the part of a period that can contain records at or after `since_ms`.
-    async fn scan(&self, (period, last_seq): &(Period, u64), since_ms: i64) -> Result<Scan<'a>, Error> {
+    async fn scan(
+        &self,
+        (period, last_seq): &(TimestampPeriod, u64),
+        since_ms: i64,
+    ) -> Result<Scan<'a>, Error> {
         let stored_ns =
             (since_ms.saturating_sub(period.max_ahead_ms).max(0) as u64).saturating_mul(1_000_000);
         let from = self

@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 use mainstem_streams::Error;
 use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, NextRecord, Record, Records};
 
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::records::convert;
-use crate::records::decode::{self, PRODUCED_BYTES};
+use crate::records::decode::{self, MAX_PRODUCED_BYTES};
 use crate::scope::Scope;
 use crate::settings::{self, Compaction};
 use crate::topic::Topic;
@@ -20,7 +20,7 @@ const MAX_RECORDS: i32 = 1 << 17;
 pub(crate) const MAX_RECORD_ERRORS: usize = 1024;
 
 /// Lower bound on a stream's accounted overhead per batch.
-const OVERHEAD_BYTES: usize = 30;
+const MIN_BATCH_OVERHEAD_BYTES: usize = 30;
 /// Maximum bytes that an async task may compress inline.
 const INLINE_COMPRESSED_BYTES: usize = 64 << 10;
 
@@ -44,7 +44,7 @@ impl Refusal {
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        Self::new(code(&error), error.to_string())
+        Self::new(kafka_code(&error), error.to_string())
     }
 }
 
@@ -63,7 +63,7 @@ impl From<InvalidRecords> for Refusal {
         match error {
             InvalidRecords::TooLarge => Self::new(
                 ErrorCode::MESSAGE_TOO_LARGE,
-                format!("batch exceeds {PRODUCED_BYTES} bytes when decompressed"),
+                format!("batch exceeds {MAX_PRODUCED_BYTES} bytes when decompressed"),
             ),
             error => Self::new(ErrorCode::INVALID_RECORD, error.to_string()),
         }
@@ -113,8 +113,8 @@ pub(crate) async fn validate_batch<'a>(
     }
     let now_ms = scope.store.now_ms();
     scope.store.record_validation_start(now_ms);
-    let rules = Rules {
-        needs_key: Compaction::of(&topic.config).is_some(),
+    let rules = RecordRules {
+        needs_key: Compaction::from_config(&topic.config).is_some(),
         max_payload: scope.principal.max_payload(),
         timestamps: settings::valid_timestamps(&topic.config, now_ms),
     };
@@ -123,7 +123,7 @@ pub(crate) async fn validate_batch<'a>(
         refusal,
         max_timestamp_ms,
         is_misnumbered,
-    } = decode::bounded(&scope.store.streams, records, check).await??;
+    } = decode::decode_bounded(&scope.store.streams, records, check).await??;
     if let Some(refusal) = refusal {
         return Err(refusal);
     }
@@ -162,11 +162,11 @@ fn too_large(max_bytes: usize) -> Refusal {
 /// Whether a batch has more records than stored bytes. Streams account whole bytes per message, so they would charge it nothing
 /// and reclaim it.
 fn is_too_dense(batch: &Batch<'_>, bytes: usize) -> bool {
-    batch.count() as usize > bytes + OVERHEAD_BYTES
+    batch.count() as usize > bytes + MIN_BATCH_OVERHEAD_BYTES
 }
 
 /// Rules for individual records.
-struct Rules {
+struct RecordRules {
     needs_key: bool,
     max_payload: usize,
     timestamps: RangeInclusive<i64>,
@@ -180,11 +180,11 @@ struct Findings {
     is_misnumbered: bool,
 }
 
-impl Rules {
+impl RecordRules {
     fn check(&self, data: &[u8], limit: usize) -> Result<Findings, InvalidRecords> {
         let (batch, _) = Batch::read(data)?;
-        let mut records =
-            Records::new(&batch, PRODUCED_BYTES)?.with_max_bytes(limit.min(PRODUCED_BYTES).max(data.len()));
+        let mut records = Records::new(&batch, MAX_PRODUCED_BYTES)?
+            .with_max_bytes(limit.min(MAX_PRODUCED_BYTES).max(data.len()));
         let mut findings = Findings {
             refusal: None,
             max_timestamp_ms: i64::MIN,
@@ -195,7 +195,7 @@ impl Rules {
             let Some(NextRecord::Record(record)) = records.next()? else {
                 return Err(InvalidRecords::TooLarge);
             };
-            if self.max_payload < PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
+            if self.max_payload < MAX_PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
                 let reason = format!(
                     "record exceeds the account's max_payload of {} bytes",
                     self.max_payload
@@ -258,12 +258,12 @@ async fn rewrite(
 ) -> Result<Vec<u8>, Refusal> {
     let rewrite = move |data: &[u8], limit| -> Result<Option<Vec<u8>>, InvalidRecords> {
         // Compressing is much slower than decompressing.
-        let is_inline = limit == decode::INLINE_BYTES && compression != Compression::None;
+        let is_inline = limit == decode::MAX_INLINE_BYTES && compression != Compression::None;
         let max_len = if is_inline { INLINE_COMPRESSED_BYTES } else { limit };
         let builder = convert::rebuild(data, 1, &[], max_len, limit)?.ok_or(InvalidRecords::TooLarge)?;
         Ok(Some(builder.finish_compressed(compression, level)?).filter(|data| data.len() <= max_bytes))
     };
-    decode::bounded(&scope.store.streams, batch.bytes(), rewrite)
+    decode::decode_bounded(&scope.store.streams, batch.bytes(), rewrite)
         .await??
         .ok_or_else(|| too_large(max_bytes))
 }

@@ -92,7 +92,7 @@ impl Destination for Capture {
             schemas.check(headers.as_deref().unwrap_or(message.headers), message.payload)?;
         }
         if !message.is_probe {
-            self.account.topics.routed(&self.route.topic.name, 1);
+            self.account.topics.count_routed(&self.route.topic.name, 1);
         }
         targets.push(Target {
             stream,

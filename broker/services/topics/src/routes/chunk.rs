@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
-use mainstem_routing::Forwarded;
+use mainstem_routing::ForwardedMessage;
 use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamRef, Streams};
 use wire_kafka::{InvalidRecords, NextRecord};
 
 use super::Outbound;
-use super::stats::Skip;
+use super::stats::SkipReason;
 use crate::records::{convert, decode};
 
 /// A chunk ends with the record that reaches this size.
@@ -22,9 +22,9 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 pub(super) struct Chunk {
-    pub(super) messages: Vec<Forwarded>,
+    pub(super) messages: Vec<ForwardedMessage>,
     /// Runs of skipped records: the first sequence, the reason and the number of records.
-    pub(super) skipped: Vec<(u64, Skip, u64)>,
+    pub(super) skipped: Vec<(u64, SkipReason, u64)>,
     /// The last sequence that the chunk covers. Each one up to it is in `messages` or `skipped`, or has no record.
     pub(super) last_seq: u64,
     /// The storage time of the latest record; 0 without records.
@@ -54,7 +54,7 @@ impl Chunk {
             .ok_or(Error::StreamNotFound)?;
         if start > first {
             return Ok(Self {
-                skipped: vec![(first, Skip::Retention, start - first)],
+                skipped: vec![(first, SkipReason::Retention, start - first)],
                 last_seq: start - 1,
                 ..Self::default()
             });
@@ -74,7 +74,9 @@ impl Chunk {
                     let from = first.max(record.first_seq);
                     let seqs =
                         (from..=chunk.last_seq).filter(|seq| record.deleted.binary_search(seq).is_err());
-                    chunk.skipped.push((from, Skip::Denied, seqs.count() as u64));
+                    chunk
+                        .skipped
+                        .push((from, SkipReason::Denied, seqs.count() as u64));
                 }
                 RecordContent::Message {
                     subject,
@@ -93,7 +95,7 @@ impl Chunk {
                 RecordContent::Batch { data, .. } => {
                     let (outbound, capacity) = (Arc::clone(outbound), max_records - chunk.len());
                     let seqs = first.max(record.first_seq)..=chunk.last_seq;
-                    let decoded = decode::bounded(streams, &data, move |data, limit| {
+                    let decoded = decode::decode_bounded(streams, &data, move |data, limit| {
                         Self::from_batch(&outbound, &record, (data, limit), &seqs, capacity)
                     });
                     let part = decoded.await?.map_err(|_| Error::NotAvailable)?;
@@ -128,7 +130,7 @@ impl Chunk {
             if seqs.contains(&seq) && stored.deleted.binary_search(&seq).is_err() {
                 chunk.last_seq = seq;
                 match seen {
-                    NextRecord::TooLarge => chunk.skipped.push((seq, Skip::TooLarge, 1)),
+                    NextRecord::TooLarge => chunk.skipped.push((seq, SkipReason::TooLarge, 1)),
                     NextRecord::Record(record) => chunk.push(
                         outbound,
                         seq,
@@ -145,10 +147,12 @@ impl Chunk {
             }
         });
         match read {
-            Err(error @ InvalidRecords::TooLarge) if limit == decode::INLINE_BYTES => return Err(error),
-            Err(_) => chunk
-                .skipped
-                .push((chunk.last_seq + 1, Skip::Unreadable, seqs.end() - chunk.last_seq)),
+            Err(error @ InvalidRecords::TooLarge) if limit == decode::MAX_INLINE_BYTES => return Err(error),
+            Err(_) => chunk.skipped.push((
+                chunk.last_seq + 1,
+                SkipReason::Unreadable,
+                seqs.end() - chunk.last_seq,
+            )),
             Ok(()) if chunk.is_full(max_records) => return Ok(chunk),
             Ok(()) => {}
         }
@@ -167,14 +171,14 @@ impl Chunk {
         {
             None => headers,
             Some(Some(marked)) => marked.into(),
-            Some(None) => return self.skipped.push((seq, Skip::Loop, 1)),
+            Some(None) => return self.skipped.push((seq, SkipReason::Loop, 1)),
         };
         match outbound.subject_for(key) {
             Err(reason) => self.skipped.push((seq, reason, 1)),
-            Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, Skip::TooLarge, 1)),
+            Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, SkipReason::TooLarge, 1)),
             Ok(subject) => {
                 self.bytes += subject.len();
-                self.messages.push(Forwarded {
+                self.messages.push(ForwardedMessage {
                     seq: SourceSeq {
                         seq,
                         stored_ns: self.stored_ns,

@@ -36,7 +36,7 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
     loop {
         // Dropping a sender stops its task.
         let mut obsolete = std::mem::take(&mut running);
-        for (account, route) in store.routes.forwarded() {
+        for (account, route) in store.routes.forwarded_topics() {
             let partitions = (0..route.topic.partitions)
                 .filter_map(|number| route.topic.partition(&store.streams, &account, number as i32));
             for stream in
@@ -49,7 +49,7 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
                     .unwrap_or_else(|| {
                         let (stop, stopped) = oneshot::channel();
                         tasks.spawn(
-                            Partition {
+                            PartitionForwarder {
                                 store: Arc::clone(&store),
                                 topic: route.topic.clone(),
                                 stream,
@@ -73,7 +73,7 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
     }
 }
 
-struct Partition {
+struct PartitionForwarder {
     store: Arc<Topics>,
     topic: Topic,
     stream: StreamRef,
@@ -83,14 +83,14 @@ struct Partition {
 
 /// State carried from one forwarding attempt to the next.
 #[derive(Default)]
-struct State {
+struct AttemptState {
     /// A clone of `TopicRoutes::stalled`, held while the partition is stalled so that monitoring counts it.
     stall: Option<Arc<()>>,
     /// Kept after a success: it tracks whether live subscribers keep up.
     forwarder: Option<Forwarder>,
 }
 
-impl Partition {
+impl PartitionForwarder {
     async fn run(self, stopped: oneshot::Receiver<()>) {
         let mut committed = None;
         tokio::select! {
@@ -104,10 +104,14 @@ impl Partition {
 
     /// Forwards chunks, retrying after errors, until another node leads the partition.
     async fn forward(&self) {
-        let (mut max_records, mut backoff, mut state, mut logged) =
-            (MAX_CHUNK_RECORDS, MIN_BACKOFF, State::default(), None::<Instant>);
+        let (mut max_records, mut backoff, mut state, mut logged) = (
+            MAX_CHUNK_RECORDS,
+            MIN_BACKOFF,
+            AttemptState::default(),
+            None::<Instant>,
+        );
         while self.store.streams.leader_location(&self.stream) == LeaderLocation::Local {
-            match self.step(max_records, &mut state).await {
+            match self.forward_chunk(max_records, &mut state).await {
                 Ok(()) => {
                     (max_records, backoff, state.stall) =
                         (MAX_CHUNK_RECORDS.min(2 * max_records), MIN_BACKOFF, None)
@@ -128,10 +132,11 @@ impl Partition {
     }
 
     /// Forwards one chunk, or waits until there may be one. A waiting forwarder is not stalled.
-    async fn step(&self, max_records: usize, state: &mut State) -> Result<(), ForwardError> {
+    async fn forward_chunk(&self, max_records: usize, state: &mut AttemptState) -> Result<(), ForwardError> {
         let Topics { streams, routes, .. } = &*self.store;
         let (account, name) = (self.stream.account(), self.stream.name());
-        let (format, Position { offset, stored_ns }) = (self.require_format_4().await?, self.load().await?);
+        let (format, Position { offset, stored_ns }) =
+            (self.require_format_4().await?, self.load_position().await?);
         let (mut changes, mut growth) = (routes.changes.subscribe(), streams.watch_growth(account, name)?);
         let ends = streams.bounds(account, name)?;
         if ends.stable_seq <= offset {
@@ -183,9 +188,11 @@ impl Partition {
             .owner
             .account()
             .topics
-            .consumed(&self.topic.name, forwarded as u64);
+            .count_consumed(&self.topic.name, forwarded as u64);
         for (seq, reason, records) in chunk.skipped {
-            routes.stats.skip(account, name, seq - 1, reason, records);
+            routes
+                .stats
+                .record_skipped(account, name, seq - 1, reason, records);
         }
         self.position.send_replace(Some(Position {
             offset: chunk.last_seq,
@@ -207,7 +214,7 @@ impl Partition {
 
     /// Returns the forwarding position, loading the committed one on first use. Without one, forwarding starts at the earliest
     /// record.
-    async fn load(&self) -> Result<Position, Error> {
+    async fn load_position(&self) -> Result<Position, Error> {
         if let Some(position) = *self.position.borrow() {
             return Ok(position);
         }

@@ -30,7 +30,7 @@ use self::capture::Capture;
 pub use self::partitioner::Partitioner;
 use self::pattern::Pattern;
 use self::rules::{FROM, Route, TO};
-use self::stats::{Skip, Stats};
+use self::stats::{SkipReason, Stats};
 use crate::schemas::SchemaSource;
 use crate::topic::{self, Topic};
 
@@ -58,9 +58,9 @@ pub struct TopicRoutes {
 }
 
 /// An account's routed topics, by name.
-type Entries = HashMap<String, Entry>;
+type Entries = HashMap<String, RoutedTopic>;
 
-struct Entry {
+struct RoutedTopic {
     route: Arc<Route>,
     /// `None` if `mainstem.to` is absent or suspended.
     outbound: Option<Arc<Outbound>>,
@@ -76,17 +76,17 @@ struct Outbound {
 }
 
 impl Outbound {
-    fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, Skip> {
+    fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, SkipReason> {
         let subject = self.template.subject_for(key)?;
         self.owner
             .may_publish(&subject)
             .then_some(subject)
-            .ok_or(Skip::Denied)
+            .ok_or(SkipReason::Denied)
     }
 }
 
 /// Forwarding statistics for monitoring.
-pub struct Report {
+pub struct RouteReport {
     pub forwarded: u64,
     /// Number of records that were not forwarded, by reason.
     pub skipped: Vec<(&'static str, u64)>,
@@ -99,7 +99,7 @@ impl TopicRoutes {
     pub(crate) fn principal(&self, identity: &Identity) -> Option<Principal> {
         let account = self.node.accounts.get_or_create(&identity.account);
         match &identity.user {
-            Some(user) => self.access.owner(user, &account, None),
+            Some(user) => self.access.owner_principal(user, &account, None),
             None => Some(Principal::service("reader", account, None)),
         }
     }
@@ -140,8 +140,8 @@ impl TopicRoutes {
         let entries = accounts.entry(Arc::clone(account)).or_default();
         let topic = config
             .filter(|config| rules::is_routed(config))
-            .and_then(|config| Topic::of(stream, config))
-            .filter(Topic::is_own);
+            .and_then(|config| Topic::from_stream(stream, config))
+            .filter(Topic::is_created_as_topic);
         let before = entries.get(&name).map(|entry| Arc::clone(&entry.route));
         let mut is_suspended = false;
         match (topic, &before) {
@@ -156,7 +156,7 @@ impl TopicRoutes {
                     .remove(&name)
                     .map(|entry| entry.suspended)
                     .unwrap_or_default();
-                let mut entry = Entry {
+                let mut entry = RoutedTopic {
                     route: Arc::new(Route::new(topic)),
                     outbound: None,
                     suspended,
@@ -211,14 +211,14 @@ impl TopicRoutes {
             return Some(Err("it is suspended"));
         };
         Some(outbound.subject_for(key).map_err(|reason| match reason {
-            Skip::NoKey => "its subject needs a record key",
-            Skip::Denied => "its owner lacks permission",
+            SkipReason::NoKey => "its subject needs a record key",
+            SkipReason::Denied => "its owner lacks permission",
             _ => "the key is not valid in a subject",
         }))
     }
 
-    pub fn report(&self) -> Report {
-        Report {
+    pub fn report(&self) -> RouteReport {
+        RouteReport {
             forwarded: self.stats.forwarded.load(Ordering::Relaxed),
             skipped: self.stats.skipped(),
             stalled: Arc::strong_count(&self.stalled) as u64 - 1,
@@ -232,7 +232,7 @@ impl TopicRoutes {
     }
 
     /// Activates or suspends a topic's routing settings on this node.
-    fn apply(&self, account: &str, entry: &mut Entry, relays: &[Arc<Route>]) {
+    fn apply(&self, account: &str, entry: &mut RoutedTopic, relays: &[Arc<Route>]) {
         let (route, was_suspended) = (&entry.route, std::mem::take(&mut entry.suspended));
         let topic = &route.topic.name;
         let [capturer, sender] = [FROM, TO].map(|setting| {
@@ -286,12 +286,12 @@ impl TopicRoutes {
         if rules::patterns(&route.topic.config, setting).is_empty() {
             return Err("its value is invalid");
         }
-        if setting == TO && route.is_relay() && route.cycle(relays).is_some() {
+        if setting == TO && route.is_relay() && route.find_cycle(relays).is_some() {
             return Err("it is part of a routing cycle");
         }
         let account = self.node.accounts.get_or_create(account);
         let owner = match rules::owner(&route.topic.config, setting) {
-            Some(user) => self.access.owner(user, &account, None),
+            Some(user) => self.access.owner_principal(user, &account, None),
             None => Some(Principal::service(setting, account, None)),
         };
         owner
@@ -313,7 +313,7 @@ impl TopicRoutes {
     }
 
     /// The topics with `mainstem.to`, with their accounts.
-    fn forwarded(&self) -> Vec<(Arc<str>, Arc<Route>)> {
+    fn forwarded_topics(&self) -> Vec<(Arc<str>, Arc<Route>)> {
         let accounts = self.lock();
         let all = accounts
             .iter()

@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use mainstem_core::{address, subject};
 
-use super::stats::Skip;
+use super::stats::SkipReason;
 
-const KEY: &str = "{key}";
+const KEY_PLACEHOLDER: &str = "{key}";
 const MAX_PATTERN_BYTES: usize = 1024;
 /// Maximum key length after escaping.
 const MAX_KEY_BYTES: usize = 1024;
@@ -16,13 +16,13 @@ pub(crate) struct Pattern {
     /// With `*` in place of `{key}`.
     pub(crate) filter: Vec<u8>,
     /// The index of the `{key}` token.
-    key: Option<usize>,
+    key_index: Option<usize>,
 }
 
 impl Pattern {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let key = text.split('.').position(|token| token == KEY);
-        let filter = text.replacen(KEY, "*", key.is_some().into());
+        let key_index = text.split('.').position(|token| token == KEY_PLACEHOLDER);
+        let filter = text.replacen(KEY_PLACEHOLDER, "*", key_index.is_some().into());
         if text.len() > MAX_PATTERN_BYTES
             || text.contains(char::is_control)
             || !subject::is_valid_filter(filter.as_bytes())
@@ -39,7 +39,7 @@ impl Pattern {
         } else {
             Ok(Self {
                 filter: filter.into_bytes(),
-                key,
+                key_index,
             })
         }
     }
@@ -51,7 +51,9 @@ impl Pattern {
                 Err("expected one subject without wildcards")
             }
             // With `{key}` as the first token, a record key could address the broker's APIs.
-            Self { key: Some(0), .. } => Err("{key} cannot be the first token"),
+            Self {
+                key_index: Some(0), ..
+            } => Err("{key} cannot be the first token"),
             template => Ok(template),
         }
     }
@@ -62,32 +64,32 @@ impl Pattern {
 
     /// The key in a matching subject.
     pub(crate) fn key_of(&self, subject: &[u8]) -> Option<Vec<u8>> {
-        let mut key = Vec::new();
+        let mut key_index = Vec::new();
         // A key need not be text.
-        let _ = address::token_to_name(subject::tokens(subject).nth(self.key?)?, &mut key);
-        Some(key)
+        let _ = address::token_to_name(subject::tokens(subject).nth(self.key_index?)?, &mut key_index);
+        Some(key_index)
     }
 
-    pub(crate) fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, Skip> {
-        let Some(index) = self.key else {
+    pub(crate) fn subject_for(&self, key_index: Option<&[u8]>) -> Result<Vec<u8>, SkipReason> {
+        let Some(index) = self.key_index else {
             return Ok(self.filter.clone());
         };
-        let (key, mut escaped) = (key.ok_or(Skip::NoKey)?, Vec::new());
-        match std::str::from_utf8(key) {
-            _ if key.len() > MAX_KEY_BYTES => return Err(Skip::InvalidKey),
-            Ok(_) if self.filter.starts_with(b"$QUEUE.") => address::to_stream_name(key, &mut escaped),
-            Ok(text) if !text.contains(char::is_control) => address::name_to_token(key, &mut escaped),
-            _ => key
+        let (key_index, mut escaped) = (key_index.ok_or(SkipReason::NoKey)?, Vec::new());
+        match std::str::from_utf8(key_index) {
+            _ if key_index.len() > MAX_KEY_BYTES => return Err(SkipReason::InvalidKey),
+            Ok(_) if self.filter.starts_with(b"$QUEUE.") => address::to_stream_name(key_index, &mut escaped),
+            Ok(text) if !text.contains(char::is_control) => address::name_to_token(key_index, &mut escaped),
+            _ => key_index
                 .iter()
                 .try_for_each(|byte| write!(escaped, "%{byte:02X}"))
-                .map_err(|_| Skip::InvalidKey)?,
+                .map_err(|_| SkipReason::InvalidKey)?,
         }
         let tokens = subject::tokens(&self.filter)
             .enumerate()
             .map(|(at, token)| if at == index { &escaped[..] } else { token });
         let subject = tokens.collect::<Vec<_>>().join(&subject::SEPARATOR);
         let is_valid = (1..=MAX_KEY_BYTES).contains(&escaped.len()) && !subject::is_reserved(&subject);
-        is_valid.then_some(subject).ok_or(Skip::InvalidKey)
+        is_valid.then_some(subject).ok_or(SkipReason::InvalidKey)
     }
 }
 

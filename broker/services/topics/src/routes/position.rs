@@ -9,7 +9,7 @@ use wire_kafka::ErrorCode;
 
 use super::rules::TO;
 use crate::admin::Operation;
-use crate::groups::offsets::{self, Committed};
+use crate::groups::offsets::{self, CommittedOffset};
 use crate::scope::Scope;
 use crate::service::Topics;
 use crate::topic;
@@ -27,7 +27,7 @@ pub(super) async fn commit_or_load(
     let _permit = store.routes.position_requests.acquire().await;
     let table = match streams.find(account, offsets::STREAM) {
         Ok(table) => table,
-        Err(_) => offsets::stream(streams, account).await?,
+        Err(_) => offsets::get_or_create_stream(streams, account).await?,
     };
     let request = PositionRequest {
         stream: partition.id().0,
@@ -38,7 +38,7 @@ pub(super) async fn commit_or_load(
             .call(format, node, &request)
             .await
             .inspect_err(|_| streams.forget_leader(account, offsets::STREAM, node))?,
-        LeaderLocation::Local | LeaderLocation::Unknown => serve(Arc::clone(store), request)
+        LeaderLocation::Local | LeaderLocation::Unknown => serve_position(Arc::clone(store), request)
             .await
             .ok_or(Error::NotAvailable)?,
     };
@@ -46,7 +46,7 @@ pub(super) async fn commit_or_load(
 }
 
 /// Handles a position request on the coordinator.
-pub(crate) async fn serve(
+pub(crate) async fn serve_position(
     store: Arc<Topics>,
     PositionRequest { stream, position }: PositionRequest,
 ) -> Option<PositionResponse> {
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
         .await
         .ok()?;
     if let Some(Position { offset, stored_ns }) = position {
-        let committed = Committed {
+        let committed = CommittedOffset {
             offset: offset as i64,
             leader_epoch: -1,
             is_known_epoch: false,

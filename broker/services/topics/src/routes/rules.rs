@@ -118,7 +118,7 @@ impl Route {
     }
 
     /// The topic, possibly this one, through which this topic's records could return to it.
-    pub(super) fn cycle<'a>(&'a self, relays: &'a [Arc<Self>]) -> Option<&'a str> {
+    pub(super) fn find_cycle<'a>(&'a self, relays: &'a [Arc<Self>]) -> Option<&'a str> {
         let mut unvisited: Vec<&Self> = relays
             .iter()
             .map(|other| &**other)
@@ -161,7 +161,7 @@ impl Scope<'_> {
         if !change.settings.iter().any(|(name, _)| is_routing_key(name)) {
             return Ok(config);
         }
-        if !topic.is_own() {
+        if !topic.is_created_as_topic() {
             return Err(invalid(
                 "routing settings require a topic that was created through Kafka".into(),
             ));
@@ -172,13 +172,13 @@ impl Scope<'_> {
         });
         for setting in [FROM, TO] {
             if change.settings.iter().any(|(name, _)| name == setting) {
-                let owner = self.owner_after(topic, &route.topic, setting)?;
+                let owner = self.owner_after_change(topic, &route.topic, setting)?;
                 change.settings.push((format!("{setting}{OWNER_SUFFIX}"), owner));
             }
         }
         let streams = &self.store.streams;
         streams.refresh().await.map_err(refused)?;
-        if let Some(last) = route.cycle(&self.store.routes.relays(self.account())) {
+        if let Some(last) = route.find_cycle(&self.store.routes.relays(self.account())) {
             return Err(invalid(format!(
                 "routing cycle: the topic would capture its own records from {TO} of topic {last}"
             )));
@@ -190,13 +190,20 @@ impl Scope<'_> {
                 invalid("routing settings require format 4: upgrade all nodes first".into())
             })?;
             if route.to.is_some() {
-                offsets::stream(streams, self.account()).await.map_err(refused)?;
+                offsets::get_or_create_stream(streams, self.account())
+                    .await
+                    .map_err(refused)?;
             }
         }
         change.apply(&topic.config)
     }
 
-    fn owner_after(&self, before: &Topic, after: &Topic, setting: &str) -> Result<Option<String>, Refused> {
+    fn owner_after_change(
+        &self,
+        before: &Topic,
+        after: &Topic,
+        setting: &str,
+    ) -> Result<Option<String>, Refused> {
         let owner = match after.config.metadata.get(setting) {
             None => None,
             Some(_) if permits(self.principal, after, setting) => self.principal.user(),

@@ -19,7 +19,7 @@ const LABELS: [&str; 7] = [
 
 /// The reason for skipping a record, in the order of [`LABELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Skip {
+pub(crate) enum SkipReason {
     NoKey,
     InvalidKey,
     TooLarge,
@@ -37,7 +37,14 @@ pub(super) struct Stats {
 }
 
 impl Stats {
-    pub(super) fn skip(&self, account: &str, stream: &str, offset: u64, reason: Skip, count: u64) {
+    pub(super) fn record_skipped(
+        &self,
+        account: &str,
+        stream: &str,
+        offset: u64,
+        reason: SkipReason,
+        count: u64,
+    ) {
         let (total, logged) = &mut self.skipped.lock()[reason as usize];
         *total += count;
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {

@@ -23,9 +23,9 @@ const SOURCE_DEFAULT: i8 = 5;
 const PREFIX: &str = "kafka.";
 /// Key suffix for a value that was set explicitly but equals the default. Older nodes would treat a plain key as a non-default
 /// value.
-const EXPLICIT: &str = ".explicit";
+const EXPLICIT_SUFFIX: &str = ".explicit";
 /// Key suffix of the broker's default at the topic's creation.
-const INHERITED: &str = ".inherited";
+const INHERITED_SUFFIX: &str = ".inherited";
 
 const NS_PER_MS: i64 = 1_000_000;
 /// The shortest `max_age` of a stream.
@@ -33,12 +33,12 @@ const MIN_AGE_MS: i64 = 100;
 /// Caps `max.message.bytes`.
 const MAX_BATCH_BYTES: usize = 64 << 20;
 /// Records are not compacted before this age unless the topic's settings require it, so consumers that keep up see all of them.
-const GRACE_MS: i64 = 600_000;
+const COMPACTION_GRACE_MS: i64 = 600_000;
 
 impl Setting {
     /// Returns the value stored in the stream's metadata under this setting's key plus `suffix`. Does not allocate: it runs for
     /// each produced batch.
-    fn stored<'a>(&self, config: &'a StreamConfig, suffix: &str) -> Option<&'a str> {
+    fn stored_value<'a>(&self, config: &'a StreamConfig, suffix: &str) -> Option<&'a str> {
         let keys = config
             .metadata
             .range::<str, _>((Bound::Included(PREFIX), Bound::Unbounded));
@@ -48,11 +48,13 @@ impl Setting {
 
     /// The value and its source.
     fn get<'a>(&self, config: &'a StreamConfig) -> (&'a str, i8) {
-        let own = self.stored(config, "").filter(|value| *value != self.default);
-        match own.or_else(|| self.stored(config, EXPLICIT)) {
+        let own = self
+            .stored_value(config, "")
+            .filter(|value| *value != self.default);
+        match own.or_else(|| self.stored_value(config, EXPLICIT_SUFFIX)) {
             Some(value) => (value, SOURCE_TOPIC),
             None => self
-                .stored(config, INHERITED)
+                .stored_value(config, INHERITED_SUFFIX)
                 .map_or((self.default, SOURCE_DEFAULT), |value| (value, SOURCE_BROKER)),
         }
     }
@@ -67,9 +69,13 @@ impl Setting {
 
     fn set(&self, config: &mut StreamConfig, value: Option<&str>) {
         config.metadata.remove(&self.key(""));
-        config.metadata.remove(&self.key(EXPLICIT));
+        config.metadata.remove(&self.key(EXPLICIT_SUFFIX));
         if let Some(value) = value {
-            let suffix = if value == self.default { EXPLICIT } else { "" };
+            let suffix = if value == self.default {
+                EXPLICIT_SUFFIX
+            } else {
+                ""
+            };
             config.metadata.insert(self.key(suffix), value.into());
         }
     }
@@ -95,13 +101,17 @@ fn limits(config: &StreamConfig) -> [i64; 3] {
     [
         age_ms.unwrap_or(0),
         retention(table::RETENTION_BYTES, 1),
-        limit(table::MAX_MESSAGE, 1),
+        limit(table::MAX_MESSAGE_BYTES, 1),
     ]
 }
 
 /// Records the stream's limits as settings where they differ.
 fn import_limits(config: &mut StreamConfig) {
-    let settings = [table::RETENTION_MS, table::RETENTION_BYTES, table::MAX_MESSAGE];
+    let settings = [
+        table::RETENTION_MS,
+        table::RETENTION_BYTES,
+        table::MAX_MESSAGE_BYTES,
+    ];
     let actual = [
         config.max_age_ns / NS_PER_MS,
         config.max_bytes,
@@ -130,38 +140,38 @@ pub(crate) fn inherit(config: &mut StreamConfig, options: &Options) {
         if value > 0 {
             config
                 .metadata
-                .insert(setting.key(INHERITED), value.to_string().into());
+                .insert(setting.key(INHERITED_SUFFIX), value.to_string().into());
         }
     }
     export_limits(config);
 }
 
 pub(crate) fn has_policy(config: &StreamConfig, policy: &str) -> bool {
-    table::POLICY.get(config).0.contains(policy)
+    table::CLEANUP_POLICY.get(config).0.contains(policy)
 }
 
 /// Whether records get the log append time as their timestamp.
 pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
-    table::TIME.get(config).0 == "LogAppendTime"
+    table::TIMESTAMP_TYPE.get(config).0 == "LogAppendTime"
 }
 
 /// The timestamps that producers may give to records.
 pub(crate) fn valid_timestamps(config: &StreamConfig, now_ms: i64) -> RangeInclusive<i64> {
     let limit = |setting: Setting| {
         setting
-            .stored(config, "")
+            .stored_value(config, "")
             .filter(|_| !has_append_time(config))?
             .parse()
             .ok()
     };
-    let first = limit(table::MAX_BEFORE).map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
-    first..=limit(table::MAX_AFTER).map_or(i64::MAX, |ms| now_ms.saturating_add(ms))
+    let first = limit(table::TIMESTAMP_BEFORE_MAX_MS).map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
+    first..=limit(table::TIMESTAMP_AFTER_MAX_MS).map_or(i64::MAX, |ms| now_ms.saturating_add(ms))
 }
 
 /// The codec of stored batches and its level; `None`: the producer's.
 pub(crate) fn compression(config: &StreamConfig) -> Option<(Compression, Option<i32>)> {
     let level = |setting: Setting| setting.get(config).0.parse().ok();
-    Some(match table::COMPRESSION.stored(config, "")? {
+    Some(match table::COMPRESSION.stored_value(config, "")? {
         "uncompressed" => (Compression::None, None),
         "gzip" => (Compression::Gzip, level(table::GZIP_LEVEL)),
         "snappy" => (Compression::Snappy, None),
@@ -186,7 +196,7 @@ pub(crate) fn schema_strategies(config: &StreamConfig) -> Option<[Option<Strateg
         (table::VALUE_VALIDATION, table::VALUE_STRATEGY),
     ];
     let strategies = settings.map(|(validation, strategy)| {
-        (validation.stored(config, "") == Some("true")).then(|| match strategy.get(config).0 {
+        (validation.stored_value(config, "") == Some("true")).then(|| match strategy.get(config).0 {
             name if name == table::STRATEGIES[1] => Strategy::Record,
             name if name == table::STRATEGIES[2] => Strategy::TopicRecord,
             _ => Strategy::Topic,
@@ -200,26 +210,26 @@ pub(crate) fn schema_strategies(config: &StreamConfig) -> Option<[Option<Strateg
 pub(crate) struct Compaction {
     pub(crate) min_lag_ms: i64,
     pub(crate) max_lag_ms: i64,
-    pub(crate) tombstones_ms: i64,
+    pub(crate) tombstone_retention_ms: i64,
     pub(crate) dirty_ratio: f64,
 }
 
 impl Compaction {
     /// Returns `None` if the topic is not compacted.
-    pub(crate) fn of(config: &StreamConfig) -> Option<Self> {
+    pub(crate) fn from_config(config: &StreamConfig) -> Option<Self> {
         if !has_policy(config, "compact") || config.sealed || config.deny_delete {
             return None;
         }
         let ms = |setting: Setting| setting.number(config).filter(|ms| *ms >= 0);
         let max_lag_ms = ms(table::MAX_LAG)?;
         Some(Self {
-            min_lag_ms: GRACE_MS
-                .min(ms(table::SEGMENT)?)
+            min_lag_ms: COMPACTION_GRACE_MS
+                .min(ms(table::SEGMENT_MS)?)
                 .min(max_lag_ms)
                 .max(ms(table::MIN_LAG)?),
             max_lag_ms,
-            tombstones_ms: ms(table::TOMBSTONES)?,
-            dirty_ratio: table::DIRTY.get(config).0.parse().ok()?,
+            tombstone_retention_ms: ms(table::DELETE_RETENTION_MS)?,
+            dirty_ratio: table::MIN_DIRTY_RATIO.get(config).0.parse().ok()?,
         })
     }
 }
@@ -284,7 +294,7 @@ pub fn describe(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedC
     import_limits(&mut config);
     let one = |setting: &Setting| {
         let (value, source) = match setting.get(&config) {
-            ("-1", _) if setting.name == table::MAX_MESSAGE.name => {
+            ("-1", _) if setting.name == table::MAX_MESSAGE_BYTES.name => {
                 (max_batch_bytes.to_string(), SOURCE_DEFAULT)
             }
             (_, SOURCE_DEFAULT) if setting.name == table::MIN_IN_SYNC.name => {
@@ -356,7 +366,10 @@ mod tests {
             let both = edit_list(&config, "cleanup.policy", "delete", true);
             apply(&mut config, "cleanup.policy", both.as_deref()).unwrap();
             assert_eq!(config.max_age_ns, 500_000_000);
-            assert_eq!(Compaction::of(&config).unwrap().min_lag_ms, GRACE_MS);
+            assert_eq!(
+                Compaction::from_config(&config).unwrap().min_lag_ms,
+                COMPACTION_GRACE_MS
+            );
         }
     }
 

@@ -22,11 +22,11 @@ pub(super) enum Kind {
 
 use Kind::{Choice, Int, List, Long, Ratio, Switch, Text};
 
-const fn row(name: &'static str, kind: Kind, default: &'static str) -> Setting {
+const fn setting(name: &'static str, kind: Kind, default: &'static str) -> Setting {
     Setting { name, kind, default }
 }
 
-const NEVER: &str = "9223372036854775807";
+const LONG_MAX: &str = "9223372036854775807";
 const SIZE: Kind = Int(0, i32::MAX);
 const REPLICAS: Kind = List(|item| {
     let numbers = item.split_once(':').map(<[&str; 2]>::from);
@@ -34,44 +34,46 @@ const REPLICAS: Kind = List(|item| {
 });
 const CODECS: Kind = Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
 
-pub(super) const RETENTION_MS: Setting = row("retention.ms", Long(-1), "-1");
-pub(super) const RETENTION_BYTES: Setting = row("retention.bytes", Long(i64::MIN), "-1");
-pub(super) const MAX_MESSAGE: Setting = row("max.message.bytes", Int(-1, i32::MAX), "-1");
-pub(super) const MIN_IN_SYNC: Setting = row("min.insync.replicas", Int(1, i32::MAX), "1");
-pub(super) const POLICY: Setting = row(
+pub(super) const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
+pub(super) const RETENTION_BYTES: Setting = setting("retention.bytes", Long(i64::MIN), "-1");
+pub(super) const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(-1, i32::MAX), "-1");
+pub(super) const MIN_IN_SYNC: Setting = setting("min.insync.replicas", Int(1, i32::MAX), "1");
+pub(super) const CLEANUP_POLICY: Setting = setting(
     "cleanup.policy",
     List(|item| matches!(item, "compact" | "delete")),
     "delete",
 );
-pub(super) const TIME: Setting = row(
+pub(super) const TIMESTAMP_TYPE: Setting = setting(
     "message.timestamp.type",
     Choice(&["CreateTime", "LogAppendTime"]),
     "CreateTime",
 );
-pub(super) const MAX_BEFORE: Setting = row("message.timestamp.before.max.ms", Long(0), NEVER);
-pub(super) const MAX_AFTER: Setting = row("message.timestamp.after.max.ms", Long(0), NEVER);
-pub(super) const MIN_LAG: Setting = row("min.compaction.lag.ms", Long(0), "0");
-pub(super) const MAX_LAG: Setting = row("max.compaction.lag.ms", Long(0), NEVER);
-pub(super) const TOMBSTONES: Setting = row("delete.retention.ms", Long(0), "86400000");
-pub(super) const SEGMENT: Setting = row("segment.ms", Long(0), "604800000");
-pub(super) const DIRTY: Setting = row("min.cleanable.dirty.ratio", Ratio, "0.5");
-pub(super) const COMPRESSION: Setting = row("compression.type", CODECS, "producer");
-pub(super) const GZIP_LEVEL: Setting = row("compression.gzip.level", Int(-1, 9), "-1");
-pub(super) const ZSTD_LEVEL: Setting = row("compression.zstd.level", Int(-131_072, 22), "3");
+pub(super) const TIMESTAMP_BEFORE_MAX_MS: Setting =
+    setting("message.timestamp.before.max.ms", Long(0), LONG_MAX);
+pub(super) const TIMESTAMP_AFTER_MAX_MS: Setting =
+    setting("message.timestamp.after.max.ms", Long(0), LONG_MAX);
+pub(super) const MIN_LAG: Setting = setting("min.compaction.lag.ms", Long(0), "0");
+pub(super) const MAX_LAG: Setting = setting("max.compaction.lag.ms", Long(0), LONG_MAX);
+pub(super) const DELETE_RETENTION_MS: Setting = setting("delete.retention.ms", Long(0), "86400000");
+pub(super) const SEGMENT_MS: Setting = setting("segment.ms", Long(0), "604800000");
+pub(super) const MIN_DIRTY_RATIO: Setting = setting("min.cleanable.dirty.ratio", Ratio, "0.5");
+pub(super) const COMPRESSION: Setting = setting("compression.type", CODECS, "producer");
+pub(super) const GZIP_LEVEL: Setting = setting("compression.gzip.level", Int(-1, 9), "-1");
+pub(super) const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-131_072, 22), "3");
 
 pub(super) const STRATEGIES: [&str; 3] = [
     "io.confluent.kafka.serializers.subject.TopicNameStrategy",
     "io.confluent.kafka.serializers.subject.RecordNameStrategy",
     "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
 ];
-pub(super) const KEY_VALIDATION: Setting = row("confluent.key.schema.validation", Switch, "false");
-pub(super) const VALUE_VALIDATION: Setting = row("confluent.value.schema.validation", Switch, "false");
-pub(super) const KEY_STRATEGY: Setting = row(
+pub(super) const KEY_VALIDATION: Setting = setting("confluent.key.schema.validation", Switch, "false");
+pub(super) const VALUE_VALIDATION: Setting = setting("confluent.value.schema.validation", Switch, "false");
+pub(super) const KEY_STRATEGY: Setting = setting(
     "confluent.key.subject.name.strategy",
     Choice(&STRATEGIES),
     STRATEGIES[0],
 );
-pub(super) const VALUE_STRATEGY: Setting = row(
+pub(super) const VALUE_STRATEGY: Setting = setting(
     "confluent.value.subject.name.strategy",
     Choice(&STRATEGIES),
     STRATEGIES[0],
@@ -81,38 +83,38 @@ pub(super) const VALUE_STRATEGY: Setting = row(
 pub(super) const STANDARD: &[Setting] = &[
     RETENTION_MS,
     RETENTION_BYTES,
-    MAX_MESSAGE,
+    MAX_MESSAGE_BYTES,
     MIN_IN_SYNC,
-    POLICY,
-    TIME,
-    MAX_BEFORE,
-    MAX_AFTER,
+    CLEANUP_POLICY,
+    TIMESTAMP_TYPE,
+    TIMESTAMP_BEFORE_MAX_MS,
+    TIMESTAMP_AFTER_MAX_MS,
     MIN_LAG,
     MAX_LAG,
-    TOMBSTONES,
-    SEGMENT,
-    DIRTY,
+    DELETE_RETENTION_MS,
+    SEGMENT_MS,
+    MIN_DIRTY_RATIO,
     COMPRESSION,
     GZIP_LEVEL,
     ZSTD_LEVEL,
     // The remaining settings are accepted but have no effect.
-    row("compression.lz4.level", Int(1, 17), "9"),
-    row("segment.bytes", SIZE, "1073741824"),
-    row("segment.index.bytes", SIZE, "10485760"),
-    row("segment.jitter.ms", Long(0), "0"),
-    row("index.interval.bytes", SIZE, "4096"),
-    row("file.delete.delay.ms", Long(0), "60000"),
-    row("flush.messages", Long(0), "1"),
-    row("flush.ms", Long(0), "0"),
-    row("preallocate", Switch, "false"),
-    row("unclean.leader.election.enable", Switch, "false"),
-    row("leader.replication.throttled.replicas", REPLICAS, ""),
-    row("follower.replication.throttled.replicas", REPLICAS, ""),
-    row("remote.storage.enable", Switch, "false"),
-    row("remote.log.copy.disable", Switch, "false"),
-    row("remote.log.delete.on.disable", Switch, "false"),
-    row("local.retention.ms", Long(-2), "-2"),
-    row("local.retention.bytes", Long(-2), "-2"),
+    setting("compression.lz4.level", Int(1, 17), "9"),
+    setting("segment.bytes", SIZE, "1073741824"),
+    setting("segment.index.bytes", SIZE, "10485760"),
+    setting("segment.jitter.ms", Long(0), "0"),
+    setting("index.interval.bytes", SIZE, "4096"),
+    setting("file.delete.delay.ms", Long(0), "60000"),
+    setting("flush.messages", Long(0), "1"),
+    setting("flush.ms", Long(0), "0"),
+    setting("preallocate", Switch, "false"),
+    setting("unclean.leader.election.enable", Switch, "false"),
+    setting("leader.replication.throttled.replicas", REPLICAS, ""),
+    setting("follower.replication.throttled.replicas", REPLICAS, ""),
+    setting("remote.storage.enable", Switch, "false"),
+    setting("remote.log.copy.disable", Switch, "false"),
+    setting("remote.log.delete.on.disable", Switch, "false"),
+    setting("local.retention.ms", Long(-2), "-2"),
+    setting("local.retention.bytes", Long(-2), "-2"),
 ];
 
 /// Settings that DescribeConfigs shows only when they are set.
@@ -122,9 +124,9 @@ pub(super) const OPTIONAL: &[Setting] = &[
     KEY_STRATEGY,
     VALUE_STRATEGY,
     // MirrorMaker copies these from Kafka 3. They have no effect.
-    row("message.format.version", Text, ""),
-    row("message.downconversion.enable", Switch, "true"),
-    row("message.timestamp.difference.max.ms", Long(0), NEVER),
+    setting("message.format.version", Text, ""),
+    setting("message.downconversion.enable", Switch, "true"),
+    setting("message.timestamp.difference.max.ms", Long(0), LONG_MAX),
 ];
 
 pub(super) fn all() -> impl Iterator<Item = &'static Setting> {

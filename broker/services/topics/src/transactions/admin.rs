@@ -16,7 +16,7 @@ use wire_kafka::messages::{
 use super::record::{State, Transaction};
 use super::requests::writer;
 use crate::admin::Operation;
-use crate::error::code;
+use crate::error::kafka_code;
 use crate::records::convert::offset_of;
 use crate::scope::Scope;
 use crate::topic;
@@ -138,7 +138,7 @@ impl Scope<'_> {
                         .streams
                         .writers(&stream, 0, remaining)
                         .await
-                        .map_err(|error| code(&error)),
+                        .map_err(|error| kafka_code(&error)),
                     Err(error) => Err(error),
                 };
                 let producers: Vec<_> = found.iter().flatten().map(describe_producer).collect();
@@ -198,13 +198,18 @@ impl Scope<'_> {
         let known = streams
             .writers(&stream, writer.id, 1)
             .await
-            .map_err(|error| code(&error))?;
+            .map_err(|error| kafka_code(&error))?;
         let known = known
             .iter()
             .find(|known| known.writer == writer)
             .ok_or(ErrorCode::INVALID_PRODUCER_EPOCH)?;
-        let format = streams.require_format_2().await.map_err(|error| code(&error))?;
-        let (format, (number, _)) = format.zip(known.open).ok_or(ErrorCode::INVALID_TXN_STATE)?;
+        let format = streams
+            .require_format_2()
+            .await
+            .map_err(|error| kafka_code(&error))?;
+        let (format, (number, _)) = format
+            .zip(known.open_transaction)
+            .ok_or(ErrorCode::INVALID_TXN_STATE)?;
         let marked = streams.write_marker(
             format,
             stream.id(),
@@ -214,7 +219,7 @@ impl Scope<'_> {
                 kind: MarkerKind::Abort,
             },
         );
-        marked.await.map_err(|error| code(&error))
+        marked.await.map_err(|error| kafka_code(&error))
     }
 }
 
@@ -222,9 +227,12 @@ fn describe_producer(info: &WriterInfo) -> DescribedProducer {
     DescribedProducer {
         producer_id: info.writer.id as i64,
         producer_epoch: info.writer.epoch.into(),
-        last_sequence: info.last_number.map_or(-1, |number| number as i32),
+        last_sequence: info.last_producer_seq.map_or(-1, |number| number as i32),
         last_timestamp_ms: (info.last_active_ns / 1_000_000) as i64,
         coordinator_epoch: 0,
-        open_offset: info.open.and_then(|(_, seq)| seq).map_or(-1, offset_of),
+        open_offset: info
+            .open_transaction
+            .and_then(|(_, seq)| seq)
+            .map_or(-1, offset_of),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_streams::command::{MarkerKind, StreamId};
-use mainstem_streams::table::Expected;
+use mainstem_streams::table::WriteCondition;
 use mainstem_streams::{Error, Format2, PurgeOptions, WriteChain};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
@@ -59,7 +59,7 @@ impl<'a> TransactionGuard<'a> {
                 .streams
                 .await_prior_publishes(account, offsets::STREAM)
                 .await;
-            guard.table.load(store, &offsets::token(id)).await?;
+            guard.table.load(store, &offsets::name_token(id)).await?;
             if guard.cached().is_uncertain {
                 // The reload found no row, so nothing is stored.
                 *guard.slot.cached.lock() = CachedState::default();
@@ -83,7 +83,7 @@ impl<'a> TransactionGuard<'a> {
         if let Err(error) = change(&mut changed) {
             // Errors from `change` are fatal to producers, so first confirm that this node is still the coordinator.
             self.store
-                .confirm_lead(self.table.stream.account(), self.table.lead)
+                .confirm_leadership(self.table.stream.account(), self.table.leadership)
                 .await?;
             return Err(error);
         }
@@ -96,16 +96,17 @@ impl<'a> TransactionGuard<'a> {
     }
 
     async fn save(&self, transaction: Arc<Transaction>) -> Result<(), ErrorCode> {
-        let (subject, payload) = (offsets::token(self.id), transaction.encode());
+        let (subject, payload) = (offsets::name_token(self.id), transaction.encode());
         if payload.len() > MAX_RECORD_BYTES && transaction.state == State::Ongoing {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
-        let message = offsets::TABLE.row(&subject, &payload, Expected::Row(self.cached().seq));
+        let message = offsets::TABLE.row(&subject, &payload, WriteCondition::Row(self.cached().seq));
         self.slot.cached.lock().is_uncertain = true;
-        let stored =
-            self.store
-                .streams
-                .store_next(&WriteChain::during(self.table.lead), &self.table.stream, &message);
+        let stored = self.store.streams.store_next(
+            &WriteChain::for_leadership(self.table.leadership),
+            &self.table.stream,
+            &message,
+        );
         let seq = stored
             .await
             .map_err(|error| match coordinator_code(&error) {
@@ -185,7 +186,7 @@ impl<'a> TransactionGuard<'a> {
             let timeout_ms = cached.transaction.timeout_ms;
             tracing::warn!(%account, id = ?self.id, timeout_ms, "aborting a Kafka transaction that timed out");
         } else if is_idle(&cached.transaction, now_ms) {
-            let filter = Some(offsets::token(self.id).into());
+            let filter = Some(offsets::name_token(self.id).into());
             let purge = PurgeOptions {
                 filter,
                 below_seq: cached.seq + 1,

@@ -40,7 +40,7 @@ pub(crate) struct Coordinator(Mutex<HashMap<String, Arc<TransactionTable>>>);
 /// An account's transactional IDs, valid for one leadership term.
 pub(crate) struct TransactionTable {
     stream: StreamRef,
-    lead: Leadership,
+    leadership: Leadership,
     loaded: OnceCell<()>,
     slots: Mutex<HashMap<String, Arc<Slot>>>,
 }
@@ -76,11 +76,13 @@ impl Topics {
                 return Err(ErrorCode::NOT_COORDINATOR);
             };
             match tables.get(account) {
-                Some(table) if (table.lead, table.stream.id()) == (lead, stream.id()) => Arc::clone(table),
+                Some(table) if (table.leadership, table.stream.id()) == (lead, stream.id()) => {
+                    Arc::clone(table)
+                }
                 _ => {
                     let table = Arc::new(TransactionTable {
                         stream,
-                        lead,
+                        leadership: lead,
                         loaded: OnceCell::new(),
                         slots: Mutex::default(),
                     });
@@ -98,7 +100,12 @@ impl Topics {
         let (now_ms, mut due) = (self.now_ms(), Vec::new());
         for account in self.streams.accounts() {
             if let Ok(table) = self.transaction_table(&account).await {
-                due.extend(table.due(now_ms).into_iter().map(|id| (Arc::clone(&account), id)));
+                due.extend(
+                    table
+                        .ids_due_for_maintenance(now_ms)
+                        .into_iter()
+                        .map(|id| (Arc::clone(&account), id)),
+                );
             }
         }
         let maintenance = futures_util::stream::iter(due).for_each_concurrent(
@@ -138,7 +145,7 @@ impl TransactionTable {
             .scan(Some(filter));
         while let Some(message) = rows.next().await.map_err(|error| coordinator_code(&error))? {
             let (Some(id), Ok(read)) = (
-                offsets::name(&message.subject),
+                offsets::decode_name(&message.subject),
                 Transaction::decode(&message.payload),
             ) else {
                 tracing::warn!(seq = message.seq, "cannot decode stored transaction state");
@@ -170,7 +177,7 @@ impl TransactionTable {
         self.slots.lock().iter().filter_map(one).collect()
     }
 
-    fn due(&self, now_ms: i64) -> Vec<String> {
+    fn ids_due_for_maintenance(&self, now_ms: i64) -> Vec<String> {
         self.slots.lock().retain(|_, slot| {
             let cached = slot.cached.lock();
             cached.seq != 0 || cached.is_uncertain || Arc::strong_count(slot) > 1
@@ -184,7 +191,7 @@ impl TransactionTable {
     }
 
     /// Partitions for which a transaction may still commit an offset of the group.
-    pub(crate) fn pending(&self, group: &str) -> std::collections::BTreeSet<Partition> {
+    pub(crate) fn pending_offset_partitions(&self, group: &str) -> std::collections::BTreeSet<Partition> {
         let open = self.select(|cached| {
             cached.transaction.state != State::PrepareAbort && cached.transaction.offsets.contains_key(group)
         });

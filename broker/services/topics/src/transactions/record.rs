@@ -6,8 +6,8 @@ use mainstem_record::{Reader, Truncated, Writer as _};
 use mainstem_streams::command::{Marker, MarkerKind, StreamId, Writer};
 use wire_kafka::ErrorCode;
 
-use crate::calls::text;
-use crate::groups::offsets::{Committed, Partition};
+use crate::calls::read_text;
+use crate::groups::offsets::{CommittedOffset, Partition};
 
 const VERSION: u8 = 1;
 /// The highest producer epoch. It only fences the previous one; the producer continues with a new ID.
@@ -64,7 +64,7 @@ pub(crate) struct Transaction {
     pub(crate) begun_ms: i64,
     pub(crate) streams: BTreeSet<StreamId>,
     /// The offsets to commit with the transaction, by group.
-    pub(crate) offsets: BTreeMap<String, BTreeMap<Partition, Committed>>,
+    pub(crate) offsets: BTreeMap<String, BTreeMap<Partition, CommittedOffset>>,
 }
 
 /// Generates a random 63-bit producer ID, which makes collisions negligible.
@@ -103,7 +103,7 @@ impl Transaction {
         Ok(())
     }
 
-    pub(crate) fn check(&self, producer: Writer) -> Result<(), ErrorCode> {
+    pub(crate) fn check_producer(&self, producer: Writer) -> Result<(), ErrorCode> {
         match (
             self.is_initialized() && producer.id == self.producer.id,
             producer.epoch == self.producer.epoch,
@@ -116,7 +116,7 @@ impl Transaction {
 
     /// Begins a transaction, unless one is ongoing.
     pub(crate) fn open(&mut self, producer: Writer, now_ms: i64) -> Result<(), ErrorCode> {
-        self.check(producer)?;
+        self.check_producer(producer)?;
         if self.state != State::Ongoing {
             self.number += 1;
             (self.state, self.begun_ms) = (State::Ongoing, now_ms);
@@ -144,7 +144,7 @@ impl Transaction {
         if self.state == complete && ended_by == Some(producer) {
             return Ok(());
         }
-        self.check(producer)?;
+        self.check_producer(producer)?;
         // Under KIP-890 a producer adds partitions by producing, so it may abort without knowing whether a transaction began.
         if self.state != State::Ongoing && (commits || !bumps_epoch) {
             return Err(ErrorCode::INVALID_TXN_STATE);
@@ -239,11 +239,11 @@ impl Transaction {
             offsets: BTreeMap::new(),
         };
         while !reader.is_empty() {
-            let offsets = read.offsets.entry(text(reader)?).or_default();
+            let offsets = read.offsets.entry(read_text(reader)?).or_default();
             for _ in 0..reader.varint()? {
                 offsets.insert(
-                    (text(reader)?, reader.signed()? as i32),
-                    Committed::decode(reader.bytes()?)?,
+                    (read_text(reader)?, reader.signed()? as i32),
+                    CommittedOffset::decode(reader.bytes()?)?,
                 );
             }
         }
@@ -370,7 +370,7 @@ mod tests {
             let (mut transaction, producer) = ongoing(7);
             transaction.streams.extend(streams.into_iter().map(StreamId));
             for (group, partition, offset) in offsets {
-                transaction.offsets.entry(group).or_default().insert(partition, Committed { is_known_epoch: true, offset, ..Committed::default() });
+                transaction.offsets.entry(group).or_default().insert(partition, CommittedOffset { is_known_epoch: true, offset, ..CommittedOffset::default() });
             }
             if let Some(commits) = ends {
                 transaction.end(producer, commits, true).unwrap();

@@ -16,7 +16,7 @@ use wire_kafka::messages::{
 
 use super::guard::TransactionGuard;
 use super::record::{State, get_streams, get_writer, new_producer, put_streams, put_writer};
-use crate::calls::{self, text};
+use crate::calls::{self, read_text};
 use crate::groups::{MemberRef, fail_remaining, offsets};
 use crate::scope::Scope;
 use crate::service::Topics;
@@ -79,8 +79,8 @@ impl Enlistment {
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
         Ok(Self {
-            account: text(reader)?,
-            id: text(reader)?,
+            account: read_text(reader)?,
+            id: read_text(reader)?,
             producer: get_writer(reader)?,
             streams: get_streams(reader)?,
         })
@@ -196,12 +196,12 @@ impl Scope<'_> {
         let recorded = async {
             let guard =
                 TransactionGuard::acquire(self.store, self.account(), &request.transactional_id).await?;
-            let entry = self.entry(&request.group).await?;
+            let entry = self.group_entry(&request.group).await?;
             // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
             // validated or after they are recorded as pending.
             let _offsets = entry.offsets.lock().await;
             let recorded = guard.change(|transaction| {
-                transaction.check(producer)?;
+                transaction.check_producer(producer)?;
                 if !may_begin && transaction.state != State::Ongoing {
                     return Err(ErrorCode::INVALID_TXN_STATE);
                 }

@@ -42,11 +42,11 @@ mod tests {
     use mainstem_record::Reader;
 
     use super::*;
-    use crate::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
+    use crate::command::{Conditions, ForwardingLink, Rollup, SourceSeq, StreamId};
 
     #[test]
     fn conditions_round_trip_with_each_cycle() {
-        let link = Link {
+        let link = ForwardingLink {
             source: StreamId(1),
             previous: SourceSeq::default(),
             seq: SourceSeq { seq: 2, stored_ns: 3 },

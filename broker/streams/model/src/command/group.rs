@@ -7,13 +7,13 @@ use super::{GROUP, InvalidCommand, Storable, StreamId, put_header};
 /// Precedes `count` [publishes](super::Publish) to its stream, and keeps them in one entry. After one is refused, the rest are
 /// not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Group {
+pub struct PublishGroup {
     pub count: u32,
     /// All or nothing: if any publish is refused, none is stored.
     pub is_atomic: bool,
 }
 
-impl Storable for Group {
+impl Storable for PublishGroup {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
         put_header(out, GROUP, stream);
         out.put_varint(self.count.into());
@@ -21,7 +21,7 @@ impl Storable for Group {
     }
 }
 
-impl Group {
+impl PublishGroup {
     pub(super) fn decode(body: &[u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
@@ -46,9 +46,9 @@ mod tests {
     proptest! {
         #[test]
         fn round_trips(stream: u64, count: u32, is_atomic: bool) {
-            let (group, mut bytes) = (Group { count, is_atomic }, Vec::new());
+            let (group, mut bytes) = (PublishGroup { count, is_atomic }, Vec::new());
             group.encode_for(StreamId(stream), &mut bytes);
-            prop_assert_eq!(Group::from_command(&bytes), Some((StreamId(stream), group)));
+            prop_assert_eq!(PublishGroup::from_command(&bytes), Some((StreamId(stream), group)));
         }
     }
 }

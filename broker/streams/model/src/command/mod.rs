@@ -18,14 +18,14 @@ mod timed;
 mod write;
 
 pub use cycle::Cycle;
-pub use group::Group;
+pub use group::PublishGroup;
 pub use import::Import;
-pub use moving::{MovedMessage, Step, Summary};
+pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
-pub use publish::{Conditions, Link, Publish, Rollup, SourceSeq};
+pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
 pub use timed::{Timed, TimedAction};
-pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
+pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
 
 /// A command that stores a message.
 pub trait Storable {
@@ -122,7 +122,7 @@ pub enum Command {
     Moving {
         stream: StreamId,
         number: u64,
-        step: Step,
+        step: MoveStep,
     },
     /// Begins or ends a transaction. Requires format version 2.
     TransactionMarker {
@@ -203,7 +203,7 @@ pub enum Decoded<'a> {
     MovedMessage(StreamId, MovedMessage<'a>),
     Write(StreamId, Box<Write<'a>>),
     Share(StreamId, Share<'a>),
-    Group(StreamId, Group),
+    Group(StreamId, PublishGroup),
     Import(StreamId, Box<Import<'a>>),
     Timed(StreamId, Box<Timed<'a>>),
     Other(Box<Command>),
@@ -221,7 +221,9 @@ impl<'a> Decoded<'a> {
                 let (stream, moved) = MovedMessage::decode(&bytes[1..])?;
                 Ok(Self::MovedMessage(stream, moved))
             }
-            Some(&GROUP) => Group::decode(&bytes[1..]).map(|(stream, group)| Self::Group(stream, group)),
+            Some(&GROUP) => {
+                PublishGroup::decode(&bytes[1..]).map(|(stream, group)| Self::Group(stream, group))
+            }
             Some(&WRITE) => {
                 Write::decode(&bytes[1..]).map(|(stream, write)| Self::Write(stream, Box::new(write)))
             }
@@ -283,7 +285,7 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
 
 /// Returns the stream that a command publishes to, or `None` if it is not a publish.
 #[inline]
-pub fn published_to(command: &[u8]) -> Option<StreamId> {
+pub fn publish_target(command: &[u8]) -> Option<StreamId> {
     let [
         PUBLISH | IMPORT | GROUP | WRITE | SHARE | CONDITIONAL_SHARE,
         body @ ..,
@@ -409,7 +411,7 @@ impl Command {
         Ok(match kind {
             CREATE_STREAM => Self::CreateStream {
                 stream,
-                account: text(reader)?,
+                account: read_text(reader)?,
                 config: StreamConfig::decode(reader)?,
             },
             UPDATE_STREAM => Self::UpdateStream {
@@ -419,7 +421,7 @@ impl Command {
             DELETE_STREAM => Self::DeleteStream { stream },
             PURGE => Self::Purge {
                 stream,
-                filter: text(reader)?,
+                filter: read_text(reader)?,
                 below_seq: reader.varint()?,
                 keep: reader.varint()?,
             },
@@ -478,7 +480,7 @@ impl Command {
             MOVING => Self::Moving {
                 stream,
                 number: reader.varint()?,
-                step: Step::decode(reader)?,
+                step: MoveStep::decode(reader)?,
             },
             other => return Err(InvalidCommand::Kind(other)),
         })
@@ -490,7 +492,7 @@ fn put_header(out: &mut Vec<u8>, kind: u8, stream: StreamId) {
     out.put_varint(stream.0);
 }
 
-fn text(reader: &mut Reader<'_>) -> Result<Box<str>, InvalidCommand> {
+fn read_text(reader: &mut Reader<'_>) -> Result<Box<str>, InvalidCommand> {
     std::str::from_utf8(reader.bytes()?)
         .map(Box::from)
         .map_err(|_| InvalidCommand::Value)

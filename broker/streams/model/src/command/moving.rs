@@ -5,12 +5,12 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, put_header, text};
+use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, put_header, read_text};
 use crate::config::StreamConfig;
 
 /// Summary of a stream's contents, against which the target verifies its copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct MoveSummary {
     pub msgs: u64,
     pub bytes: u64,
     pub first_seq: u64,
@@ -23,7 +23,7 @@ pub struct Summary {
 
 /// A step of a move. The steps up to and including [`CutOver`](MoveStep::CutOver) go to the target group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MoveStep {
     /// Creates the target's copy of the stream, dropping any leftovers of an earlier move.
     Prepare {
         account: Box<str>,
@@ -54,10 +54,16 @@ pub enum Step {
     /// The next firing time and the message sequence of each schedule. Requires format version 5.
     Schedules { firings: Vec<(u64, u64)> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
-    Verify { summary: Summary, config: StreamConfig },
+    Verify {
+        summary: MoveSummary,
+        config: StreamConfig,
+    },
     /// Combines `Verify` and `CutOver` for a stream restored from a backup, whose size in bytes may be accounted differently
     /// here. Requires format version 5.
-    Restored { summary: Summary, config: StreamConfig },
+    Restored {
+        summary: MoveSummary,
+        config: StreamConfig,
+    },
     /// Makes the target's copy the live stream.
     CutOver,
     /// Freezes the stream in the source group, which rejects all changes until the move ends.
@@ -124,7 +130,7 @@ impl<'a> MovedMessage<'a> {
     }
 }
 
-impl Step {
+impl MoveStep {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Prepare {
@@ -205,7 +211,7 @@ impl Step {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
         Ok(match reader.u8()? {
             PREPARE => Self::Prepare {
-                account: text(reader)?,
+                account: read_text(reader)?,
                 created_ns: reader.varint()?,
                 first_seq: reader.varint()?,
                 config: StreamConfig::decode(reader)?,
@@ -230,7 +236,7 @@ impl Step {
                 row: reader.bytes()?.into(),
             },
             VERIFY => Self::Verify {
-                summary: Summary::decode(reader)?,
+                summary: MoveSummary::decode(reader)?,
                 config: StreamConfig::decode(reader)?,
             },
             WRITER => Self::Writer {
@@ -245,7 +251,7 @@ impl Step {
                 seq: SourceSeq::decode(reader)?,
             },
             RESTORED => Self::Restored {
-                summary: Summary::decode(reader)?,
+                summary: MoveSummary::decode(reader)?,
                 config: StreamConfig::decode(reader)?,
             },
             SCHEDULES => Self::Schedules {
@@ -264,7 +270,7 @@ impl Step {
     }
 }
 
-impl Summary {
+impl MoveSummary {
     fn encode(&self, out: &mut Vec<u8>) {
         for number in [
             self.msgs,
@@ -331,32 +337,32 @@ mod tests {
         }
     }
 
-    fn steps() -> impl Strategy<Value = Step> {
+    fn steps() -> impl Strategy<Value = MoveStep> {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..9).prop_map(Vec::into_boxed_slice);
         prop_oneof![
             (".{0,5}", any::<u64>(), any::<u64>()).prop_map(|(account, created_ns, first_seq)| {
-                Step::Prepare {
+                MoveStep::Prepare {
                     account: account.into(),
                     created_ns,
                     first_seq,
                     config: config(),
                 }
             }),
-            any::<u64>().prop_map(|up_to| Step::Skip { up_to }),
+            any::<u64>().prop_map(|up_to| MoveStep::Skip { up_to }),
             (any::<u64>(), any::<Vec<(u64, u64)>>())
-                .prop_map(|(first_seq, ranges)| Step::Deleted { first_seq, ranges }),
+                .prop_map(|(first_seq, ranges)| MoveStep::Deleted { first_seq, ranges }),
             (
                 any::<u64>(),
                 proptest::collection::vec((bytes(), any::<u64>(), any::<u64>()), 0..5)
             )
-                .prop_map(|(bucket, ids)| Step::MsgIds { bucket, ids }),
-            (any::<u64>(), bytes()).prop_map(|(consumer, row)| Step::Consumer {
+                .prop_map(|(bucket, ids)| MoveStep::MsgIds { bucket, ids }),
+            (any::<u64>(), bytes()).prop_map(|(consumer, row)| MoveStep::Consumer {
                 consumer: ConsumerId(consumer),
                 row
             }),
             (any::<[u64; 6]>(), bytes()).prop_map(|(numbers, last_msg_id)| {
                 let [msgs, bytes, first_seq, last_seq, last_ns, num_subjects] = numbers;
-                let summary = Summary {
+                let summary = MoveSummary {
                     msgs,
                     bytes,
                     first_seq,
@@ -365,15 +371,15 @@ mod tests {
                     num_subjects,
                     last_msg_id,
                 };
-                Step::Verify {
+                MoveStep::Verify {
                     summary,
                     config: config(),
                 }
             }),
-            Just(Step::CutOver),
-            Just(Step::Freeze),
-            Just(Step::Thaw),
-            Just(Step::Forget),
+            Just(MoveStep::CutOver),
+            Just(MoveStep::Freeze),
+            Just(MoveStep::Thaw),
+            Just(MoveStep::Forget),
         ]
     }
 

@@ -19,7 +19,7 @@ pub struct Pending {
     pub consumer_seq: u64,
     /// Time of the last delivery, in nanoseconds since the Unix epoch.
     pub delivered_ns: u64,
-    pub count: u32,
+    pub delivery_count: u32,
 }
 
 /// Changes to a consumer's delivery state since its previous `Progress` command.
@@ -100,7 +100,7 @@ impl Pending {
         out.put_varint(self.stream_seq);
         out.put_varint(self.consumer_seq);
         out.put_varint(self.delivered_ns);
-        out.put_varint(u64::from(self.count));
+        out.put_varint(u64::from(self.delivery_count));
     }
 
     #[inline]
@@ -109,7 +109,7 @@ impl Pending {
             stream_seq: reader.varint()?,
             consumer_seq: reader.varint()?,
             delivered_ns: reader.varint()?,
-            count: u32::try_from(reader.varint()?).map_err(|_| InvalidCommand::Value)?,
+            delivery_count: u32::try_from(reader.varint()?).map_err(|_| InvalidCommand::Value)?,
         })
     }
 }

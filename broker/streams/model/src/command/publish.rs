@@ -30,7 +30,7 @@ pub struct Conditions<'a> {
     pub expected_subject: Option<&'a [u8]>,
     pub rollup: Rollup,
     /// Set on a message forwarded from another stream, to order and deduplicate it. Requires format version 4.
-    pub link: Option<Link>,
+    pub link: Option<ForwardingLink>,
     /// Set on a copy that is republished within a cycle of streams. Requires format version 6.
     pub cycle: Cycle,
 }
@@ -38,7 +38,7 @@ pub struct Conditions<'a> {
 /// Identifies a message forwarded from the stream `source`. The destination keeps the last `seq` of each source, called its
 /// forwarding mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct ForwardingLink {
     pub source: StreamId,
     /// Source sequence of the preceding message in flight to the same destination, or the default if there is none. The
     /// destination's forwarding mark must have reached it.
@@ -83,12 +83,12 @@ pub struct Publish<'a> {
     pub record: Record<'a>,
 }
 
-const MSG_ID: u8 = 1;
-const STREAM: u8 = 1 << 1;
-const LAST_SEQ: u8 = 1 << 2;
-const LAST_MSG_ID: u8 = 1 << 3;
-const LAST_SUBJECT_SEQ: u8 = 1 << 4;
-const SUBJECT: u8 = 1 << 5;
+const MSG_ID_FLAG: u8 = 1;
+const EXPECTED_STREAM_FLAG: u8 = 1 << 1;
+const EXPECTED_LAST_SEQ_FLAG: u8 = 1 << 2;
+const EXPECTED_LAST_MSG_ID_FLAG: u8 = 1 << 3;
+const EXPECTED_LAST_SUBJECT_SEQ_FLAG: u8 = 1 << 4;
+const EXPECTED_SUBJECT_FLAG: u8 = 1 << 5;
 const ROLLUP_SUBJECT: u8 = 1 << 6;
 const ROLLUP_ALL: u8 = 1 << 7;
 /// An otherwise invalid flag combination, which signals that a link follows, and then the real flags.
@@ -104,7 +104,7 @@ impl Storable for Publish<'_> {
     }
 
     fn encode_transformed(&self, stream: StreamId, transform: &SubjectTransform, out: &mut Vec<u8>) {
-        self.transformed(transform, |publish| publish.encode(stream, out));
+        self.with_transformed_subject(transform, |publish| publish.encode(stream, out));
     }
 }
 
@@ -117,7 +117,11 @@ impl<'a> Publish<'a> {
     }
 
     /// Calls `then` with a copy that has the transformed subject, or the original subject if the transform does not apply.
-    pub(super) fn transformed(&self, transform: &SubjectTransform, then: impl FnOnce(Publish<'_>)) {
+    pub(super) fn with_transformed_subject(
+        &self,
+        transform: &SubjectTransform,
+        then: impl FnOnce(Publish<'_>),
+    ) {
         let renamed;
         let mut copy = *self;
         if let Record::Native(Native { subject, .. }) | Record::Batch(Batch { subject, .. }) =
@@ -170,12 +174,15 @@ impl<'a> Conditions<'a> {
             Rollup::All => ROLLUP_ALL,
         };
         rollup
-            | flag(!self.msg_id.is_empty(), MSG_ID)
-            | flag(self.expected_stream.is_some(), STREAM)
-            | flag(self.expected_last_seq.is_some(), LAST_SEQ)
-            | flag(self.expected_last_msg_id.is_some(), LAST_MSG_ID)
-            | flag(self.expected_last_subject_seq.is_some(), LAST_SUBJECT_SEQ)
-            | flag(self.expected_subject.is_some(), SUBJECT)
+            | flag(!self.msg_id.is_empty(), MSG_ID_FLAG)
+            | flag(self.expected_stream.is_some(), EXPECTED_STREAM_FLAG)
+            | flag(self.expected_last_seq.is_some(), EXPECTED_LAST_SEQ_FLAG)
+            | flag(self.expected_last_msg_id.is_some(), EXPECTED_LAST_MSG_ID_FLAG)
+            | flag(
+                self.expected_last_subject_seq.is_some(),
+                EXPECTED_LAST_SUBJECT_SEQ_FLAG,
+            )
+            | flag(self.expected_subject.is_some(), EXPECTED_SUBJECT_FLAG)
     }
 
     #[inline]
@@ -228,7 +235,7 @@ impl<'a> Conditions<'a> {
         }
         let mut link = None;
         if flags == LINK {
-            link = Some(Link {
+            link = Some(ForwardingLink {
                 source: StreamId(reader.varint()?),
                 previous: SourceSeq::decode(reader)?,
                 seq: SourceSeq::decode(reader)?,
@@ -239,12 +246,20 @@ impl<'a> Conditions<'a> {
         Ok(Self {
             link,
             cycle,
-            msg_id: if is_set(MSG_ID) { reader.bytes()? } else { &[] },
-            expected_stream: is_set(STREAM).then(|| reader.bytes()).transpose()?,
-            expected_last_seq: is_set(LAST_SEQ).then(|| reader.varint()).transpose()?,
-            expected_last_msg_id: is_set(LAST_MSG_ID).then(|| reader.bytes()).transpose()?,
-            expected_last_subject_seq: is_set(LAST_SUBJECT_SEQ).then(|| reader.varint()).transpose()?,
-            expected_subject: is_set(SUBJECT).then(|| reader.bytes()).transpose()?,
+            msg_id: if is_set(MSG_ID_FLAG) { reader.bytes()? } else { &[] },
+            expected_stream: is_set(EXPECTED_STREAM_FLAG).then(|| reader.bytes()).transpose()?,
+            expected_last_seq: is_set(EXPECTED_LAST_SEQ_FLAG)
+                .then(|| reader.varint())
+                .transpose()?,
+            expected_last_msg_id: is_set(EXPECTED_LAST_MSG_ID_FLAG)
+                .then(|| reader.bytes())
+                .transpose()?,
+            expected_last_subject_seq: is_set(EXPECTED_LAST_SUBJECT_SEQ_FLAG)
+                .then(|| reader.varint())
+                .transpose()?,
+            expected_subject: is_set(EXPECTED_SUBJECT_FLAG)
+                .then(|| reader.bytes())
+                .transpose()?,
             rollup: match (is_set(ROLLUP_SUBJECT), is_set(ROLLUP_ALL)) {
                 (false, false) => Rollup::None,
                 (true, false) => Rollup::Subject,

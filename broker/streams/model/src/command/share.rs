@@ -151,7 +151,7 @@ mod tests {
                 let record = Record::Native(Native { subject, payload, ..Native::default() });
                 let mut expanded = Vec::new();
                 let at = |seq| crate::command::SourceSeq { seq, stored_ns: !seq };
-                let link = seq.map(|seq| crate::command::Link { source: stream, previous: at(seq / 2), seq: at(seq) });
+                let link = seq.map(|seq| crate::command::ForwardingLink { source: stream, previous: at(seq / 2), seq: at(seq) });
                 let (conditions, mut encoded) = (Conditions { link, ..Conditions::default() }, Vec::new());
                 if link.is_some() {
                     conditions.encode(&mut encoded);

@@ -14,7 +14,7 @@ pub struct Writer {
 
 /// A record's producer sequence in one stream, used to detect retries and gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Numbering {
+pub struct ProducerSequence {
     pub writer: Writer,
     /// Producer sequence of the record's first message. Sequences have 31 bits and start at 0 in each epoch.
     pub first: u32,
@@ -27,7 +27,7 @@ pub struct Numbering {
 pub struct Write<'a> {
     /// Producer timestamp of the record's newest message, in milliseconds since the Unix epoch.
     pub produced_ms: i64,
-    pub numbering: Option<Numbering>,
+    pub numbering: Option<ProducerSequence>,
     /// The Kafka leader epoch. Present from format version 5 on; 0 if the epoch is unknown.
     pub leader_epoch: Option<u32>,
     /// With a `numbering`, the message ID is checked only if the writer is still unknown, and is not recorded: IDs deduplicated
@@ -75,7 +75,7 @@ impl Writer {
 
 impl Storable for Write<'_> {
     fn encode_transformed(&self, stream: StreamId, transform: &SubjectTransform, out: &mut Vec<u8>) {
-        self.publish.transformed(transform, |publish| {
+        self.publish.with_transformed_subject(transform, |publish| {
             Write { publish, ..*self }.encode_for(stream, out);
         });
     }
@@ -115,7 +115,7 @@ impl<'a> Write<'a> {
         };
         let numbering = match kind {
             UNNUMBERED => None,
-            NUMBERED | TRANSACTIONAL => Some(Numbering {
+            NUMBERED | TRANSACTIONAL => Some(ProducerSequence {
                 writer: Writer::decode(&mut reader)?,
                 first: reader.u32()?,
                 is_transactional: kind == TRANSACTIONAL,
@@ -160,7 +160,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::{Command, Conditions, Decoded, published_to};
+    use crate::command::{Command, Conditions, Decoded, publish_target};
 
     proptest! {
         #[test]
@@ -169,7 +169,7 @@ mod tests {
             let write = Write {
                 leader_epoch: u32::try_from(produced_ms >> 32).ok(),
                 produced_ms,
-                numbering: numbered.map(|(first, is_transactional)| Numbering { writer, first, is_transactional }),
+                numbering: numbered.map(|(first, is_transactional)| ProducerSequence { writer, first, is_transactional }),
                 publish: Publish {
                     conditions: Conditions { msg_id: &data, ..Conditions::default() },
                     record: Record::Batch(Batch { data: &data, ..Batch::default() }),
@@ -178,7 +178,7 @@ mod tests {
             let mut bytes = Vec::new();
             write.encode_for(stream, &mut bytes);
             prop_assert_eq!(Decoded::decode(&bytes), Ok(Decoded::Write(stream, Box::new(write))));
-            prop_assert_eq!(published_to(&bytes), Some(stream));
+            prop_assert_eq!(publish_target(&bytes), Some(stream));
             let mark = |kind| Command::TransactionMarker { stream, marker: Marker { writer, number, kind } };
             let compact = Command::Compact { stream, ranges: vec![(id, number)], note: data.clone().into() };
             for command in [mark(MarkerKind::Begin), mark(MarkerKind::Commit), mark(MarkerKind::Abort), compact] {

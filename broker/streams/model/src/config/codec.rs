@@ -27,30 +27,30 @@ pub enum InvalidConfig {
     Truncated(#[from] Truncated),
 }
 
-pub(super) type Read<T> = Result<T, InvalidConfig>;
+pub(super) type DecodeResult<T> = Result<T, InvalidConfig>;
 
-fn version(reader: &mut Reader<'_>) -> Read<u8> {
+fn read_version(reader: &mut Reader<'_>) -> DecodeResult<u8> {
     match reader.u8()? {
         version @ 1..=FEATURES_VERSION => Ok(version),
         other => Err(InvalidConfig::Version(other)),
     }
 }
 
-pub(super) fn text(reader: &mut Reader<'_>) -> Read<Box<str>> {
+pub(super) fn read_text(reader: &mut Reader<'_>) -> DecodeResult<Box<str>> {
     std::str::from_utf8(reader.bytes()?)
         .map(Box::from)
         .map_err(|_| InvalidConfig::Value)
 }
 
-pub(super) fn list<T>(
+pub(super) fn read_list<T>(
     reader: &mut Reader<'_>,
-    mut item: impl FnMut(&mut Reader<'_>) -> Read<T>,
-) -> Read<Vec<T>> {
+    mut item: impl FnMut(&mut Reader<'_>) -> DecodeResult<T>,
+) -> DecodeResult<Vec<T>> {
     let count = reader.varint()?;
     (0..count).map(|_| item(reader)).collect()
 }
 
-pub(super) fn flag(reader: &mut Reader<'_>) -> Read<bool> {
+pub(super) fn read_flag(reader: &mut Reader<'_>) -> DecodeResult<bool> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -58,7 +58,7 @@ pub(super) fn flag(reader: &mut Reader<'_>) -> Read<bool> {
     }
 }
 
-fn narrow(value: i64) -> Read<i32> {
+fn narrow_to_i32(value: i64) -> DecodeResult<i32> {
     i32::try_from(value).map_err(|_| InvalidConfig::Value)
 }
 
@@ -77,9 +77,11 @@ fn put_metadata(out: &mut Vec<u8>, metadata: &Metadata) {
     }
 }
 
-fn metadata(reader: &mut Reader<'_>) -> Read<Metadata> {
+fn read_metadata(reader: &mut Reader<'_>) -> DecodeResult<Metadata> {
     let count = reader.varint()?;
-    (0..count).map(|_| Ok((text(reader)?, text(reader)?))).collect()
+    (0..count)
+        .map(|_| Ok((read_text(reader)?, read_text(reader)?)))
+        .collect()
 }
 
 /// An enum that is encoded as one byte.
@@ -95,7 +97,7 @@ trait ByteEnum: Copy + PartialEq + 'static {
         out.put_u8(byte as u8);
     }
 
-    fn get(reader: &mut Reader<'_>) -> Read<Self> {
+    fn get(reader: &mut Reader<'_>) -> DecodeResult<Self> {
         let byte = reader.u8()?;
         Self::ALL
             .get(usize::from(byte))
@@ -199,45 +201,47 @@ impl StreamConfig {
 
     /// Decodes a configuration and advances `reader` past it.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
-        let version = version(reader)?;
+        let version = read_version(reader)?;
         let config = Self {
-            name: text(reader)?,
-            description: text(reader)?,
-            subjects: list(reader, text)?,
+            name: read_text(reader)?,
+            description: read_text(reader)?,
+            subjects: read_list(reader, read_text)?,
             retention: ByteEnum::get(reader)?,
             max_consumers: reader.signed()?,
             max_msgs: reader.signed()?,
             max_bytes: reader.signed()?,
             max_age_ns: reader.signed()?,
             max_msgs_per_subject: reader.signed()?,
-            max_msg_size: narrow(reader.signed()?)?,
+            max_msg_size: narrow_to_i32(reader.signed()?)?,
             discard: ByteEnum::get(reader)?,
-            discard_new_per_subject: flag(reader)?,
+            discard_new_per_subject: read_flag(reader)?,
             storage: ByteEnum::get(reader)?,
-            num_replicas: narrow(reader.signed()?)?,
-            no_ack: flag(reader)?,
+            num_replicas: narrow_to_i32(reader.signed()?)?,
+            no_ack: read_flag(reader)?,
             duplicate_window_ns: reader.signed()?,
             first_seq: reader.varint()?,
-            allow_direct: flag(reader)?,
-            mirror_direct: flag(reader)?,
-            sealed: flag(reader)?,
-            deny_delete: flag(reader)?,
-            deny_purge: flag(reader)?,
-            allow_rollup: flag(reader)?,
+            allow_direct: read_flag(reader)?,
+            mirror_direct: read_flag(reader)?,
+            sealed: read_flag(reader)?,
+            deny_delete: read_flag(reader)?,
+            deny_purge: read_flag(reader)?,
+            allow_rollup: read_flag(reader)?,
             consumer_limits: StreamConsumerLimits {
                 inactive_threshold_ns: reader.signed()?,
                 max_ack_pending: reader.signed()?,
             },
             persist_mode: ByteEnum::get(reader)?,
-            metadata: metadata(reader)?,
+            metadata: read_metadata(reader)?,
             compression: match version {
                 1 => Compression::None,
                 _ => ByteEnum::get(reader)?,
             },
-            placement: match version == PLACEMENT_VERSION || (version == FEATURES_VERSION && flag(reader)?) {
+            placement: match version == PLACEMENT_VERSION
+                || (version == FEATURES_VERSION && read_flag(reader)?)
+            {
                 true => Some(StreamPlacement {
-                    cluster: text(reader)?,
-                    tags: list(reader, text)?,
+                    cluster: read_text(reader)?,
+                    tags: read_list(reader, read_text)?,
                 }),
                 false => None,
             },
@@ -301,41 +305,41 @@ impl ConsumerConfig {
 
     /// Decodes a configuration and advances `reader` past it.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
-        let version = version(reader)?;
+        let version = read_version(reader)?;
         let config = Self {
-            durable: text(reader)?,
-            name: text(reader)?,
-            description: text(reader)?,
+            durable: read_text(reader)?,
+            name: read_text(reader)?,
+            description: read_text(reader)?,
             deliver_policy: ByteEnum::get(reader)?,
             opt_start_seq: reader.varint()?,
             opt_start_time_ns: {
-                let is_set = flag(reader)?;
+                let is_set = read_flag(reader)?;
                 Some(reader.signed()?).filter(|_| is_set)
             },
             ack_policy: ByteEnum::get(reader)?,
             ack_wait_ns: reader.signed()?,
             max_deliver: reader.signed()?,
-            backoff_ns: list(reader, |reader| Ok(reader.signed()?))?,
-            filter_subject: text(reader)?,
-            filter_subjects: list(reader, text)?,
+            backoff_ns: read_list(reader, |reader| Ok(reader.signed()?))?,
+            filter_subject: read_text(reader)?,
+            filter_subjects: read_list(reader, read_text)?,
             replay_policy: ByteEnum::get(reader)?,
             rate_limit_bits_per_s: reader.varint()?,
-            sample_freq: text(reader)?,
+            sample_freq: read_text(reader)?,
             max_waiting: reader.signed()?,
             max_ack_pending: reader.signed()?,
-            flow_control: flag(reader)?,
-            headers_only: flag(reader)?,
+            flow_control: read_flag(reader)?,
+            headers_only: read_flag(reader)?,
             max_batch: reader.signed()?,
             max_expires_ns: reader.signed()?,
             max_bytes: reader.signed()?,
-            deliver_subject: text(reader)?,
-            deliver_group: text(reader)?,
+            deliver_subject: read_text(reader)?,
+            deliver_group: read_text(reader)?,
             idle_heartbeat_ns: reader.signed()?,
             inactive_threshold_ns: reader.signed()?,
-            num_replicas: narrow(reader.signed()?)?,
-            mem_storage: flag(reader)?,
-            metadata: metadata(reader)?,
-            is_unnamed: version > 1 && flag(reader)?,
+            num_replicas: narrow_to_i32(reader.signed()?)?,
+            mem_storage: read_flag(reader)?,
+            metadata: read_metadata(reader)?,
+            is_unnamed: version > 1 && read_flag(reader)?,
             ..Self::default()
         };
         if version < FEATURES_VERSION {
@@ -343,11 +347,11 @@ impl ConsumerConfig {
         }
         Ok(Self {
             pause_until_ns: reader.varint()?,
-            priority_groups: list(reader, text)?,
+            priority_groups: read_list(reader, read_text)?,
             priority_policy: ByteEnum::get(reader)?,
             priority_timeout_ns: reader.signed()?,
-            direct: flag(reader)?,
-            sourcing: flag(reader)?,
+            direct: read_flag(reader)?,
+            sourcing: read_flag(reader)?,
             ..config
         })
     }

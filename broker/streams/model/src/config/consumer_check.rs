@@ -33,7 +33,7 @@ impl ConsumerConfig {
         limits: &ConsumerLimits,
         pedantic: bool,
     ) -> Result<(), Error> {
-        self.fill_negatives(pedantic)?;
+        self.normalize_negative_values(pedantic)?;
         self.fill_defaults(stream, limits, pedantic)?;
         self.fill_policy_defaults(pedantic);
         self.check_names()?;
@@ -52,7 +52,7 @@ impl ConsumerConfig {
         self.check_priority()
     }
 
-    fn fill_negatives(&mut self, pedantic: bool) -> Result<(), Error> {
+    fn normalize_negative_values(&mut self, pedantic: bool) -> Result<(), Error> {
         let unlimited = [
             (&mut self.max_deliver, "max_deliver must be set to -1"),
             (&mut self.max_ack_pending, "max_ack_pending must be set to -1"),
@@ -104,13 +104,13 @@ impl ConsumerConfig {
             }
             self.ack_wait_ns = first;
         }
-        inherit(
+        inherit_if_unset(
             &mut self.max_ack_pending,
             stream.consumer_limits.max_ack_pending,
             "max_ack_pending must be set if it's configured in stream limits",
             pedantic,
         )?;
-        inherit(
+        inherit_if_unset(
             &mut self.inactive_threshold_ns,
             stream.consumer_limits.inactive_threshold_ns,
             "inactive_threshold must be set if it's configured in stream limits",
@@ -126,7 +126,7 @@ impl ConsumerConfig {
                 .fold(DEFAULT_MAX_ACK_PENDING, i64::min);
         }
         if !self.is_push() {
-            inherit(
+            inherit_if_unset(
                 &mut self.max_batch,
                 limits.max_request_batch.max(0),
                 "max_request_batch must be set if it's JetStream limits are set",
@@ -362,7 +362,7 @@ fn clamp_to_min(value: &mut i64, min: i64, reason: &'static str, pedantic: bool)
     Ok(())
 }
 
-fn inherit(value: &mut i64, from: i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
+fn inherit_if_unset(value: &mut i64, from: i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
     if *value == 0 && from > 0 {
         if pedantic {
             return Err(Error::Pedantic(reason.into()));

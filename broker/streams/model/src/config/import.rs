@@ -25,7 +25,7 @@ impl StreamConfig {
 impl ConsumerConfig {
     /// Builds the configuration of a consumer that keeps messages in a work-queue or interest stream until the stream `holder`
     /// has copied them.
-    pub fn hold(name: &str, holder: &str, filter_subjects: Vec<Box<str>>) -> Self {
+    pub fn for_holder(name: &str, holder: &str, filter_subjects: Vec<Box<str>>) -> Self {
         Self {
             durable: name.into(),
             name: name.into(),

@@ -29,7 +29,7 @@ pub struct StreamLimits {
     pub clustered: bool,
 }
 
-pub(super) fn invalid<T>(reason: impl Into<std::borrow::Cow<'static, str>>) -> Result<T, Error> {
+pub(super) fn invalid_stream_error<T>(reason: impl Into<std::borrow::Cow<'static, str>>) -> Result<T, Error> {
     Err(Error::InvalidStream(reason.into()))
 }
 
@@ -45,13 +45,13 @@ impl StreamConfig {
         self.fill_limits(pedantic)?;
         self.fill_times(limits, pedantic)?;
         self.check_policies()?;
-        self.check_counter()?;
-        self.fill_markers(pedantic)?;
+        self.check_counter_settings()?;
+        self.fill_delete_markers(pedantic)?;
         self.fill_schedules(pedantic)?;
         self.check_mirror()?;
         self.check_sources()?;
         if self.first_seq > MAX_SEQ {
-            return invalid(format!("first sequence must be at most {MAX_SEQ}"));
+            return invalid_stream_error(format!("first sequence must be at most {MAX_SEQ}"));
         }
         self.fill_subjects()?;
         if limits.max_bytes_required && self.max_bytes <= 0 {
@@ -65,20 +65,22 @@ impl StreamConfig {
 
     fn check_names(&self) -> Result<(), Error> {
         if !is_valid_name(&self.name) {
-            return invalid("stream name is required and can not contain '.', '*', '>', '\\', '/'");
+            return invalid_stream_error(
+                "stream name is required and can not contain '.', '*', '>', '\\', '/'",
+            );
         }
         if self.name.len() > MAX_NAME_BYTES {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "stream name is too long, maximum allowed is {MAX_NAME_BYTES}"
             ));
         }
         if self.description.len() > MAX_DESCRIPTION_BYTES {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "stream description is too long, maximum allowed is {MAX_DESCRIPTION_BYTES}"
             ));
         }
         if metadata_bytes(&self.metadata) > MAX_METADATA_BYTES {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "stream metadata exceeds maximum size of {MAX_METADATA_BYTES} bytes"
             ));
         }
@@ -90,7 +92,7 @@ impl StreamConfig {
             self.num_replicas = 1;
         }
         if self.num_replicas > MAX_REPLICAS {
-            return invalid(format!("maximum replicas is {MAX_REPLICAS}"));
+            return invalid_stream_error(format!("maximum replicas is {MAX_REPLICAS}"));
         }
         if self.num_replicas < 0 {
             return Err(Error::ReplicasNegative);
@@ -124,35 +126,35 @@ impl StreamConfig {
 
     fn fill_times(&mut self, limits: &StreamLimits, pedantic: bool) -> Result<(), Error> {
         if self.max_age_ns < 0 {
-            return invalid("max age can not be negative");
+            return invalid_stream_error("max age can not be negative");
         }
         if self.max_age_ns != 0 && self.max_age_ns < MIN_DURATION_NS {
-            return invalid("max age needs to be >= 100ms");
+            return invalid_stream_error("max age needs to be >= 100ms");
         }
         let limit_ns = limits.max_duplicate_window_ns;
         if self.duplicate_window_ns == 0 && self.origins().next().is_none() {
-            self.duplicate_window_ns = self.default_window(limit_ns, pedantic)?;
+            self.duplicate_window_ns = self.default_duplicate_window(limit_ns, pedantic)?;
         }
         let window_ns = self.duplicate_window_ns;
         if window_ns < 0 {
-            return invalid("duplicates window can not be negative");
+            return invalid_stream_error("duplicates window can not be negative");
         }
         if self.max_age_ns != 0 && window_ns > self.max_age_ns {
-            return invalid("duplicates window can not be larger then max age");
+            return invalid_stream_error("duplicates window can not be larger then max age");
         }
         if limit_ns > 0 && window_ns > limit_ns {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "duplicates window can not be larger then server limit of {:?}",
                 Duration::from_nanos(limit_ns.unsigned_abs())
             ));
         }
         if window_ns != 0 && window_ns < MIN_DURATION_NS {
-            return invalid("duplicates window needs to be >= 100ms");
+            return invalid_stream_error("duplicates window needs to be >= 100ms");
         }
         Ok(())
     }
 
-    fn default_window(&self, limit_ns: i64, pedantic: bool) -> Result<i64, Error> {
+    fn default_duplicate_window(&self, limit_ns: i64, pedantic: bool) -> Result<i64, Error> {
         let mut window_ns = DEFAULT_DUPLICATE_WINDOW_NS;
         if limit_ns > 0 && window_ns > limit_ns {
             if pedantic {
@@ -171,31 +173,31 @@ impl StreamConfig {
 
     fn check_policies(&self) -> Result<(), Error> {
         if self.deny_purge && self.allow_rollup {
-            return invalid("roll-ups require the purge permission");
+            return invalid_stream_error("roll-ups require the purge permission");
         }
         if self.discard_new_per_subject {
             if self.discard != Discard::New {
-                return invalid("discard new per subject requires discard new policy to be set");
+                return invalid_stream_error("discard new per subject requires discard new policy to be set");
             }
             if self.max_msgs_per_subject <= 0 {
-                return invalid("discard new per subject requires max msgs per subject > 0");
+                return invalid_stream_error("discard new per subject requires max msgs per subject > 0");
             }
         }
         if self.persist_mode == PersistMode::Async {
             if self.storage != Storage::File {
-                return invalid("async persist mode is only supported on file storage");
+                return invalid_stream_error("async persist mode is only supported on file storage");
             }
             if self.num_replicas > 1 {
-                return invalid("async persist mode is not supported on replicated streams");
+                return invalid_stream_error("async persist mode is not supported on replicated streams");
             }
             if self.allow_atomic {
-                return invalid("async persist mode is not supported with atomic batch publish");
+                return invalid_stream_error("async persist mode is not supported with atomic batch publish");
             }
         }
         Ok(())
     }
 
-    fn check_counter(&self) -> Result<(), Error> {
+    fn check_counter_settings(&self) -> Result<(), Error> {
         let conflicts = [
             (
                 self.discard == Discard::New,
@@ -215,18 +217,20 @@ impl StreamConfig {
             ),
         ];
         match conflicts.into_iter().find(|(is_set, _)| *is_set) {
-            Some((_, reason)) if self.allow_msg_counter && !self.sealed => invalid(reason),
+            Some((_, reason)) if self.allow_msg_counter && !self.sealed => invalid_stream_error(reason),
             _ => Ok(()),
         }
     }
 
-    fn fill_markers(&mut self, pedantic: bool) -> Result<(), Error> {
+    fn fill_delete_markers(&mut self, pedantic: bool) -> Result<(), Error> {
         match self.subject_delete_marker_ttl_ns {
-            ..0 => invalid("subject delete marker TTL must not be negative"),
+            ..0 => invalid_stream_error("subject delete marker TTL must not be negative"),
             0 => Ok(()),
-            1..MIN_MARKER_TTL_NS => invalid("subject delete marker TTL must be at least 1 second"),
+            1..MIN_MARKER_TTL_NS => {
+                invalid_stream_error("subject delete marker TTL must be at least 1 second")
+            }
             _ if pedantic && !self.allow_msg_ttl => {
-                invalid("subject delete marker cannot be set if message TTLs are disabled")
+                invalid_stream_error("subject delete marker cannot be set if message TTLs are disabled")
             }
             _ => {
                 self.allow_msg_ttl = true;
@@ -240,7 +244,7 @@ impl StreamConfig {
             return Ok(());
         }
         if self.discard == Discard::New && !self.sealed {
-            return invalid("message scheduling cannot use discard new");
+            return invalid_stream_error("message scheduling cannot use discard new");
         }
         self.require_rollups("message scheduling", pedantic)
     }
@@ -250,7 +254,7 @@ impl StreamConfig {
             return Ok(());
         }
         if pedantic {
-            return invalid(format!("{feature} cannot be set if roll-ups are disabled"));
+            return invalid_stream_error(format!("{feature} cannot be set if roll-ups are disabled"));
         }
         (self.allow_rollup, self.deny_purge) = (true, false);
         Ok(())
@@ -267,7 +271,9 @@ impl StreamConfig {
         if (captures || !self.subjects.is_empty() || self.origins().next().is_some())
             && self.metadata.keys().any(|key| is_validation(key))
         {
-            return invalid("a stream with subjects cannot validate schemas: use a topic with mainstem.from");
+            return invalid_stream_error(
+                "a stream with subjects cannot validate schemas: use a topic with mainstem.from",
+            );
         }
         if self.subjects.is_empty() {
             if captures && self.origins().next().is_none() {
@@ -276,12 +282,12 @@ impl StreamConfig {
             return Ok(());
         }
         if self.subjects.len() > MAX_SUBJECTS {
-            return invalid(format!("too many subjects, maximum allowed is {MAX_SUBJECTS}"));
+            return invalid_stream_error(format!("too many subjects, maximum allowed is {MAX_SUBJECTS}"));
         }
         for (at, subject) in self.subjects.iter().enumerate() {
             let bytes = subject.as_bytes();
             if !matching::is_valid_filter(bytes) {
-                return invalid("invalid subject");
+                return invalid_stream_error("invalid subject");
             }
             if !self.no_ack {
                 self.check_reserved(bytes)?;
@@ -290,7 +296,7 @@ impl StreamConfig {
                 .iter()
                 .find(|other| matching::collide(other.as_bytes(), bytes))
             {
-                return invalid(format!("subject {subject:?} overlaps with {other:?}"));
+                return invalid_stream_error(format!("subject {subject:?} overlaps with {other:?}"));
             }
         }
         Ok(())
@@ -298,16 +304,18 @@ impl StreamConfig {
 
     fn check_reserved(&self, subject: &[u8]) -> Result<(), Error> {
         if subject == b">" {
-            return invalid("capturing all subjects requires no-ack to be true");
+            return invalid_stream_error("capturing all subjects requires no-ack to be true");
         }
         let api = [&b"$JS.>"[..], b"$JSC.>", b"$NRG.>"];
         if api.iter().any(|space| matching::collide(subject, space))
             && !matching::is_subset(subject, b"$JS.EVENT.>")
         {
-            return invalid("subjects that overlap with jetstream api require no-ack to be true");
+            return invalid_stream_error(
+                "subjects that overlap with jetstream api require no-ack to be true",
+            );
         }
         if matching::collide(subject, b"$SYS.>") && !matching::is_subset(subject, b"$SYS.ACCOUNT.>") {
-            return invalid("subjects that overlap with system api require no-ack to be true");
+            return invalid_stream_error("subjects that overlap with system api require no-ack to be true");
         }
         Ok(())
     }
@@ -328,27 +336,29 @@ fn normalize_limit(value: &mut i64, reason: &'static str, pedantic: bool) -> Res
 /// also applies the settings that this implies.
 pub fn check_stream_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Error> {
     if new.name != old.name {
-        return invalid("stream configuration name must match original");
+        return invalid_stream_error("stream configuration name must match original");
     }
     if new.storage != old.storage {
-        return invalid("stream configuration update can not change storage type");
+        return invalid_stream_error("stream configuration update can not change storage type");
     }
     let work_queue = [old.retention, new.retention].contains(&Retention::WorkQueue);
     if new.retention != old.retention && work_queue {
-        return invalid("stream configuration update can not change retention policy to/from workqueue");
+        return invalid_stream_error(
+            "stream configuration update can not change retention policy to/from workqueue",
+        );
     }
     if old.sealed && !new.sealed {
-        return invalid("stream configuration update can not unseal a sealed stream");
+        return invalid_stream_error("stream configuration update can not unseal a sealed stream");
     }
     if old.deny_delete && !new.deny_delete {
-        return invalid("stream configuration update can not cancel deny message deletes");
+        return invalid_stream_error("stream configuration update can not cancel deny message deletes");
     }
     if old.deny_purge && !new.deny_purge {
-        return invalid("stream configuration update can not cancel deny purge");
+        return invalid_stream_error("stream configuration update can not cancel deny purge");
     }
     check_feature_update(old, new)?;
     if old.persist_mode != new.persist_mode {
-        return invalid("stream configuration update can not change persist mode");
+        return invalid_stream_error("stream configuration update can not change persist mode");
     }
     if new.sealed {
         new.max_age_ns = 0;
@@ -370,13 +380,13 @@ fn check_feature_update(old: &StreamConfig, new: &StreamConfig) -> Result<(), Er
         ));
     }
     if old.allow_msg_ttl && !new.allow_msg_ttl {
-        return invalid("message TTL status can not be disabled");
+        return invalid_stream_error("message TTL status can not be disabled");
     }
     if old.allow_msg_counter != new.allow_msg_counter {
-        return invalid("stream configuration update can not change message counter setting");
+        return invalid_stream_error("stream configuration update can not change message counter setting");
     }
     if old.allow_msg_schedules && !new.allow_msg_schedules {
-        return invalid("message schedules can not be disabled");
+        return invalid_stream_error("message schedules can not be disabled");
     }
     Ok(())
 }
@@ -386,7 +396,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_may_capture_nothing() {
+    fn stream_may_have_no_subjects() {
         let mut config = StreamConfig {
             name: "S".into(),
             ..StreamConfig::default()

@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Writer};
 
-use super::codec::{Read, flag, list, text};
+use super::codec::{DecodeResult, read_flag, read_list, read_text};
 use super::{ExternalStream, Republish, SourceConsumer, StreamConfig, StreamSource, SubjectTransform};
 
 /// Encodes a list. Also used for an `Option`, as a list of at most one item.
@@ -13,8 +13,11 @@ fn put_each<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     }
 }
 
-fn optional<T>(reader: &mut Reader<'_>, item: impl FnOnce(&mut Reader<'_>) -> Read<T>) -> Read<Option<T>> {
-    flag(reader)?.then(|| item(reader)).transpose()
+fn read_optional<T>(
+    reader: &mut Reader<'_>,
+    item: impl FnOnce(&mut Reader<'_>) -> DecodeResult<T>,
+) -> DecodeResult<Option<T>> {
+    read_flag(reader)?.then(|| item(reader)).transpose()
 }
 
 fn put_pair(out: &mut Vec<u8>, first: &str, second: &str) {
@@ -26,8 +29,8 @@ fn put_transform(out: &mut Vec<u8>, transform: &SubjectTransform) {
     put_pair(out, transform.src(), transform.dest());
 }
 
-fn transform(reader: &mut Reader<'_>) -> Read<SubjectTransform> {
-    Ok(SubjectTransform::new(text(reader)?, text(reader)?))
+fn read_transform(reader: &mut Reader<'_>) -> DecodeResult<SubjectTransform> {
+    Ok(SubjectTransform::new(read_text(reader)?, read_text(reader)?))
 }
 
 fn put_source(out: &mut Vec<u8>, source: &StreamSource) {
@@ -45,23 +48,23 @@ fn put_source(out: &mut Vec<u8>, source: &StreamSource) {
     });
 }
 
-fn source(reader: &mut Reader<'_>) -> Read<StreamSource> {
+fn read_source(reader: &mut Reader<'_>) -> DecodeResult<StreamSource> {
     Ok(StreamSource {
-        name: text(reader)?,
-        filter_subject: text(reader)?,
+        name: read_text(reader)?,
+        filter_subject: read_text(reader)?,
         opt_start_seq: reader.varint()?,
-        opt_start_time_ns: optional(reader, |reader| Ok(reader.signed()?))?,
-        subject_transforms: list(reader, transform)?,
-        external: optional(reader, |reader| {
+        opt_start_time_ns: read_optional(reader, |reader| Ok(reader.signed()?))?,
+        subject_transforms: read_list(reader, read_transform)?,
+        external: read_optional(reader, |reader| {
             Ok(ExternalStream {
-                api: text(reader)?,
-                deliver: text(reader)?,
+                api: read_text(reader)?,
+                deliver: read_text(reader)?,
             })
         })?,
-        consumer: optional(reader, |reader| {
+        consumer: read_optional(reader, |reader| {
             Ok(SourceConsumer {
-                name: text(reader)?,
-                deliver_subject: text(reader)?,
+                name: read_text(reader)?,
+                deliver_subject: read_text(reader)?,
             })
         })?,
     })
@@ -89,24 +92,24 @@ impl StreamConfig {
         }
     }
 
-    pub(super) fn decode_features(self, reader: &mut Reader<'_>) -> Read<Self> {
+    pub(super) fn decode_features(self, reader: &mut Reader<'_>) -> DecodeResult<Self> {
         Ok(Self {
-            mirror: optional(reader, source)?.map(Box::new),
-            sources: list(reader, source)?,
-            subject_transform: optional(reader, transform)?,
-            republish: optional(reader, |reader| {
+            mirror: read_optional(reader, read_source)?.map(Box::new),
+            sources: read_list(reader, read_source)?,
+            subject_transform: read_optional(reader, read_transform)?,
+            republish: read_optional(reader, |reader| {
                 Ok(Republish {
-                    transform: transform(reader)?,
-                    headers_only: flag(reader)?,
+                    transform: read_transform(reader)?,
+                    headers_only: read_flag(reader)?,
                 })
             })?,
-            owner: text(reader)?,
+            owner: read_text(reader)?,
             subject_delete_marker_ttl_ns: reader.signed()?,
-            allow_msg_ttl: flag(reader)?,
-            allow_msg_counter: flag(reader)?,
-            allow_atomic: flag(reader)?,
-            allow_msg_schedules: flag(reader)?,
-            allow_batched: flag(reader)?,
+            allow_msg_ttl: read_flag(reader)?,
+            allow_msg_counter: read_flag(reader)?,
+            allow_atomic: read_flag(reader)?,
+            allow_msg_schedules: read_flag(reader)?,
+            allow_batched: read_flag(reader)?,
             ..self
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::subject::{is_between_servers, is_reserved};
 
-use super::stream_check::{invalid, pedantic_error};
+use super::stream_check::{invalid_stream_error, pedantic_error};
 use super::transform::InvalidTransform;
 use super::{ExternalStream, MAX_FILTERS, StreamConfig, StreamSource, SubjectTransform, is_valid_name};
 use crate::error::Error;
@@ -99,11 +99,11 @@ impl StreamConfig {
             ),
         ])?;
         if self.subject_delete_marker_ttl_ns > 0 {
-            return invalid("subject delete markers forbidden on mirrors");
+            return invalid_stream_error("subject delete markers forbidden on mirrors");
         }
         mirror.check_subjects("mirror", (10151, 10154))?;
         first_violation(&[(
-            mirror.has_filter_pair(overlap),
+            mirror.has_conflicting_filters(overlap),
             10152,
             "mirror subject filters can not overlap",
         )])
@@ -111,7 +111,7 @@ impl StreamConfig {
 
     pub(super) fn check_sources(&self) -> Result<(), Error> {
         if self.sources.len() > MAX_SOURCES {
-            return invalid(format!("too many sources, maximum allowed is {MAX_SOURCES}"));
+            return invalid_stream_error(format!("too many sources, maximum allowed is {MAX_SOURCES}"));
         }
         let (mut selections, mut consumers) = (HashSet::new(), HashSet::new());
         for source in &self.sources {
@@ -145,7 +145,8 @@ impl StreamConfig {
                 ),
             ])?;
             source.check_subjects("source", (10145, 10146))?;
-            let overlaps = source.has_filter_pair(|one, other| is_subset(one.as_bytes(), other.as_bytes()));
+            let overlaps =
+                source.has_conflicting_filters(|one, other| is_subset(one.as_bytes(), other.as_bytes()));
             let is_shared = consumer.is_some_and(|name| !consumers.insert((origin, name)));
             first_violation(&[
                 (overlaps, 10147, "source filters can not overlap"),
@@ -170,7 +171,7 @@ impl StreamConfig {
         // A destination keeps only one forwarding mark (the last forwarded sequence) per source stream, so the two features
         // cannot share it.
         if self.metadata.contains_key("mainstem.to") {
-            return invalid("a stream cannot have both republish and mainstem.to");
+            return invalid_stream_error("a stream cannot have both republish and mainstem.to");
         }
         if pedantic && republish.transform.src().is_empty() {
             return pedantic_error("republish source can not be empty");
@@ -185,16 +186,16 @@ impl StreamConfig {
             (src, dest) = (input.dest(), input.dest());
         }
         if self.subjects.iter().any(|subject| overlap(subject, dest)) {
-            return invalid("stream configuration for republish destination forms a cycle");
+            return invalid_stream_error("stream configuration for republish destination forms a cycle");
         }
         let transform = SubjectTransform::new(src, dest);
         if transform.error().is_some() {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "stream configuration for republish with transform from '{src}' to '{dest}' not valid"
             ));
         }
         if !is_republish_target(dest.as_bytes()) {
-            return invalid(format!("republish destination {dest:?} is reserved"));
+            return invalid_stream_error(format!("republish destination {dest:?} is reserved"));
         }
         republish.transform = transform;
         Ok(())
@@ -209,7 +210,7 @@ impl StreamConfig {
         let mut mirror_direct = self.mirror_direct;
         for source in self.local_origins() {
             if self.forms_cycle(source, find) {
-                return invalid("detected cycle");
+                return invalid_stream_error("detected cycle");
             }
             let Some(origin) = find(&source.name) else {
                 continue;
@@ -292,7 +293,7 @@ impl StreamSource {
         })
     }
 
-    fn has_filter_pair(&self, is_conflict: impl Fn(&str, &str) -> bool) -> bool {
+    fn has_conflicting_filters(&self, is_conflict: impl Fn(&str, &str) -> bool) -> bool {
         let filters = || {
             self.subject_transforms
                 .iter()
@@ -305,7 +306,7 @@ impl StreamSource {
 
     fn check_subjects(&self, kind: &str, codes: (u16, u16)) -> Result<(), Error> {
         if self.subject_transforms.len() > MAX_FILTERS {
-            return invalid(format!(
+            return invalid_stream_error(format!(
                 "too many subject transforms, maximum allowed is {MAX_FILTERS}"
             ));
         }
@@ -327,7 +328,7 @@ fn check_external(ExternalStream { api, deliver }: &ExternalStream) -> Result<()
         return Err(Error::api(400, 10024, text));
     }
     if is_invalid(api) {
-        return invalid(format!(
+        return invalid_stream_error(format!(
             "stream external api prefix {api:?} must be a valid subject without wildcards"
         ));
     }

@@ -25,12 +25,12 @@ pub(super) enum InvalidTransform {
 pub struct SubjectTransform {
     src: Box<str>,
     dest: Box<str>,
-    template: Result<Vec<Part>, InvalidTransform>,
+    template: Result<Vec<TemplatePart>, InvalidTransform>,
 }
 
 /// One token of a template. Positions index the tokens of the input subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum TemplatePart {
     Literal(Box<str>),
     Token(usize),
     /// All tokens from this position.
@@ -83,12 +83,12 @@ impl SubjectTransform {
         let mut filter = Vec::new();
         for part in self.template.iter().flatten() {
             filter.push(match part {
-                Part::Literal(token) => &**token,
-                Part::Token(_)
-                | Part::Partition(..)
-                | Part::Random(_)
-                | Part::Cut(Cut::Left | Cut::Right, ..) => "*",
-                Part::Rest(_) | Part::Split(..) | Part::Cut(..) => ">",
+                TemplatePart::Literal(token) => &**token,
+                TemplatePart::Token(_)
+                | TemplatePart::Partition(..)
+                | TemplatePart::Random(_)
+                | TemplatePart::Cut(Cut::Left | Cut::Right, ..) => "*",
+                TemplatePart::Rest(_) | TemplatePart::Split(..) | TemplatePart::Cut(..) => ">",
             });
             if filter.last() == Some(&">") {
                 break;
@@ -135,7 +135,7 @@ impl SubjectTransform {
     }
 }
 
-impl Part {
+impl TemplatePart {
     fn write(
         &self,
         subject: &[u8],
@@ -172,7 +172,7 @@ impl Part {
 }
 
 impl Cut {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "left" => Self::Left,
             "right" => Self::Right,
@@ -207,17 +207,17 @@ fn fnv1a<'a>(bytes: impl Iterator<Item = &'a u8>) -> u32 {
     })
 }
 
-fn compile(filter: &str, dest: &str) -> Result<Vec<Part>, InvalidTransform> {
+fn compile(filter: &str, dest: &str) -> Result<Vec<TemplatePart>, InvalidTransform> {
     if !is_valid_filter(filter.as_bytes()) {
         return Err(InvalidTransform::Source(filter.into()));
     }
     if dest.is_empty() {
-        return Ok(vec![Part::Rest(0)]);
+        return Ok(vec![TemplatePart::Rest(0)]);
     }
     // Only a function call may contain spaces.
     let shape: Vec<&str> = dest
         .split('.')
-        .map(|token| call_in(token).map_or(token, |_| "_"))
+        .map(|token| function_call_in(token).map_or(token, |_| "_"))
         .collect();
     if dest.len() > MAX_SUBJECT_BYTES || !is_valid_filter(shape.join(".").as_bytes()) {
         return Err(InvalidTransform::Destination("invalid transform".into()));
@@ -232,12 +232,12 @@ fn compile(filter: &str, dest: &str) -> Result<Vec<Part>, InvalidTransform> {
                 token,
                 source: &source,
             }
-            .part()
+            .parse_part()
         })
         .collect()
 }
 
-fn call_in(token: &str) -> Option<&str> {
+fn function_call_in(token: &str) -> Option<&str> {
     Some(token.strip_prefix("{{")?.strip_suffix("}}")?.trim())
 }
 
@@ -250,46 +250,50 @@ struct Parser<'a> {
 impl Parser<'_> {
     const BAD_ARGUMENT: &'static str = "function argument is invalid or in the wrong format";
 
-    fn part(&self) -> Result<Part, InvalidTransform> {
+    fn parse_part(&self) -> Result<TemplatePart, InvalidTransform> {
         if self.token == ">" {
-            return Ok(Part::Rest(self.source.len() - 1));
+            return Ok(TemplatePart::Rest(self.source.len() - 1));
         }
         if let Some(index) = self
             .token
             .strip_prefix('$')
             .filter(|index| index.parse::<i64>().is_ok())
         {
-            return self.position(index).map(Part::Token);
+            return self.wildcard_position(index).map(TemplatePart::Token);
         }
-        let Some(call) = call_in(self.token) else {
-            return Ok(Part::Literal(self.token.into()));
+        let Some(call) = function_call_in(self.token) else {
+            return Ok(TemplatePart::Literal(self.token.into()));
         };
         let (name, arguments) = call
             .strip_suffix(')')
             .and_then(|call| call.split_once('('))
             .unwrap_or_default();
         let arguments: Vec<&str> = arguments.split(',').map(str::trim).collect();
-        self.function(&name.trim().to_ascii_lowercase(), &arguments)
+        self.parse_function(&name.trim().to_ascii_lowercase(), &arguments)
     }
 
-    fn function(&self, name: &str, arguments: &[&str]) -> Result<Part, InvalidTransform> {
-        Ok(match (name, Cut::named(name), arguments) {
+    fn parse_function(&self, name: &str, arguments: &[&str]) -> Result<TemplatePart, InvalidTransform> {
+        Ok(match (name, Cut::from_name(name), arguments) {
             ("wildcard", _, [""]) | ("split", _, [_]) | (_, Some(_), [_]) => {
                 return Err(self.error("not enough arguments passed to the function"));
             }
-            ("wildcard", _, [index]) => Part::Token(self.position(index)?),
-            ("random", _, [count]) => Part::Random(self.number(count)?),
+            ("wildcard", _, [index]) => TemplatePart::Token(self.wildcard_position(index)?),
+            ("random", _, [count]) => TemplatePart::Random(self.parse_number(count)?),
             ("partition", _, [count, keys @ ..]) => {
-                let keys = keys.iter().map(|index| self.position(index));
-                Part::Partition(self.number(count)?, keys.collect::<Result<_, _>>()?)
+                let keys = keys.iter().map(|index| self.wildcard_position(index));
+                TemplatePart::Partition(self.parse_number(count)?, keys.collect::<Result<_, _>>()?)
             }
             ("split", _, [_, separator]) if separator.contains(' ') => {
                 return Err(self.error(Self::BAD_ARGUMENT));
             }
-            ("split", _, [index, separator]) => Part::Split(self.position(index)?, (*separator).into()),
-            (_, Some(cut), [index, size]) => {
-                Part::Cut(cut, self.position(index)?, self.number(size)? as usize)
+            ("split", _, [index, separator]) => {
+                TemplatePart::Split(self.wildcard_position(index)?, (*separator).into())
             }
+            (_, Some(cut), [index, size]) => TemplatePart::Cut(
+                cut,
+                self.wildcard_position(index)?,
+                self.parse_number(size)? as usize,
+            ),
             ("wildcard" | "random" | "split", ..) | (_, Some(_), _) => {
                 return Err(self.error("too many arguments passed to the function"));
             }
@@ -297,16 +301,16 @@ impl Parser<'_> {
         })
     }
 
-    fn number(&self, text: &str) -> Result<u32, InvalidTransform> {
+    fn parse_number(&self, text: &str) -> Result<u32, InvalidTransform> {
         text.parse().map_err(|_| self.error(Self::BAD_ARGUMENT))
     }
 
     /// The position of the n-th `*` in the filter. As in nats-server, 0 is the first token.
-    fn position(&self, index: &str) -> Result<usize, InvalidTransform> {
+    fn wildcard_position(&self, index: &str) -> Result<usize, InvalidTransform> {
         let wildcards = (0..self.source.len()).filter(|at| self.source[*at] == "*");
         let position = std::iter::once(0)
             .chain(wildcards)
-            .nth(self.number(index)? as usize);
+            .nth(self.parse_number(index)? as usize);
         position.ok_or_else(|| {
             InvalidTransform::Destination(format!(
                 "wildcard index out of range in {}: [{index}]",

@@ -6,28 +6,28 @@ use jiff::tz::TimeZone;
 
 const DAY_S: i64 = 86_400;
 /// Search limit for the next match, longer than the widest gap between leap days.
-const HORIZON_S: i64 = 9 * 365 * DAY_S;
+const SEARCH_HORIZON_S: i64 = 9 * 365 * DAY_S;
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 pub struct Cron {
-    second: Field,
-    minute: Field,
-    hour: Field,
-    day: Field,
-    month: Field,
-    weekday: Field,
+    second: CronField,
+    minute: CronField,
+    hour: CronField,
+    day: CronField,
+    month: CronField,
+    weekday: CronField,
 }
 
 #[derive(Default)]
-struct Field {
+struct CronField {
     bits: u64,
     is_wildcard: bool,
 }
 
-impl Field {
+impl CronField {
     fn parse(text: &str, min: usize, max: usize, names: &[&str]) -> Option<Self> {
         let number = |text: &str| {
             let named = names.iter().position(|name| name.eq_ignore_ascii_case(text));
@@ -75,7 +75,7 @@ impl Cron {
             text => text,
         };
         let mut fields = text.split_whitespace();
-        let mut next = |min, max, names: &[&str]| Field::parse(fields.next()?, min, max, names);
+        let mut next = |min, max, names: &[&str]| CronField::parse(fields.next()?, min, max, names);
         let cron = Self {
             second: next(0, 59, &[])?,
             minute: next(0, 59, &[])?,
@@ -88,9 +88,9 @@ impl Cron {
     }
 
     /// The first matching second after `start_s`, in Unix time.
-    pub(super) fn after(&self, start_s: i64, zone: &TimeZone) -> Option<i64> {
+    pub(super) fn next_match_after(&self, start_s: i64, zone: &TimeZone) -> Option<i64> {
         let mut second = start_s + 1;
-        while second < start_s + HORIZON_S {
+        while second < start_s + SEARCH_HORIZON_S {
             let time = Timestamp::from_second(second).ok()?;
             let wait_s = self.wait_s(zone.to_datetime(time));
             if wait_s == 0 {

@@ -2,13 +2,16 @@
 
 use mainstem_record::headers::{Builder, lines, value};
 
-use super::{NEXT, ROLLUP, SCHEDULE, SCHEDULE_ROLLUP, SCHEDULE_TTL, SCHEDULER, TTL, parse_ttl};
+use super::{
+    NEXT_HEADER, ROLLUP_HEADER, SCHEDULE_HEADER, SCHEDULE_ROLLUP_HEADER, SCHEDULE_TTL_HEADER,
+    SCHEDULER_HEADER, TTL_HEADER, parse_ttl,
+};
 use crate::config::StreamConfig;
 
 const MARKER_REASON: &str = "Nats-Marker-Reason";
 
 /// Starts a new header block with those headers of `block` whose names `is_kept` accepts.
-pub(super) fn retain(block: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Builder {
+pub(super) fn filter_headers(block: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Builder {
     let mut copy = b"NATS/1.0\r\n".to_vec();
     for (name, value) in lines(block).filter(|(name, _)| is_kept(name)) {
         copy.extend([name, b": ", value, b"\r\n"].into_iter().flatten());
@@ -30,8 +33,8 @@ pub fn marker_headers(ttl_s: u64) -> Vec<u8> {
     };
     Builder::from(b"")
         .line(MARKER_REASON, "MaxAge")
-        .line(TTL, ttl)
-        .line(ROLLUP, "sub")
+        .line(TTL_HEADER, ttl)
+        .line(ROLLUP_HEADER, "sub")
         .finish()
 }
 
@@ -44,24 +47,26 @@ pub fn fired_headers(
     next: Option<&str>,
 ) -> Vec<u8> {
     let is_dropped = |name: &[u8]| {
-        [SCHEDULE, "Nats-Expected-"]
+        [SCHEDULE_HEADER, "Nats-Expected-"]
             .iter()
             .any(|prefix| name.starts_with(prefix.as_bytes()))
-            || ["Nats-Msg-Id", TTL, ROLLUP].map(str::as_bytes).contains(&name)
+            || ["Nats-Msg-Id", TTL_HEADER, ROLLUP_HEADER]
+                .map(str::as_bytes)
+                .contains(&name)
     };
-    let mut headers = retain(content, |name| !is_dropped(name))
-        .line(SCHEDULER, subject)
-        .line(NEXT, next.unwrap_or("purge"));
-    if let Some(ttl) = value(schedule, SCHEDULE_TTL) {
+    let mut headers = filter_headers(content, |name| !is_dropped(name))
+        .line(SCHEDULER_HEADER, subject)
+        .line(NEXT_HEADER, next.unwrap_or("purge"));
+    if let Some(ttl) = value(schedule, SCHEDULE_TTL_HEADER) {
         headers = match parse_ttl(ttl) {
             Some(ttl_s) if (1..config.min_ttl_s()).contains(&ttl_s) => {
-                headers.number(TTL, config.min_ttl_s())
+                headers.number(TTL_HEADER, config.min_ttl_s())
             }
-            _ => headers.line(TTL, ttl),
+            _ => headers.line(TTL_HEADER, ttl),
         };
     }
-    if value(schedule, SCHEDULE_ROLLUP).is_some() {
-        headers = headers.line(ROLLUP, "sub");
+    if value(schedule, SCHEDULE_ROLLUP_HEADER).is_some() {
+        headers = headers.line(ROLLUP_HEADER, "sub");
     }
     headers.finish()
 }

@@ -11,24 +11,24 @@ mod pattern;
 use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_record::{Reader, Writer as _, headers};
 
-pub use self::admit::{Prepared, prepare};
-pub use self::admit::{invalid_scheduler, is_subject};
+pub use self::admit::{PreparedHeaders, prepare};
+pub use self::admit::{invalid_scheduler, is_valid_schedule_subject};
 pub use self::generated::{fired_headers, is_marker, marker_headers};
 pub use self::pattern::{Pattern, invalid_pattern};
 use crate::config::StreamConfig;
 
-pub const SCHEDULE: &str = "Nats-Schedule";
+pub const SCHEDULE_HEADER: &str = "Nats-Schedule";
 /// Header that names the publisher of a message forwarded by another node.
-pub const USER: &str = "Mainstem-User";
-pub const SCHEDULER: &str = "Nats-Scheduler";
-pub const TARGET: &str = "Nats-Schedule-Target";
-pub const SOURCE: &str = "Nats-Schedule-Source";
-pub const SCHEDULE_ROLLUP: &str = "Nats-Schedule-Rollup";
-const SCHEDULE_TTL: &str = "Nats-Schedule-TTL";
-const TIME_ZONE: &str = "Nats-Schedule-Time-Zone";
-pub const NEXT: &str = "Nats-Schedule-Next";
-const TTL: &str = "Nats-TTL";
-pub const ROLLUP: &str = "Nats-Rollup";
+pub const USER_HEADER: &str = "Mainstem-User";
+pub const SCHEDULER_HEADER: &str = "Nats-Scheduler";
+pub const TARGET_HEADER: &str = "Nats-Schedule-Target";
+pub const SOURCE_HEADER: &str = "Nats-Schedule-Source";
+pub const SCHEDULE_ROLLUP_HEADER: &str = "Nats-Schedule-Rollup";
+const SCHEDULE_TTL_HEADER: &str = "Nats-Schedule-TTL";
+const TIME_ZONE_HEADER: &str = "Nats-Schedule-Time-Zone";
+pub const NEXT_HEADER: &str = "Nats-Schedule-Next";
+const TTL_HEADER: &str = "Nats-TTL";
+pub const ROLLUP_HEADER: &str = "Nats-Rollup";
 
 pub const SECOND_NS: u64 = 1_000_000_000;
 /// A TTL or a deadline that is never reached.
@@ -46,7 +46,7 @@ fn parse_ttl(value: &[u8]) -> Option<u64> {
 impl StreamConfig {
     /// Whether individual messages can have deadlines.
     #[inline]
-    pub fn is_timed(&self) -> bool {
+    pub fn has_message_deadlines(&self) -> bool {
         self.allow_msg_ttl || self.allow_msg_schedules
     }
 
@@ -68,7 +68,7 @@ impl StreamConfig {
     /// for one.
     #[inline]
     pub fn expiry_ns(&self, block: &[u8], stored_ns: u64) -> Option<u64> {
-        match parse_ttl(headers::value(block, TTL).filter(|_| self.allow_msg_ttl)?)? {
+        match parse_ttl(headers::value(block, TTL_HEADER).filter(|_| self.allow_msg_ttl)?)? {
             0 => None,
             NEVER => Some(NEVER),
             seconds => Some(
@@ -85,7 +85,7 @@ impl StreamConfig {
 /// Scheduling instructions, stored in the properties of a record whose scheduling headers were validated and authorized. In a
 /// record without them, such headers have no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Directive<'a> {
+pub struct ScheduleDirective<'a> {
     /// Time of the first firing, or 0 if the message is not a schedule.
     pub due_ns: u64,
     /// The message cancels the schedule named by its [`SCHEDULER_HEADER`].
@@ -94,7 +94,7 @@ pub struct Directive<'a> {
     pub owner: &'a str,
 }
 
-impl<'a> Directive<'a> {
+impl<'a> ScheduleDirective<'a> {
     /// First byte of the encoding. Tag 1 is taken by [`mainstem_record::Native::LONG_HEADERS`].
     const TAG: u8 = 2;
 
@@ -118,7 +118,7 @@ impl<'a> Directive<'a> {
 
 /// Returns the record properties that keep a migrated schedule active; empty for other messages.
 pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> Vec<u8> {
-    if !config.allow_msg_schedules || headers::value(block, SCHEDULE).is_none() {
+    if !config.allow_msg_schedules || headers::value(block, SCHEDULE_HEADER).is_none() {
         return Vec::new();
     }
     // If the pattern cannot be evaluated, as when its time zone is missing on this node, make the schedule due now. The leader
@@ -126,11 +126,11 @@ pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> 
     let due_ns = Pattern::from_headers(block)
         .ok()
         .flatten()
-        .and_then(|pattern| pattern.after(now_ns))
+        .and_then(|pattern| pattern.next_firing_after(now_ns))
         .unwrap_or(now_ns);
-    Directive {
+    ScheduleDirective {
         due_ns,
-        ..Directive::default()
+        ..ScheduleDirective::default()
     }
     .encode()
 }
@@ -141,7 +141,7 @@ pub fn permits(principal: &Principal, block: &[u8]) -> bool {
     // Every line counts, however it ends: a malformed block may be normalized before it is stored.
     for line in block
         .split(|byte| *byte == b'\n')
-        .filter(|line| line.starts_with(SCHEDULE.as_bytes()))
+        .filter(|line| line.starts_with(SCHEDULE_HEADER.as_bytes()))
     {
         let value = |name: &str| {
             Some(
@@ -151,13 +151,13 @@ pub fn permits(principal: &Principal, block: &[u8]) -> bool {
             )
             .filter(|value| !value.is_empty())
         };
-        if value(TARGET).is_some_and(|target| !principal.may_publish(target))
-            || value(SOURCE).is_some_and(|source| !may_read(principal, source))
+        if value(TARGET_HEADER).is_some_and(|target| !principal.may_publish(target))
+            || value(SOURCE_HEADER).is_some_and(|source| !may_read(principal, source))
         {
             return false;
         }
-        cancels |= value(NEXT) == Some(b"purge");
-        may_cancel &= value(SCHEDULER).is_none_or(|schedule| principal.may_publish(schedule));
+        cancels |= value(NEXT_HEADER) == Some(b"purge");
+        may_cancel &= value(SCHEDULER_HEADER).is_none_or(|schedule| principal.may_publish(schedule));
     }
     may_cancel || !cancels
 }
@@ -175,9 +175,9 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn directives_round_trip(due_ns: u64, cancels: bool, owner: String) {
-            let directive = Directive { due_ns, cancels, owner: &owner };
+            let directive = ScheduleDirective { due_ns, cancels, owner: &owner };
             let bytes = directive.encode();
-            assert_eq!(Directive::decode(&bytes), Some(directive));
+            assert_eq!(ScheduleDirective::decode(&bytes), Some(directive));
         }
     }
 }

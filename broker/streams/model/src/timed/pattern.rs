@@ -5,7 +5,7 @@ use jiff::tz::{Offset, TimeZone};
 use mainstem_record::headers;
 
 use super::cron::Cron;
-use super::{NEVER, SCHEDULE, SECOND_NS, TIME_ZONE};
+use super::{NEVER, SCHEDULE_HEADER, SECOND_NS, TIME_ZONE_HEADER};
 use crate::error::Error;
 
 /// Times and intervals are in nanoseconds.
@@ -22,14 +22,14 @@ pub fn invalid_pattern() -> Error {
 impl Pattern {
     /// Parses the schedule in a header block. Returns `None` if there is none.
     pub fn from_headers(block: &[u8]) -> Result<Option<Self>, Error> {
-        let zone = headers::lines(block).find(|(name, _)| *name == TIME_ZONE.as_bytes());
+        let zone = headers::lines(block).find(|(name, _)| *name == TIME_ZONE_HEADER.as_bytes());
         let zone = zone
             .map(|(_, name)| {
                 time_zone(name)
                     .ok_or_else(|| Error::api(400, 10223, "message schedules time zone is invalid"))
             })
             .transpose()?;
-        headers::value(block, SCHEDULE)
+        headers::value(block, SCHEDULE_HEADER)
             .map(|text| Self::parse(text, zone).ok_or_else(invalid_pattern))
             .transpose()
     }
@@ -46,14 +46,14 @@ impl Pattern {
     }
 
     /// The first firing of a schedule that starts at this time.
-    pub(super) fn after(&self, time_ns: u64) -> Option<u64> {
+    pub(super) fn next_firing_after(&self, time_ns: u64) -> Option<u64> {
         match self {
             Self::At(at_ns) => Some(*at_ns),
             Self::Every(interval_ns) => {
                 (time_ns.checked_add(SECOND_NS / 2)? / SECOND_NS * SECOND_NS).checked_add(*interval_ns)
             }
             Self::Cron(cron, zone) => cron
-                .after((time_ns / SECOND_NS) as i64, zone)?
+                .next_match_after((time_ns / SECOND_NS) as i64, zone)?
                 .unsigned_abs()
                 .checked_mul(SECOND_NS),
         }
@@ -62,23 +62,23 @@ impl Pattern {
     /// Returns the next firing of a schedule migrated from another server. `announced_ns` is the next time named in its latest
     /// stored copy. Firings up to `fired_until_ns` have happened, even if their copies were removed since.
     pub fn resume(&self, stored_ns: u64, announced_ns: Option<u64>, fired_until_ns: u64) -> Option<u64> {
-        let known_ns = announced_ns.or_else(|| self.after(stored_ns))?;
+        let known_ns = announced_ns.or_else(|| self.next_firing_after(stored_ns))?;
         match self {
             Self::At(at_ns) => Some(*at_ns),
             _ if known_ns > fired_until_ns => Some(known_ns),
             Self::Every(interval_ns) => {
                 (fired_until_ns - (fired_until_ns - known_ns) % interval_ns).checked_add(*interval_ns)
             }
-            Self::Cron(..) => self.after(fired_until_ns),
+            Self::Cron(..) => self.next_firing_after(fired_until_ns),
         }
     }
 
     /// Returns the firing after the one at `due_ns`, in nanoseconds and in RFC 3339 format. Missed firings are skipped.
-    pub fn repeat(&self, due_ns: u64, now_ns: u64) -> Option<(u64, String)> {
+    pub fn next_repetition(&self, due_ns: u64, now_ns: u64) -> Option<(u64, String)> {
         let next_ns = self
-            .after(due_ns)
+            .next_firing_after(due_ns)
             .filter(|next_ns| *next_ns > now_ns)
-            .or_else(|| self.after(now_ns))?;
+            .or_else(|| self.next_firing_after(now_ns))?;
         let time = Timestamp::from_nanosecond(next_ns.into()).ok()?;
         let text = match self {
             Self::At(_) => return None,
@@ -160,7 +160,11 @@ mod tests {
                 Pattern::parse(pattern.as_bytes(), Some(zone.clone())).unwrap(),
                 parse_rfc3339(due).unwrap(),
             );
-            assert_eq!(parsed.repeat(due_ns, due_ns).unwrap().1, next, "{pattern}");
+            assert_eq!(
+                parsed.next_repetition(due_ns, due_ns).unwrap().1,
+                next,
+                "{pattern}"
+            );
         }
     }
 
@@ -191,7 +195,7 @@ mod tests {
     fn missed_firings_are_skipped() {
         let next_s = |now_s: u64| {
             Pattern::Every(10 * SECOND_NS)
-                .repeat(0, now_s * SECOND_NS)
+                .next_repetition(0, now_s * SECOND_NS)
                 .unwrap()
                 .0
                 / SECOND_NS

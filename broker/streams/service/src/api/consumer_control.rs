@@ -12,7 +12,7 @@ use crate::replica_manager::replica::Replica;
 use crate::types::ConsumerInfo;
 use crate::{Streams, from_storage};
 
-type Annotate = fn(&mut ConsumerConfig);
+type AnnotateConfig = fn(&mut ConsumerConfig);
 
 impl Streams {
     /// Stops deliveries until a time; 0 resumes them. `annotate` may update the metadata of the new configuration.
@@ -23,7 +23,7 @@ impl Streams {
         stream: &str,
         name: &str,
         until_ns: u64,
-        annotate: Annotate,
+        annotate: AnnotateConfig,
     ) -> Result<(), Error> {
         let _guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
@@ -43,7 +43,7 @@ impl Streams {
         annotate(&mut config);
         let stream = record.id;
         into_result(
-            self.command(
+            self.propose_to_stream(
                 stream,
                 &Command::UpdateConsumer {
                     stream,

@@ -83,7 +83,10 @@ impl Streams {
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
         let (record, replica) = self.locate_arrived(account, stream).await?;
-        let (keys, term) = (keys_of(&replica, record.id, offset, limit), replica.route.term());
+        let (keys, term) = (
+            consumer_key_page(&replica, record.id, offset, limit),
+            replica.route.term(),
+        );
         let replies = query_each(&replica, &keys, ConsumerEngine::describe).await?;
         let items = try_join_all(replies.into_iter().map(await_reply)).await?;
         if !items.is_empty() {
@@ -101,7 +104,7 @@ impl Streams {
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
         let (record, replica) = self.locate(account, stream)?;
-        let keys = keys_of(&replica, record.id, offset, limit);
+        let keys = consumer_key_page(&replica, record.id, offset, limit);
         let items = query_each(&replica, &keys, ConsumerEngine::info).await?;
         Ok(self.page_with_cluster_info(&replica, &keys, items.into_iter().flatten().collect()))
     }
@@ -199,7 +202,7 @@ pub(crate) fn consumers_of(replica: &Replica, stream: StreamId) -> Vec<(Arc<str>
     all
 }
 
-fn keys_of(replica: &Replica, stream: StreamId, offset: usize, limit: usize) -> Page<ConsumerKey> {
+fn consumer_key_page(replica: &Replica, stream: StreamId, offset: usize, limit: usize) -> Page<ConsumerKey> {
     page(consumers_of(replica, stream), offset, limit, |(_, id)| {
         (stream, id)
     })

@@ -83,7 +83,9 @@ impl Streams {
         if !is_named {
             let (stream, consumer) = key;
             let command = Command::DeleteConsumer { stream, consumer };
-            let deleted = self.retry_across_leaders(|| self.command(stream, &command)).await;
+            let deleted = self
+                .retry_across_leaders(|| self.propose_to_stream(stream, &command))
+                .await;
             deleted.map_err(|_| Error::OutcomeUnknown)?;
             self.announce_consumer_deleted(account, &record.config.name, &name);
         }
@@ -128,9 +130,9 @@ impl Streams {
             start_seq,
             config,
         };
-        into_result(self.command(record.id, &command).await?)?;
+        into_result(self.propose_to_stream(record.id, &command).await?)?;
         let stream = Arc::clone(handle.name());
-        self.events.advisory(
+        self.events.publish_advisory(
             account,
             Advisory::ConsumerCreated {
                 stream,
@@ -175,7 +177,7 @@ impl Streams {
             consumer: id,
             config,
         };
-        into_result(self.command(record.id, &command).await?)?;
+        into_result(self.propose_to_stream(record.id, &command).await?)?;
         replica.inbox.run(move |engine| engine.reconfigure(key));
         Ok(())
     }
@@ -191,7 +193,7 @@ impl Streams {
             stream: record.id,
             consumer,
         };
-        into_result(self.command(record.id, &command).await?)?;
+        into_result(self.propose_to_stream(record.id, &command).await?)?;
         // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
         let _ = query_engine(&replica, ConsumerEngine::process_changes).await;
         self.announce_consumer_deleted(account, stream, name);
@@ -201,7 +203,7 @@ impl Streams {
     pub(super) fn announce_consumer_deleted(&self, account: &str, stream: &str, consumer: &str) {
         let (stream, consumer) = (stream.into(), consumer.into());
         self.events
-            .advisory(account, Advisory::ConsumerDeleted { stream, consumer });
+            .publish_advisory(account, Advisory::ConsumerDeleted { stream, consumer });
     }
 
     /// A consumer's configuration, if this node has a replica of the stream.
@@ -247,7 +249,7 @@ impl Streams {
         };
         let count = replica.machine.with(|view| {
             view.stream(record.id)
-                .map_or(0, |stream| stream.consumers().len() - stream.holds)
+                .map_or(0, |stream| stream.consumers().len() - stream.hold_count)
         });
         match count as i64 >= limit {
             true => Err(Error::MaximumConsumers),
@@ -300,7 +302,7 @@ fn base62(mut number: u64) -> Box<str> {
 }
 
 /// Checks that a stream's existing consumers satisfy its new consumer limits.
-pub(super) fn check_consumers(
+pub(super) fn check_consumers_within_limits(
     replica: &Replica,
     record: &StreamRecord,
     new: &StreamConfig,

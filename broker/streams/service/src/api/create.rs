@@ -11,7 +11,7 @@ use crate::events::Advisory;
 use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, StreamRecord};
 use crate::metadata::cluster::LEADER_TIMEOUT;
-use crate::metadata::replication::{REPLICAS, set_wanted};
+use crate::metadata::replication::{DEFAULT_REPLICAS, set_wanted_replicas};
 use crate::service::TRANSFER_RETRY_DELAY;
 use crate::types::StreamInfo;
 use crate::{Streams, from_storage};
@@ -68,7 +68,8 @@ impl Streams {
                     None => self.create_standalone(&record).await,
                 }?;
                 let stream = Arc::from(&*record.config.name);
-                self.events.advisory(account, Advisory::StreamCreated { stream });
+                self.events
+                    .publish_advisory(account, Advisory::StreamCreated { stream });
                 self.announce_first_leader(account, &record.config.name, None);
                 drop(guard);
                 self.propagate_subjects(&record, true).await;
@@ -123,7 +124,7 @@ impl Streams {
 
     /// Returns the replica count for a stream that does not specify one.
     pub fn default_replicas(&self) -> i32 {
-        if self.is_clustered() { REPLICAS } else { 1 }
+        if self.is_clustered() { DEFAULT_REPLICAS } else { 1 }
     }
 
     /// Creates a stream with the [default](Streams::default_replicas) replica count. If there are too few nodes, it starts with
@@ -139,7 +140,7 @@ impl Streams {
                 num_replicas,
                 ..config.clone()
             };
-            set_wanted(&mut config, REPLICAS);
+            set_wanted_replicas(&mut config, DEFAULT_REPLICAS);
             match self.create_stream(account, config, false).await {
                 Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
                 Err(Error::NotAvailable | Error::OutcomeUnknown)
@@ -174,7 +175,7 @@ impl Streams {
         }
         match self.look_up(account, &config.name).await {
             Err(Error::StreamNotFound) => {}
-            found => return self.when_usable(found?).await,
+            found => return self.wait_until_usable(found?).await,
         }
         let result = self.create_replicated(account, config).await;
         match (self.look_up(account, &config.name).await, result) {
@@ -185,7 +186,7 @@ impl Streams {
 
     /// Returns `stream` once its data group has created it. A stream that another node is still creating is in the metadata
     /// before its group has it, and would refuse writes.
-    async fn when_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
+    async fn wait_until_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
         let id = stream.id();
         let is_new = |record: &Arc<StreamRecord>| {
             self.is_clustered() && self.wall_ns().saturating_sub(record.created_ns) < MAX_CREATION_NS

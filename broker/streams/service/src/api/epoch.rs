@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_outweighs_the_terms_before_it() {
+    fn epoch_after_a_move_exceeds_all_earlier_terms() {
         assert!(epoch(0, 7) < epoch(0, 8) && epoch(0, 100_000) < epoch(1, 1));
     }
 }

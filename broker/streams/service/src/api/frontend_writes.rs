@@ -28,7 +28,7 @@ pub struct WriteChain {
 
 impl WriteChain {
     /// Starts a chain whose writes are accepted only during this leadership.
-    pub fn during(leadership: Leadership) -> Self {
+    pub fn for_leadership(leadership: Leadership) -> Self {
         Self {
             leadership,
             is_broken: Arc::default(),
@@ -44,7 +44,7 @@ impl WriteChain {
 impl Streams {
     /// Starts a write chain. Returns `None` unless this node leads the stream.
     pub fn start_chain(&self, stream: &StreamRef) -> Option<WriteChain> {
-        self.leadership_of(stream).map(WriteChain::during)
+        self.leadership_of(stream).map(WriteChain::for_leadership)
     }
 
     /// Whether no write of the chain has been refused, and this node still leads the stream in the same term.
@@ -67,13 +67,13 @@ impl Streams {
         let submitted = match stream.limit_error(command.len()) {
             Some(error) => Err(error),
             None => Ok(stream.with_proposals(|proposals| {
-                proposals.submit_next(command, chain.leadership.term, &chain.is_broken)
+                proposals.submit_chained(command, chain.leadership.term, &chain.is_broken)
             })),
         };
         if submitted.is_err() {
             chain.is_broken.store(true, Ordering::Relaxed);
         }
-        async move { stored(ProposalQueue::outcome(submitted?).await?) }
+        async move { outcome_to_stored(ProposalQueue::outcome(submitted?).await?) }
     }
 
     /// Stores a message from any node, and waits for the outcome. Client publishes use a [`PublishBatch`](crate::PublishBatch)
@@ -89,9 +89,9 @@ impl Streams {
         }
         let end = command.len() as u32;
         let outcome = self.submit(stream.id(), |proposals| {
-            proposals.submit_stored(command.clone(), vec![end])
+            proposals.submit_as_publishes(command.clone(), vec![end])
         });
-        stored(outcome.await?)
+        outcome_to_stored(outcome.await?)
     }
 
     /// Returns the current leadership, or `None` unless this node leads the stream.
@@ -113,7 +113,7 @@ impl Streams {
     }
 }
 
-fn stored(outcome: Outcome) -> Result<Stored, Error> {
+fn outcome_to_stored(outcome: Outcome) -> Result<Stored, Error> {
     let (seq, duplicate) = match outcome {
         Outcome::Stored { seq } | Outcome::Counted { seq, .. } => (seq, false),
         Outcome::Duplicate { seq } => (seq, true),

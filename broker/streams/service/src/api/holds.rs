@@ -39,7 +39,7 @@ impl Streams {
             start_seq,
             config,
         };
-        into_result(self.command(stream.id(), &command).await?)
+        into_result(self.propose_to_stream(stream.id(), &command).await?)
     }
 
     /// Returns a consumer's configuration and acknowledgement floor from the local replica.
@@ -54,7 +54,7 @@ impl Streams {
 
     /// Acknowledges a consumer's messages up to a sequence, provided that it still has these filters.
     #[crate::boxed]
-    pub async fn release(
+    pub async fn ack_up_to(
         &self,
         stream: &StreamRef,
         consumer: &str,
@@ -67,12 +67,12 @@ impl Streams {
         );
         let mut released = 0;
         while let Some(progress) = replica
-            .lookup(|view| next_release(view, (id, consumer), filters, released, up_to))
+            .lookup(|view| next_ack_progress(view, (id, consumer), filters, released, up_to))
             .await?
         {
             let key = (id, progress.consumer);
             released = progress.delivered.stream;
-            into_result(self.command(id, &Command::Progress(progress)).await?)?;
+            into_result(self.propose_to_stream(id, &Command::Progress(progress)).await?)?;
             // Deactivate the consumer: the engine's in-memory copy of its position is stale now.
             replica.inbox.run(move |engine| engine.deactivate(key));
         }
@@ -84,7 +84,7 @@ impl Streams {
         let mut holds = Vec::new();
         for replica in self.replicas.all().iter().filter(|replica| replica.is_leader()) {
             replica.machine.with(|view| {
-                for stream in view.streams().filter(|stream| stream.holds > 0) {
+                for stream in view.streams().filter(|stream| stream.hold_count > 0) {
                     let held = stream
                         .consumers()
                         .filter(|consumer| consumer.config.holder().is_some());
@@ -105,7 +105,7 @@ impl Streams {
     }
 }
 
-fn next_release(
+fn next_ack_progress(
     view: &mut View,
     (stream, name): (StreamId, &str),
     filters: &Filters,

@@ -10,7 +10,7 @@ use crate::metadata::reconcile::into_result;
 use crate::{Format5, Format6, Streams, from_storage};
 
 /// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
-const PIECE_BYTES: usize = 60 << 10;
+const SUBMISSION_BYTES: usize = 60 << 10;
 
 /// Messages to store in one stream. Each must name its predecessor, as an `Import` or a `ForwardingLink` does, so that none
 /// overtakes a message that was refused.
@@ -31,7 +31,7 @@ impl StoreBatch {
 
     pub fn push(&mut self, message: &impl Storable) {
         self.last.push(|out| message.encode_for(self.stream.id(), out));
-        if self.last.bytes.len() >= PIECE_BYTES {
+        if self.last.bytes.len() >= SUBMISSION_BYTES {
             self.pieces.push(std::mem::take(&mut self.last));
         }
     }
@@ -45,7 +45,7 @@ impl StoreBatch {
             .extend(Some(self.last).filter(|last| !last.is_empty()));
         let stream = self.stream;
         let submit = |piece: Commands| {
-            stream.with_proposals(|proposals| proposals.submit_stored(piece.bytes, piece.ends))
+            stream.with_proposals(|proposals| proposals.submit_as_publishes(piece.bytes, piece.ends))
         };
         let submitted = match stream.limit_error(self.pieces.iter().map(|piece| piece.bytes.len()).sum()) {
             Some(error) => Err(error),
@@ -78,7 +78,7 @@ impl Streams {
         stream: &StreamRef,
         source: Option<StreamId>,
     ) -> Result<SourceSeq, Error> {
-        let (_, replica) = self.caught_up(stream.account(), stream.name()).await?;
+        let (_, replica) = self.locate_after_barrier(stream.account(), stream.name()).await?;
         replica
             .lookup(|view: &mut View| {
                 view.source_position(stream.id(), source)
@@ -90,7 +90,7 @@ impl Streams {
 
     /// Replaces the [position](Self::source_position) of a source.
     #[crate::boxed]
-    pub async fn set_mark(
+    pub async fn set_source_position(
         &self,
         _format: Format6,
         stream: &StreamRef,
@@ -99,7 +99,7 @@ impl Streams {
     ) -> Result<(), Error> {
         let stream = stream.id();
         into_result(
-            self.command(stream, &Command::SetMark { stream, source, seq })
+            self.propose_to_stream(stream, &Command::SetMark { stream, source, seq })
                 .await?,
         )
     }
@@ -135,6 +135,6 @@ impl Streams {
             consumer: stream.new_consumer_id(now_ns / 1000),
             row: row.encode().into(),
         };
-        into_result(self.command(record.id, &command).await?)
+        into_result(self.propose_to_stream(record.id, &command).await?)
     }
 }

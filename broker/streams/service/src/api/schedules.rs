@@ -20,7 +20,7 @@ impl Streams {
         fired_until_ns: u64,
     ) -> Result<(), Error> {
         let (account, name) = (stream.account(), stream.name());
-        let (_, replica) = self.caught_up(account, name).await?;
+        let (_, replica) = self.locate_after_barrier(account, name).await?;
         let mut batch = StoreBatch::new(stream);
         for &(seq, announced_ns) in schedules {
             let due_ns = replica

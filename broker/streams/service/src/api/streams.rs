@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::consumer_queries::consumers_of;
-use super::consumers::check_consumers;
+use super::consumers::check_consumers_within_limits;
 use super::deletion::DeletionIntent;
 use crate::command::{Command, StreamId};
 use crate::config::{Compression, Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
@@ -52,7 +52,7 @@ impl Streams {
         self.prepare_config(account, &mut config, pedantic).await?;
         check_stream_update(&before.config, &mut config)?;
         self.controller.check_placement(&config)?;
-        check_consumers(&replica, &before, &config)?;
+        check_consumers_within_limits(&replica, &before, &config)?;
         self.check_capacity(account, &config, before.config.max_bytes.max(0))?;
         if self
             .meta
@@ -90,7 +90,7 @@ impl Streams {
             }
             let name = Arc::clone(stream.name());
             self.events
-                .advisory(account, Advisory::StreamUpdated { stream: name });
+                .publish_advisory(account, Advisory::StreamUpdated { stream: name });
         }
         let described = self.describe_updated(&record).await;
         drop(guard);
@@ -103,7 +103,7 @@ impl Streams {
     /// file stream requests it.
     pub(crate) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.events.stream_changed(stream, config);
-        let mut compressed = self.compressed.lock();
+        let mut compressed = self.compressed_streams.lock();
         match config
             .is_some_and(|config| config.compression == Compression::S2 && config.storage == Storage::File)
         {
@@ -116,7 +116,9 @@ impl Streams {
     /// Describes a stream after an update. It takes a read barrier, because a remote leader can respond before the local replica
     /// has applied the change.
     async fn describe_updated(&self, record: &StreamRecord) -> Result<StreamInfo, Error> {
-        let (record, replica) = self.caught_up(&record.account, &record.config.name).await?;
+        let (record, replica) = self
+            .locate_after_barrier(&record.account, &record.config.name)
+            .await?;
         replica.machine.with(|view| self.registry.record_usage(view));
         replica.inbox.run(ConsumerEngine::process_changes);
         self.describe_in(&replica, record.id, &InfoOptions::default())
@@ -198,7 +200,7 @@ impl Streams {
                 self.announce_consumer_deleted(account, &name, &consumer);
             }
             self.events
-                .advisory(account, Advisory::StreamDeleted { stream: name });
+                .publish_advisory(account, Advisory::StreamDeleted { stream: name });
         }
         drop(guard);
         self.propagate(record.id).await;
@@ -220,7 +222,7 @@ impl Streams {
             below_seq,
             keep: purge.keep,
         };
-        self.remove(&replica, record.id, &command).await
+        self.remove_messages(&replica, record.id, &command).await
     }
 
     #[crate::boxed]
@@ -236,7 +238,9 @@ impl Streams {
             stream: record.id,
             seq,
         };
-        self.remove(&replica, record.id, &command).await.map(drop)
+        self.remove_messages(&replica, record.id, &command)
+            .await
+            .map(drop)
     }
 
     /// Removes one message, and returns whether it existed.
@@ -249,7 +253,12 @@ impl Streams {
         }
     }
 
-    async fn remove(&self, replica: &Replica, id: StreamId, command: &Command) -> Result<u64, Error> {
+    async fn remove_messages(
+        &self,
+        replica: &Replica,
+        id: StreamId,
+        command: &Command,
+    ) -> Result<u64, Error> {
         let deleted = match command {
             Command::DeleteMessage { seq, .. } => Some(*seq),
             _ => None,
@@ -265,7 +274,7 @@ impl Streams {
     }
 
     /// Fetches the info of streams from their leaders, omitting those whose leader is unavailable.
-    pub async fn infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
+    pub async fn fetch_stream_infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
         let record: Vec<_> = self
             .meta
             .with(|catalog| ids.iter().filter_map(|id| catalog.get(*id)).collect());
@@ -488,7 +497,7 @@ impl Streams {
 
 /// Builds a stream's info, without the cluster information.
 fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
-    let state = summary(view, id)?;
+    let state = summarize_stream(view, id)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
     if !stream.is_complete() {
         return Err(Error::NotAvailable);
@@ -502,7 +511,7 @@ fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<St
         cluster: None,
     };
     if options.deleted_details {
-        info.deleted = Some(view.deleted(id, MAX_DELETED).map_err(from_storage)?);
+        info.deleted = Some(view.deleted_seqs(id, MAX_DELETED).map_err(from_storage)?);
     }
     if let Some(filter) = &options.subjects_filter {
         info.subjects = Some(subjects(view, id, filter, options)?);
@@ -510,7 +519,7 @@ fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<St
     Ok(info)
 }
 
-pub(crate) fn summary(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
+pub(crate) fn summarize_stream(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
     let first_seq = view.stream(id).ok_or(Error::StreamNotFound)?.first_seq;
     let first = view.position(id, first_seq).map_err(from_storage)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;

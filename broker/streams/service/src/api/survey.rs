@@ -33,13 +33,13 @@ pub struct RosterNode {
 
 /// A stream's record in the metadata group.
 #[derive(Clone)]
-pub struct Definition {
+pub struct StreamDefinition {
     pub id: StreamId,
     pub created_ns: u64,
     pub config: Arc<StreamConfig>,
 }
 
-impl Definition {
+impl StreamDefinition {
     fn from_record(record: &StreamRecord) -> Self {
         Self {
             id: record.id,
@@ -98,14 +98,14 @@ impl Streams {
         self.meta.with(|catalog| catalog.version)
     }
 
-    pub fn definition(&self, account: &str, stream: &str) -> Option<Definition> {
+    pub fn definition(&self, account: &str, stream: &str) -> Option<StreamDefinition> {
         self.meta
             .with(|catalog| catalog.find(account, stream))
-            .map(|record| Definition::from_record(&record))
+            .map(|record| StreamDefinition::from_record(&record))
     }
 
     /// An account's streams, oldest first.
-    pub async fn definitions(&self, account: &str) -> Vec<Definition> {
+    pub async fn definitions(&self, account: &str) -> Vec<StreamDefinition> {
         let (mut found, mut after) = (Vec::new(), StreamId(0));
         loop {
             let step: Vec<_> = self
@@ -114,7 +114,7 @@ impl Streams {
             found.extend(
                 step.iter()
                     .filter(|record| &*record.account == account)
-                    .map(|record| Definition::from_record(record)),
+                    .map(|record| StreamDefinition::from_record(record)),
             );
             let Some(last) = step.get(SCAN_BATCH - 1) else {
                 return found;
@@ -125,7 +125,7 @@ impl Streams {
     }
 
     /// Visits the account's streams that this node leads. `visit` blocks their group, and must be quick.
-    pub fn visit_led(&self, account: &str, mut visit: impl FnMut(&StreamState)) {
+    pub fn visit_led_streams(&self, account: &str, mut visit: impl FnMut(&StreamState)) {
         for replica in self
             .replicas
             .all()
@@ -141,7 +141,7 @@ impl Streams {
     }
 
     /// Describes those of the streams that this node leads.
-    pub fn describe_led(&self, ids: impl Iterator<Item = StreamId>) -> Vec<(StreamId, StreamInfo)> {
+    pub fn describe_led_streams(&self, ids: impl Iterator<Item = StreamId>) -> Vec<(StreamId, StreamInfo)> {
         let led = ids.filter(|id| {
             self.by_id(*id)
                 .is_some_and(|stream| self.leads_group(stream.group()))

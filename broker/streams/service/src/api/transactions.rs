@@ -3,7 +3,7 @@
 use crate::command::{Command, Marker, Outcome, StreamId, Writer};
 use crate::error::Error;
 use crate::handle::StreamRef;
-use crate::keys::transaction_state::{Period, TransactionState};
+use crate::keys::transaction_state::{TimestampPeriod, TransactionState};
 use crate::machine::{View, WriterInfo};
 use crate::types::PurgeOptions;
 use crate::{Format2, Streams, from_storage};
@@ -47,7 +47,7 @@ impl Streams {
     pub(super) async fn repeat_until_done(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
         let mut total = 0;
         loop {
-            match self.command(stream, command).await? {
+            match self.propose_to_stream(stream, command).await? {
                 Outcome::Refused(error) => return Err(error),
                 Outcome::Partial { removed } => total += removed,
                 Outcome::Done { removed } => return Ok(total + removed),
@@ -69,12 +69,12 @@ impl Streams {
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
-    pub fn periods(&self, stream: &StreamRef) -> Result<Vec<Period>, Error> {
+    pub fn timestamp_periods(&self, stream: &StreamRef) -> Result<Vec<TimestampPeriod>, Error> {
         self.with_transaction_state(stream, |state| state.periods.clone())
     }
 
     /// The latest leader epochs with the first sequence written in each, ascending.
-    pub fn epochs(&self, stream: &StreamRef) -> Result<Vec<(u32, u64)>, Error> {
+    pub fn leader_epochs(&self, stream: &StreamRef) -> Result<Vec<(u32, u64)>, Error> {
         self.with_transaction_state(stream, |state| state.epochs.clone())
     }
 

@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::Backups;
-use crate::api::streams::summary;
-use crate::command::{Command, Step, StreamId};
+use crate::api::streams::summarize_stream;
+use crate::command::{Command, MoveStep, StreamId};
 use crate::error::Error;
-use crate::machine::{Commands, GroupMachine, IdMark, OutgoingMove};
+use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove};
 use crate::meta::OperationId;
 use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
@@ -25,9 +25,9 @@ use mainstem_streams_state::backup::BackupError;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const READ_BYTES: usize = 512 << 10;
+const RESPONSE_BYTES: usize = 512 << 10;
 
-pub(super) struct Capture {
+pub(super) struct GroupCapture {
     replica: Arc<Replica>,
     export: Export,
     /// A read-only state machine over the snapshot. It is opened on first use, to keep the pause of proposals short.
@@ -45,7 +45,7 @@ impl Backups {
     ) -> Result<(), BackupError> {
         let service = self.service()?;
         let replica = service.leading_replica(group).ok_or(Error::NotAvailable)?;
-        let pause = pauses.then(|| pause(&replica));
+        let pause = pauses.then(|| pause_proposals(&replica));
         let export = if pauses {
             timeout(MAX_PAUSE, export_drained(&replica))
                 .await
@@ -54,7 +54,7 @@ impl Backups {
             service.replica_barrier(&replica).await?;
             replica.group.export().await?
         };
-        let capture = Capture {
+        let capture = GroupCapture {
             replica,
             export,
             machine: OnceLock::new(),
@@ -69,7 +69,7 @@ impl Backups {
     }
 }
 
-fn pause(replica: &Replica) -> oneshot::Sender<()> {
+fn pause_proposals(replica: &Replica) -> oneshot::Sender<()> {
     let (proposals, (resume, resumed)) = (Arc::clone(&replica.proposals), oneshot::channel());
     proposals.pause();
     tokio::spawn(async move {
@@ -105,7 +105,7 @@ async fn release_when_abandoned(streams: Weak<Streams>, id: OperationId) {
     }
 }
 
-impl Capture {
+impl GroupCapture {
     /// Succeeds only if the snapshot was still the group's committed state when this was called.
     pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
         let _pause = self.pause.lock().take();
@@ -117,7 +117,7 @@ impl Capture {
 
     /// Returns the state of each of these streams in the snapshot, omitting those that it lacks.
     pub(super) async fn describe(self: Arc<Self>, ids: Vec<u64>) -> Result<Response, BackupError> {
-        self.on_reader(move |machine| {
+        self.run_on_reader_thread(move |machine| {
             let mut response = Response::default();
             for id in ids {
                 if !machine.with(|view| {
@@ -126,7 +126,7 @@ impl Capture {
                 }) {
                     continue;
                 }
-                let state = machine.with(|view| summary(view, StreamId(id)))?;
+                let state = machine.with(|view| summarize_stream(view, StreamId(id)))?;
                 let state = StreamState {
                     messages: state.msgs,
                     bytes: state.bytes,
@@ -146,7 +146,7 @@ impl Capture {
     }
 
     pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
-        self.on_reader(move |machine| {
+        self.run_on_reader_thread(move |machine| {
             let (mut response, mut len) = (
                 Response {
                     next: Some(cursor),
@@ -154,7 +154,7 @@ impl Capture {
                 },
                 0,
             );
-            while len < READ_BYTES
+            while len < RESPONSE_BYTES
                 && let Some(cursor) = response.next.take()
             {
                 let (commands, next) = read_section(machine, cursor)?;
@@ -170,7 +170,7 @@ impl Capture {
         .await
     }
 
-    async fn on_reader(
+    async fn run_on_reader_thread(
         self: Arc<Self>,
         read: impl FnOnce(&GroupMachine) -> Result<Response, Error> + Send + 'static,
     ) -> Result<Response, BackupError> {
@@ -208,7 +208,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
     };
     Ok(match cursor.section() {
         Section::Start => (
-            encode(
+            encode_commands(
                 machine
                     .with(|view| view.prepare_step(leaving))
                     .map_err(from_storage)?,
@@ -216,7 +216,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             at(Section::Messages, 0),
         ),
         Section::Messages => match leaving
-            .messages(machine, cursor.number, READ_BYTES)
+            .messages(machine, cursor.number, RESPONSE_BYTES)
             .map_err(from_storage)?
         {
             (commands, next) if !commands.is_empty() => (commands, at(Section::Messages, next)),
@@ -225,7 +225,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
                     .with(|view| view.stream(leaving.stream).map(|stream| stream.last_seq))
                     .ok_or(Error::StreamNotFound)?;
                 (
-                    encode([leaving.step(Step::Skip { up_to })]),
+                    encode_commands([leaving.step(MoveStep::Skip { up_to })]),
                     at(Section::MessageIds, 0),
                 )
             }
@@ -233,7 +233,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
         Section::MessageIds => {
             let mut key = cursor.key.as_deref().map(<[u8]>::to_vec);
             let commands = machine
-                .with(|view| leaving.msg_ids(view, IdMark::default(), &mut key, READ_BYTES))
+                .with(|view| leaving.msg_ids(view, MsgIdWatermark::default(), &mut key, RESPONSE_BYTES))
                 .map_err(from_storage)?;
             match key {
                 Some(key) => (
@@ -254,10 +254,10 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
                 .flat_map(|stream| stream.consumers())
                 .filter(|consumer| consumer.id.0 >= cursor.number)
             {
-                if commands.bytes.len() >= READ_BYTES {
+                if commands.bytes.len() >= RESPONSE_BYTES {
                     return (commands, at(Section::Consumers, consumer.id.0));
                 }
-                let step = Step::Consumer {
+                let step = MoveStep::Consumer {
                     consumer: consumer.id,
                     row: consumer.row().encode().into(),
                 };
@@ -269,13 +269,15 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             .with(|view| leaving.writers(view, cursor.number))
             .map_err(from_storage)?
         {
-            (commands, Some(next)) => (encode(commands), at(Section::Producers, next)),
-            (commands, None) => (encode(commands), at(Section::End, 0)),
+            (commands, Some(next)) => (encode_commands(commands), at(Section::Producers, next)),
+            (commands, None) => (encode_commands(commands), at(Section::End, 0)),
         },
         Section::End => {
-            let marks = machine.with(|view| leaving.marks(view)).map_err(from_storage)?;
+            let marks = machine
+                .with(|view| leaving.forwarding_steps(view))
+                .map_err(from_storage)?;
             (
-                encode(
+                encode_commands(
                     marks
                         .into_iter()
                         .chain(machine.with(|view| leaving.verify_step(view))),
@@ -286,7 +288,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
     })
 }
 
-fn encode(commands: impl IntoIterator<Item = Command>) -> Commands {
+fn encode_commands(commands: impl IntoIterator<Item = Command>) -> Commands {
     let mut encoded = Commands::default();
     for command in commands {
         encoded.push(|out| command.encode(out));

@@ -11,7 +11,7 @@ use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState}
 use tokio::time::{Instant, sleep};
 
 use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
-use crate::command::{Command, Step, Summary};
+use crate::command::{Command, MoveStep, MoveSummary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
 use crate::meta::StreamRecord;
@@ -97,7 +97,7 @@ impl Backups {
             // A trial snapshot without pausing finds unavailable groups before any is paused, and writes out most dirty rows.
             let rehearsals = groups
                 .difference(&skipped)
-                .map(|group| backup.rehearse(*group))
+                .map(|group| backup.trial_capture(*group))
                 .collect::<Vec<_>>();
             for (group, error) in join_all(rehearsals).await.into_iter().flatten() {
                 match self
@@ -109,7 +109,7 @@ impl Backups {
                     Some(record) => {
                         return Err(BackupError::Failed(format!(
                             "{}; --skip-unavailable omits such streams",
-                            unreadable(&record, &error)
+                            describe_read_failure(&record, &error)
                         )));
                     }
                 }
@@ -144,7 +144,7 @@ impl Backups {
     }
 }
 
-fn unreadable(record: &StreamRecord, error: &BackupError) -> String {
+fn describe_read_failure(record: &StreamRecord, error: &BackupError) -> String {
     format!(
         "cannot read stream {:?} of account {:?}: {error}",
         record.config.name, record.account
@@ -180,7 +180,7 @@ impl Backup {
         captured.map(|_| node)
     }
 
-    async fn rehearse(&self, group: u32) -> Option<(u32, BackupError)> {
+    async fn trial_capture(&self, group: u32) -> Option<(u32, BackupError)> {
         Some((group, retry(|| self.capture(group, false)).await.err()?))
     }
 
@@ -278,7 +278,8 @@ impl Backup {
                         .send(node, record.group, Action::Read(cursor.clone()))
                 })
                 .await;
-                let response = read.map_err(|error| BackupError::Failed(unreadable(record, &error)))?;
+                let response =
+                    read.map_err(|error| BackupError::Failed(describe_read_failure(record, &error)))?;
                 for command in &response.commands {
                     if reader.is_restricted() && !may_export(reader, command) {
                         return Err(BackupError::Denied);
@@ -303,17 +304,17 @@ fn write_empty(encoder: &mut Encoder, record: &StreamRecord) {
         StreamConfig::clone(&record.config),
     );
     for step in [
-        Step::Prepare {
+        MoveStep::Prepare {
             account: Box::from(&*record.account),
             created_ns: record.created_ns,
             first_seq,
             config: config.clone(),
         },
-        Step::Verify {
-            summary: Summary {
+        MoveStep::Verify {
+            summary: MoveSummary {
                 first_seq,
                 last_seq: first_seq - 1,
-                ..Summary::default()
+                ..MoveSummary::default()
             },
             config,
         },

@@ -7,7 +7,7 @@ use mainstem_record::Record;
 
 use super::retry;
 use crate::Streams;
-use crate::command::{Command, Marker, MarkerKind, MovedMessage, Outcome, Step, Summary, Writer};
+use crate::command::{Command, Marker, MarkerKind, MoveStep, MoveSummary, MovedMessage, Outcome, Writer};
 use crate::config::{ConsumerConfig, MAX_SEQ, StreamConfig};
 use crate::error::Error;
 use crate::keys::consumer::ConsumerRow;
@@ -19,12 +19,12 @@ use mainstem_streams_state::backup::BackupError;
 
 const PROPOSAL_BYTES: usize = 256 << 10;
 /// Maximum deleted sequences that one proposal may skip. Every 4,096 of them cost a row in the state store.
-const PROPOSAL_GAP: u64 = 1 << 24;
+const MAX_SKIPPED_PER_PROPOSAL: u64 = 1 << 24;
 /// Bounds on what a client's archive may cost beyond its messages, which count against the account's quota.
-const MAX_GAP: u64 = 1 << 34;
+const MAX_SKIPPED_SEQS: u64 = 1 << 34;
 const MAX_STATE_BYTES: usize = 1 << 30;
 const MAX_ID_BUCKETS: usize = 256;
-const MAX_MARKS: usize = 100_000;
+const MAX_SOURCE_POSITIONS: usize = 100_000;
 const MAX_EXEMPT_HOLDS: usize = 1024;
 const MAX_BATCH_MESSAGES: u32 = 1 << 24;
 /// Maximum lead of an archived timestamp over this node's clock. A stream's last timestamp advances the clock of its group,
@@ -32,7 +32,7 @@ const MAX_BATCH_MESSAGES: u32 = 1 << 24;
 const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
 
 /// The permission checks for the client that runs a restore.
-pub trait Permissions: Sync {
+pub trait RestorePermissions: Sync {
     /// Whether the client may restore this account's streams. Checked in a cluster restore.
     fn allows_account(&self, account: &str) -> bool;
     /// Whether the client may store this message. Checked when restoring a single stream.
@@ -42,12 +42,12 @@ pub trait Permissions: Sync {
     fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig>;
 }
 
-pub(super) struct Loader {
+pub(super) struct StreamLoader {
     streams: Arc<Streams>,
-    placed: Arc<StreamRecord>,
+    record: Arc<StreamRecord>,
     /// When a client restores a single stream, its archived configuration. An operator's cluster restore has none, and is exempt
     /// from the checks that data of an earlier release or another configuration might fail.
-    original: Option<Arc<StreamConfig>>,
+    archived_config: Option<Arc<StreamConfig>>,
     batch: Commands,
     batch_gap: u64,
     last_seq: u64,
@@ -63,16 +63,16 @@ pub(super) struct Loader {
     open_transactions: Vec<Marker>,
 }
 
-impl Loader {
+impl StreamLoader {
     pub(super) fn new(
         streams: Arc<Streams>,
         record: Arc<StreamRecord>,
-        original: Option<Arc<StreamConfig>>,
+        archived_config: Option<Arc<StreamConfig>>,
     ) -> Self {
         Self {
             streams,
-            placed: record,
-            original,
+            record,
+            archived_config,
             batch: Commands::default(),
             batch_gap: 0,
             last_seq: 0,
@@ -88,11 +88,11 @@ impl Loader {
         }
     }
 
-    pub(super) async fn message(&mut self, taken: MovedMessage<'_>) -> Result<(), BackupError> {
+    pub(super) async fn load_message(&mut self, taken: MovedMessage<'_>) -> Result<(), BackupError> {
         self.check_time(taken.timestamp_ns)?;
         if let Record::Batch(batch) = taken.record {
             self.require(
-                is_managed(&self.placed.config) && batch.messages <= MAX_BATCH_MESSAGES,
+                is_managed(&self.record.config) && batch.messages <= MAX_BATCH_MESSAGES,
                 "only a topic can hold Kafka batches",
             )?;
         }
@@ -100,10 +100,10 @@ impl Loader {
         let before = self.batch.bytes.len();
         self.batch.push(|out| {
             MovedMessage {
-                move_id: self.placed.moves.arrival_move_id,
+                move_id: self.record.moves.arrival_move_id,
                 ..taken
             }
-            .encode(self.placed.id, out)
+            .encode(self.record.id, out)
         });
         self.message_bytes += self.batch.bytes.len() - before;
         self.last_seq += u64::from(taken.record.messages());
@@ -111,29 +111,29 @@ impl Loader {
     }
 
     /// Validates one archived step and queues it for the stream's group. Returns whether the stream is complete.
-    pub(super) async fn step(
+    pub(super) async fn load_step(
         &mut self,
-        mut step: Step,
-        permissions: &dyn Permissions,
+        mut step: MoveStep,
+        permissions: &dyn RestorePermissions,
     ) -> Result<bool, BackupError> {
         match &mut step {
-            Step::Prepare {
+            MoveStep::Prepare {
                 account,
                 config,
                 first_seq,
                 ..
             } => {
                 (*account, *config) = (
-                    Box::from(&*self.placed.account),
-                    StreamConfig::clone(&self.placed.config),
+                    Box::from(&*self.record.account),
+                    StreamConfig::clone(&self.record.config),
                 );
                 self.last_seq = *first_seq - 1;
             }
-            Step::Skip { up_to } => self.skip_to(*up_to).await?,
+            MoveStep::Skip { up_to } => self.skip_to(*up_to).await?,
             // Skip the republish outbox: the original stream has republished these messages, and nothing proves that they were
             // ever stored.
-            Step::Outbox { .. } if self.original.is_some() => return Ok(false),
-            Step::MsgIds { bucket, .. } => {
+            MoveStep::Outbox { .. } if self.archived_config.is_some() => return Ok(false),
+            MoveStep::MsgIds { bucket, .. } => {
                 self.check_time(*bucket)?;
                 self.buckets.insert(*bucket);
                 self.require(
@@ -141,21 +141,21 @@ impl Loader {
                     "the archive has too many generations of message IDs",
                 )?;
             }
-            Step::Mark { .. } => {
+            MoveStep::Mark { .. } => {
                 self.marks += 1;
                 self.require(
-                    self.marks <= MAX_MARKS,
+                    self.marks <= MAX_SOURCE_POSITIONS,
                     "the archive has too many source positions",
                 )?;
             }
             // Only topics have producers.
-            Step::Writer { .. } | Step::TransactionState { .. }
-                if self.original.is_some() && !is_managed(&self.placed.config) =>
+            MoveStep::Writer { .. } | MoveStep::TransactionState { .. }
+                if self.archived_config.is_some() && !is_managed(&self.record.config) =>
             {
                 return Ok(false);
             }
-            Step::Consumer { row, .. } => *row = self.consumer(row, permissions)?.encode().into(),
-            Step::TransactionState { row } => {
+            MoveStep::Consumer { row, .. } => *row = self.load_consumer(row, permissions)?.encode().into(),
+            MoveStep::TransactionState { row } => {
                 let open = TransactionState::decode(row)
                     .map_err(|_| Error::BadRequest)?
                     .open
@@ -168,12 +168,12 @@ impl Loader {
                     })
                     .collect();
             }
-            Step::Verify { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
+            MoveStep::Verify { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
             _ => {}
         }
         // Count a deletion step toward the proposal's size limit, because a few bytes of it can remove thousands of messages.
-        self.batch_gap += if matches!(step, Step::Deleted { .. }) {
-            PROPOSAL_GAP / 64
+        self.batch_gap += if matches!(step, MoveStep::Deleted { .. }) {
+            MAX_SKIPPED_PER_PROPOSAL / 64
         } else {
             0
         };
@@ -186,7 +186,7 @@ impl Loader {
     }
 
     fn require(&self, condition: bool, problem: &str) -> Result<(), BackupError> {
-        (condition || self.original.is_none())
+        (condition || self.archived_config.is_none())
             .then_some(())
             .ok_or_else(|| BackupError::failed(problem))
     }
@@ -202,10 +202,14 @@ impl Loader {
         Ok(())
     }
 
-    fn consumer(&mut self, row: &[u8], permissions: &dyn Permissions) -> Result<ConsumerRow, BackupError> {
+    fn load_consumer(
+        &mut self,
+        row: &[u8],
+        permissions: &dyn RestorePermissions,
+    ) -> Result<ConsumerRow, BackupError> {
         let (mut row, StreamRecord { account, config, .. }) = (
             ConsumerRow::decode(row).map_err(|_| Error::BadRequest)?,
-            &*self.placed,
+            &*self.record,
         );
         let name = if row.config.is_durable() {
             row.config.durable.clone()
@@ -217,13 +221,13 @@ impl Loader {
         }
         if row.config.num_replicas > config.num_replicas
             || self
-                .original
+                .archived_config
                 .as_ref()
-                .is_some_and(|original| original.num_replicas != config.num_replicas)
+                .is_some_and(|archived_config| archived_config.num_replicas != config.num_replicas)
         {
             row.config.num_replicas = 0;
         }
-        if self.original.is_some() {
+        if self.archived_config.is_some() {
             self.holds += usize::from(row.config.holder().is_some());
             let counted = self.consumers.len() - self.holds.min(MAX_EXEMPT_HOLDS);
             let limits = [
@@ -244,7 +248,7 @@ impl Loader {
                 .admit_consumer(row.config)
                 .ok_or_else(|| BackupError::Failed(format!("permission denied for consumer {name:?}")))?;
         }
-        clamp(&mut row, self.last_seq);
+        clamp_consumer_positions(&mut row, self.last_seq);
         Ok(row)
     }
 
@@ -252,12 +256,12 @@ impl Loader {
     async fn skip_to(&mut self, seq: u64) -> Result<(), BackupError> {
         self.gap += seq - self.last_seq;
         self.require(
-            self.gap <= MAX_GAP,
+            self.gap <= MAX_SKIPPED_SEQS,
             "the stream has more than 2^34 deleted sequences: use `mainstem backup`",
         )?;
-        while seq - self.last_seq > PROPOSAL_GAP {
-            self.last_seq += PROPOSAL_GAP;
-            self.push(Step::Skip { up_to: self.last_seq });
+        while seq - self.last_seq > MAX_SKIPPED_PER_PROPOSAL {
+            self.last_seq += MAX_SKIPPED_PER_PROPOSAL;
+            self.push(MoveStep::Skip { up_to: self.last_seq });
             self.flush().await?;
         }
         self.batch_gap += seq - self.last_seq;
@@ -265,15 +269,15 @@ impl Loader {
         Ok(())
     }
 
-    async fn complete(&mut self, summary: Summary) -> Result<(), BackupError> {
+    async fn complete(&mut self, summary: MoveSummary) -> Result<(), BackupError> {
         self.check_time(summary.last_ns)?;
-        let (stream, config) = (self.placed.id, StreamConfig::clone(&self.placed.config));
+        let (stream, config) = (self.record.id, StreamConfig::clone(&self.record.config));
         let max_msgs_per_subject = self
-            .original
+            .archived_config
             .as_ref()
-            .unwrap_or(&self.placed.config)
+            .unwrap_or(&self.record.config)
             .max_msgs_per_subject;
-        self.push(Step::Restored {
+        self.push(MoveStep::Restored {
             summary,
             config: StreamConfig {
                 max_msgs_per_subject,
@@ -283,9 +287,9 @@ impl Loader {
         self.check_quota()?;
         // If the proposal was repeated, the stream refuses all but this last step, which verifies the others.
         if !matches!(self.propose().await?.last(), Some(Outcome::Done { .. })) {
-            return Err(self.mismatch());
+            return Err(self.mismatch_error());
         }
-        if self.original.is_some() {
+        if self.archived_config.is_some() {
             // No coordinator knows the new stream, so none would end its transactions. The update enforces lowered limits.
             let mut commands: Vec<_> = self
                 .open_transactions
@@ -299,7 +303,7 @@ impl Loader {
                     match self.propose().await?.pop() {
                         Some(Outcome::Partial { .. }) => {}
                         Some(Outcome::Done { .. }) => break,
-                        _ => return Err(self.mismatch()),
+                        _ => return Err(self.mismatch_error()),
                     }
                 }
             }
@@ -307,18 +311,18 @@ impl Loader {
         Ok(())
     }
 
-    fn mismatch(&self) -> BackupError {
+    fn mismatch_error(&self) -> BackupError {
         BackupError::Failed(format!(
             "stream {:?} does not match the archive, or the restore was cancelled",
-            self.placed.config.name
+            self.record.config.name
         ))
     }
 
-    fn push(&mut self, step: Step) {
+    fn push(&mut self, step: MoveStep) {
         let (command, before) = (
             Command::Moving {
-                stream: self.placed.id,
-                number: self.placed.moves.arrival_move_id,
+                stream: self.record.id,
+                number: self.record.moves.arrival_move_id,
                 step,
             },
             self.batch.bytes.len(),
@@ -328,7 +332,7 @@ impl Loader {
     }
 
     async fn flush_if_full(&mut self) -> Result<(), BackupError> {
-        if self.batch.bytes.len() >= PROPOSAL_BYTES || self.batch_gap >= PROPOSAL_GAP {
+        if self.batch.bytes.len() >= PROPOSAL_BYTES || self.batch_gap >= MAX_SKIPPED_PER_PROPOSAL {
             self.flush().await?;
         }
         Ok(())
@@ -343,21 +347,21 @@ impl Loader {
             .all(|outcome| matches!(outcome, Outcome::Done { .. } | Outcome::Stored { .. }))
         {
             true => Ok(()),
-            false => Err(self.mismatch()),
+            false => Err(self.mismatch_error()),
         }
     }
 
     /// Checks the account's and the node's storage limits. Includes the bytes loaded so far, because a stream counts towards
     /// usage only once it is complete.
     fn check_quota(&self) -> Result<(), Error> {
-        let (registry, storage) = (&self.streams.registry, self.placed.config.storage);
+        let (registry, storage) = (&self.streams.registry, self.record.config.storage);
         if registry
-            .usage(&self.placed.account)
+            .usage(&self.record.account)
             .would_exceed(storage, self.message_bytes)
         {
             return Err(Error::AccountResourcesExceeded);
         }
-        (!registry.node().would_exceed(storage, self.message_bytes))
+        (!registry.node_usage().would_exceed(storage, self.message_bytes))
             .then_some(())
             .ok_or(Error::InsufficientResources)
     }
@@ -372,11 +376,11 @@ impl Loader {
             let ingress = self
                 .streams
                 .replicas
-                .ingress(self.placed.group)
+                .ingress(self.record.group)
                 .ok_or(Error::NotAvailable)?;
             ingress
                 .proposals
-                .submit_stored(batch.bytes.clone(), batch.ends.clone())
+                .submit_as_publishes(batch.bytes.clone(), batch.ends.clone())
                 .await
                 .unwrap_or(Err(Error::OutcomeUnknown))
         })
@@ -385,7 +389,7 @@ impl Loader {
 }
 
 /// Clamps a consumer's positions to the restored data, except for a start sequence that it still waits for.
-fn clamp(row: &mut ConsumerRow, last_seq: u64) {
+fn clamp_consumer_positions(row: &mut ConsumerRow, last_seq: u64) {
     let limit = last_seq.max(row.config.opt_start_seq.saturating_sub(1));
     row.delivered.stream = row.delivered.stream.min(limit);
     row.delivered.consumer = row.delivered.consumer.min(MAX_SEQ);

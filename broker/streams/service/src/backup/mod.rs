@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::create::Backup;
-pub use self::load::Permissions;
-pub use self::restore::{Restore, Restored};
+pub use self::load::RestorePermissions;
+pub use self::restore::{Restore, RestoreOutcome};
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{MetaMachine, OperationId};
@@ -40,7 +40,7 @@ pub struct Backups {
     /// Tokens of the operations that this node coordinates.
     running: Mutex<HashSet<u64>>,
     /// Snapshots that this node holds for coordinators, by group.
-    captures: Mutex<HashMap<OperationId, HashMap<u32, Arc<capture::Capture>>>>,
+    captures: Mutex<HashMap<OperationId, HashMap<u32, Arc<capture::GroupCapture>>>>,
     /// Whether this node has served a queue, topic or internal stream since it started. If so, frontends may have cached state
     /// by stream ID, which a cluster restore would reuse.
     has_served_managed: AtomicBool,

@@ -8,14 +8,14 @@ use mainstem_rpc::backup::Empty;
 use mainstem_rpc::backup::request::Action;
 use tokio::time::Instant;
 
-use super::load::{Loader, Permissions};
+use super::load::{RestorePermissions, StreamLoader};
 use super::{Backups, Operation, retry};
 use crate::Streams;
-use crate::command::{Command, Step};
+use crate::command::{Command, MoveStep};
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::events::Advisory;
-use crate::meta::{MetaCommand, Moves, RestoreCommand, Staged, StreamRecord};
+use crate::meta::{MetaCommand, Moves, RestoreCommand, StagedStream, StreamRecord};
 use crate::metadata::enforce::ROUTE_STREAMS;
 use crate::metadata::replication::fit_replicas;
 use crate::types::StreamInfo;
@@ -27,7 +27,7 @@ pub struct Restore {
     staging: Staging,
 }
 
-pub struct Restored {
+pub struct RestoreOutcome {
     /// Set if a single stream was restored.
     pub stream: Option<StreamInfo>,
     /// Settings that had to change to fit this cluster.
@@ -40,10 +40,10 @@ struct Staging {
     target: Option<(Arc<str>, Arc<StreamConfig>)>,
     original: Option<Arc<StreamConfig>>,
     /// The move ID of the commands that load the streams. A restore uses the same commands as a move between groups.
-    number: u64,
+    move_id: u64,
     staged: Vec<Arc<StreamRecord>>,
     loaded: usize,
-    loader: Option<Loader>,
+    loader: Option<StreamLoader>,
     warnings: Vec<String>,
 }
 
@@ -119,7 +119,7 @@ impl Backups {
                     .call(&Command::Moving {
                         stream: record.id,
                         number: record.moves.arrival_move_id,
-                        step: Step::Forget,
+                        step: MoveStep::Forget,
                     })
                     .await?;
             }
@@ -138,7 +138,7 @@ impl Restore {
             operation,
             target,
             original: None,
-            number: 0,
+            move_id: 0,
             staged: Vec::new(),
             loaded: 0,
             loader: None,
@@ -152,7 +152,11 @@ impl Restore {
 
     /// Takes the next bytes of the archive. After an error, the restore must be dropped.
     #[crate::boxed]
-    pub async fn write(&mut self, bytes: &[u8], permissions: &dyn Permissions) -> Result<(), BackupError> {
+    pub async fn write(
+        &mut self,
+        bytes: &[u8],
+        permissions: &dyn RestorePermissions,
+    ) -> Result<(), BackupError> {
         let staging = &mut self.staging;
         self.verifier.feed(bytes);
         while let Some(item) = self.verifier.next_item()? {
@@ -167,9 +171,9 @@ impl Restore {
                         "permission denied for a message on {subject:?}"
                     )));
                 }
-                Item::Message { message: taken, .. } => staging.loader()?.message(taken).await?,
+                Item::Message { message: taken, .. } => staging.loader()?.load_message(taken).await?,
                 Item::Step(step) => {
-                    if staging.loader()?.step(*step, permissions).await? {
+                    if staging.loader()?.load_step(*step, permissions).await? {
                         (staging.loader, staging.loaded) = (None, staging.loaded + 1);
                     }
                 }
@@ -180,7 +184,7 @@ impl Restore {
 
     /// Publishes the streams, if the archive was complete.
     #[crate::boxed]
-    pub async fn finish(mut self) -> Result<Restored, BackupError> {
+    pub async fn finish(mut self) -> Result<RestoreOutcome, BackupError> {
         self.verifier.finish()?;
         self.staging.publish().await?;
         let (streams, published) = (
@@ -189,7 +193,7 @@ impl Restore {
         );
         let mut enforced = Vec::new();
         for record in &published {
-            streams.events.advisory(
+            streams.events.publish_advisory(
                 &record.account,
                 Advisory::StreamCreated {
                     stream: Arc::from(&*record.config.name),
@@ -207,7 +211,7 @@ impl Restore {
                 stream = Some(retry(|| streams.describe_at_leader(record)).await?);
             }
         }
-        Ok(Restored {
+        Ok(RestoreOutcome {
             stream,
             warnings: std::mem::take(&mut self.staging.warnings),
         })
@@ -216,7 +220,7 @@ impl Restore {
 
 impl Staging {
     async fn begin(&mut self, header: Header) -> Result<(), BackupError> {
-        self.number = header.moves + 1;
+        self.move_id = header.moves + 1;
         match (header.is_cluster, self.target.is_some()) {
             (true, true) => {
                 return Err(BackupError::failed(
@@ -232,7 +236,7 @@ impl Staging {
             (true, false) => {}
         }
         let streams = &self.operation.streams;
-        self.number = retry(|| async {
+        self.move_id = retry(|| async {
             streams.barrier().await?;
             let earlier: Vec<_> = streams.meta.with(|catalog| {
                 catalog
@@ -240,20 +244,20 @@ impl Staging {
                     .map(|staged| Arc::clone(&staged.record))
                     .collect()
             });
-            let number = header
+            let move_id = header
                 .moves
-                .max(streams.meta.with(|catalog| catalog.last_restore))
+                .max(streams.meta.with(|catalog| catalog.last_restore_move_id))
                 + 1;
             streams
                 .backups
                 .change_restore(RestoreCommand::Begin {
-                    move_id: number,
+                    move_id,
                     next_id: header.next_stream_id,
                 })
                 .await?;
             // A group whose leader is unavailable now removes its leftover data later, during reconciliation.
             let _ = streams.backups.remove_unpublished(&earlier).await;
-            Ok::<_, Error>(number)
+            Ok::<_, Error>(move_id)
         })
         .await?;
         let nodes: Vec<_> = streams
@@ -271,7 +275,7 @@ impl Staging {
     async fn stage(
         &mut self,
         mut record: StreamRecord,
-        permissions: &dyn Permissions,
+        permissions: &dyn RestorePermissions,
     ) -> Result<(), BackupError> {
         match self.target.clone() {
             Some((_, config)) if config.name != record.config.name => {
@@ -297,13 +301,13 @@ impl Staging {
             )));
         }
         record.moves = Moves {
-            last_move_id: self.number,
-            arrival_move_id: self.number,
-            to: None,
+            last_move_id: self.move_id,
+            arrival_move_id: self.move_id,
+            target_group: None,
         };
         let staged = retry(|| async {
             let group = streams.controller.group_for_new(&record.config).await?;
-            let staged = Staged {
+            let staged = StagedStream {
                 owner: self.operation.id,
                 keeps_id: self.target.is_none(),
                 record: Arc::new(StreamRecord {
@@ -348,10 +352,10 @@ impl Staging {
         }
     }
 
-    fn loader(&mut self) -> Result<&mut Loader, Error> {
+    fn loader(&mut self) -> Result<&mut StreamLoader, Error> {
         let record = self.staged.get(self.loaded).ok_or(Error::BadRequest)?;
         Ok(self.loader.get_or_insert_with(|| {
-            Loader::new(
+            StreamLoader::new(
                 Arc::clone(&self.operation.streams),
                 Arc::clone(record),
                 self.original.clone(),
@@ -381,7 +385,7 @@ impl Staging {
         if !streams.meta.with(|catalog| {
             catalog
                 .get(first.id)
-                .is_some_and(|now| now.moves.arrival_move_id == self.number)
+                .is_some_and(|now| now.moves.arrival_move_id == self.move_id)
         }) {
             outcome?;
         }

@@ -33,22 +33,22 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Convergence<'_, C, N> {
             members.voters.contains(id) || (members.learners.contains(id) && self.health.is_ready(*id))
         };
         if *target != members.voters && target.iter().all(is_ready) {
-            return self.replace();
+            return self.replace_voters();
         }
         let left_over: BTreeSet<u64> = members.learners.difference(target).copied().collect();
         (!left_over.is_empty()).then_some(MembershipStep::Drop(left_over))
     }
 
     /// Chooses the step that switches voters, once all target members are ready.
-    fn replace(&self) -> Option<MembershipStep> {
+    fn replace_voters(&self) -> Option<MembershipStep> {
         let mut voters = self.target.clone();
-        if !voters.contains(&self.health.own) {
+        if !voters.contains(&self.health.own_id) {
             let mut successors = voters.intersection(&self.members.voters);
             if let Some(successor) = successors.find(|id| self.health.is_ready(**id)) {
                 return Some(MembershipStep::HandOver(*successor));
             }
             // Stay a voter for now. A new voter then takes over leadership and completes the change.
-            voters.insert(self.health.own);
+            voters.insert(self.health.own_id);
         }
         let is_safe = self.health.has_majority(&voters) && self.health.has_majority(&self.members.voters);
         (is_safe && voters != self.members.voters).then_some(MembershipStep::SetVoters(voters))
@@ -74,7 +74,8 @@ impl Controller {
             .meta
             .with_members(|members| members.group(replica.number()).cloned());
         record.is_some_and(|record| {
-            self.step(replica, &record).is_some() || has_stale_founders(&record, &replica.group.members())
+            self.step(replica, &record).is_some()
+                || has_stale_initial_voters(&record, &replica.group.members())
         })
     }
 
@@ -94,7 +95,9 @@ impl Controller {
         let record = self.meta.with_members(|members| members.group(number).cloned());
         let Some(record) = record else { return };
         let Some(step) = self.step(replica, &record) else {
-            return self.record_founders(&record, &replica.group.members()).await;
+            return self
+                .record_initial_voters(&record, &replica.group.members())
+                .await;
         };
         tracing::debug!(group = number, ?step, "changing group membership");
         if let Err(error) = self.execute_membership_step(&replica.group, step).await {
@@ -104,8 +107,8 @@ impl Controller {
 
     /// Records a memory group's current members as its initial voters. The group is bootstrapped again after all its voters have
     /// restarted, and they may differ from the original ones.
-    async fn record_founders(&self, record: &GroupRecord, members: &Membership) {
-        if !has_stale_founders(record, members) {
+    async fn record_initial_voters(&self, record: &GroupRecord, members: &Membership) {
+        if !has_stale_initial_voters(record, members) {
             return;
         }
         let change = MetaCommand::ChangeGroup {
@@ -115,13 +118,13 @@ impl Controller {
                 ..record.clone()
             },
         };
-        if let Err(error) = self.change_names(&change).await {
+        if let Err(error) = self.change_metadata(&change).await {
             tracing::debug!(group = record.id, %error, "failed to record the group's bootstrap members");
         }
     }
 }
 
-fn has_stale_founders(record: &GroupRecord, members: &Membership) -> bool {
+fn has_stale_initial_voters(record: &GroupRecord, members: &Membership) -> bool {
     let is_settled = members.is_committed && !members.is_changing && members.voters == record.members;
     record.durability == Durability::Memory && is_settled && record.initial_voters != record.members
 }
@@ -155,7 +158,7 @@ mod tests {
                 target,
                 members: &self.members,
                 health: MemberHealth {
-                    own: self.leader,
+                    own_id: self.leader,
                     is_connected: |id| up.contains(&id),
                     is_caught_up: |id| up.contains(&id),
                 },
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_voter_hands_over_before_it_leaves() {
+    fn sole_voter_transfers_leadership_before_leaving() {
         let (mut group, target, up) = (Group::new(&set(&[1]), 1), set(&[2]), set(&[1, 2]));
         let mut steps_taken = Vec::new();
         while let Some(step) = group.step(&target, &up) {

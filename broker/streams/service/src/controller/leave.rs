@@ -41,7 +41,7 @@ impl Controller {
         // Only the leader knows which voters are caught up.
         let leads = group.is_leader();
         let is_available = |id: u64| (reach.is_connected)(id) && (!leads || (reach.is_caught_up)(id));
-        would_lose_quorum(&group.members().voters, reach.own, is_available)
+        would_lose_quorum(&group.members().voters, reach.own_id, is_available)
     }
 }
 

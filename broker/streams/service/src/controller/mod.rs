@@ -71,8 +71,8 @@ pub struct Controller {
     peers: Option<Arc<Peers>>,
     pub(crate) pending: PendingPlacements,
     /// Groups whose leadership was transferred on request. Leader balancing leaves them alone while they are pinned.
-    held: PinnedLeaders,
-    began: Instant,
+    pinned_leaders: PinnedLeaders,
+    started_at: Instant,
     /// Peers know of a later start of this node than its data directory records.
     is_rolled_back: AtomicBool,
     /// Background tasks that track the cluster. They are aborted first at shutdown.
@@ -96,8 +96,8 @@ impl Controller {
             replicas: Arc::clone(replicas),
             peers,
             pending: PendingPlacements::default(),
-            held: PinnedLeaders::default(),
-            began: Instant::now(),
+            pinned_leaders: PinnedLeaders::default(),
+            started_at: Instant::now(),
             is_rolled_back: AtomicBool::new(false),
             tasks: Mutex::default(),
         }
@@ -141,7 +141,7 @@ impl Controller {
         self.service.upgrade().ok_or(Error::NotAvailable)
     }
 
-    async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
+    async fn change_metadata(&self, command: &MetaCommand) -> MetaOutcome {
         self.service()?.change_metadata(command).await
     }
 
@@ -154,8 +154,8 @@ impl Controller {
     }
 
     /// Whether this node started so recently that it or its peers may still be joining the cluster.
-    pub(crate) fn is_young(&self) -> bool {
-        self.began.elapsed() < JOIN_PERIOD
+    pub(crate) fn started_recently(&self) -> bool {
+        self.started_at.elapsed() < JOIN_PERIOD
     }
 
     /// Whether the data directory is older than the cluster last knew it. Such a node must not participate.
@@ -174,7 +174,7 @@ impl Controller {
     /// Returns the groups that should exist but do not yet.
     fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::PlannedGroup> {
         self.meta
-            .with_members(|members| plan::missing(members, groups_per_node))
+            .with_members(|members| plan::missing_groups(members, groups_per_node))
     }
 
     /// Handles a node's join request. Only the metadata leader can accept it.
@@ -204,7 +204,7 @@ impl Controller {
     }
 
     /// Announces this node to the metadata leader. Returns true if it was refused because it has been removed.
-    async fn is_join_refused(&self, own: &NodeRecord) -> bool {
+    async fn announce_join(&self, own: &NodeRecord) -> bool {
         let Some(peers) = &self.peers else { return false };
         let mut response = self.handle_join(own.clone()).await;
         for peer in peers.transport().peers() {
@@ -218,7 +218,7 @@ impl Controller {
 
     /// Records this start of the node in the metadata group. Returns true if it was recorded or permanently refused.
     async fn record_start(&self, node: u64, start: StartId) -> bool {
-        match self.change_names(&MetaCommand::Started { node, start }).await {
+        match self.change_metadata(&MetaCommand::Started { node, start }).await {
             Ok(_) => true,
             Err(Error::NodeRolledBack) => {
                 self.is_rolled_back.store(true, Ordering::Relaxed);
@@ -248,7 +248,7 @@ impl Controller {
 
     async fn add_group(&self, durability: Durability, members: BTreeSet<u64>) -> Result<u32, Error> {
         let id = self.meta.with_members(|members| members.next_group());
-        self.change_names(&MetaCommand::AddGroup(GroupRecord::new(id, durability, members)))
+        self.change_metadata(&MetaCommand::AddGroup(GroupRecord::new(id, durability, members)))
             .await?;
         Ok(id)
     }
@@ -295,7 +295,7 @@ impl Controller {
         let Some(peers) = &self.peers else { return };
         let replicas = self.replicas.all();
         let leading = replicas.iter().filter(|replica| replica.is_leader());
-        for replica in leading.filter(|replica| !self.held.is_pinned(replica.number())) {
+        for replica in leading.filter(|replica| !self.pinned_leaders.is_pinned(replica.number())) {
             let number = replica.number();
             if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
                 continue;
@@ -336,7 +336,7 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: StartId, mut i
     let mut is_refused = false;
     loop {
         let Some(service) = streams.upgrade() else { return };
-        if service.controller.is_join_refused(&own).await && !is_refused {
+        if service.controller.announce_join(&own).await && !is_refused {
             is_refused = true;
             tracing::error!(
                 node = own.id,
@@ -393,10 +393,10 @@ async fn run_controller(streams: Weak<Streams>, groups_per_node: usize) {
             service.activate_if_founder().await;
             service.controller.balance_leaders(&mut not_before).await;
             // Promote the nodes of a new cluster quickly: until all vote, losing one can cost the quorum.
-            if service.controller.is_young() && service.meta_route.leader() == Leader::Local {
+            if service.controller.started_recently() && service.meta_route.leader() == Leader::Local {
                 service.controller.adjust_metadata_members().await;
             }
-            let delay = if service.controller.is_young() {
+            let delay = if service.controller.started_recently() {
                 STARTUP_BALANCE_INTERVAL
             } else {
                 CONTROL_INTERVAL

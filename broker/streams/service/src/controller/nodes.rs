@@ -103,7 +103,7 @@ impl Controller {
         let voters = self.meta_group.members().voters;
         let mut nodes: Vec<NodeInfo> = self.meta.with_members(|members| {
             let rebalancer = survey.rebalancer(members);
-            let known = members.known().map(|node| NodeInfo {
+            let known = members.all_known_nodes().map(|node| NodeInfo {
                 id: node.id,
                 name: node.name.clone(),
                 address: node.address.clone(),
@@ -121,7 +121,7 @@ impl Controller {
         nodes.retain(|node| node.state != NodeState::Gone || node.replicas > 0);
         for node in &mut nodes {
             if matches!(node.state, NodeState::Draining | NodeState::Leaving) {
-                node.stuck = shorten(self.stuck_streams(node.id, node.state, &survey));
+                node.stuck = truncate_list(self.stuck_streams(node.id, node.state, &survey));
             }
         }
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
@@ -135,7 +135,7 @@ impl Controller {
     #[crate::boxed]
     pub async fn execute_node_command(&self, node: &str, command: NodeCommand) -> Result<(), NodeError> {
         self.refresh().await?;
-        let id = self.meta.with_members(|members| find(members, node))?;
+        let id = self.meta.with_members(|members| find_node(members, node))?;
         let before = self.meta.with_members(|members| members.state(id));
         let name = || Box::from(node);
         let is_forced = matches!(command, NodeCommand::RemoveDead { .. });
@@ -164,10 +164,10 @@ impl Controller {
         if state == NodeState::Draining && before != state {
             let stuck = self.stuck_streams(id, state, &survey);
             if !stuck.is_empty() {
-                return Err(NodeError::Stuck(name(), list(stuck)));
+                return Err(NodeError::Stuck(name(), format_list(stuck)));
             }
         }
-        self.change_names(&MetaCommand::SetState { node: id, state })
+        self.change_metadata(&MetaCommand::SetState { node: id, state })
             .await?;
         tracing::info!(
             node = id,
@@ -182,9 +182,11 @@ impl Controller {
     fn stuck_streams(&self, id: u64, state: NodeState, survey: &ClusterSurvey) -> Vec<String> {
         let groups = self
             .meta
-            .with_members(|members| survey.rebalancer(members).stuck_on(id, state));
+            .with_members(|members| survey.rebalancer(members).groups_stuck_on(id, state));
         let is_in = |record: &&Arc<StreamRecord>| {
-            let mut stream_groups = [Some(record.group), record.moves.to].into_iter().flatten();
+            let mut stream_groups = [Some(record.group), record.moves.target_group]
+                .into_iter()
+                .flatten();
             stream_groups.any(|group| groups.contains(&group))
         };
         self.meta.with(|catalog| {
@@ -212,23 +214,23 @@ impl Controller {
             broken.push("names".to_owned());
         }
         if !broken.is_empty() {
-            return Err(NodeError::Quorum(name.into(), list(broken)));
+            return Err(NodeError::Quorum(name.into(), format_list(broken)));
         }
         let lost = self.streams_in_groups(|members, group| is_only_on(members, group, id, survey));
         let stranded = self.streams_in_groups(|_, group| is_stranded(group, id, survey));
         let is_harmless = lost.is_empty() && stranded.is_empty();
         if !is_harmless && !accept_loss {
             let names = lost.into_iter().chain(stranded).map(|(_, name)| name).collect();
-            return Err(NodeError::Lost(name.into(), list(names)));
+            return Err(NodeError::Lost(name.into(), format_list(names)));
         }
         if self.meta.with_members(|members| members.is_member(id)) {
             let state = NodeState::Gone;
-            self.change_names(&MetaCommand::SetState { node: id, state })
+            self.change_metadata(&MetaCommand::SetState { node: id, state })
                 .await?;
             tracing::warn!(node = id, name, "unreachable node removed by an operator");
         }
         for (stream, name) in lost {
-            self.change_names(&MetaCommand::Delete { id: stream }).await?;
+            self.change_metadata(&MetaCommand::Delete { id: stream }).await?;
             tracing::error!(
                 stream = name,
                 "stream lost with its only node: the operator accepted the data loss"
@@ -286,7 +288,7 @@ impl Controller {
     /// Nothing changed, as far as this node knows.
     pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
         let group = self.service()?.look_up(account, stream).await?.group();
-        let id = match self.meta.with_members(|members| find(members, node)) {
+        let id = match self.meta.with_members(|members| find_node(members, node)) {
             Err(NodeError::Unknown(_)) => return Err(NodeError::NotMember),
             found => found?,
         };
@@ -295,18 +297,20 @@ impl Controller {
             let record = members.group(group).filter(|group| group.members.contains(&id));
             let record = record.ok_or(NodeError::NotMember)?;
             let rebalancer: Rebalancer<'_> = survey.rebalancer(members);
-            rebalancer.remap(record, id).ok_or(NodeError::NoSubstitute)
+            rebalancer
+                .plan_replacement(record, id)
+                .ok_or(NodeError::NoSubstitute)
         })?;
         Ok(self.apply_group_change(change).await?)
     }
 }
 
 /// Resolves a node name or ID. A current member takes precedence over a removed node of the same name.
-fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
+fn find_node(members: &Members, name: &str) -> Result<u64, NodeError> {
     if let Some(node) = name.parse().ok().and_then(|id| members.node(id)) {
         return Ok(node.id);
     }
-    let named = || members.known().filter(|node| &*node.name == name);
+    let named = || members.all_known_nodes().filter(|node| &*node.name == name);
     let mut remaining = named().filter(|node| members.is_member(node.id));
     match (remaining.next(), remaining.next()) {
         (Some(_), Some(_)) => Err(NodeError::Ambiguous(name.into())),
@@ -351,11 +355,11 @@ fn stream_label(stream: &StreamRecord) -> String {
     format!("{} of account {}", stream.config.name, stream.account)
 }
 
-fn list(names: Vec<String>) -> String {
-    shorten(names).join(", ")
+fn format_list(names: Vec<String>) -> String {
+    truncate_list(names).join(", ")
 }
 
-fn shorten(mut names: Vec<String>) -> Vec<String> {
+fn truncate_list(mut names: Vec<String>) -> Vec<String> {
     let more = names.len().saturating_sub(MAX_LISTED);
     names.truncate(MAX_LISTED);
     if more > 0 {
@@ -389,12 +393,12 @@ mod tests {
     #[test]
     fn node_is_found_by_name_or_id() {
         let mut all = members(&[(1, "a"), (2, "b"), (3, "b"), (4, "c"), (5, "c")]);
-        assert_eq!(find(&all, "a"), Ok(1));
-        assert_eq!(find(&all, "3"), Ok(3));
-        assert_eq!(find(&all, "b"), Err(NodeError::Ambiguous("b".into())));
+        assert_eq!(find_node(&all, "a"), Ok(1));
+        assert_eq!(find_node(&all, "3"), Ok(3));
+        assert_eq!(find_node(&all, "b"), Err(NodeError::Ambiguous("b".into())));
         all.set_state(2, NodeState::Gone);
-        assert_eq!(find(&all, "b"), Ok(3));
-        assert_eq!(find(&all, "x"), Err(NodeError::Unknown("x".into())));
+        assert_eq!(find_node(&all, "b"), Ok(3));
+        assert_eq!(find_node(&all, "x"), Err(NodeError::Unknown("x".into())));
     }
 
     #[test]
@@ -406,7 +410,7 @@ mod tests {
                 .map(|group| (*group, LeaderReport::default()))
                 .collect(),
             connected: BTreeSet::from([2]),
-            used: BTreeSet::new(),
+            used_groups: BTreeSet::new(),
         };
         let (unmoved, half_moved) = (
             GroupRecord::new(16, Durability::Synced, [1].into()),
@@ -427,7 +431,7 @@ mod tests {
         let survey = |connected: &[u64]| ClusterSurvey {
             reports: BTreeMap::new(),
             connected: connected.iter().copied().collect(),
-            used: BTreeSet::new(),
+            used_groups: BTreeSet::new(),
         };
         assert!(!loses_majority(&group, 3, &survey(&[1, 2])));
         assert!(loses_majority(&group, 3, &survey(&[1])));

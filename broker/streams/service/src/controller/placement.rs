@@ -58,9 +58,9 @@ impl Drop for Reservation<'_> {
 }
 
 /// Whether the group has the persistence mode, replica count and node tags that the stream needs.
-fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
+fn group_fits_stream(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     group.durability == durability_of(config)
-        && group.replicas == replicas(config)
+        && group.replicas == replica_count(config)
         && group
             .members
             .iter()
@@ -104,13 +104,13 @@ pub(super) fn pinned_groups(catalog: &StreamCatalog) -> BTreeSet<u32> {
     };
     let pinned = catalog.all().filter(has_tags);
     pinned
-        .flat_map(|record| [Some(record.group), record.moves.to])
+        .flat_map(|record| [Some(record.group), record.moves.target_group])
         .flatten()
         .collect()
 }
 
 /// Returns the stream's configured replica count, at least 1.
-pub(crate) fn replicas(config: &StreamConfig) -> usize {
+pub(crate) fn replica_count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
 }
 
@@ -135,16 +135,18 @@ fn best_group(
         first.is_some_and(|first| first.id == group.id)
     };
     let has_room = |group: &GroupRecord| match is_dedicated(config) {
-        true => catalog.load(group.id).streams == 0 && !is_first(group),
-        false => catalog.load(group.id).dedicated == 0,
+        true => catalog.group_totals(group.id).streams == 0 && !is_first(group),
+        false => catalog.group_totals(group.id).dedicated == 0,
     };
-    let fitting = members.groups().filter(|group| fits(members, group, config));
+    let fitting = members
+        .groups()
+        .filter(|group| group_fits_stream(members, group, config));
     fitting
         .filter(|group| has_room(group) && is_spread(members, group, config))
         .min_by_key(|group| {
             (
                 missing(group),
-                catalog.load(group.id).streams + pending.count(group.id),
+                catalog.group_totals(group.id).streams + pending.count(group.id),
                 group.id,
             )
         })
@@ -153,20 +155,20 @@ fn best_group(
 
 /// Returns the streams whose group does not fit them and that are not moving yet. If a stream that wants a dedicated group
 /// shares one, it moves and the others stay.
-fn misplaced(catalog: &StreamCatalog, members: &Members) -> Vec<Arc<StreamRecord>> {
+fn misplaced_streams(catalog: &StreamCatalog, members: &Members) -> Vec<Arc<StreamRecord>> {
     let pinned = match members.all_have_zones() {
         true => pinned_groups(catalog),
         false => BTreeSet::new(),
     };
     let fits_in = |group: &GroupRecord, config: &StreamConfig| {
-        let is_alone = catalog.load(group.id).streams == 1;
-        fits(members, group, config)
+        let is_alone = catalog.group_totals(group.id).streams == 1;
+        group_fits_stream(members, group, config)
             && (is_alone || !is_dedicated(config))
             && (!pinned.contains(&group.id) || is_spread(members, group, config))
     };
     let is_misplaced = |record: &&Arc<StreamRecord>| {
         let group = members.group(record.group);
-        record.moves.to.is_none() && group.is_some_and(|group| !fits_in(group, &record.config))
+        record.moves.target_group.is_none() && group.is_some_and(|group| !fits_in(group, &record.config))
     };
     catalog.all().filter(is_misplaced).cloned().collect()
 }
@@ -192,7 +194,7 @@ impl Controller {
     /// Picks an existing data group of the cluster for a new stream.
     pub(super) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
         let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
-        self.check_cluster(config)?;
+        self.check_placement_cluster(config)?;
         let is_up = |node: u64| node == peers.node_id() || peers.is_connected(node);
         self.meta
             .with_all(|catalog, members| best_group(members, catalog, &self.pending, config, is_up))
@@ -227,7 +229,7 @@ impl Controller {
     /// Shortly after startup, waits for enough nodes to place the stream. The nodes of a new cluster join one by one.
     pub(crate) async fn await_nodes(&self, config: &StreamConfig) {
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        while self.is_young() && self.check_placement(config).is_err() && Instant::now() < deadline {
+        while self.started_recently() && self.check_placement(config).is_err() && Instant::now() < deadline {
             tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
         }
     }
@@ -243,8 +245,8 @@ impl Controller {
     /// Picks the members of a new group for the stream: the eligible nodes with the fewest groups of its persistence mode,
     /// spread over zones.
     pub(super) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
-        self.check_cluster(config)?;
-        let (wanted, durability) = (replicas(config), durability_of(config));
+        self.check_placement_cluster(config)?;
+        let (wanted, durability) = (replica_count(config), durability_of(config));
         self.meta.with_members(|members| {
             let mut eligible = eligible_nodes(members, config);
             let groups = |id: &u64| {
@@ -253,14 +255,14 @@ impl Controller {
             };
             eligible.sort_by_key(|id| (groups(id), *id));
             match eligible.len() >= wanted {
-                true => Ok(members.spread(&eligible, wanted)),
+                true => Ok(members.spread_over_zones(&eligible, wanted)),
                 false => Err(Error::NoSuitablePeers),
             }
         })
     }
 
     /// Checks that the stream's placement names no other cluster.
-    fn check_cluster(&self, config: &StreamConfig) -> Result<(), Error> {
+    fn check_placement_cluster(&self, config: &StreamConfig) -> Result<(), Error> {
         let wanted = config
             .placement
             .as_ref()
@@ -288,7 +290,7 @@ impl Controller {
         };
         let (misplaced, moving) = self.meta.with_all(|catalog, members| {
             (
-                misplaced(catalog, members),
+                misplaced_streams(catalog, members),
                 active_move_count(catalog, members, is_up),
             )
         });
@@ -316,7 +318,7 @@ impl Controller {
                 }
                 to => to?,
             };
-            self.change_names(&MetaCommand::BeginMove { id: record.id, to })
+            self.change_metadata(&MetaCommand::BeginMove { id: record.id, to })
                 .await?;
             free_slots -= 1;
         }
@@ -385,14 +387,14 @@ mod tests {
     }
 
     fn misplaced_ids(catalog: &StreamCatalog, members: &Members) -> Vec<u64> {
-        misplaced(catalog, members)
+        misplaced_streams(catalog, members)
             .iter()
             .map(|record| record.id.0)
             .collect()
     }
 
     #[test]
-    fn the_group_with_the_fewest_streams_is_taken() {
+    fn group_with_the_fewest_streams_is_chosen() {
         let (members, one, three) = (cluster(), config(1, &[], &[]), config(3, &[], &[]));
         let catalog = catalog_of(&[(16, &one), (18, &one), (19, &three)]);
         assert_eq!(
@@ -482,7 +484,7 @@ mod tests {
         for record in all {
             let moves = Moves {
                 last_move_id: 1,
-                to: Some(19),
+                target_group: Some(19),
                 arrival_move_id: 0,
             };
             catalog.insert(Arc::new(StreamRecord {

@@ -14,54 +14,54 @@ pub(crate) struct PlannedGroup {
 }
 
 /// Replica counts, other than 1, for which groups are created in advance.
-const REPLICAS: [usize; 2] = [3, 5];
+const PRECREATED_REPLICA_COUNTS: [usize; 2] = [3, 5];
 
 /// Returns the groups to create. Each node gets one single-replica group per persistence mode.
 ///
 /// Replicated groups are created on sets of neighbours in the ring of nodes. There are `groups_per_node` fsynced groups per node
 /// with three replicas, and one per node with five. Each set also gets a memory group and an async group. Existing groups count
 /// whatever their members are now.
-pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<PlannedGroup> {
+pub(crate) fn missing_groups(members: &Members, groups_per_node: usize) -> Vec<PlannedGroup> {
     let nodes = members.active_by_zone();
     let mut missing = Vec::new();
     for node in &nodes {
         for durability in [Durability::Synced, Durability::Memory, Durability::Async] {
-            top_up(members, &mut missing, durability, &[BTreeSet::from([*node])], 1);
+            plan_up_to_count(members, &mut missing, durability, &[BTreeSet::from([*node])], 1);
         }
     }
-    for replicas in REPLICAS {
-        let sets = ring(members, &nodes, replicas);
-        if sets.is_empty() || members.three_are_safer(&nodes, replicas) {
+    for replicas in PRECREATED_REPLICA_COUNTS {
+        let sets = neighbor_sets(members, &nodes, replicas);
+        if sets.is_empty() || members.are_three_replicas_safer(&nodes, replicas) {
             continue;
         }
         // Few streams have five replicas.
-        let per_node = if replicas == REPLICAS[0] {
+        let per_node = if replicas == PRECREATED_REPLICA_COUNTS[0] {
             groups_per_node
         } else {
             1
         };
         let synced = per_node.max(1) * nodes.len();
-        top_up(members, &mut missing, Durability::Synced, &sets, synced);
-        top_up(members, &mut missing, Durability::Memory, &sets, sets.len());
-        top_up(members, &mut missing, Durability::Async, &sets, sets.len());
+        plan_up_to_count(members, &mut missing, Durability::Synced, &sets, synced);
+        plan_up_to_count(members, &mut missing, Durability::Memory, &sets, sets.len());
+        plan_up_to_count(members, &mut missing, Durability::Async, &sets, sets.len());
     }
     missing
 }
 
 /// Returns the sets of `size` neighbours: one starting at each node, or a single one if it includes all nodes. A neighbour whose
 /// zone is full is skipped.
-fn ring(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
+fn neighbor_sets(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
     let set_count = match nodes.len() {
         few if few < size => 0,
         same if same == size => 1,
         many => many,
     };
-    let set = |first: usize| members.spread(&[&nodes[first..], &nodes[..first]].concat(), size);
+    let set = |first: usize| members.spread_over_zones(&[&nodes[first..], &nodes[..first]].concat(), size);
     (0..set_count).map(set).collect()
 }
 
 /// Adds groups until there are `count` of this mode and size, each on the set that has the fewest.
-fn top_up(
+fn plan_up_to_count(
     members: &Members,
     missing: &mut Vec<PlannedGroup>,
     durability: Durability,
@@ -115,15 +115,15 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_groups_of_its_own() {
-        let missing = missing(&cluster(&[7]), 8);
+    fn each_node_gets_single_replica_groups() {
+        let missing = missing_groups(&cluster(&[7]), 8);
         assert_eq!(missing.len(), 3);
         assert!(missing.iter().all(|wanted| wanted.members == BTreeSet::from([7])));
     }
 
     #[test]
     fn three_nodes_share_groups() {
-        let missing = missing(&cluster(&[3, 1, 2]), 2);
+        let missing = missing_groups(&cluster(&[3, 1, 2]), 2);
         assert_eq!(count(&missing, Durability::Synced, 3), 6);
         assert_eq!(count(&missing, Durability::Memory, 3), 1);
         assert_eq!(count(&missing, Durability::Async, 3), 1);
@@ -131,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn five_nodes_are_a_ring() {
-        let missing = missing(&cluster(&[1, 2, 3, 4, 5]), 2);
+    fn five_nodes_get_groups_on_each_neighbor_set() {
+        let missing = missing_groups(&cluster(&[1, 2, 3, 4, 5]), 2);
         assert_eq!(count(&missing, Durability::Synced, 3), 10);
         assert_eq!(count(&missing, Durability::Synced, 5), 5);
         let of_one = missing
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn existing_groups_are_not_planned_again() {
         let mut members = cluster(&[1, 2, 3]);
-        for wanted in missing(&members, 2) {
+        for wanted in missing_groups(&members, 2) {
             let id = members.next_group();
             members.put_group(GroupRecord::new(id, wanted.durability, wanted.members));
         }
-        assert_eq!(missing(&members, 2), []);
+        assert_eq!(missing_groups(&members, 2), []);
     }
 }

@@ -20,7 +20,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ClusterSurvey {
     pub(crate) reports: BTreeMap<u32, LeaderReport>,
     pub(crate) connected: BTreeSet<u64>,
-    pub(crate) used: BTreeSet<u32>,
+    pub(crate) used_groups: BTreeSet<u32>,
 }
 
 impl ClusterSurvey {
@@ -29,7 +29,7 @@ impl ClusterSurvey {
             members,
             reports: &self.reports,
             connected: &self.connected,
-            used: &self.used,
+            used_groups: &self.used_groups,
         }
     }
 }
@@ -43,7 +43,7 @@ impl Controller {
         let survey = self.survey_cluster().await;
         let changes = self.meta.with_members(|members| {
             let rebalancer = survey.rebalancer(members);
-            let mut changes = rebalancer.repairs();
+            let mut changes = rebalancer.plan_repairs();
             if changes.is_empty() {
                 changes.extend(rebalancer.next_departure());
             }
@@ -63,7 +63,7 @@ impl Controller {
     pub(super) async fn spread_over_zones(&self) -> Result<(), Error> {
         let due = || {
             self.meta.with_all(|catalog, members| {
-                let groups = badly_spread(members, |group| catalog.load(group).streams > 0);
+                let groups = badly_spread(members, |group| catalog.group_totals(group).streams > 0);
                 match groups.is_empty() {
                     true => groups,
                     false => &groups - &pinned_groups(catalog),
@@ -114,7 +114,7 @@ impl Controller {
                 "a node rejoined with a new node ID: removing its old ID"
             );
             let state = NodeState::Gone;
-            self.change_names(&MetaCommand::SetState { node: old, state })
+            self.change_metadata(&MetaCommand::SetState { node: old, state })
                 .await?;
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Controller {
                 .map(|report| (report.group, report))
                 .collect(),
             connected: BTreeSet::from([self.node_id()]),
-            used: self.used_groups(),
+            used_groups: self.used_groups(),
         };
         let Some(peers) = &self.peers else { return survey };
         let others: Vec<u64> = self.nodes().into_keys().collect();
@@ -178,7 +178,7 @@ impl Controller {
     pub(super) async fn refresh_remote_leaders(&self) {
         let is_elsewhere = |group: u32| self.replicas.get(group).is_none();
         let Some(peers) = &self.peers else { return };
-        if !self.replicas.known().into_iter().any(is_elsewhere) {
+        if !self.replicas.known_groups().into_iter().any(is_elsewhere) {
             return;
         }
         let others: Vec<u64> = self.nodes().into_keys().collect();
@@ -201,7 +201,7 @@ impl Controller {
         self.meta.with(|catalog| {
             let groups = catalog
                 .all()
-                .flat_map(|record| [Some(record.group), record.moves.to]);
+                .flat_map(|record| [Some(record.group), record.moves.target_group]);
             let staged = catalog.staged().map(|staged| staged.record.group);
             groups.flatten().chain(staged).collect()
         })
@@ -235,14 +235,14 @@ impl Controller {
                 MetaCommand::ChangeGroup {
                     from: GroupRecord::clone(&from),
                     to: GroupRecord {
-                        initial_voters: founders(&from, &to),
+                        initial_voters: initial_voters_after(&from, &to),
                         members: to,
                         ..GroupRecord::clone(&from)
                     },
                 }
             }
         };
-        self.change_names(&command).await.map(drop)
+        self.change_metadata(&command).await.map(drop)
     }
 
     /// Removes leaving nodes that have no replicas left. One that the metadata quorum depends on stays until it is replaced.
@@ -272,7 +272,8 @@ impl Controller {
         });
         for (node, name) in empty {
             let state = NodeState::Gone;
-            self.change_names(&MetaCommand::SetState { node, state }).await?;
+            self.change_metadata(&MetaCommand::SetState { node, state })
+                .await?;
             tracing::info!(node, %name, "the node has left the cluster");
         }
         Ok(())
@@ -281,7 +282,7 @@ impl Controller {
 
 /// Returns the nodes that may bootstrap the group once its members are `to`. A returning member is excluded: it has discarded
 /// its replica, and would bootstrap a second instance. A memory group's leader maintains its initial voters itself.
-fn founders(from: &GroupRecord, to: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn initial_voters_after(from: &GroupRecord, to: &BTreeSet<u64>) -> BTreeSet<u64> {
     let is_returning = |id: &u64| to.contains(id) && !from.members.contains(id);
     let may_bootstrap = |id: &&u64| from.durability == Durability::Memory || !is_returning(id);
     from.initial_voters
@@ -296,14 +297,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn returning_member_is_not_a_founder() {
+    fn returning_member_is_not_an_initial_voter() {
         let new = GroupRecord::new(16, Durability::Synced, [1].into());
         let moved = GroupRecord {
-            initial_voters: founders(&new, &[2].into()),
+            initial_voters: initial_voters_after(&new, &[2].into()),
             members: [2].into(),
             ..new
         };
         assert_eq!(moved.initial_voters, [1].into(), "it may not have begun yet");
-        assert_eq!(founders(&moved, &[1].into()), [].into());
+        assert_eq!(initial_voters_after(&moved, &[1].into()), [].into());
     }
 }

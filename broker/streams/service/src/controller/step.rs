@@ -28,7 +28,7 @@ pub(crate) enum MembershipStep {
 
 /// Tells which nodes are connected and caught up, as the leader sees it.
 pub(crate) struct MemberHealth<C, N> {
-    pub(crate) own: u64,
+    pub(crate) own_id: u64,
     pub(crate) is_connected: C,
     /// The node has nearly the whole log, so making it a voter does not stall commits.
     pub(crate) is_caught_up: N,
@@ -36,13 +36,13 @@ pub(crate) struct MemberHealth<C, N> {
 
 impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> MemberHealth<C, N> {
     pub(super) fn is_ready(&self, id: u64) -> bool {
-        id == self.own || ((self.is_connected)(id) && (self.is_caught_up)(id))
+        id == self.own_id || ((self.is_connected)(id) && (self.is_caught_up)(id))
     }
 
     pub(super) fn has_majority(&self, voters: &BTreeSet<u64>) -> bool {
         let connected = voters
             .iter()
-            .filter(|id| **id == self.own || (self.is_connected)(**id));
+            .filter(|id| **id == self.own_id || (self.is_connected)(**id));
         connected.count() * 2 > voters.len()
     }
 }
@@ -60,7 +60,7 @@ impl Controller {
             lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG)
         };
         Some(MemberHealth {
-            own,
+            own_id: own,
             is_connected: move |id| id == own || peers.is_connected(id),
             is_caught_up,
         })

@@ -102,7 +102,7 @@ impl Controller {
         }
         let own = peers.node_id();
         let fits = |member: &Member| self.matches_placement(member, placement, peers.cluster());
-        let to = successor(own, &members, &placement.preferred, fits)?;
+        let to = pick_successor(own, &members, &placement.preferred, fits)?;
         let number = group.id().0;
         if number != META {
             self.pin_leader_everywhere(peers, number, &members).await;
@@ -142,12 +142,12 @@ impl Controller {
 
     /// Exempts a group from leader balancing for [`PIN_DURATION`].
     pub(crate) fn pin(&self, group: u32) {
-        self.held.pin(group);
+        self.pinned_leaders.pin(group);
     }
 }
 
 /// Picks the new leader: the preferred node if one is named, otherwise the eligible voter with the least lag.
-fn successor(
+fn pick_successor(
     own: u64,
     members: &[Member],
     preferred: &str,
@@ -192,13 +192,13 @@ mod tests {
 
     #[test]
     fn voter_with_least_lag_takes_over() {
-        assert_eq!(successor(1, &three(), "", |_| true), Ok(3));
-        assert_eq!(successor(1, &three(), "", |member| member.node == 2), Ok(2));
+        assert_eq!(pick_successor(1, &three(), "", |_| true), Ok(3));
+        assert_eq!(pick_successor(1, &three(), "", |member| member.node == 2), Ok(2));
     }
 
     #[test]
     fn preferred_node_takes_over() {
-        let pick = |name: &str| successor(1, &three(), name, |_| true);
+        let pick = |name: &str| pick_successor(1, &three(), name, |_| true);
         assert_eq!(pick("n2"), Ok(2));
         assert_eq!(pick("n1"), Err(StepDownError::AlreadyLeader("n1".into())));
         let unknown = pick("n4").unwrap_err();
@@ -211,11 +211,11 @@ mod tests {
         members[1].is_voter = false;
         members[2].is_connected = false;
         assert_eq!(
-            successor(1, &members, "", |_| true),
+            pick_successor(1, &members, "", |_| true),
             Err(StepDownError::NoCandidate)
         );
         assert_eq!(
-            successor(1, &members, "n3", |_| true),
+            pick_successor(1, &members, "n3", |_| true),
             Err(StepDownError::NoCandidate)
         );
     }

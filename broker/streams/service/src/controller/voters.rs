@@ -30,10 +30,10 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
         if let Some(new) = self.nodes.nodes().map(|node| node.id).find(is_new) {
             return Some(MembershipStep::Add(new));
         }
-        let voters = self.voters();
+        let voters = self.target_voters();
         if voters != members.voters {
             let mut successors = voters.intersection(&members.voters).peekable();
-            if !voters.contains(&self.health.own) && successors.peek().is_some() {
+            if !voters.contains(&self.health.own_id) && successors.peek().is_some() {
                 return successors
                     .find(|id| self.health.is_ready(**id))
                     .copied()
@@ -41,7 +41,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
             }
             // The leader remains a voter until another voter can take over.
             let mut voters = voters;
-            voters.insert(self.health.own);
+            voters.insert(self.health.own_id);
             let is_safe = self.health.has_majority(&voters) && self.health.has_majority(&members.voters);
             return is_safe.then_some(MembershipStep::SetVoters(voters));
         }
@@ -54,7 +54,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
 
     /// Returns the target set of voters. A voter stays while it is a cluster member, and a departing one until it can be
     /// replaced.
-    fn voters(&self) -> BTreeSet<u64> {
+    fn target_voters(&self) -> BTreeSet<u64> {
         let current = &self.members.voters;
         let is_removed = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_member(*id);
         let mut voters: BTreeSet<u64> = current.iter().copied().filter(|id| !is_removed(id)).collect();
@@ -85,7 +85,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
         }
         // Drop surplus voters: four that bootstrapped together tolerate no more failures than three.
         while voters.len() > wanted.max(3) {
-            let others = || voters.iter().rev().filter(|id| **id != self.health.own);
+            let others = || voters.iter().rev().filter(|id| **id != self.health.own_id);
             let worst = others().find(|id| is_leaving(id) || !self.health.is_ready(**id));
             let Some(one) = worst.or_else(|| others().next()).copied() else {
                 break;
@@ -94,13 +94,13 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
         }
         match voters.is_empty() {
             true => current.clone(),
-            false => self.across_zones(voters),
+            false => self.spread_voters_over_zones(voters),
         }
     }
 
     /// Exchanges voters, or keeps only three, if that spreads them better over zones. The leader and current voters are
     /// preferred.
-    fn across_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
+    fn spread_voters_over_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
         let (nodes, health) = (self.nodes, &self.health);
         if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {
             return voters;
@@ -111,15 +111,15 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
             .collect();
         candidates.sort_by_key(|id| {
             (
-                *id != health.own,
+                *id != health.own_id,
                 !self.members.voters.contains(id),
                 !health.is_ready(*id),
             )
         });
-        if nodes.three_are_safer(&candidates, voters.len()) {
-            nodes.spread(&candidates, 3)
+        if nodes.are_three_replicas_safer(&candidates, voters.len()) {
+            nodes.spread_over_zones(&candidates, 3)
         } else if nodes.can_spread_better(&voters, &candidates) {
-            nodes.spread(&candidates, voters.len())
+            nodes.spread_over_zones(&candidates, voters.len())
         } else {
             voters
         }
@@ -193,7 +193,7 @@ mod tests {
             nodes,
             members,
             health: MemberHealth {
-                own: 1,
+                own_id: 1,
                 is_connected: |id| !down.contains(&id),
                 is_caught_up: |id| !down.contains(&id),
             },

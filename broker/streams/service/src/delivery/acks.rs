@@ -54,7 +54,7 @@ impl ConsumerEngine {
             }
             AckKind::Term { ref reason } => {
                 let reason = reason.clone();
-                self.terminate(key, &ack, reason);
+                self.announce_terminated(key, &ack, reason);
                 if !self.reject(key, &ack) {
                     self.acknowledge(key, ack.stream_seq, ack.reply);
                 }
@@ -117,10 +117,13 @@ impl ConsumerEngine {
             // stream.
             consumer.mark_acked(seq);
         }
-        if let Some(dead) = &mut consumer.dead {
+        if let Some(dead) = &mut consumer.dead_letters {
             dead.mark_unready(seq, None);
             // A client that rejected the message is waiting for its removal to be confirmed.
-            let rejected = dead.waiting.remove(&seq).and_then(|death| death.reply);
+            let rejected = dead
+                .awaiting_dead_letter
+                .remove(&seq)
+                .and_then(|death| death.reply);
             consumer
                 .delta
                 .confirmations
@@ -135,7 +138,7 @@ impl ConsumerEngine {
             Some(reply) => self
                 .parts
                 .events
-                .confirmed(consumer.handle.stream().account(), reply),
+                .on_ack_committed(consumer.handle.stream().account(), reply),
             None => {}
         }
         if urgent || !consumer.delta.confirmations.is_empty() {
@@ -170,7 +173,7 @@ impl ConsumerEngine {
         }
         let delivered_ns = unacked.delivered_ns(consumer.ack_wait_ns(unacked.count));
         let handle = &consumer.handle;
-        self.parts.events.advisory(
+        self.parts.events.publish_advisory(
             handle.stream().account(),
             Advisory::Acknowledged {
                 stream: handle.stream().name().clone(),
@@ -195,7 +198,7 @@ impl ConsumerEngine {
             return;
         }
         let handle = consumer.handle.clone();
-        self.parts.events.advisory(
+        self.parts.events.publish_advisory(
             handle.stream().account(),
             Advisory::Nak {
                 stream: handle.stream().name().clone(),
@@ -238,12 +241,12 @@ impl ConsumerEngine {
         }
     }
 
-    fn terminate(&mut self, key: ConsumerKey, ack: &Ack, reason: String) {
+    fn announce_terminated(&mut self, key: ConsumerKey, ack: &Ack, reason: String) {
         let Some(consumer) = self.consumers.get(&key) else {
             return;
         };
         let handle = &consumer.handle;
-        self.parts.events.advisory(
+        self.parts.events.publish_advisory(
             handle.stream().account(),
             Advisory::Terminated {
                 stream: handle.stream().name().clone(),
@@ -261,7 +264,7 @@ impl ConsumerEngine {
         if let (Some(reply), Some(consumer)) = (reply, self.consumers.get(&key)) {
             self.parts
                 .events
-                .confirmed(consumer.handle.stream().account(), reply);
+                .on_ack_committed(consumer.handle.stream().account(), reply);
         }
     }
 
@@ -273,7 +276,7 @@ impl ConsumerEngine {
         };
         let consumer = ConsumerRef::new(stream.clone(), name.into());
         let status = Status::NoConsumer { requester };
-        self.parts.events.status(&to, &consumer, &status);
+        self.parts.events.send_status(&to, &consumer, &status);
     }
 
     pub(super) fn flow_control(&mut self, stream: StreamId, name: &str, id: u64, stored_seq: u64) {

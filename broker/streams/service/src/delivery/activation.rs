@@ -32,7 +32,7 @@ impl ConsumerEngine {
         let (keys, expiry_timers, queues) = machine.with(|view| {
             let (mut keys, mut expiry_timers, mut queues) = (Vec::new(), Vec::new(), Vec::new());
             for stream in view.streams().filter(|stream| stream.is_resident()) {
-                if stream.config.is_timed() {
+                if stream.config.has_message_deadlines() {
                     expiry_timers.push(Timer::Deadline(stream.id));
                 } else if stream.config.max_age_ns > 0 {
                     expiry_timers.push(Timer::Expire(stream.id));
@@ -61,7 +61,7 @@ impl ConsumerEngine {
     /// Finds a consumer by name and activates it. `None` if it does not exist.
     pub(super) fn activate_by_name(&mut self, stream: StreamId, name: &str) -> Option<ConsumerKey> {
         // The lookup allocates, because the map's tuple key owns the name.
-        if let Some(key) = self.names.get(&(stream, Box::from(name))) {
+        if let Some(key) = self.keys_by_name.get(&(stream, Box::from(name))) {
             return Some(*key);
         }
         let machine = Arc::clone(&self.parts.machine);
@@ -89,14 +89,14 @@ impl ConsumerEngine {
         let restored = self
             .parts
             .machine
-            .with(|view| restore(view, events, (key, handle), times));
+            .with(|view| restore_consumer(view, events, (key, handle), times));
         let consumer = restored.unwrap_or_else(|error| {
             tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "cannot restore consumer");
             None
         })?;
         let has_pending = !consumer.pending.is_empty();
         let name = Box::from(&**consumer.handle.name());
-        self.names.insert((key.0, name), key);
+        self.keys_by_name.insert((key.0, name), key);
         self.by_stream.entry(key.0).or_default().push(key);
         self.consumers.insert(key, Box::new(consumer));
         self.load_queue_policy(key);
@@ -191,7 +191,7 @@ pub(super) fn must_be_active(consumer: &&ConsumerState) -> bool {
 
 /// Builds a consumer's runtime state from the replicated state. Deactivating and restoring a consumer never changes which
 /// messages it receives.
-pub(super) fn restore(
+pub(super) fn restore_consumer(
     view: &mut View,
     events: &dyn StreamEvents,
     (key, stream): (ConsumerKey, StreamRef),
@@ -250,7 +250,7 @@ fn consumer_from_state(
         last_per_subject: VecDeque::new(),
         pending: PendingAcks::default(),
         owners: Owners::from_config(&state.config),
-        dead: None,
+        dead_letters: None,
         priorities: None,
         single_active: None,
         waiting: waiting::PullQueue::default(),
@@ -289,16 +289,16 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, 
     }
     for pending in state.pending.values() {
         // A message that was requeued unseen has count 0, but may have been delivered since.
-        let count = u64::from(pending.count).max(1);
+        let count = u64::from(pending.delivery_count).max(1);
         let end_ns = pending.delivered_ns.saturating_add(consumer.ack_wait_ns(count));
         let left_ns = end_ns.saturating_sub(wall_ns);
-        consumer.pending.delivered(
+        consumer.pending.record_delivery(
             pending.stream_seq,
             pending.consumer_seq,
             count,
             now_ns.saturating_add(left_ns),
         );
-        if pending.count == 0 {
+        if pending.delivery_count == 0 {
             // No client is known to have had it, so it must not run into the delivery limit.
             consumer.pending.queue(pending.stream_seq);
         }

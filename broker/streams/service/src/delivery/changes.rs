@@ -42,12 +42,12 @@ struct StreamStatus {
     /// Whether it holds messages that the `max_age` timer must expire.
     has_aging_messages: bool,
     /// Whether expired messages remain that the last `Expire` did not remove.
-    expires_more: bool,
+    has_more_expired: bool,
     deadline_ns: Option<u64>,
     /// Interior deletions since the last change; `None` if there were too many to list.
     removed: Option<Vec<u64>>,
     /// The queue's consumer, if the stream is a queue that got new messages or was reconfigured.
-    queue: Option<ConsumerId>,
+    queue_consumer: Option<ConsumerId>,
 }
 
 impl StreamStatus {
@@ -56,13 +56,15 @@ impl StreamStatus {
             is_resident: stream.is_resident(),
             first_seq: stream.first_seq,
             last_seq: stream.last_seq,
-            has_aging_messages: stream.config.max_age_ns > 0 && stream.msgs > 0 && !stream.config.is_timed(),
+            has_aging_messages: stream.config.max_age_ns > 0
+                && stream.msgs > 0
+                && !stream.config.has_message_deadlines(),
             deadline_ns: stream.next_deadline_ns(),
-            expires_more: stream.expires_more,
+            has_more_expired: stream.has_more_expired,
             removed: stream
                 .recent_interior_deletions(change.interior_deletions)
                 .map(Iterator::collect),
-            queue: queue_consumer(stream).filter(|_| change.stored || change.configured),
+            queue_consumer: queue_consumer(stream).filter(|_| change.stored || change.configured),
         }
     }
 }
@@ -107,7 +109,7 @@ impl ConsumerEngine {
             self.arm_deadline(id, due_ns);
         }
         if status.has_aging_messages {
-            let wait_ns = if status.expires_more {
+            let wait_ns = if status.has_more_expired {
                 0
             } else {
                 MIN_EXPIRE_INTERVAL_NS
@@ -116,7 +118,7 @@ impl ConsumerEngine {
         }
         let Some(keys) = self.by_stream.get(&id) else {
             // Activate the queue even without readers, because its messages may expire or exceed a limit.
-            if let Some(consumer) = status.queue {
+            if let Some(consumer) = status.queue_consumer {
                 self.ensure_active((id, consumer), false);
                 self.serve((id, consumer));
             }
@@ -129,7 +131,7 @@ impl ConsumerEngine {
             }
             if change.removed {
                 let reason = RemovalReason::new(change.purged);
-                self.drop_below(key, status.first_seq, reason);
+                self.drop_messages_below(key, status.first_seq, reason);
                 match &status.removed {
                     Some(removed) => self.drop_deleted(key, removed, reason),
                     None => self.recheck_consumer(key, reason),
@@ -148,7 +150,10 @@ impl ConsumerEngine {
             }
             let head_changed = change.removed && !change.consumers;
             let needs_check = |consumer: &Consumer| {
-                let dead = consumer.dead.as_ref().filter(|_| consumer.waiting.is_empty());
+                let dead = consumer
+                    .dead_letters
+                    .as_ref()
+                    .filter(|_| consumer.waiting.is_empty());
                 dead.is_some_and(|dead| head_changed || consumer.priorities.is_some() || dead.needs_check())
             };
             if self.consumers.get(&key).is_some_and(|active| needs_check(active)) {
@@ -169,7 +174,7 @@ impl ConsumerEngine {
     }
 
     /// Stops tracking the messages below `first_seq`, which were removed from the start of the stream.
-    fn drop_below(&mut self, key: ConsumerKey, first_seq: u64, reason: RemovalReason) {
+    fn drop_messages_below(&mut self, key: ConsumerKey, first_seq: u64, reason: RemovalReason) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -288,7 +293,7 @@ impl ConsumerEngine {
             .iter()
             .filter_map(|&seq| Some((seq, consumer.pending.get(seq)?)));
         for (stream_seq, unacked) in unacked {
-            self.parts.events.advisory(
+            self.parts.events.publish_advisory(
                 handle.stream().account(),
                 Advisory::Terminated {
                     stream: Arc::clone(handle.stream().name()),
@@ -307,7 +312,7 @@ impl ConsumerEngine {
             for request in consumer.waiting.requests.drain(..) {
                 self.parts
                     .events
-                    .status(&request.to, &consumer.handle, &Status::ConsumerDeleted);
+                    .send_status(&request.to, &consumer.handle, &Status::ConsumerDeleted);
             }
             consumer
                 .delta
@@ -326,7 +331,7 @@ impl ConsumerEngine {
                 state.is_resident()
                     && state.config.max_age_ns > 0
                     && state.msgs > 0
-                    && !state.config.is_timed()
+                    && !state.config.has_message_deadlines()
             })?;
             let (first_seq, max_age_ns) = (state.first_seq, state.config.max_age_ns as u64);
             let first = view.position(stream, first_seq).ok().flatten()?;

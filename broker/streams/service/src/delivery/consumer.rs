@@ -53,7 +53,7 @@ pub(super) struct Consumer {
     /// Delivery ownership. Only queue consumers have it.
     pub(super) owners: Option<Box<Owners>>,
     /// Expiry and dead-letter state. Only queue consumers have it.
-    pub(super) dead: Option<Box<DeadLetterState>>,
+    pub(super) dead_letters: Option<Box<DeadLetterState>>,
     /// Set if a queue delivers out of stream order, because of priorities or selectors.
     pub(super) priorities: Option<Box<Priorities>>,
     /// Set if a queue has a single active consumer.
@@ -93,7 +93,7 @@ pub(super) struct Pace {
     /// Messages up to this sequence are replayed at their original pace.
     pub(super) original_up_to: Option<u64>,
     /// Timestamp of the last replayed message, and the monotonic time of its delivery.
-    pub(super) last: Option<(u64, u64)>,
+    pub(super) last_replayed: Option<(u64, u64)>,
 }
 
 /// A consumer's progress that is not committed yet, and the responses that wait for its commit.
@@ -201,7 +201,7 @@ impl ProgressDelta {
     }
 
     /// Converts the recorded acknowledgements back into client acks, for forwarding to the next leader.
-    pub(super) fn acks(self, policy: AckPolicy) -> impl Iterator<Item = Ack> {
+    pub(super) fn into_acks(self, policy: AckPolicy) -> impl Iterator<Item = Ack> {
         let acked = self
             .acked
             .into_iter()
@@ -295,7 +295,7 @@ impl Consumer {
     /// Applies a new configuration, and adjusts the deadlines of pending messages to its ack wait.
     pub(super) fn configure(&mut self, config: Arc<ConsumerConfig>) {
         let before = std::mem::replace(&mut self.config, config);
-        self.waiting.authorized = None;
+        self.waiting.authorized_generation = None;
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             self.pin = None;
         }
@@ -316,7 +316,7 @@ impl Consumer {
                 stream_seq: seq,
                 consumer_seq: unacked.consumer_seq,
                 delivered_ns: redeliver_ns.saturating_sub(self.ack_wait_ns(unacked.count)),
-                count: u32::try_from(unacked.count).unwrap_or(u32::MAX),
+                delivery_count: u32::try_from(unacked.count).unwrap_or(u32::MAX),
             };
             self.delta.pending.insert(seq, pending);
         }
@@ -381,7 +381,7 @@ mod tests {
             stream_seq,
             consumer_seq: stream_seq,
             delivered_ns: 1,
-            count,
+            delivery_count: count,
         }
     }
 
@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(delta.pending[&1], pending(1, 1));
         assert_eq!(delta.pending[&2], pending(2, 2));
         assert_eq!((delta.reserve, &delta.deleted), (0, &vec![(4, 4)]));
-        let acks = delta.acks(AckPolicy::Explicit);
+        let acks = delta.into_acks(AckPolicy::Explicit);
         let acks: Vec<_> = acks.map(|ack| (ack.stream_seq, ack.reply.is_some())).collect();
         assert_eq!(acks, [(3, false), (1, false), (3, true)]);
     }
@@ -413,7 +413,10 @@ mod tests {
         delta.mark_range_acked(1, 2);
         delta.mark_deleted(5);
         delta.mark_range_deleted(6, 7);
-        let acks: Vec<_> = delta.acks(AckPolicy::All).map(|ack| ack.stream_seq).collect();
+        let acks: Vec<_> = delta
+            .into_acks(AckPolicy::All)
+            .map(|ack| ack.stream_seq)
+            .collect();
         assert_eq!(acks, [2]);
     }
 }

@@ -11,7 +11,7 @@ use mainstem_storage::StorageError;
 
 use super::consumer::Consumer;
 use super::picks::{Pick, count_undelivered};
-use crate::dead_letters::{Cause, QueuePolicy};
+use crate::dead_letters::{DeadLetterCause, QueuePolicy};
 use crate::machine::{Padding, View};
 use crate::types::{Ack, AckKind};
 
@@ -36,7 +36,7 @@ const REFILL_NS: u64 = 500_000_000;
 pub(super) struct DeadLetterState {
     pub(super) policy: QueuePolicy,
     /// Dead messages that stay in the stream until they are dead-lettered, by sequence.
-    pub(super) waiting: BTreeMap<u64, DeadMessage>,
+    pub(super) awaiting_dead_letter: BTreeMap<u64, DeadMessage>,
     /// Whether a batch of dead letters is in flight.
     pub(super) is_sending: bool,
     /// Earliest monotonic time for sending the next batch.
@@ -54,13 +54,13 @@ pub(super) struct DeadLetterState {
     /// Monotonic time until which the queue counts as used, and whether it had readers at the last check.
     pub(super) last_use: (u64, bool),
     /// Dead messages per cause since the last report.
-    pub(super) death_counts: Vec<(Cause, u64)>,
+    pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
 }
 
 /// A dead message that awaits dead-lettering.
 #[derive(Debug)]
 pub(super) struct DeadMessage {
-    pub(super) cause: Cause,
+    pub(super) cause: DeadLetterCause,
     /// Reply subject of the client that rejected it, which gets a confirmation once it is removed.
     pub(super) reply: Option<Bytes>,
 }
@@ -127,8 +127,8 @@ impl DeadLetterState {
     }
 
     /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
-    pub(super) fn next_time(&self) -> Option<u64> {
-        let has_unsent = !self.is_sending && !self.waiting.is_empty();
+    pub(super) fn next_timer_ns(&self) -> Option<u64> {
+        let has_unsent = !self.is_sending && !self.awaiting_dead_letter.is_empty();
         let retry_ns = has_unsent.then_some(self.not_before_ns);
         let (used_ns, is_read) = self.last_use;
         let lasts_ns = if is_read { Some(0) } else { self.policy.unused_ns };
@@ -144,8 +144,8 @@ impl DeadLetterState {
     }
 
     /// Whether a batch of dead letters can be sent now.
-    pub(super) fn is_due(&self, now_ns: u64) -> bool {
-        !self.is_sending && !self.waiting.is_empty() && self.not_before_ns <= now_ns
+    pub(super) fn can_send_batch(&self, now_ns: u64) -> bool {
+        !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before_ns <= now_ns
     }
 
     /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
@@ -173,7 +173,7 @@ impl DeadLetterState {
         self.policy.max_bytes.is_some()
     }
 
-    fn count_death(&mut self, cause: Cause) {
+    fn count_death(&mut self, cause: DeadLetterCause) {
         match self
             .death_counts
             .iter_mut()
@@ -185,11 +185,11 @@ impl DeadLetterState {
     }
 
     /// Rebuilds the clients' rejections of messages that await dead-lettering, for forwarding to the next leader.
-    pub(super) fn rejected(&self) -> impl Iterator<Item = Ack> {
+    pub(super) fn rejection_acks(&self) -> impl Iterator<Item = Ack> {
         let rejected = self
-            .waiting
+            .awaiting_dead_letter
             .iter()
-            .filter(|(_, message)| message.cause == Cause::Rejected);
+            .filter(|(_, message)| message.cause == DeadLetterCause::Rejected);
         rejected.map(|(&stream_seq, message)| Ack {
             kind: AckKind::Term {
                 reason: String::new(),
@@ -223,7 +223,7 @@ impl Excess {
         }
     }
 
-    fn is_any(&self) -> bool {
+    fn is_nonzero(&self) -> bool {
         self.msgs > 0 || self.bytes > 0
     }
 }
@@ -237,16 +237,16 @@ pub(super) fn scan_head(
     let ready = count_undelivered(view, consumer)? + consumer.pending.queued() as u64;
     let wanted = consumer.waiting.wanted(ready);
     let limits_bytes = consumer
-        .dead
+        .dead_letters
         .as_ref()
         .is_some_and(|dead| dead.policy.max_bytes.is_some());
     let bytes = if limits_bytes {
-        view.weight(consumer.key.0)?
+        view.queue_body_bytes(consumer.key.0)?
     } else {
         0
     };
     let awaits_claims = consumer.awaits_claims();
-    let Some(dead) = &mut consumer.dead else {
+    let Some(dead) = &mut consumer.dead_letters else {
         return Ok(HeadScan::Alive);
     };
     let (policy, mut excess) = (dead.policy, Excess::new(dead, (ready, wanted), bytes));
@@ -254,7 +254,9 @@ pub(super) fn scan_head(
     for _ in 0..MAX_CHECKS_PER_SCAN {
         let first = first_ready(view, consumer)?;
         let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, wall_ns));
-        let Some(dead) = &mut consumer.dead else { break };
+        let Some(dead) = &mut consumer.dead_letters else {
+            break;
+        };
         let Some(pick) = first else {
             dead.head_ttl = None;
             return Ok(HeadScan::Alive);
@@ -268,7 +270,7 @@ pub(super) fn scan_head(
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
         let is_expired = ttl_ns
             .is_some_and(|ttl_ns| wall_ns.saturating_sub(position.timestamp_ns) >= ttl_ns.max(grace_ns));
-        if !is_expired && !excess.is_any() {
+        if !is_expired && !excess.is_nonzero() {
             dead.head_expiry_ns = ttl_ns.map(|ttl_ns| {
                 let expiry_ns = position.timestamp_ns.saturating_add(ttl_ns);
                 now_ns + expiry_ns.checked_sub(wall_ns).unwrap_or(EXPIRY_SLACK_NS).max(1)
@@ -277,7 +279,8 @@ pub(super) fn scan_head(
         }
         // Defer dead-lettering while too many messages await it, or until owners have claimed the previous leader's deliveries,
         // so that that leader's dead letters keep their place in the order.
-        if policy.has_dead_letter_target && (awaits_claims || dead.waiting.len() >= MAX_AWAITING_DEAD_LETTER)
+        if policy.has_dead_letter_target
+            && (awaits_claims || dead.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER)
         {
             // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
             return Ok(if is_expired {
@@ -291,9 +294,9 @@ pub(super) fn scan_head(
             .bytes
             .saturating_sub(dead.padding.weight(position.seq, position.size).into());
         let cause = if is_expired {
-            Cause::Expired
+            DeadLetterCause::Expired
         } else {
-            Cause::MaxLength
+            DeadLetterCause::MaxLength
         };
         consumer.discard_ready(&pick, cause, (now_ns, wall_ns));
     }
@@ -303,7 +306,7 @@ pub(super) fn scan_head(
 /// Returns the queue's next message in delivery order.
 pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Option<Pick>, StorageError> {
     if let Some(priorities) = &mut consumer.priorities {
-        let next = priorities.next(view, (consumer.key.0, &consumer.pending), 1)?;
+        let next = priorities.next_ready(view, (consumer.key.0, &consumer.pending), 1)?;
         return Ok(next.first().map(|&position| consumer.pick(position)));
     }
     while let Some((seq, unacked)) = consumer.pending.first_queued() {
@@ -327,10 +330,10 @@ pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Op
 impl Consumer {
     /// Whether deliveries of a previous leader are still waiting to be claimed by their owners.
     pub(super) fn awaits_claims(&self) -> bool {
-        let (Some(owners), Some(dead)) = (&self.owners, &self.dead) else {
+        let (Some(owners), Some(dead)) = (&self.owners, &self.dead_letters) else {
             return false;
         };
-        let known = self.pending.queued() + dead.waiting.len() + owners.count();
+        let known = self.pending.queued() + dead.awaiting_dead_letter.len() + owners.count();
         owners.awaits_claims() && self.pending.len() > known
     }
 
@@ -344,7 +347,7 @@ impl Consumer {
     fn has_demand(&self, wall_ns: u64) -> bool {
         !self.waiting.is_empty()
             || self
-                .dead
+                .dead_letters
                 .as_ref()
                 .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
     }
@@ -352,7 +355,7 @@ impl Consumer {
     /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
     pub(super) fn record_demand(&mut self, credit: u64, wall_ns: u64) {
         let is_new = !self.has_demand(wall_ns);
-        if let Some(dead) = &mut self.dead {
+        if let Some(dead) = &mut self.dead_letters {
             dead.expects_refill = credit >= WIDE_WINDOW;
             if is_new {
                 dead.demand_since_ns = wall_ns;
@@ -363,7 +366,7 @@ impl Consumer {
     /// The age below which a message does not expire, because only the broker has delayed its first delivery.
     fn grace_ns(&self, pick: &Pick, wall_ns: u64) -> u64 {
         let was_awaited = self
-            .dead
+            .dead_letters
             .as_ref()
             .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + EXPIRY_SLACK_NS);
         match was_awaited && pick.count == 1 && self.has_demand(wall_ns) {
@@ -375,10 +378,15 @@ impl Consumer {
     }
 
     /// Handles the death of a ready message: schedules it for dead-lettering, or drops it.
-    pub(super) fn discard_ready(&mut self, pick: &Pick, cause: Cause, (now_ns, wall_ns): (u64, u64)) {
+    pub(super) fn discard_ready(
+        &mut self,
+        pick: &Pick,
+        cause: DeadLetterCause,
+        (now_ns, wall_ns): (u64, u64),
+    ) {
         let seq = pick.position.seq;
         let keeps = self
-            .dead
+            .dead_letters
             .as_ref()
             .is_some_and(|dead| dead.policy.has_dead_letter_target);
         if !pick.is_new {
@@ -389,7 +397,7 @@ impl Consumer {
             self.record_delivery(pick, now_ns, wall_ns);
             return self.discard_pending(seq, cause, None);
         }
-        if let Some(dead) = &mut self.dead {
+        if let Some(dead) = &mut self.dead_letters {
             dead.count_death(cause);
         }
         self.drop_ready(pick);
@@ -406,26 +414,29 @@ impl Consumer {
             false => drop(self.pending.remove(seq)),
         }
         self.mark_acked(seq);
-        if let Some(dead) = &mut self.dead {
+        if let Some(dead) = &mut self.dead_letters {
             dead.mark_unready(seq, Some(pick.position.size));
         }
         self.update_ack_floor();
     }
 
     /// Handles the death of a delivered message: schedules it for dead-lettering, or drops it.
-    pub(super) fn discard_pending(&mut self, seq: u64, cause: Cause, reply: Option<Bytes>) {
+    pub(super) fn discard_pending(&mut self, seq: u64, cause: DeadLetterCause, reply: Option<Bytes>) {
         if let Some(owners) = &mut self.owners {
             owners.release(seq);
         }
-        let Some(dead) = &mut self.dead else { return };
+        let Some(dead) = &mut self.dead_letters else {
+            return;
+        };
         dead.mark_unready(seq, None);
-        if let Some(message) = dead.waiting.get_mut(&seq) {
+        if let Some(message) = dead.awaiting_dead_letter.get_mut(&seq) {
             message.reply = reply.or(message.reply.take());
             return;
         }
         dead.count_death(cause);
         if dead.policy.has_dead_letter_target {
-            dead.waiting.insert(seq, DeadMessage { cause, reply });
+            dead.awaiting_dead_letter
+                .insert(seq, DeadMessage { cause, reply });
             self.pending.set_deadline(seq, u64::MAX);
         } else {
             self.pending.remove(seq);
@@ -436,9 +447,9 @@ impl Consumer {
 
     /// Whether the message awaits dead-lettering.
     pub(super) fn is_dead(&self, seq: u64) -> bool {
-        self.dead
+        self.dead_letters
             .as_ref()
-            .is_some_and(|dead| dead.waiting.contains_key(&seq))
+            .is_some_and(|dead| dead.awaiting_dead_letter.contains_key(&seq))
     }
 }
 

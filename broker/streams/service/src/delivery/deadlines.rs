@@ -105,7 +105,7 @@ impl ConsumerEngine {
         }));
     }
 
-    pub(super) fn poll_rounds(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn poll_deadline_rounds(&mut self, cx: &mut Context<'_>) {
         while !self.deadline_rounds.running.is_empty()
             && let Poll::Ready(Some(id)) = self.deadline_rounds.running.poll_next_unpin(cx)
         {
@@ -139,7 +139,7 @@ async fn run_round(
     if !firings.commands.is_empty() && refusal.is_none() {
         responses.push((
             firings.has_more,
-            proposals.submit_stored(firings.commands.bytes, firings.commands.ends),
+            proposals.submit_as_publishes(firings.commands.bytes, firings.commands.ends),
         ));
     }
     let mut continues = responses.is_empty() && expiry.has_more;

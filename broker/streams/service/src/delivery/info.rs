@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::ConsumerEngine;
-use super::activation::{is_recent, restore};
+use super::activation::{is_recent, restore_consumer};
 use super::consumer::{Consumer, InfoRequest};
 use super::input::ConsumerKey;
 use super::picks::count_undelivered;
@@ -124,7 +124,7 @@ impl ConsumerEngine {
             let times = (self.now_ns, self.parts.clock.wall_ns());
             let events = &*self.parts.events;
             return with_view(&mut |view| {
-                let mut consumer = restore(view, events, (key, handle.clone()), times).ok()??;
+                let mut consumer = restore_consumer(view, events, (key, handle.clone()), times).ok()??;
                 consumer_info(view, &mut consumer, Arc::clone(&stream))
             });
         };
@@ -153,7 +153,7 @@ fn consumer_info(view: &mut View, consumer: &mut Consumer, stream: Arc<str>) -> 
         num_ack_pending: consumer.pending.len(),
         num_redelivered: match consumer.max_deliver() {
             Some(1) => 0,
-            _ => consumer.pending.redelivered() + consumer.exhausted.len(),
+            _ => consumer.pending.redelivered_count() + consumer.exhausted.len(),
         },
         num_waiting: consumer.waiting.len(),
         num_returned: consumer.pending.queued(),

@@ -13,10 +13,10 @@ use crate::queue::Queue;
 use crate::types::{Ack, PullRequest};
 
 /// Queued bytes at which senders get backpressure.
-const FULL_BYTES: usize = 8 << 20;
+const BACKPRESSURE_BYTES: usize = 8 << 20;
 
 /// Queued bytes at which pulls and acks are dropped, as if the network had lost them.
-const DROP_BYTES: usize = 64 << 20;
+const DROP_INPUT_BYTES: usize = 64 << 20;
 
 /// Fixed overhead charged for each queued input.
 const INPUT_OVERHEAD_BYTES: usize = 128;
@@ -58,7 +58,7 @@ pub(crate) struct EngineInbox {
 impl EngineInbox {
     /// Whether clients should get backpressure.
     pub(crate) fn is_full(&self) -> bool {
-        self.queue.waiting_bytes() >= FULL_BYTES
+        self.queue.waiting_bytes() >= BACKPRESSURE_BYTES
     }
 
     pub(crate) fn pull(&self, stream: &StreamRef, consumer: &str, request: PullRequest) {
@@ -132,7 +132,7 @@ impl EngineInbox {
     }
 
     fn push(&self, input: Input, bytes: usize) {
-        if self.queue.waiting_bytes() < DROP_BYTES && !self.queue.is_closed() {
+        if self.queue.waiting_bytes() < DROP_INPUT_BYTES && !self.queue.is_closed() {
             self.queue.push(input, INPUT_OVERHEAD_BYTES + bytes, &[]);
         }
     }

@@ -110,10 +110,10 @@ pub(crate) struct ConsumerEngine {
     parts: EngineParts,
     consumers: HashMap<ConsumerKey, Box<Consumer>, foldhash::fast::FixedState>,
     /// Active consumers by stream and name.
-    names: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
+    keys_by_name: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
     by_stream: HashMap<StreamId, Vec<ConsumerKey>, foldhash::fast::FixedState>,
     /// Streams that are about to move to another group.
-    leaving: HashSet<StreamId>,
+    leaving_streams: HashSet<StreamId>,
     /// Round-robin queue of consumers that may have messages to deliver.
     ready: VecDeque<ConsumerKey>,
     reads: DiskReads,
@@ -136,9 +136,9 @@ impl ConsumerEngine {
         Self {
             parts,
             consumers: HashMap::default(),
-            names: HashMap::default(),
+            keys_by_name: HashMap::default(),
             by_stream: HashMap::default(),
-            leaving: HashSet::new(),
+            leaving_streams: HashSet::new(),
             ready: VecDeque::new(),
             reads: DiskReads::default(),
             deadline_rounds: deadlines::DeadlineRounds::default(),
@@ -184,7 +184,7 @@ impl ConsumerEngine {
         self.process_changes();
         let more = self.process_inputs(input_count);
         self.run_timers();
-        self.poll_rounds(cx);
+        self.poll_deadline_rounds(cx);
         self.serve_ready();
         self.poll_progress(cx);
         if self.parts.inbox.queue().is_closed() {

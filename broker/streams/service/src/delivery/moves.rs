@@ -17,8 +17,8 @@ impl ConsumerEngine {
     /// Prepares a stream to move out: stops its deliveries and proposes its consumers' progress. Waiting pull requests are
     /// retried wherever the stream is by then.
     pub(crate) fn begin_move_out(&mut self, stream: StreamId) {
-        self.leaving.insert(stream);
-        for key in self.keys_of(stream) {
+        self.leaving_streams.insert(stream);
+        for key in self.active_consumer_keys(stream) {
             self.retry_waiting_pulls(key);
             if let Some(consumer) = self.consumers.get_mut(&key)
                 && (consumer.release_reservation() || !consumer.delta.is_empty())
@@ -36,27 +36,27 @@ impl ConsumerEngine {
                 .get(key)
                 .is_some_and(|consumer| !consumer.delta.is_empty())
         };
-        self.proposal.is_none() && !self.keys_of(stream).iter().any(has_uncommitted)
+        self.proposal.is_none() && !self.active_consumer_keys(stream).iter().any(has_uncommitted)
     }
 
     /// Resumes deliveries after a move was aborted.
     pub(crate) fn cancel_move_out(&mut self, stream: StreamId) {
-        if self.leaving.remove(&stream) {
-            for key in self.keys_of(stream) {
+        if self.leaving_streams.remove(&stream) {
+            for key in self.active_consumer_keys(stream) {
                 self.tick(key);
             }
         }
     }
 
     pub(super) fn is_leaving(&self, stream: StreamId) -> bool {
-        !self.leaving.is_empty() && self.leaving.contains(&stream)
+        !self.leaving_streams.is_empty() && self.leaving_streams.contains(&stream)
     }
 
     /// Deactivates the consumers of a stream that this group does not serve: it is frozen, or still arriving.
     pub(super) fn on_stream_unavailable(&mut self, stream: StreamId) {
-        self.leaving.remove(&stream);
+        self.leaving_streams.remove(&stream);
         self.timers.set(Timer::Expire(stream), None);
-        for key in self.keys_of(stream) {
+        for key in self.active_consumer_keys(stream) {
             self.retry_waiting_pulls(key);
             self.deactivate(key);
         }
@@ -123,7 +123,7 @@ impl ConsumerEngine {
         is_away || self.is_leaving(stream)
     }
 
-    fn keys_of(&self, stream: StreamId) -> Vec<ConsumerKey> {
+    fn active_consumer_keys(&self, stream: StreamId) -> Vec<ConsumerKey> {
         self.by_stream.get(&stream).cloned().unwrap_or_default()
     }
 

@@ -60,9 +60,9 @@ pub(super) struct Owners {
     /// Deadline for claiming a previous leader's deliveries.
     claims_end_ns: Option<u64>,
     /// The highest stream sequence that was delivered, and the inbox that received it.
-    highest: (u64, Bytes),
+    highest_sent: (u64, Bytes),
     /// The highest stream sequence delivered to any inbox other than the one in `highest_sent`.
-    highest_elsewhere: u64,
+    highest_sent_elsewhere: u64,
 }
 
 #[derive(Debug)]
@@ -88,13 +88,13 @@ impl Owners {
     /// Makes `inbox` the owner of a delivery.
     pub(super) fn assign(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
         self.release(seq);
-        if self.highest.1 != *inbox {
-            self.highest_elsewhere = self.highest_elsewhere.max(seq.min(self.highest.0));
-            if seq > self.highest.0 {
-                self.highest.1 = inbox.clone();
+        if self.highest_sent.1 != *inbox {
+            self.highest_sent_elsewhere = self.highest_sent_elsewhere.max(seq.min(self.highest_sent.0));
+            if seq > self.highest_sent.0 {
+                self.highest_sent.1 = inbox.clone();
             }
         }
-        self.highest.0 = self.highest.0.max(seq);
+        self.highest_sent.0 = self.highest_sent.0.max(seq);
         let owner = Owner {
             inbox: inbox.clone(),
             consumer_seq,
@@ -194,8 +194,8 @@ impl Owners {
     /// Whether a later message was delivered to a different inbox than the owner of this one.
     fn is_overtaken(&self, seq: u64) -> bool {
         match self.by_seq.get(&seq) {
-            Some(owner) if owner.inbox == self.highest.1 => self.highest_elsewhere > seq,
-            _ => self.highest.0 > seq,
+            Some(owner) if owner.inbox == self.highest_sent.1 => self.highest_sent_elsewhere > seq,
+            _ => self.highest_sent.0 > seq,
         }
     }
 
@@ -274,7 +274,7 @@ impl Owners {
 }
 
 /// Whether `subject` is `inbox` followed by further tokens.
-fn is_below(subject: &[u8], inbox: &[u8]) -> bool {
+fn is_under_inbox(subject: &[u8], inbox: &[u8]) -> bool {
     subject
         .strip_prefix(inbox)
         .is_some_and(|rest| rest.first() == Some(&b'.'))
@@ -348,14 +348,14 @@ impl ConsumerEngine {
             && let Some(owners) = &consumer.owners
         {
             is_overtaken = owners.is_overtaken(seq);
-            consumer.pending.uncount(seq);
+            consumer.pending.decrement_delivery_count(seq);
         }
         self.defer_redelivery(key, seq, 0);
         self.requeue(key, seq);
         // Mark the message as redelivered if a later one went to another client, because only a redelivery may arrive out of
         // order.
         if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.pending.count_at_least_once(seq);
+            consumer.pending.mark_delivered_once(seq);
         }
     }
 
@@ -381,7 +381,7 @@ impl ConsumerEngine {
                 {
                     false
                 }
-                Some(reply) => !is_below(reply, inbox),
+                Some(reply) => !is_under_inbox(reply, inbox),
                 None => unacked.count != ack.delivered,
             })
         };
@@ -427,7 +427,7 @@ mod tests {
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
         for (seq, inbox) in [(1, &a), (2, &b), (3, &a), (4, &a)] {
-            pending.delivered(seq, seq, 1, u64::MAX);
+            pending.record_delivery(seq, seq, 1, u64::MAX);
             owners.assign((seq, seq), inbox, 0);
         }
         owners.release(3);
@@ -441,7 +441,7 @@ mod tests {
         let inbox = Bytes::from_static(b"a");
         let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
         for seq in 1..=3 {
-            pending.delivered(seq, seq, 1, u64::MAX);
+            pending.record_delivery(seq, seq, 1, u64::MAX);
         }
         owners.await_claims(0);
         owners.assign((2, 2), &inbox, 0);
@@ -463,7 +463,7 @@ mod tests {
         let inbox = Bytes::from_static(b"a");
         let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
         for seq in 1..=2 {
-            pending.delivered(seq, seq, 1, u64::MAX);
+            pending.record_delivery(seq, seq, 1, u64::MAX);
             owners.assign((seq, seq), &inbox, 7);
         }
         owners.mark_claimed(1, &inbox);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::ConsumerEngine;
-use super::activation::restore;
+use super::activation::restore_consumer;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use crate::error::Error;
@@ -27,7 +27,7 @@ impl ConsumerEngine {
         let restored = self
             .parts
             .machine
-            .with(|view| restore(view, &*events, (key, stream), times))
+            .with(|view| restore_consumer(view, &*events, (key, stream), times))
             .map_err(from_storage)?;
         Ok(restored.ok_or(Error::NotAvailable)?.ready_among(candidates))
     }

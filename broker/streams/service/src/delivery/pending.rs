@@ -17,14 +17,14 @@ pub(super) struct Unacked {
     /// Monotonic time at which the ack wait ends.
     deadline_ns: u64,
     /// Whether it is due for redelivery.
-    queued: bool,
+    is_due: bool,
     /// Whether the redelivery queue has an entry for it. The entry remains if the redelivery is deferred.
-    in_queue: bool,
+    has_queue_entry: bool,
 }
 
 impl Unacked {
     pub(super) fn is_queued(&self) -> bool {
-        self.queued
+        self.is_due
     }
 
     /// Time of the last delivery, assuming that its ack wait was `wait_ns`.
@@ -61,7 +61,7 @@ impl PendingAcks {
     }
 
     /// Number of messages that were delivered more than once.
-    pub(super) fn redelivered(&self) -> usize {
+    pub(super) fn redelivered_count(&self) -> usize {
         self.redelivered
     }
 
@@ -84,19 +84,19 @@ impl PendingAcks {
     }
 
     /// Records the `count`th delivery of a message.
-    pub(super) fn delivered(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
+    pub(super) fn record_delivery(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
         let unacked = self.unacked.entry(seq).or_insert(Unacked {
             consumer_seq,
             count: 0,
             deadline_ns,
-            queued: false,
-            in_queue: false,
+            is_due: false,
+            has_queue_entry: false,
         });
         if unacked.count <= 1 && count > 1 {
             self.redelivered += 1;
         }
         if let Some(queue) = &mut self.ordered_queue
-            && std::mem::take(&mut unacked.in_queue)
+            && std::mem::take(&mut unacked.has_queue_entry)
         {
             queue.remove(&seq);
         }
@@ -105,7 +105,7 @@ impl PendingAcks {
     }
 
     /// Decrements a message's delivery count, for a delivery that reached no client.
-    pub(super) fn uncount(&mut self, seq: u64) {
+    pub(super) fn decrement_delivery_count(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             self.redelivered -= usize::from(unacked.count == 2);
             unacked.count = unacked.count.saturating_sub(1);
@@ -113,7 +113,7 @@ impl PendingAcks {
     }
 
     /// Makes the next delivery a redelivery.
-    pub(super) fn count_at_least_once(&mut self, seq: u64) {
+    pub(super) fn mark_delivered_once(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             unacked.count = unacked.count.max(1);
         }
@@ -125,7 +125,7 @@ impl PendingAcks {
             return;
         };
         unacked.deadline_ns = deadline_ns;
-        if std::mem::take(&mut unacked.queued) {
+        if std::mem::take(&mut unacked.is_due) {
             self.queued -= 1;
         }
         self.deadlines.push(Reverse((deadline_ns, seq)));
@@ -133,7 +133,7 @@ impl PendingAcks {
             self.deadlines = self
                 .unacked
                 .iter()
-                .filter(|(_, unacked)| !unacked.queued)
+                .filter(|(_, unacked)| !unacked.is_due)
                 .map(|(&seq, unacked)| Reverse((unacked.deadline_ns, seq)))
                 .collect();
         }
@@ -142,7 +142,7 @@ impl PendingAcks {
     /// Recomputes each deadline as `moved(delivery count, old deadline)`, except for messages that are already due for
     /// redelivery.
     pub(super) fn move_deadlines(&mut self, moved: impl Fn(u64, u64) -> u64) {
-        let unqueued = self.unacked.iter().filter(|(_, unacked)| !unacked.queued);
+        let unqueued = self.unacked.iter().filter(|(_, unacked)| !unacked.is_due);
         let deadlines: Vec<_> = unqueued
             .map(|(&seq, unacked)| (seq, moved(unacked.count, unacked.deadline_ns)))
             .collect();
@@ -153,7 +153,7 @@ impl PendingAcks {
 
     pub(super) fn remove(&mut self, seq: u64) -> Option<Unacked> {
         let unacked = self.unacked.remove(&seq)?;
-        if let Some(queue) = self.ordered_queue.as_mut().filter(|_| unacked.in_queue) {
+        if let Some(queue) = self.ordered_queue.as_mut().filter(|_| unacked.has_queue_entry) {
             queue.remove(&seq);
         }
         self.on_removed(&unacked);
@@ -171,7 +171,7 @@ impl PendingAcks {
 
     fn on_removed(&mut self, unacked: &Unacked) {
         self.redelivered -= usize::from(unacked.count > 1);
-        self.queued -= usize::from(unacked.queued);
+        self.queued -= usize::from(unacked.is_due);
         if self.unacked.is_empty() {
             self.deadlines.clear();
             self.redelivery_queue.clear();
@@ -182,10 +182,10 @@ impl PendingAcks {
     /// Queues a message for redelivery as soon as possible.
     pub(super) fn queue(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
-            && !std::mem::replace(&mut unacked.queued, true)
+            && !std::mem::replace(&mut unacked.is_due, true)
         {
             self.queued += 1;
-            if !std::mem::replace(&mut unacked.in_queue, true) {
+            if !std::mem::replace(&mut unacked.has_queue_entry, true) {
                 match &mut self.ordered_queue {
                     Some(ordered) => drop(ordered.insert(seq)),
                     None => self.redelivery_queue.push_back(seq),
@@ -198,8 +198,8 @@ impl PendingAcks {
     pub(super) fn next_queued(&mut self) -> Option<(u64, Unacked)> {
         while let Some(seq) = self.pop_queue() {
             if let Some(unacked) = self.unacked.get_mut(&seq) {
-                unacked.in_queue = false;
-                if unacked.queued {
+                unacked.has_queue_entry = false;
+                if unacked.is_due {
                     return Some((seq, *unacked));
                 }
             }
@@ -224,7 +224,7 @@ impl PendingAcks {
     /// Returns a message from [`next_queued`](PendingAcks::next_queued) to the front of the queue, because it was not delivered.
     pub(super) fn put_back(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
-            && !std::mem::replace(&mut unacked.in_queue, true)
+            && !std::mem::replace(&mut unacked.has_queue_entry, true)
         {
             match &mut self.ordered_queue {
                 Some(queue) => drop(queue.insert(seq)),
@@ -235,7 +235,7 @@ impl PendingAcks {
 
     /// Returns the messages whose ack wait has ended at `now_ns`, in ascending order. The caller must queue, defer or remove
     /// each.
-    pub(super) fn expired(&mut self, now_ns: u64) -> Vec<u64> {
+    pub(super) fn take_expired(&mut self, now_ns: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
             if deadline_ns > now_ns {
@@ -270,7 +270,7 @@ impl PendingAcks {
     fn is_current(&self, seq: u64, deadline_ns: u64) -> bool {
         self.unacked
             .get(&seq)
-            .is_some_and(|unacked| unacked.deadline_ns == deadline_ns && !unacked.queued)
+            .is_some_and(|unacked| unacked.deadline_ns == deadline_ns && !unacked.is_due)
     }
 }
 
@@ -281,53 +281,53 @@ mod tests {
     #[test]
     fn unacknowledged_message_expires_once() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, 100);
-        pending.delivered(2, 2, 1, 101);
+        pending.record_delivery(1, 1, 1, 100);
+        pending.record_delivery(2, 2, 1, 101);
         assert_eq!(pending.next_deadline(), Some(100));
-        assert_eq!(pending.expired(100), [1]);
+        assert_eq!(pending.take_expired(100), [1]);
         pending.queue(1);
-        assert!(pending.expired(100).is_empty());
+        assert!(pending.take_expired(100).is_empty());
         assert_eq!(pending.next_deadline(), Some(101));
     }
 
     #[test]
     fn a_later_deadline_replaces_the_earlier() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, 100);
+        pending.record_delivery(1, 1, 1, 100);
         pending.set_deadline(1, 200);
-        assert!(pending.expired(150).is_empty());
-        assert_eq!(pending.expired(200), [1]);
+        assert!(pending.take_expired(150).is_empty());
+        assert_eq!(pending.take_expired(200), [1]);
     }
 
     #[test]
     fn an_acknowledged_message_is_not_delivered_again() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, 100);
-        pending.delivered(2, 2, 1, 100);
+        pending.record_delivery(1, 1, 1, 100);
+        pending.record_delivery(2, 2, 1, 100);
         pending.queue(1);
         pending.queue(2);
         assert!(pending.remove(1).is_some());
         assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(2));
         assert_eq!(pending.queued(), 1);
-        pending.delivered(2, 3, 2, 300);
-        assert_eq!((pending.queued(), pending.redelivered()), (0, 1));
+        pending.record_delivery(2, 3, 2, 300);
+        assert_eq!((pending.queued(), pending.redelivered_count()), (0, 1));
         assert_eq!(pending.get(2).map(|unacked| unacked.consumer_seq), Some(2));
     }
 
     #[test]
     fn a_queued_message_that_gets_a_delay_waits_for_it() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, 100);
+        pending.record_delivery(1, 1, 1, 100);
         pending.queue(1);
         pending.set_deadline(1, 500);
         assert_eq!(pending.next_queued(), None);
-        assert_eq!(pending.expired(500), [1]);
+        assert_eq!(pending.take_expired(500), [1]);
     }
 
     #[test]
     fn a_message_is_queued_only_once() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, 100);
+        pending.record_delivery(1, 1, 1, 100);
         for _ in 0..3 {
             pending.queue(1);
             pending.set_deadline(1, 500);
@@ -346,7 +346,7 @@ mod tests {
     fn requeued_messages_keep_stream_order() {
         let mut pending = PendingAcks::default();
         pending.keep_order();
-        (1..=4).for_each(|seq| pending.delivered(seq, seq, 1, 100));
+        (1..=4).for_each(|seq| pending.record_delivery(seq, seq, 1, 100));
         [3, 1, 4].into_iter().for_each(|seq| pending.queue(seq));
         assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(1));
         pending.put_back(1);
@@ -358,9 +358,9 @@ mod tests {
     #[test]
     fn stale_deadlines_do_not_accumulate() {
         let mut pending = PendingAcks::default();
-        pending.delivered(1, 1, 1, u64::MAX);
+        pending.record_delivery(1, 1, 1, u64::MAX);
         for seq in 2..100_000 {
-            pending.delivered(seq, seq, 1, 1_000_000 + seq);
+            pending.record_delivery(seq, seq, 1, 1_000_000 + seq);
             pending.remove(seq);
         }
         assert!(pending.deadlines.len() <= MAX_STALE_DEADLINES + 3);

@@ -91,7 +91,7 @@ impl ConsumerEngine {
 }
 
 /// Selects up to `wanted` messages, redeliveries first. Stops once they total `max_bytes` or fill a slice.
-pub(super) fn collect(
+pub(super) fn pick_messages(
     view: &mut View,
     consumer: &mut Consumer,
     wanted: u64,
@@ -107,7 +107,7 @@ pub(super) fn collect(
         exhausted: Vec::new(),
         deleted: Vec::new(),
     };
-    match fill(view, consumer, &mut picks, limit, max_bytes) {
+    match fill_picks(view, consumer, &mut picks, limit, max_bytes) {
         Ok(()) => Ok(picks),
         Err(error) => {
             consumer.put_back(&picks.list);
@@ -120,7 +120,7 @@ pub(super) fn collect(
     }
 }
 
-fn fill(
+fn fill_picks(
     view: &mut View,
     consumer: &mut Consumer,
     picks: &mut Picks,
@@ -129,7 +129,7 @@ fn fill(
 ) -> Result<(), StorageError> {
     let mut bytes = MAX_SLICE_BYTES.saturating_sub(max_bytes);
     if consumer.priorities.is_some() {
-        return priorities::fill(view, consumer, picks, limit, bytes);
+        return priorities::pick_by_priority(view, consumer, picks, limit, bytes);
     }
     pick_redeliveries(view, consumer, picks, limit, &mut bytes)?;
     let cursor = pick_new_messages(view, consumer, picks, limit, &mut bytes)?;
@@ -191,12 +191,12 @@ fn pick_new_messages(
 ) -> Result<PickCursor, StorageError> {
     let mut cursor = PickCursor {
         next_seq: consumer.next_seq,
-        listed: 0,
+        last_per_subject_taken: 0,
         matched: 0,
     };
     let mut capacity = consumer.ack_capacity();
     let stable_seq = view.stable_seq(consumer.key.0);
-    while let Some(&seq) = consumer.last_per_subject.get(cursor.listed) {
+    while let Some(&seq) = consumer.last_per_subject.get(cursor.last_per_subject_taken) {
         if picks.is_full(limit, *bytes) {
             return Ok(cursor);
         }
@@ -210,7 +210,7 @@ fn pick_new_messages(
         {
             return Ok(cursor);
         }
-        cursor.listed += 1;
+        cursor.last_per_subject_taken += 1;
     }
     let wanted = limit.saturating_sub(picks.list.len()).min(capacity.max(1));
     let mut positions = Vec::with_capacity(wanted);
@@ -241,7 +241,7 @@ struct PickCursor {
     /// Stream sequence at which the next slice begins.
     next_seq: u64,
     /// Number of entries consumed from the last-per-subject list.
-    listed: usize,
+    last_per_subject_taken: usize,
     /// Number of other messages consumed.
     matched: u64,
 }
@@ -308,7 +308,10 @@ impl CachedCount {
 
 /// Counts the messages that remain after `cursor`: later matches, and the rest of the last-per-subject list.
 fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) -> Result<u64, StorageError> {
-    let listed = consumer.last_per_subject.len().saturating_sub(cursor.listed) as u64;
+    let listed = consumer
+        .last_per_subject
+        .len()
+        .saturating_sub(cursor.last_per_subject_taken) as u64;
     let (id, next_seq) = (consumer.key.0, cursor.next_seq);
     let Some(stream) = view.stream(id) else {
         return Ok(listed);
@@ -368,11 +371,11 @@ fn extend_count(
 /// Counts all messages that the consumer has not delivered yet.
 pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Result<u64, StorageError> {
     if let Some(priorities) = &consumer.priorities {
-        return priorities.count(view, (consumer.key.0, &consumer.pending));
+        return priorities.ready_count(view, (consumer.key.0, &consumer.pending));
     }
     let cursor = PickCursor {
         next_seq: consumer.next_seq,
-        listed: 0,
+        last_per_subject_taken: 0,
         matched: 0,
     };
     count_pending(view, consumer, &cursor)

@@ -13,11 +13,11 @@ use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::from_storage;
 use crate::handle::StreamRef;
-use crate::machine::{Commands, Due, GroupMachine, Position, View};
-use crate::timed::{self, Directive, Pattern, SECOND_NS};
-use crate::unpack::{EntryRecord, find};
+use crate::machine::{Commands, DueWork, GroupMachine, Position, View};
+use crate::timed::{self, Pattern, SECOND_NS, ScheduleDirective};
+use crate::unpack::{EntryRecord, find_record};
 
-const PROPOSAL_BYTES: usize = 64 << 10;
+const MAX_PROPOSAL_BYTES: usize = 64 << 10;
 /// Retry delay for a schedule that fails to fire.
 const POSTPONE_NS: u64 = 10 * SECOND_NS;
 
@@ -29,7 +29,7 @@ pub(super) struct Proposal {
 
 impl Proposal {
     fn is_full(&mut self) -> bool {
-        let is_full = self.commands.bytes.len() >= PROPOSAL_BYTES;
+        let is_full = self.commands.bytes.len() >= MAX_PROPOSAL_BYTES;
         self.has_more |= is_full;
         is_full
     }
@@ -51,7 +51,7 @@ struct LoadedRecord(Bytes, usize);
 impl LoadedRecord {
     /// The message, or `None` for a Kafka batch.
     fn native(&self) -> Option<Native<'_>> {
-        match find(&self.0, self.1) {
+        match find_record(&self.0, self.1) {
             Ok(EntryRecord::Message(native)) => Some(native),
             _ => None,
         }
@@ -64,7 +64,7 @@ impl Planner {
         let due = self
             .machine
             .lookup(|view| view.due(self.stream.id(), self.now_ns))?;
-        Ok((self.expiry(&due)?, self.firings(&due)))
+        Ok((self.plan_expiry(&due)?, self.plan_firings(&due)))
     }
 
     fn push(&self, proposal: &mut Proposal, seq: u64, action: TimedAction, message: Option<Native<'_>>) {
@@ -78,13 +78,13 @@ impl Planner {
         });
     }
 
-    fn expiry(&mut self, due: &Due) -> Result<Proposal, StorageError> {
+    fn plan_expiry(&mut self, due: &DueWork) -> Result<Proposal, StorageError> {
         let (id, marker_ttl_s) = (self.stream.id(), self.config.marker_ttl_s());
         let mut proposal = Proposal {
-            has_more: due.expires_more,
+            has_more: due.has_more_expired,
             ..Proposal::default()
         };
-        if let Some(seq) = due.backlog {
+        if let Some(seq) = due.first_unindexed_seq {
             self.push(&mut proposal, seq, TimedAction::Index, None);
         }
         let headers = &timed::marker_headers(marker_ttl_s);
@@ -112,7 +112,7 @@ impl Planner {
         Ok(proposal)
     }
 
-    fn firings(&mut self, due: &Due) -> Proposal {
+    fn plan_firings(&mut self, due: &DueWork) -> Proposal {
         let (mut proposal, mut failure) = (Proposal::default(), None);
         for &(due_ns, seq) in &due.schedules {
             if let Err(error) = self.fire(&mut proposal, seq, due_ns) {
@@ -156,10 +156,10 @@ impl Planner {
         let schedule = loaded.native().ok_or(Error::BadRequest)?;
         let header = |name: &str| headers::value(schedule.headers, name);
         // Validate again, since a restored archive may contain invalid schedules.
-        let target = header(timed::TARGET)
-            .filter(|target| timed::is_subject(target) && is_valid_literal(schedule.subject));
+        let target = header(timed::TARGET_HEADER)
+            .filter(|target| timed::is_valid_schedule_subject(target) && is_valid_literal(schedule.subject));
         let (Some(directive), Some(pattern), Some(target)) = (
-            Directive::decode(schedule.properties),
+            ScheduleDirective::decode(schedule.properties),
             Pattern::from_headers(schedule.headers)?,
             target,
         ) else {
@@ -168,7 +168,7 @@ impl Planner {
         if !directive.owner.is_empty()
             && !self
                 .events
-                .may_fire(self.stream.account(), directive.owner, schedule.headers)
+                .may_fire_schedule(self.stream.account(), directive.owner, schedule.headers)
         {
             return Err(Error::api(
                 403,
@@ -179,14 +179,14 @@ impl Planner {
                 ),
             ));
         }
-        let source = match header(timed::SOURCE) {
+        let source = match header(timed::SOURCE_HEADER) {
             Some(subject) => self
                 .load(|view| view.last_of_subject(id, subject))
                 .map_err(from_storage)?,
             None => None,
         };
         let content = source.as_ref().and_then(LoadedRecord::native).unwrap_or(schedule);
-        let (next_ns, next) = pattern.repeat(due_ns, self.now_ns).unzip();
+        let (next_ns, next) = pattern.next_repetition(due_ns, self.now_ns).unzip();
         let headers = &timed::fired_headers(
             &self.config,
             (schedule.subject, schedule.headers),
@@ -197,7 +197,7 @@ impl Planner {
             .config
             .subject_transform
             .as_ref()
-            .filter(|_| self.stream.transforms());
+            .filter(|_| self.stream.has_active_transform());
         let transformed = transform.and_then(|transform| transform.apply(target));
         let message = Native {
             subject: transformed.as_deref().unwrap_or(target),
@@ -208,7 +208,7 @@ impl Planner {
         let action = TimedAction::Fire {
             due_ns,
             next_ns: next_ns.unwrap_or(0),
-            rolls_up: header(timed::SCHEDULE_ROLLUP).is_some(),
+            rolls_up: header(timed::SCHEDULE_ROLLUP_HEADER).is_some(),
         };
         self.push(proposal, seq, action, Some(message));
         Ok(())
@@ -235,7 +235,7 @@ impl Planner {
             Some((cached, entry)) if cached == index => entry,
             _ => self.machine.entry(index)?,
         };
-        if matches!(find(&entry, ordinal as usize)?, EntryRecord::Omitted) {
+        if matches!(find_record(&entry, ordinal as usize)?, EntryRecord::Omitted) {
             return Err(StorageError::Missing {
                 group: self.machine.group().0,
                 index,

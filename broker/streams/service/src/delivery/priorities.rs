@@ -85,7 +85,7 @@ impl Priorities {
     }
 
     /// Returns up to `max` ready messages in delivery order.
-    pub(super) fn next(
+    pub(super) fn next_ready(
         &mut self,
         view: &mut View,
         (stream, pending): (StreamId, &PendingAcks),
@@ -99,32 +99,32 @@ impl Priorities {
                 && !backlog.declined.contains(&seq)
                 && pending.get(seq).is_none_or(|unacked| unacked.is_queued())
         };
-        let (mut next, mut found): (Vec<Position>, Vec<Position>) = (Vec::new(), Vec::new());
+        let (mut next_ready, mut found): (Vec<Position>, Vec<Position>) = (Vec::new(), Vec::new());
         for (filters, next_seq) in self.filters.iter().chain([&all]).zip(&mut backlog.next_seqs) {
-            let (mut from, before) = (*next_seq, next.len());
-            while from <= last_seq && next.len() < max {
-                let wanted = max - next.len();
+            let (mut from, before) = (*next_seq, next_ready.len());
+            while from <= last_seq && next_ready.len() < max {
+                let wanted = max - next_ready.len();
                 view.next_matches(stream, filters, from, wanted, &mut found)?;
                 let is_end = found.len() < wanted;
                 from = found.last().map_or(from, |last| last.seq + 1);
                 for position in found.drain(..) {
-                    let is_known = || next[..before].iter().any(|known| known.seq == position.seq);
+                    let is_known = || next_ready[..before].iter().any(|known| known.seq == position.seq);
                     if is_ready(position.seq) && !is_known() {
-                        next.push(position);
+                        next_ready.push(position);
                     }
                 }
                 if is_end {
                     from = last_seq + 1;
                 }
-                *next_seq = next.get(before).map_or(from, |first| first.seq);
+                *next_seq = next_ready.get(before).map_or(from, |first| first.seq);
             }
         }
         backlog.declined.clear();
-        Ok(next)
+        Ok(next_ready)
     }
 
     /// Counts the messages that are neither pending nor settled. Requeued messages count as pending.
-    pub(super) fn count(
+    pub(super) fn ready_count(
         &self,
         view: &mut View,
         (stream, pending): (StreamId, &PendingAcks),
@@ -163,7 +163,7 @@ impl Priorities {
 }
 
 /// Selects up to `limit` messages in priority order.
-pub(super) fn fill(
+pub(super) fn pick_by_priority(
     view: &mut View,
     consumer: &mut Consumer,
     picks: &mut Picks,
@@ -174,8 +174,9 @@ pub(super) fn fill(
     let Some(priorities) = &mut consumer.priorities else {
         return Ok(());
     };
-    let next = priorities.next(view, (stream, &consumer.pending), limit)?;
-    let mut left = priorities.count(view, (stream, &consumer.pending))? + consumer.pending.queued() as u64;
+    let next = priorities.next_ready(view, (stream, &consumer.pending), limit)?;
+    let mut left =
+        priorities.ready_count(view, (stream, &consumer.pending))? + consumer.pending.queued() as u64;
     if next.len() < limit {
         picks.stop = StopReason::End;
     }

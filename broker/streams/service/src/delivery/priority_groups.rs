@@ -88,7 +88,7 @@ impl Consumer {
                     request
                         .priority
                         .as_ref()
-                        .is_none_or(|requested| overflows(requested, backlog, unacked))
+                        .is_none_or(|requested| meets_overflow_threshold(requested, backlog, unacked))
                 })
             }
         }
@@ -110,7 +110,7 @@ impl Consumer {
                     messages: request.messages_left,
                     bytes: request.bytes_left.unwrap_or(0),
                 };
-                parts.events.status(&request.to, &self.handle, &status);
+                parts.events.send_status(&request.to, &self.handle, &status);
             }
             !is_stale
         });
@@ -210,7 +210,7 @@ impl WaitingPull {
 
 /// Whether a request's overflow thresholds allow delivery. Either threshold is enough, and a request without one is always
 /// served.
-fn overflows(requested: &PullPriority, backlog: u64, unacked: u64) -> bool {
+fn meets_overflow_threshold(requested: &PullPriority, backlog: u64, unacked: u64) -> bool {
     let reaches = |count: u64, threshold: i64| threshold > 0 && count >= threshold.unsigned_abs();
     (requested.min_pending <= 0 && requested.min_ack_pending <= 0)
         || reaches(backlog, requested.min_pending)

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::proposer::ChunkResult;
 
 /// Approximate maximum size of a progress proposal.
-const PROPOSAL_BYTES: usize = 48 << 10;
+const MAX_PROPOSAL_BYTES: usize = 48 << 10;
 
 /// Delay before proposing progress that no client is waiting for.
 const LAZY_PROPOSAL_DELAY_NS: u64 = 250_000_000;
@@ -106,7 +106,7 @@ impl ConsumerEngine {
         // Progress is urgent for a stream that is moving out, because the move waits for it.
         let urgent = |key: &ConsumerKey| {
             let consumer = self.consumers.get(key);
-            self.leaving.contains(&key.0)
+            self.leaving_streams.contains(&key.0)
                 || consumer.is_some_and(|consumer| {
                     // In a queue that rejects publishes when full, a committed delivery frees capacity.
                     consumer.delta.is_urgent()
@@ -128,7 +128,7 @@ impl ConsumerEngine {
             return false;
         }
         let (mut commands, mut ends, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
-        while commands.len() < PROPOSAL_BYTES
+        while commands.len() < MAX_PROPOSAL_BYTES
             && let Some(key) = pop_next(&mut self.dirty, self.last_proposed)
         {
             self.last_proposed = Some(key);
@@ -199,7 +199,7 @@ impl ConsumerEngine {
                 self.finish_reset(key);
             }
             for (_, reply) in delta.confirmations {
-                self.parts.events.confirmed(&account, reply);
+                self.parts.events.on_ack_committed(&account, reply);
             }
             delta.info_requests.into_iter().for_each(InfoRequest::respond);
             if let Some(priorities) = self
@@ -212,7 +212,7 @@ impl ConsumerEngine {
             let dead = self
                 .consumers
                 .get_mut(&key)
-                .and_then(|active| active.dead.as_mut());
+                .and_then(|active| active.dead_letters.as_mut());
             if dead.is_some_and(|dead| dead.on_removed(&delta.acked) | dead.on_removed(&delta.deleted)) {
                 self.make_ready(key);
             }
@@ -248,8 +248,10 @@ impl ConsumerEngine {
     pub(crate) fn end_all_requests(&mut self) {
         for consumer in self.consumers.values_mut() {
             for request in consumer.waiting.requests.drain(..) {
-                let status = request.shutdown();
-                self.parts.events.status(&request.to, &consumer.handle, &status);
+                let status = request.shutdown_status();
+                self.parts
+                    .events
+                    .send_status(&request.to, &consumer.handle, &status);
             }
         }
     }
@@ -262,7 +264,10 @@ impl ConsumerEngine {
         }
         for consumer in self.consumers.values_mut() {
             let delta = std::mem::take(&mut consumer.delta);
-            for ack in delta.acks(consumer.config.ack_policy).take(MAX_FORWARDED_ACKS) {
+            for ack in delta
+                .into_acks(consumer.config.ack_policy)
+                .take(MAX_FORWARDED_ACKS)
+            {
                 self.parts.inbox.ack(consumer.key.0, consumer.handle.name(), ack);
             }
             let (stream, name) = (consumer.handle.stream(), consumer.handle.name());
@@ -273,7 +278,11 @@ impl ConsumerEngine {
             for claim in claims.take(MAX_FORWARDED_ACKS) {
                 self.parts.inbox.ack(consumer.key.0, name, claim);
             }
-            for rejected in consumer.dead.iter().flat_map(|dead| dead.rejected()) {
+            for rejected in consumer
+                .dead_letters
+                .iter()
+                .flat_map(|dead| dead.rejection_acks())
+            {
                 self.parts.inbox.ack(consumer.key.0, name, rejected);
             }
             let standby = consumer

@@ -139,7 +139,7 @@ impl ConsumerEngine {
             account: consumer.handle.stream().account().clone(),
             subject: request.reply,
         };
-        self.parts.events.status(&to, &consumer.handle, status);
+        self.parts.events.send_status(&to, &consumer.handle, status);
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) struct Push {
     pub(super) next_check_ns: u64,
     check_interval_ns: u64,
     /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
-    pub(super) wait: Option<WaitGuard>,
+    pub(super) wait_guard: Option<WaitGuard>,
     pub(super) flow: Option<FlowControl>,
     /// Monotonic time of the next heartbeat; `None` if heartbeats are disabled.
     pub(super) next_heartbeat_ns: Option<u64>,
@@ -47,7 +47,7 @@ pub(super) struct Push {
 #[derive(Debug)]
 pub(super) struct FlowControl {
     window: u64,
-    unanswered: u64,
+    unconfirmed_bytes: u64,
     /// ID of the outstanding request, and the bytes that its response will cover.
     outstanding: Option<(u64, u64)>,
     last_id: u64,
@@ -63,7 +63,7 @@ impl Push {
             denied_subject: None,
             next_check_ns: now_ns,
             check_interval_ns: INITIAL_CHECK_INTERVAL_NS,
-            wait: None,
+            wait_guard: None,
             flow: flow_control.then(FlowControl::new),
             next_heartbeat_ns: None,
         }
@@ -133,7 +133,7 @@ impl Push {
     /// Sends a flow control request, unless one is unanswered.
     pub(super) fn request_flow_control(&mut self, events: &dyn StreamEvents, consumer: &ConsumerRef) {
         if let Some(flow) = self.flow.as_mut().filter(|flow| flow.outstanding.is_none()) {
-            events.status(
+            events.send_status(
                 &self.to,
                 consumer,
                 &Status::FlowControl {
@@ -144,7 +144,7 @@ impl Push {
     }
 
     /// ID of the outstanding flow control request.
-    pub(super) fn stalled(&self) -> Option<u64> {
+    pub(super) fn outstanding_flow_id(&self) -> Option<u64> {
         self.flow
             .as_ref()
             .and_then(|flow| flow.outstanding)
@@ -156,38 +156,38 @@ impl FlowControl {
     fn new() -> Self {
         Self {
             window: INITIAL_WINDOW_BYTES,
-            unanswered: 0,
+            unconfirmed_bytes: 0,
             outstanding: None,
             last_id: 0,
         }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.unanswered > self.window
+        self.unconfirmed_bytes > self.window
     }
 
     /// Bytes that may be sent before flow control stalls.
     pub(super) fn capacity(&self) -> u64 {
-        (self.window + 1).saturating_sub(self.unanswered)
+        (self.window + 1).saturating_sub(self.unconfirmed_bytes)
     }
 
     /// Counts sent bytes. Returns the ID of a flow control request if one must be sent now.
     pub(super) fn on_sent(&mut self, bytes: u64) -> Option<u64> {
-        self.unanswered += bytes;
+        self.unconfirmed_bytes += bytes;
         let is_stalled = self.is_stalled();
         if let Some((_, covered)) = &mut self.outstanding {
             // Nothing more is sent before the response, not even a request, so it must cover enough to end the stall.
             if is_stalled {
-                *covered = self.unanswered;
+                *covered = self.unconfirmed_bytes;
             }
             return None;
         }
-        (self.unanswered > self.window / 2).then(|| self.new_request())
+        (self.unconfirmed_bytes > self.window / 2).then(|| self.new_request())
     }
 
     fn new_request(&mut self) -> u64 {
         self.last_id += 1;
-        self.outstanding = Some((self.last_id, self.unanswered));
+        self.outstanding = Some((self.last_id, self.unconfirmed_bytes));
         self.last_id
     }
 
@@ -197,7 +197,7 @@ impl FlowControl {
             return false;
         };
         self.window = (self.window * 2).min(MAX_WINDOW_BYTES);
-        self.unanswered = self.unanswered.saturating_sub(bytes);
+        self.unconfirmed_bytes = self.unconfirmed_bytes.saturating_sub(bytes);
         true
     }
 }

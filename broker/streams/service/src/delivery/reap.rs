@@ -14,11 +14,11 @@ use super::picks::Pick;
 use super::priorities::Priorities;
 use super::reading::{DiskRead, Entries};
 use super::slice::{FrameLocation, load};
-use crate::dead_letters::{Cause, DeadLetter, DeadLetters};
+use crate::dead_letters::{DeadLetter, DeadLetterCause, DeadLetters};
 use crate::events::StreamEvents;
 use crate::machine::{CacheMiss, Padding, View};
 use crate::types::Ack;
-use crate::unpack::{EntryRecord, Unpacked, find};
+use crate::unpack::{EntryRecord, Unpacked, find_record};
 
 /// Maximum dead letters in flight per queue. `MAX_DEAD_LETTER_BYTES` approximately limits their total size.
 const MAX_DEAD_LETTERS_IN_FLIGHT: usize = 256;
@@ -49,7 +49,9 @@ impl ConsumerEngine {
             .as_ref()
             .map(|config| self.parts.events.queue_policy(config));
         let policy = policy.unwrap_or_default();
-        let dead = consumer.dead.get_or_insert_with(|| DeadLetterState::new(policy));
+        let dead = consumer
+            .dead_letters
+            .get_or_insert_with(|| DeadLetterState::new(policy));
         dead.policy = policy;
         dead.padding = config.as_deref().map(Padding::from_config).unwrap_or_default();
         dead.last_use = (self.now_ns, false);
@@ -89,7 +91,7 @@ impl ConsumerEngine {
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.dead.as_mut())
+            .and_then(|consumer| consumer.dead_letters.as_mut())
         {
             dead.last_use.0 = dead.last_use.0.max(now_ns);
         }
@@ -101,12 +103,17 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let unused_ns = consumer.dead.as_ref().and_then(|dead| dead.policy.unused_ns);
+        let unused_ns = consumer
+            .dead_letters
+            .as_ref()
+            .and_then(|dead| dead.policy.unused_ns);
         let Some(unused_ns) = unused_ns else { return };
         consumer.waiting.drop_unsubscribed(&**events);
         let has_deliveries = consumer.owners.as_ref().is_some_and(|owners| owners.count() > 0);
         let is_read = has_deliveries || !consumer.waiting.is_empty();
-        let Some(dead) = &mut consumer.dead else { return };
+        let Some(dead) = &mut consumer.dead_letters else {
+            return;
+        };
         if is_read {
             // The readers may leave at any time before the next check, so count the queue as used until then.
             dead.last_use = (now_ns + USAGE_CHECK_INTERVAL_NS, true);
@@ -121,10 +128,10 @@ impl ConsumerEngine {
     }
 
     /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
-    pub(super) fn reap(&mut self, key: ConsumerKey, read: &Entries) -> bool {
+    pub(super) fn remove_dead_messages(&mut self, key: ConsumerKey, read: &Entries) -> bool {
         let times = (self.now_ns, self.parts.clock.wall_ns());
         let needs_scan = |consumer: &Consumer| {
-            let dead = consumer.dead.as_ref();
+            let dead = consumer.dead_letters.as_ref();
             dead.is_some_and(|dead| dead.limits_backlog() || consumer.waiting.is_empty())
         };
         if !self.consumers.get(&key).is_some_and(|active| needs_scan(active)) || self.is_leaving(key.0) {
@@ -191,7 +198,7 @@ impl ConsumerEngine {
             let extracted = extract_message(&*self.parts.events, entry, *ordinal, pick.position.part)?;
             let message = extracted
                 .as_ref()
-                .and_then(|(entry, ordinal)| native(entry, *ordinal));
+                .and_then(|(entry, ordinal)| native_message(entry, *ordinal));
             Ok(Some(message.and_then(|message| {
                 self.parts.events.message_ttl_ns(message.headers)
             })))
@@ -201,7 +208,7 @@ impl ConsumerEngine {
                 if let Some(dead) = self
                     .consumers
                     .get_mut(&key)
-                    .and_then(|consumer| consumer.dead.as_mut())
+                    .and_then(|consumer| consumer.dead_letters.as_mut())
                 {
                     dead.head_ttl = Some((pick.position.seq, ttl_ns));
                 }
@@ -219,11 +226,13 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(dead) = &mut consumer.dead else { return };
+        let Some(dead) = &mut consumer.dead_letters else {
+            return;
+        };
         for (cause, count) in dead.death_counts.drain(..) {
             self.parts.events.on_dead_messages(&consumer.handle, cause, count);
         }
-        if !dead.is_due(now_ns) || self.is_leaving(key.0) {
+        if !dead.can_send_batch(now_ns) || self.is_leaving(key.0) {
             return;
         }
         let Some((picks, deleted)) = self.cached_lookup(key, next_dead_letters) else {
@@ -244,17 +253,19 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(dead) = &mut consumer.dead else { return };
+        let Some(dead) = &mut consumer.dead_letters else {
+            return;
+        };
         let events = Arc::clone(&self.parts.events);
         let letter = |(pick, location): (&Pick, &FrameLocation)| {
             let (frame, ordinal) = (*location)?;
             let entry = &frames[frame as usize];
             let (frame, ordinal) = extract_message(&*events, entry, ordinal, pick.position.part).ok()??;
-            let message = native(&frame, ordinal)?;
+            let message = native_message(&frame, ordinal)?;
             let seq = pick.position.seq;
             Some(DeadLetter {
                 seq,
-                cause: dead.waiting.get(&seq)?.cause,
+                cause: dead.awaiting_dead_letter.get(&seq)?.cause,
                 origin: message.origin,
                 subject: frame.slice_ref(message.subject),
                 headers: frame.slice_ref(message.headers),
@@ -291,7 +302,7 @@ impl ConsumerEngine {
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.dead.as_mut())
+            .and_then(|consumer| consumer.dead_letters.as_mut())
         {
             dead.is_sending = false;
             dead.not_before_ns = if settled.is_empty() {
@@ -310,13 +321,13 @@ impl ConsumerEngine {
             return false;
         };
         let keeps = consumer
-            .dead
+            .dead_letters
             .as_ref()
             .is_some_and(|dead| dead.policy.has_dead_letter_target);
         if !keeps || consumer.pending.get(ack.stream_seq).is_none() {
             return false;
         }
-        consumer.discard_pending(ack.stream_seq, Cause::Rejected, ack.reply.clone());
+        consumer.discard_pending(ack.stream_seq, DeadLetterCause::Rejected, ack.reply.clone());
         self.make_ready(key);
         true
     }
@@ -328,7 +339,10 @@ fn next_dead_letters(
     consumer: &mut Consumer,
 ) -> Result<(Vec<Pick>, Vec<u64>), StorageError> {
     let (mut picks, mut deleted, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let waiting = consumer.dead.iter().flat_map(|dead| dead.waiting.keys());
+    let waiting = consumer
+        .dead_letters
+        .iter()
+        .flat_map(|dead| dead.awaiting_dead_letter.keys());
     for &seq in waiting.take(MAX_DEAD_LETTERS_IN_FLIGHT) {
         match view.position(consumer.key.0, seq)? {
             Some(position) => {
@@ -357,7 +371,7 @@ fn extract_message(
     ordinal: u32,
     part: u32,
 ) -> Result<Option<(Bytes, u32)>, StorageError> {
-    Ok(match find(entry, ordinal as usize)? {
+    Ok(match find_record(entry, ordinal as usize)? {
         EntryRecord::Message(_) => Some((entry.clone(), ordinal)),
         EntryRecord::Batch(batch) => {
             let unpacked = Unpacked::new(events, &batch, part);
@@ -367,8 +381,8 @@ fn extract_message(
     })
 }
 
-fn native(entry: &Bytes, ordinal: u32) -> Option<Native<'_>> {
-    match find(entry, ordinal as usize) {
+fn native_message(entry: &Bytes, ordinal: u32) -> Option<Native<'_>> {
+    match find_record(entry, ordinal as usize) {
         Ok(EntryRecord::Message(native)) => Some(native),
         _ => None,
     }

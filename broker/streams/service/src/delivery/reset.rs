@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 
 use super::ConsumerEngine;
-use super::activation::restore;
+use super::activation::restore_consumer;
 use super::input::ConsumerKey;
 use crate::machine::MissHistory;
 use crate::types::ConsumerInfo;
@@ -48,7 +48,7 @@ impl ConsumerEngine {
         let Ok(Some(fresh)) = self
             .parts
             .machine
-            .with(|view| restore(view, events, (key, stream), times))
+            .with(|view| restore_consumer(view, events, (key, stream), times))
         else {
             // The retried requests find out whether the consumer was deleted or has moved.
             self.retry_waiting_pulls(key);

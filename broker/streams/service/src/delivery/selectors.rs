@@ -57,7 +57,7 @@ impl RequestGroup {
     }
 
     /// Swaps in this group's backlog and leaves only its requests waiting. Returns the other requests.
-    fn begin(&self, consumer: &mut Consumer) -> VecDeque<WaitingPull> {
+    fn isolate(&self, consumer: &mut Consumer) -> VecDeque<WaitingPull> {
         let is_own = |request: &WaitingPull| {
             request.effective_priority == self.effective_priority && inbox_of(request) == self.inbox.as_ref()
         };
@@ -69,7 +69,7 @@ impl RequestGroup {
 
     /// Undoes [`isolate`](Self::isolate). If `was_used`, the group's remaining requests move behind the others of equal
     /// priority.
-    fn end(&self, consumer: &mut Consumer, others: VecDeque<WaitingPull>, was_used: bool) {
+    fn restore(&self, consumer: &mut Consumer, others: VecDeque<WaitingPull>, was_used: bool) {
         self.swap_backlogs(consumer);
         let waiting = &mut consumer.waiting;
         for (at, request) in (self.index..).zip(std::mem::replace(&mut waiting.requests, others)) {
@@ -135,13 +135,13 @@ impl ConsumerEngine {
         let Some(group) = RequestGroup::next(consumer, last_seq) else {
             return self.end_of_stream(key);
         };
-        let (others, before) = (group.begin(consumer), consumer.delivered.consumer);
+        let (others, before) = (group.isolate(consumer), consumer.delivered.consumer);
         let stop = self.deliver(key, read);
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let was_used = consumer.delivered.consumer > before || stop == Some(StopReason::SliceFull);
-        group.end(consumer, others, was_used);
+        group.restore(consumer, others, was_used);
         // For any other stop reason, the consumer is rescheduled elsewhere once it can continue.
         if stop == Some(StopReason::End) {
             self.make_ready(key);

@@ -26,7 +26,7 @@ impl ConsumerEngine {
 
     /// Like [`serve`](Self::serve), with log entries that were just read from disk.
     pub(super) fn serve_with(&mut self, key: ConsumerKey, read: &Entries) {
-        let is_clear = self.reap(key, read);
+        let is_clear = self.remove_dead_messages(key, read);
         self.send_dead_letters(key, read);
         if is_clear && self.may_deliver(key) {
             match self
@@ -81,7 +81,7 @@ impl ConsumerEngine {
         let now_ns = self.now_ns;
         let collect = |view: &mut View, consumer: &mut Consumer| {
             let (wanted, max_bytes) = consumer.demand();
-            picks::collect(view, consumer, wanted, max_bytes)
+            picks::pick_messages(view, consumer, wanted, max_bytes)
         };
         let mut picks = self.cached_lookup(key, collect)?;
         let consumer = self.consumers.get_mut(&key)?;
@@ -159,7 +159,7 @@ impl ConsumerEngine {
         }
         consumer.waiting.requests.retain(|request| {
             if request.is_satisfied() {
-                events.status(&request.to, handle, &Status::NoMessages);
+                events.send_status(&request.to, handle, &Status::NoMessages);
             }
             !request.is_satisfied()
         });
@@ -226,7 +226,7 @@ impl Consumer {
                 self.pace.original_up_to = None;
                 return;
             }
-            let due_ns = match self.pace.last {
+            let due_ns = match self.pace.last_replayed {
                 Some((timestamp_ns, sent_ns)) => sent_ns + position.timestamp_ns.saturating_sub(timestamp_ns),
                 None => now_ns,
             };
@@ -237,7 +237,7 @@ impl Consumer {
                 self.pace.not_before_ns = due_ns;
                 return;
             }
-            self.pace.last = Some((position.timestamp_ns, now_ns));
+            self.pace.last_replayed = Some((position.timestamp_ns, now_ns));
         }
         if picks.stop == StopReason::End && picks.list.is_empty() {
             self.pace.original_up_to = None;
@@ -256,7 +256,7 @@ impl Consumer {
     /// Updates the consumer's state and progress for a delivery.
     pub(super) fn record_delivery(&mut self, pick: &Pick, now_ns: u64, wall_ns: u64) {
         let seq = pick.position.seq;
-        if let Some(dead) = &mut self.dead {
+        if let Some(dead) = &mut self.dead_letters {
             dead.mark_unready(seq, Some(pick.position.size));
             // The head of the queue has changed, so its cached TTL is stale.
             dead.head_ttl = None;
@@ -271,7 +271,8 @@ impl Consumer {
         self.last_used_ns = now_ns;
         if self.takes_acks() {
             let deadline_ns = now_ns.saturating_add(self.ack_wait_ns(pick.count));
-            self.pending.delivered(seq, consumer_seq, pick.count, deadline_ns);
+            self.pending
+                .record_delivery(seq, consumer_seq, pick.count, deadline_ns);
             let first = self
                 .pending
                 .get(seq)
@@ -282,7 +283,7 @@ impl Consumer {
                     stream_seq: seq,
                     consumer_seq: first,
                     delivered_ns: wall_ns,
-                    count: u32::try_from(pick.count).unwrap_or(u32::MAX),
+                    delivery_count: u32::try_from(pick.count).unwrap_or(u32::MAX),
                 },
             );
         } else {

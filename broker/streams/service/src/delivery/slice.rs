@@ -10,14 +10,14 @@ use super::picks::{Pick, Picks, StopReason};
 use super::reading::Entries;
 use crate::Leadership;
 use crate::config::AckPolicy;
-use crate::dead_letters::Cause;
+use crate::dead_letters::DeadLetterCause;
 use crate::events::{Delivery, DeliveryCapacity, Status};
 use crate::handle::ConsumerRef;
 use crate::types::PinnedClient;
-use crate::unpack::{EntryRecord, Unpacked, find};
+use crate::unpack::{EntryRecord, Unpacked, find_record};
 
 /// Estimated size of a delivery beyond its subject, headers and payload, for flow control and rate limits.
-const OVERHEAD_BYTES: u64 = 64;
+const DELIVERY_OVERHEAD_BYTES: u64 = 64;
 /// A slice ends once it has decompressed this much, because its size was estimated from compressed bytes.
 const MAX_UNPACKED_BYTES: usize = 1 << 20;
 /// A queue reader's request ends after this many bytes. The reader pulls again when its client has caught up.
@@ -226,18 +226,25 @@ impl<'a> Slice<'a> {
         while let Some(pick) = picks.get(*at) {
             let frame = locations[*at].map(|(frame, ordinal)| (&frames[frame as usize], ordinal));
             let found = frame.map_or(Ok(EntryRecord::Omitted), |(frame, ordinal)| {
-                find(frame, ordinal as usize)
+                find_record(frame, ordinal as usize)
             });
             match (found, frame) {
                 (Ok(EntryRecord::Message(native)), Some((frame, _))) => {
-                    if consumer.dead.is_some() {
+                    if consumer.dead_letters.is_some() {
                         let ttl_ns = self.parts.events.message_ttl_ns(native.headers);
                         // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
-                        let dead = consumer.dead.as_ref().filter(|_| consumer.priorities.is_some());
+                        let dead = consumer
+                            .dead_letters
+                            .as_ref()
+                            .filter(|_| consumer.priorities.is_some());
                         let max_age_ns = dead.and_then(|dead| dead.policy.max_age_ns);
                         let ttl_ns = ttl_ns.into_iter().chain(max_age_ns).min();
                         if consumer.is_expired(pick, ttl_ns, self.wall_ns) {
-                            consumer.discard_ready(pick, Cause::Expired, (self.now_ns, self.wall_ns));
+                            consumer.discard_ready(
+                                pick,
+                                DeadLetterCause::Expired,
+                                (self.now_ns, self.wall_ns),
+                            );
                             *at += 1;
                             continue;
                         }
@@ -311,9 +318,9 @@ impl<'a> Slice<'a> {
             .filter(|request| request.messages_left == 0 || request.burst_bytes >= MAX_BURST_BYTES)
         {
             let status = if request.messages_left == 0 {
-                request.completed()
+                request.completed_status()
             } else {
-                Some(request.timeout())
+                Some(request.timeout_status())
             };
             self.end_request(consumer, status.as_ref());
             *sent_to_current = 0;
@@ -360,12 +367,12 @@ impl<'a> Slice<'a> {
                 Some(_) => self.wire_bytes(&consumer.handle, delivery),
                 None => 0,
             };
-            if request.take(bytes) {
+            if request.try_charge(bytes) {
                 request.reset_heartbeat(self.now_ns);
                 *sent_to_current += 1;
                 return true;
             }
-            let status = request.too_large();
+            let status = request.too_large_status();
             self.end_request(consumer, Some(&status));
             *sent_to_current = 0;
         }
@@ -380,7 +387,9 @@ impl<'a> Slice<'a> {
     fn end_request(&mut self, consumer: &mut Consumer, status: Option<&Status>) {
         self.flush(consumer);
         if let (Some(request), Some(status)) = (consumer.waiting.requests.pop_front(), status) {
-            self.parts.events.status(&request.to, &consumer.handle, status);
+            self.parts
+                .events
+                .send_status(&request.to, &consumer.handle, status);
         }
     }
 
@@ -402,7 +411,8 @@ impl<'a> Slice<'a> {
             return;
         }
         let bytes = self.deliveries.iter().map(|delivery| {
-            OVERHEAD_BYTES + (delivery.subject.len() + delivery.headers.len() + delivery.payload.len()) as u64
+            DELIVERY_OVERHEAD_BYTES
+                + (delivery.subject.len() + delivery.headers.len() + delivery.payload.len()) as u64
         });
         let bytes: u64 = bytes.sum();
         let events = &self.parts.events;
@@ -418,7 +428,7 @@ impl<'a> Slice<'a> {
         let needs_acks = consumer.config.ack_policy == AckPolicy::FlowControl && consumer.ack_capacity() == 0;
         if let Some(push) = &mut consumer.push {
             if let Some(id) = push.flow.as_mut().and_then(|flow| flow.on_sent(bytes)) {
-                events.status(&push.to, &consumer.handle, &Status::FlowControl { id });
+                events.send_status(&push.to, &consumer.handle, &Status::FlowControl { id });
             }
             if needs_acks {
                 push.request_flow_control(&**events, &consumer.handle);

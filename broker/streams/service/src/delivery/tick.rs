@@ -5,13 +5,13 @@ use super::input::ConsumerKey;
 use super::{ConsumerEngine, Timer};
 use crate::command::Command;
 use crate::config::AckPolicy;
-use crate::dead_letters::Cause;
+use crate::dead_letters::DeadLetterCause;
 use crate::events::{Advisory, ConsumerEvent, Status};
 
 /// Idle time after which a consumer without an inactivity threshold is deactivated.
 const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
 /// Above this many active consumers, those that never delivered are deactivated sooner: with very many queues, most are idle.
-const MANY_CONSUMERS: usize = 1024;
+const SHORT_IDLE_CONSUMER_THRESHOLD: usize = 1024;
 const SHORT_IDLE_TIMEOUT_NS: u64 = 2_000_000_000;
 
 /// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
@@ -20,7 +20,7 @@ const MIN_TIMER_DELAY_NS: u64 = 1_000_000;
 
 fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
     let is_untouched = consumer.delivered.consumer == 0 && !consumer.is_push() && consumer.waiting.is_empty();
-    match active_count > MANY_CONSUMERS && is_untouched {
+    match active_count > SHORT_IDLE_CONSUMER_THRESHOLD && is_untouched {
         true => SHORT_IDLE_TIMEOUT_NS,
         false => IDLE_TIMEOUT_NS,
     }
@@ -67,10 +67,10 @@ impl ConsumerEngine {
         };
         if let Some(push) = &mut consumer.push {
             if push.active {
-                push.wait = None;
-            } else if push.wait.is_none() {
-                let waiters = self.parts.registry.awaited();
-                push.wait = Some(waiters.wait(&push.to, key, &self.parts.inbox));
+                push.wait_guard = None;
+            } else if push.wait_guard.is_none() {
+                let waiters = self.parts.registry.subscription_waiters();
+                push.wait_guard = Some(waiters.wait(&push.to, key, &self.parts.inbox));
                 // Check again, in case a subscription arrived just before the registration.
                 push.next_check_ns = self.now_ns;
             }
@@ -80,7 +80,10 @@ impl ConsumerEngine {
         let idle_ns = consumer
             .inactive_threshold_ns()
             .unwrap_or_else(|| idle_timeout_ns(consumer, active_count));
-        let dead_ns = consumer.dead.as_ref().and_then(|dead| dead.next_time());
+        let dead_ns = consumer
+            .dead_letters
+            .as_ref()
+            .and_then(|dead| dead.next_timer_ns());
         let resume_ns = consumer.is_paused.then(|| {
             let left_ns = consumer
                 .config
@@ -129,7 +132,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        for seq in consumer.pending.expired(self.now_ns) {
+        for seq in consumer.pending.take_expired(self.now_ns) {
             self.requeue(key, seq);
         }
     }
@@ -145,16 +148,16 @@ impl ConsumerEngine {
         if consumer.is_dead(seq) {
             return;
         }
-        let policy = consumer.dead.as_ref().map(|dead| dead.policy);
+        let policy = consumer.dead_letters.as_ref().map(|dead| dead.policy);
         let max_deliver = policy.and_then(|policy| policy.max_deliver);
         if max_deliver.is_some_and(|max| count >= max) {
-            consumer.discard_pending(seq, Cause::DeliveryLimit, None);
+            consumer.discard_pending(seq, DeadLetterCause::DeliveryLimit, None);
             self.dirty.insert(key);
             self.make_ready(key);
         } else if consumer.max_deliver().is_some_and(|max| count >= max) {
             self.abandon(key, seq, count);
         } else {
-            if let Some(dead) = &mut consumer.dead {
+            if let Some(dead) = &mut consumer.dead_letters {
                 dead.requeue(seq);
             }
             if let Some(priorities) = &mut consumer.priorities {
@@ -179,7 +182,7 @@ impl ConsumerEngine {
         self.dirty.insert(key);
         consumer.update_ack_floor();
         let handle = consumer.handle.clone();
-        self.parts.events.advisory(
+        self.parts.events.publish_advisory(
             handle.stream().account(),
             Advisory::MaxDeliver {
                 stream: handle.stream().name().clone(),
@@ -233,7 +236,7 @@ impl ConsumerEngine {
         };
         let (now_ns, events, handle) = (self.now_ns, &self.parts.events, &consumer.handle);
         let generation = events.access_generation();
-        if consumer.waiting.authorized.replace(generation) != Some(generation) {
+        if consumer.waiting.authorized_generation.replace(generation) != Some(generation) {
             let requests = &mut consumer.waiting.requests;
             requests.retain_mut(|request| {
                 let reader = events.authorize_pull(&request.to, handle, &consumer.config, &request.requester);
@@ -247,7 +250,7 @@ impl ConsumerEngine {
             if !request.is_expired(now_ns) {
                 return true;
             }
-            events.status(&request.to, handle, &request.timeout());
+            events.send_status(&request.to, handle, &request.timeout_status());
             false
         });
     }
@@ -269,10 +272,10 @@ impl ConsumerEngine {
                 }
                 // End a `no_wait` request instead: it would only be waiting for acks to free capacity.
                 if request.is_satisfied() {
-                    events.status(&request.to, handle, &Status::NoMessages);
+                    events.send_status(&request.to, handle, &Status::NoMessages);
                     return false;
                 }
-                events.status(&request.to, handle, &heartbeat);
+                events.send_status(&request.to, handle, &heartbeat);
                 request.reset_heartbeat(now_ns);
                 true
             });
@@ -283,10 +286,10 @@ impl ConsumerEngine {
         };
         if push.next_heartbeat_ns.is_some_and(|due| due <= now_ns) {
             if let Status::Heartbeat { stalled, .. } = &mut heartbeat {
-                *stalled = push.stalled();
+                *stalled = push.outstanding_flow_id();
             }
             if push.authorize(&**events, handle, &consumer.config) {
-                events.status(&push.to, handle, &heartbeat);
+                events.send_status(&push.to, handle, &heartbeat);
                 if consumer.config.ack_policy == AckPolicy::FlowControl && !consumer.pending.is_empty() {
                     push.request_flow_control(&**events, handle);
                 }
@@ -340,9 +343,9 @@ impl ConsumerEngine {
                 // Deactivating would lose uncommitted progress.
                 let is_committed = consumer.delta.is_empty() && self.proposal.is_none();
                 let is_due = consumer
-                    .dead
+                    .dead_letters
                     .as_ref()
-                    .is_some_and(|dead| dead.next_time().is_some());
+                    .is_some_and(|dead| dead.next_timer_ns().is_some());
                 let is_idle = !is_due
                     && !consumer.is_paused
                     && consumer.pin.is_none()
@@ -380,7 +383,9 @@ impl ConsumerEngine {
                 stream,
                 consumer: name,
             };
-            self.parts.events.advisory(handle.stream().account(), deleted);
+            self.parts
+                .events
+                .publish_advisory(handle.stream().account(), deleted);
         }
         self.arm_timer(key);
     }
@@ -395,8 +400,8 @@ impl ConsumerEngine {
             .with(|view| view.set_activity(key.0, key.1, consumer.activity));
         let name = (key.0, Box::from(&**consumer.handle.name()));
         // Another consumer may have the name by now.
-        if self.names.get(&name) == Some(&key) {
-            self.names.remove(&name);
+        if self.keys_by_name.get(&name) == Some(&key) {
+            self.keys_by_name.remove(&name);
         }
         if let Some(keys) = self.by_stream.get_mut(&key.0) {
             keys.retain(|other| *other != key);

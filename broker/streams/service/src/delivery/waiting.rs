@@ -54,7 +54,7 @@ impl WaitingPull {
     }
 
     /// Charges a message of `bytes` to the request. Returns `false` if it exceeds the remaining byte budget.
-    pub(super) fn take(&mut self, bytes: u64) -> bool {
+    pub(super) fn try_charge(&mut self, bytes: u64) -> bool {
         if let Some(left) = &mut self.bytes_left {
             let Some(remaining) = left.checked_sub(bytes) else {
                 return false;
@@ -91,7 +91,7 @@ impl WaitingPull {
     }
 
     /// The status for a request that ends before its batch is complete.
-    pub(super) fn timeout(&self) -> Status {
+    pub(super) fn timeout_status(&self) -> Status {
         Status::RequestTimeout {
             messages: self.messages_left,
             bytes: self.bytes_left.unwrap_or(0),
@@ -99,7 +99,7 @@ impl WaitingPull {
     }
 
     /// The status for a request that ends because the node stops.
-    pub(super) fn shutdown(&self) -> Status {
+    pub(super) fn shutdown_status(&self) -> Status {
         Status::ServerShutdown {
             messages: self.messages_left,
             bytes: self.bytes_left.unwrap_or(0),
@@ -129,7 +129,7 @@ impl WaitingPull {
     }
 
     /// The status for a request whose batch is complete with byte budget left over; otherwise `None`.
-    pub(super) fn completed(&self) -> Option<Status> {
+    pub(super) fn completed_status(&self) -> Option<Status> {
         let bytes = self.bytes_left.filter(|&bytes| bytes > 0)?;
         Some(Status::BatchCompleted {
             messages: self.messages_left,
@@ -137,7 +137,7 @@ impl WaitingPull {
         })
     }
 
-    pub(super) fn too_large(&self) -> Status {
+    pub(super) fn too_large_status(&self) -> Status {
         Status::MessageTooLarge {
             messages: self.messages_left,
             bytes: self.bytes_left.unwrap_or(0),
@@ -154,7 +154,7 @@ pub(super) struct PullQueue {
     /// Whether any request may have `no_wait` set.
     pub(super) any_no_wait: bool,
     /// The [generation](StreamEvents::access_generation) in which all requests were last authorized.
-    pub(super) authorized: Option<u64>,
+    pub(super) authorized_generation: Option<u64>,
 }
 
 impl PullQueue {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_knows_when_the_next_request_is_due() {
+    fn next_time_is_the_earliest_expiry_or_heartbeat() {
         let mut queue = PullQueue::default();
         assert_eq!(queue.next_time(), None);
         queue.push(request(1, 50, None));

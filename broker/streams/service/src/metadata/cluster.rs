@@ -209,7 +209,9 @@ impl Streams {
             Leader::Unknown => 0,
         };
         let replica = self.leading_replica(group);
-        let lags = replica.as_ref().map(|replica| groups::lags(&replica.group));
+        let lags = replica
+            .as_ref()
+            .map(|replica| groups::replica_lags(&replica.group));
         let since_ns = |replica: &Arc<Replica>| replica.leader_since_ns.load(Ordering::Relaxed);
         self.meta.with_members(|members| {
             let name = |id: u64| members.node(id).map(|node| node.name.clone());
@@ -229,7 +231,7 @@ impl Streams {
             Some(ClusterInfo {
                 name: peers.cluster().into(),
                 group: record.map_or_else(Box::default, |record| {
-                    groups::name(group, record.durability, record.members.len())
+                    groups::format_group_name(group, record.durability, record.members.len())
                 }),
                 leader: name(leader),
                 leader_since_ns: replica.as_ref().map_or(0, since_ns),
@@ -250,7 +252,7 @@ impl Streams {
     /// # Errors
     /// [`Error::NotAvailable`] if the group has no quorum, or [`Error::StreamNotFound`].
     pub async fn catch_up(&self, account: &str, stream: &str) -> Result<(), Error> {
-        self.caught_up(account, stream).await.map(drop)
+        self.locate_after_barrier(account, stream).await.map(drop)
     }
 
     pub(crate) async fn replica_barrier(&self, replica: &Replica) -> Result<(), Error> {

@@ -86,7 +86,7 @@ impl Streams {
     }
 
     pub(super) fn check_registered(&self, account: &str) -> Result<(), Error> {
-        let deferred = self.registry.deferred().clone();
+        let deferred = self.registry.deferred_streams().clone();
         let is_missing = |id| {
             self.meta
                 .with(|catalog| catalog.get(id))

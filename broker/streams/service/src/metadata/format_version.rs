@@ -153,7 +153,8 @@ impl Streams {
     /// connected since this node started counts as version 1.
     pub fn supported_format_version(&self) -> u32 {
         let version = |node| self.format_version_of(node);
-        self.meta.with_members(|members| lowest(members, version))
+        self.meta
+            .with_members(|members| lowest_format_version(members, version))
     }
 
     pub(crate) fn format_version_of(&self, node: u64) -> u32 {
@@ -164,7 +165,7 @@ impl Streams {
     }
 }
 
-fn lowest(members: &Members, version: impl Fn(u64) -> u32) -> u32 {
+fn lowest_format_version(members: &Members, version: impl Fn(u64) -> u32) -> u32 {
     let versions = members.nodes().map(|node| version(node.id));
     versions.chain([FORMAT_VERSION]).min().unwrap_or(FORMAT_VERSION)
 }
@@ -177,7 +178,7 @@ mod tests {
     #[test]
     fn oldest_remaining_member_limits_the_version() {
         let mut members = Members::default();
-        assert_eq!(lowest(&members, |_| 0), FORMAT_VERSION);
+        assert_eq!(lowest_format_version(&members, |_| 0), FORMAT_VERSION);
         for id in 1..=3 {
             members.put_node(NodeRecord {
                 id,
@@ -188,10 +189,10 @@ mod tests {
             2 => FORMAT_VERSION - 1,
             _ => FORMAT_VERSION + 1,
         };
-        assert_eq!(lowest(&members, version), FORMAT_VERSION - 1);
+        assert_eq!(lowest_format_version(&members, version), FORMAT_VERSION - 1);
         members.set_state(2, NodeState::Draining);
-        assert_eq!(lowest(&members, version), FORMAT_VERSION - 1);
+        assert_eq!(lowest_format_version(&members, version), FORMAT_VERSION - 1);
         members.set_state(2, NodeState::Gone);
-        assert_eq!(lowest(&members, version), FORMAT_VERSION);
+        assert_eq!(lowest_format_version(&members, version), FORMAT_VERSION);
     }
 }

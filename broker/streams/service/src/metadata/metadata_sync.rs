@@ -18,7 +18,7 @@ use crate::service::TRANSFER_RETRY_DELAY;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum streams per response to a client-only node's request for captured subjects.
-const MAX_CAPTURES: usize = 1024;
+const MAX_STREAMS_PER_CAPTURE_PAGE: usize = 1024;
 
 impl Streams {
     /// Waits until all peers know of a change to a stream, so that a client can then use it through any node. A peer that does
@@ -45,7 +45,7 @@ impl Streams {
                         .request_with_timeout::<Vec<StreamId>>(node, &request, PROPAGATION_TIMEOUT)
                         .await
                 }
-                false if self.controller.is_young() => PeerResponse::NotLeader,
+                false if self.controller.started_recently() => PeerResponse::NotLeader,
                 false => return,
             };
             if matches!(confirmed, PeerResponse::Done(_)) {
@@ -73,7 +73,9 @@ impl Streams {
                 ..CapturePage::default()
             });
         }
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(MAX_CAPTURES);
+        let limit = usize::try_from(limit)
+            .unwrap_or(usize::MAX)
+            .min(MAX_STREAMS_PER_CAPTURE_PAGE);
         let to_captured = |record: &Arc<StreamRecord>| CapturedSubjects {
             stream: record.id,
             account: Box::from(&*record.account),
@@ -133,7 +135,7 @@ impl Streams {
     /// Points a stream's handle at its current group, and wakes the tasks that wait on its move. If the group is not known yet,
     /// [`register_group`](Self::register_group) repeats this later.
     fn rebind_group(&self, stream: &StreamRef, record: &StreamRecord) {
-        stream.set_moving(record.moves.to.is_some());
+        stream.set_moving(record.moves.target_group.is_some());
         let before = stream.location();
         let ingress = self.replicas.ingress(record.group);
         if let Some(ingress) = ingress.filter(|_| before.group != record.group) {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::Streams;
-use crate::command::{Command, Outcome, Step, StreamId};
+use crate::command::{Command, MoveStep, Outcome, StreamId};
 use crate::config::Storage;
 use crate::error::Error;
 use crate::handle::StreamRef;
@@ -56,7 +56,7 @@ impl Streams {
         let reconciled = async {
             self.reconcile_data(replica, &record).await?;
             match self.meta.with(|catalog| catalog.get(record.id)) {
-                Some(latest) if latest.group == replica.number() && latest.moves.to.is_none() => {
+                Some(latest) if latest.group == replica.number() && latest.moves.target_group.is_none() => {
                     self.grow_replicas(&latest).await
                 }
                 _ => Ok(()),
@@ -106,7 +106,7 @@ impl Streams {
                     .collect()
             })
         };
-        self.remove_strays(replica, &stored).await;
+        self.remove_misplaced_streams(replica, &stored).await;
         if orphans().is_empty() || self.barrier().await.is_err() {
             return;
         }
@@ -114,7 +114,7 @@ impl Streams {
             let forget = Command::Moving {
                 stream,
                 number: numbers[&stream],
-                step: Step::Forget,
+                step: MoveStep::Forget,
             };
             if let Err(error) = replica.proposals.call(&forget).await {
                 tracing::warn!(stream = stream.0, %error, "failed to remove orphaned stream");
@@ -124,7 +124,7 @@ impl Streams {
 
     /// Removes active copies of streams that the metadata assigns to another group. A node with stale metadata can recreate a
     /// stream after it has moved away.
-    async fn remove_strays(&self, replica: &Replica, stored: &[StreamId]) {
+    async fn remove_misplaced_streams(&self, replica: &Replica, stored: &[StreamId]) {
         let is_elsewhere = |id: StreamId| {
             let record = self.meta.with(|catalog| catalog.get(id));
             record.is_some_and(|record| record.group != replica.number())
@@ -141,7 +141,7 @@ impl Streams {
         }
         strays.retain(|(id, _)| is_elsewhere(*id));
         for (stream, number) in strays {
-            let step = Step::Forget;
+            let step = MoveStep::Forget;
             let command = Command::Moving { stream, number, step };
             if let Err(error) = replica.proposals.call(&command).await {
                 tracing::warn!(stream = stream.0, %error, "failed to remove a stream assigned to another group");
@@ -259,7 +259,7 @@ impl Streams {
             config: (*record.config).clone(),
         };
         loop {
-            match self.command(record.id, &command).await? {
+            match self.propose_to_stream(record.id, &command).await? {
                 Outcome::Partial { .. } => {}
                 outcome => return into_result(outcome),
             }
@@ -285,7 +285,7 @@ impl Streams {
         self.backups.note_served(&record.config);
         let Some(ingress) = self.replicas.ingress(record.group) else {
             self.registry
-                .deferred()
+                .deferred_streams()
                 .extend(self.is_clustered().then_some(record.id));
             return None;
         };
@@ -295,13 +295,13 @@ impl Streams {
         let stream = StreamRef::new(
             record,
             self.registry.account(&record.account),
-            (self.registry.node(), self.registry.redirect_lock()),
+            (self.registry.node_usage(), self.registry.redirect_lock()),
             Arc::clone(&ingress.proposals),
             ingress.inbox.clone(),
         );
         self.registry.insert(&stream);
         self.announce_config(&stream, Some(&record.config));
-        self.registry.deferred().remove(&record.id);
+        self.registry.deferred_streams().remove(&record.id);
         Some(stream)
     }
 }

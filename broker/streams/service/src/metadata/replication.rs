@@ -14,12 +14,12 @@ use crate::meta::{Members, MetaCommand, StreamRecord};
 use crate::replica_manager::replica::META;
 
 /// Default replica count of the streams that frontends create.
-pub(crate) const REPLICAS: i32 = 3;
+pub(crate) const DEFAULT_REPLICAS: i32 = 3;
 
 /// Stream metadata key of the wanted replica count, present only if it differs from [`implied_replicas`].
-const WANTED_KEY: &str = "mainstem.replicas";
+const WANTED_REPLICAS_KEY: &str = "mainstem.replicas";
 /// Name prefixes of queues and internal streams. Earlier releases recorded no wanted replica count for them.
-const MANAGED: [&str; 6] = [
+const MANAGED_PREFIXES: [&str; 6] = [
     reserved::QUEUE_PREFIX,
     reserved::MQTT_PREFIX,
     reserved::KAFKA_OFFSETS,
@@ -30,7 +30,7 @@ const MANAGED: [&str; 6] = [
 /// Replica count of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive any failure that another stream of their
 /// account survives.
 const MAX_REPLICAS: i32 = 5;
-const MAX_LISTED: usize = 100;
+const MAX_LISTED_STREAMS: usize = 100;
 
 /// The cluster's replica shortfall, from this node's metadata. A replica on a node that is only offline still counts.
 #[derive(Debug, Default, Serialize)]
@@ -54,47 +54,52 @@ pub struct UnderReplicated {
     pub wanted: i32,
 }
 
-fn implied(config: &StreamConfig) -> i32 {
-    let is_managed = MANAGED.iter().any(|prefix| config.name.starts_with(prefix));
+fn implied_replicas(config: &StreamConfig) -> i32 {
+    let is_managed = MANAGED_PREFIXES
+        .iter()
+        .any(|prefix| config.name.starts_with(prefix));
     // Kafka users choose two replicas to survive one failure, which takes three here.
     let is_topic_pair = config.num_replicas == 2 && config.metadata.contains_key(TOPIC_KEY);
     if is_topic_pair || (is_managed && config.num_replicas <= 1) {
-        REPLICAS
+        DEFAULT_REPLICAS
     } else {
         config.num_replicas.max(1)
     }
 }
 
-fn wanted(config: &StreamConfig) -> i32 {
+fn wanted_replicas(config: &StreamConfig) -> i32 {
     let recorded = config
         .metadata
-        .get(WANTED_KEY)
+        .get(WANTED_REPLICAS_KEY)
         .and_then(|count| count.parse().ok());
-    let recorded = recorded.filter(|count| (config.num_replicas..=REPLICAS).contains(count));
-    recorded.unwrap_or_else(|| implied(config))
+    let recorded = recorded.filter(|count| (config.num_replicas..=DEFAULT_REPLICAS).contains(count));
+    recorded.unwrap_or_else(|| implied_replicas(config))
 }
 
-pub(crate) fn set_wanted(config: &mut StreamConfig, count: i32) {
-    if count == implied(config) {
-        config.metadata.remove(WANTED_KEY);
+pub(crate) fn set_wanted_replicas(config: &mut StreamConfig, count: i32) {
+    if count == implied_replicas(config) {
+        config.metadata.remove(WANTED_REPLICAS_KEY);
     } else {
         config
             .metadata
-            .insert(WANTED_KEY.into(), count.to_string().into());
+            .insert(WANTED_REPLICAS_KEY.into(), count.to_string().into());
     }
 }
 
 /// Whether the stream is a queue, a topic's partition or internal.
 pub(crate) fn is_managed(config: &StreamConfig) -> bool {
-    MANAGED.iter().any(|prefix| config.name.starts_with(prefix)) || config.metadata.contains_key(TOPIC_KEY)
+    MANAGED_PREFIXES
+        .iter()
+        .any(|prefix| config.name.starts_with(prefix))
+        || config.metadata.contains_key(TOPIC_KEY)
 }
 
 /// Sets the replica count for a cluster of this size. A managed stream grows again when nodes join.
 pub(crate) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
-    let wanted = wanted(config);
+    let wanted = wanted_replicas(config);
     config.num_replicas = if wanted <= nodes { wanted } else { (nodes - 1) | 1 };
     if is_managed(config) {
-        set_wanted(config, wanted.min(REPLICAS).max(config.num_replicas));
+        set_wanted_replicas(config, wanted.min(DEFAULT_REPLICAS).max(config.num_replicas));
     }
 }
 
@@ -105,23 +110,27 @@ impl Streams {
         let unchanged = self
             .config(account, &config.name)
             .filter(|old| old.num_replicas == count);
-        set_wanted(config, unchanged.map_or(count, |old| wanted(&old)));
+        set_wanted_replicas(config, unchanged.map_or(count, |old| wanted_replicas(&old)));
     }
 
     /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller
     /// leads the stream and holds its lock.
     #[crate::boxed]
     pub(super) async fn grow_replicas(&self, record: &StreamRecord) -> Result<(), Error> {
-        let mut replicas = wanted(&record.config);
-        if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
+        let mut replicas = wanted_replicas(&record.config);
+        if replicas >= DEFAULT_REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
             let members = self.node_ids().len() as i32;
-            if members >= MAX_REPLICAS && record.config.num_replicas >= REPLICAS {
+            if members >= MAX_REPLICAS && record.config.num_replicas >= DEFAULT_REPLICAS {
                 let three_are_safer = self.meta.with_members(|members| {
-                    members.three_are_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
+                    members.are_three_replicas_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
                 });
-                replicas = if three_are_safer { REPLICAS } else { MAX_REPLICAS };
+                replicas = if three_are_safer {
+                    DEFAULT_REPLICAS
+                } else {
+                    MAX_REPLICAS
+                };
             } else if members < replicas {
-                replicas = REPLICAS;
+                replicas = DEFAULT_REPLICAS;
             }
         }
         let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
@@ -130,7 +139,7 @@ impl Streams {
         }
         let mut config = StreamConfig::clone(&record.config);
         config.num_replicas = replicas;
-        set_wanted(&mut config, replicas);
+        set_wanted_replicas(&mut config, replicas);
         let limits = self.stream_limits(&record.account, &config);
         if config.validate(&limits, false).is_err() || self.controller.check_placement(&config).is_err() {
             return Ok(());
@@ -165,7 +174,9 @@ impl Streams {
             let recorded = members.groups().map(|group| (group.id, &group.members));
             let dependent = recorded
                 .chain(local.iter().map(|(id, voters)| (*id, voters)))
-                .filter(|(id, voters)| *id == META || (voters.len() >= 3 && catalog.load(*id).streams > 0))
+                .filter(|(id, voters)| {
+                    *id == META || (voters.len() >= 3 && catalog.group_totals(*id).streams > 0)
+                })
                 .filter(|(_, voters)| members.depends_on_a_zone(voters));
             dependent.map(|(id, _)| id).collect::<HashSet<_>>().len() as u64
         })
@@ -191,7 +202,7 @@ impl Streams {
                 let config = &record.config;
                 let replicas = sizes.get(&record.group).copied().unwrap_or(1);
                 let wanted = if has_peers {
-                    wanted(config)
+                    wanted_replicas(config)
                 } else {
                     config.num_replicas
                 };
@@ -203,7 +214,7 @@ impl Streams {
                     continue;
                 };
                 *count += 1;
-                if list.len() < MAX_LISTED {
+                if list.len() < MAX_LISTED_STREAMS {
                     list.push(UnderReplicated {
                         account: record.account.to_string(),
                         stream: config.name.to_string(),

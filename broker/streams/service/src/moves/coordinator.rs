@@ -8,21 +8,21 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::RETRY_DELAY;
-use crate::command::{Command, Outcome, Step, StreamId};
+use crate::command::{Command, MoveStep, Outcome, StreamId};
 use crate::error::Error;
-use crate::machine::{Commands, IdMark, MoveState, OutgoingMove, View};
+use crate::machine::{Commands, MoveState, MsgIdWatermark, OutgoingMove, View};
 use crate::meta::MetaCommand;
 use crate::proposer::{ChunkResult, ProposalQueue};
 use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 
 /// Approximate size of one submission to the target group. At most `MAX_PIECES_IN_FLIGHT` are outstanding.
-const PIECE_BYTES: usize = 60 << 10;
+const SUBMISSION_BYTES: usize = 60 << 10;
 const MAX_PIECES_IN_FLIGHT: usize = 4;
 
 /// The stream is frozen after a copy round shorter than this, or after `MAX_ROUNDS`. Messages that arrived during a short round
 /// are quick to copy too, whatever their size and the link's speed.
-const QUICK_ROUND: Duration = Duration::from_millis(100);
+const SHORT_ROUND_THRESHOLD: Duration = Duration::from_millis(100);
 const MAX_ROUNDS: usize = 16;
 
 /// Maximum time that a stream stays frozen before its move is aborted.
@@ -40,9 +40,9 @@ struct MoveCoordinator {
     streams: Arc<Streams>,
     source: Arc<Replica>,
     leaving: OutgoingMove,
-    to: u32,
+    target_group: u32,
     /// Position up to which the target group already has the stream's deduplication message IDs.
-    ids: IdMark,
+    copied_ids: MsgIdWatermark,
     /// The source's count of interior deletions when the target last had all of them. `None` if it may lack any.
     removals: Option<u64>,
     frozen_at: Option<Instant>,
@@ -65,8 +65,8 @@ impl Streams {
                 stream,
                 move_id: number,
             },
-            to,
-            ids: IdMark::default(),
+            target_group: to,
+            copied_ids: MsgIdWatermark::default(),
             removals: None,
             frozen_at: None,
             last_progress: Instant::now(),
@@ -89,7 +89,7 @@ impl Streams {
             }
             if coordinator.source.durability == Durability::Memory {
                 // A memory group may have restarted empty. It reports which messages it lacks, but not which IDs.
-                coordinator.ids = IdMark::default();
+                coordinator.copied_ids = MsgIdWatermark::default();
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -106,7 +106,7 @@ impl MoveCoordinator {
     fn is_in_progress(&self) -> bool {
         let record = self.streams.meta.with(|catalog| catalog.get(self.leaving.stream));
         let current = record.and_then(|record| record.moves.current());
-        current == Some((self.leaving.move_id, self.to))
+        current == Some((self.leaving.move_id, self.target_group))
     }
 
     fn should_abort(&self, error: &Error) -> bool {
@@ -120,21 +120,21 @@ impl MoveCoordinator {
             stream,
             move_id: number,
         } = self.leaving;
-        let ended = self.end(false).await;
+        let ended = self.record_outcome(false).await;
         if ended.is_ok() {
-            tracing::warn!(stream = stream.0, number, to = self.to, %error, "stream move aborted: placement is unchanged");
+            tracing::warn!(stream = stream.0, number, to = self.target_group, %error, "stream move aborted: placement is unchanged");
             self.source
                 .inbox
                 .run(move |engine| engine.cancel_move_out(stream));
             // If this fails, the group's move manager unfreezes the stream.
             let _ = self
-                .propose_until_done(&self.source.proposals, &self.leaving.step(Step::Thaw))
+                .propose_until_done(&self.source.proposals, &self.leaving.step(MoveStep::Thaw))
                 .await;
         }
         ended.is_ok()
     }
 
-    async fn end(&self, moved: bool) -> Result<(), Error> {
+    async fn record_outcome(&self, moved: bool) -> Result<(), Error> {
         let command = MetaCommand::EndMove {
             id: self.leaving.stream,
             move_id: self.leaving.move_id,
@@ -155,14 +155,14 @@ impl MoveCoordinator {
         tokio::time::timeout(left, finish)
             .await
             .map_err(|_| Error::NotAvailable)??;
-        self.end(true).await?;
+        self.record_outcome(true).await?;
         let frozen_for = frozen_at.elapsed();
-        self.propose_until_done(&queue, &self.leaving.step(Step::CutOver))
+        self.propose_until_done(&queue, &self.leaving.step(MoveStep::CutOver))
             .await?;
         tracing::info!(
             stream = self.leaving.stream.0,
             number = self.leaving.move_id,
-            to = self.to,
+            to = self.target_group,
             rested_ms = frozen_for.as_millis() as u64,
             "stream move completed"
         );
@@ -174,7 +174,7 @@ impl MoveCoordinator {
         let ingress = self
             .streams
             .replicas
-            .ingress(self.to)
+            .ingress(self.target_group)
             .ok_or(Error::NotAvailable)?;
         Ok(Arc::clone(&ingress.proposals))
     }
@@ -193,7 +193,7 @@ impl MoveCoordinator {
     /// Copies the stream in rounds while it is online, until little remains.
     async fn copy_online(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
         for round in 0..MAX_ROUNDS {
-            let removals = self.removals_inside();
+            let removals = self.interior_deletion_count();
             let next = self.prepare_target(queue).await?.unwrap_or_default();
             if round == 0 && next <= self.first_seq() {
                 // Messages that are already deleted are never copied.
@@ -203,13 +203,13 @@ impl MoveCoordinator {
                 self.inspect(|view, leaving| view.stream(leaving.stream).map_or(0, |stream| stream.last_seq));
             let began = Instant::now();
             self.copy_messages(queue, next, last_seq).await?;
-            if began.elapsed() < QUICK_ROUND {
+            if began.elapsed() < SHORT_ROUND_THRESHOLD {
                 break;
             }
         }
-        let mark = self.inspect(|view, leaving| view.id_mark(leaving.stream));
+        let mark = self.inspect(|view, leaving| view.msg_id_watermark(leaving.stream));
         self.copy_ids(queue).await?;
-        self.ids = mark;
+        self.copied_ids = mark;
         self.copy_deletions(queue).await
     }
 
@@ -225,7 +225,7 @@ impl MoveCoordinator {
         // After a timeout, uncommitted progress is lost, so the target may redeliver messages.
         let _ = tokio::time::timeout(CONSUMER_FLUSH_TIMEOUT, flushed).await;
         self.frozen_at = Some(Instant::now());
-        self.propose_until_done(&self.source.proposals, &self.leaving.step(Step::Freeze))
+        self.propose_until_done(&self.source.proposals, &self.leaving.step(MoveStep::Freeze))
             .await
     }
 
@@ -252,7 +252,7 @@ impl MoveCoordinator {
         self.copy_messages(queue, next, u64::MAX).await?;
         let up_to =
             self.inspect(|view, leaving| view.stream(leaving.stream).map_or(0, |stream| stream.last_seq));
-        self.propose_until_done(queue, &self.leaving.step(Step::Skip { up_to }))
+        self.propose_until_done(queue, &self.leaving.step(MoveStep::Skip { up_to }))
             .await?;
         self.copy_ids(queue).await?;
         self.copy_deletions(queue).await?;
@@ -269,7 +269,7 @@ impl MoveCoordinator {
         }
         let marks = self
             .source
-            .lookup(|view| leaving.marks(view).map_err(from_storage))
+            .lookup(|view| leaving.forwarding_steps(view).map_err(from_storage))
             .await?;
         self.propose_all(queue, marks).await?;
         let settle = self
@@ -304,7 +304,7 @@ impl MoveCoordinator {
             let mut replies = Vec::new();
             while replies.len() < MAX_PIECES_IN_FLIGHT {
                 let (leaving, machine) = (self.leaving, Arc::clone(&self.source.machine));
-                let read = move || leaving.messages(&machine, next, PIECE_BYTES);
+                let read = move || leaving.messages(&machine, next, SUBMISSION_BYTES);
                 let (commands, resume_at) = self.source.readers.run(read).await?.map_err(from_storage)?;
                 next = resume_at;
                 if commands.is_empty() {
@@ -324,13 +324,13 @@ impl MoveCoordinator {
     }
 
     async fn copy_ids(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
-        let (mark, mut from) = (self.ids, None);
+        let (mark, mut from) = (self.copied_ids, None);
         loop {
             let (leaving, begin) = (self.leaving, from.take());
             let query = |view: &mut View| {
                 from.clone_from(&begin);
                 leaving
-                    .msg_ids(view, mark, &mut from, PIECE_BYTES)
+                    .msg_ids(view, mark, &mut from, SUBMISSION_BYTES)
                     .map_err(from_storage)
             };
             let commands = self.source.lookup(query).await?;
@@ -345,7 +345,7 @@ impl MoveCoordinator {
     }
 
     async fn copy_deletions(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
-        let (known, removals) = (self.removals, self.removals_inside());
+        let (known, removals) = (self.removals, self.interior_deletion_count());
         let deletions = self
             .inspect(|view, leaving| leaving.deletions(view, known))
             .map_err(from_storage)?;
@@ -354,7 +354,7 @@ impl MoveCoordinator {
         Ok(())
     }
 
-    fn removals_inside(&self) -> Option<u64> {
+    fn interior_deletion_count(&self) -> Option<u64> {
         self.inspect(|view, leaving| Some(view.stream(leaving.stream)?.interior_deletion_count()))
     }
 
@@ -369,7 +369,7 @@ impl MoveCoordinator {
             let mut submitted = Vec::new();
             while submitted.len() < MAX_PIECES_IN_FLIGHT && all.peek().is_some() {
                 let (mut piece, mut encoded) = (Vec::new(), Commands::default());
-                while encoded.bytes.len() < PIECE_BYTES
+                while encoded.bytes.len() < SUBMISSION_BYTES
                     && let Some(command) = all.next()
                 {
                     encoded.push(|out| command.encode(out));
@@ -378,7 +378,7 @@ impl MoveCoordinator {
                 submitted.push((piece, submit(queue, encoded)));
             }
             for (piece, reply) in submitted {
-                for (command, outcome) in piece.iter().zip(outcomes(reply).await?) {
+                for (command, outcome) in piece.iter().zip(await_outcomes(reply).await?) {
                     match outcome {
                         Outcome::Refused(error) => return Err(error),
                         Outcome::Partial { .. } => self.propose_until_done(queue, command).await?,
@@ -404,16 +404,16 @@ impl MoveCoordinator {
 }
 
 fn submit(queue: &ProposalQueue, commands: Commands) -> oneshot::Receiver<ChunkResult> {
-    queue.submit_stored(commands.bytes, commands.ends)
+    queue.submit_as_publishes(commands.bytes, commands.ends)
 }
 
-async fn outcomes(reply: oneshot::Receiver<ChunkResult>) -> Result<Vec<Outcome>, Error> {
+async fn await_outcomes(reply: oneshot::Receiver<ChunkResult>) -> Result<Vec<Outcome>, Error> {
     reply.await.map_err(|_| Error::OutcomeUnknown)?
 }
 
 /// Waits for a submission, and fails if any of its commands was refused.
 async fn check_accepted(reply: oneshot::Receiver<ChunkResult>) -> Result<(), Error> {
-    for outcome in outcomes(reply).await? {
+    for outcome in await_outcomes(reply).await? {
         if let Outcome::Refused(error) = outcome {
             return Err(error);
         }

@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::Streams;
-use crate::command::{Command, Outcome, Step, StreamId};
+use crate::command::{Command, MoveStep, Outcome, StreamId};
 use crate::error::Error;
 use crate::machine::{MoveState, View};
 use crate::meta::StreamRecord;
@@ -77,15 +77,15 @@ impl Streams {
         }
         let mut is_done = true;
         tasks.moved_at.retain(|left, _| in_transit.contains(left));
-        for (stream, passage) in in_transit {
+        for (stream, move_state) in in_transit {
             let record = self.meta.with(|catalog| catalog.get(stream));
             let Some((number, step)) =
-                record.and_then(|record| required_step(passage, &record, replica.number()))
+                record.and_then(|record| required_step(move_state, &record, replica.number()))
             else {
                 continue;
             };
-            let has_left = step == Step::Forget && passage == MoveState::Frozen(number);
-            if !has_left || tasks.is_retention_over((stream, passage)) {
+            let has_left = step == MoveStep::Forget && move_state == MoveState::Frozen(number);
+            if !has_left || tasks.is_retention_over((stream, move_state)) {
                 is_done &= self.propose_move_step(replica, stream, number, step).await;
             }
         }
@@ -104,8 +104,13 @@ impl Streams {
     /// # Errors
     /// [`Error::NotAvailable`]: the move took too long, and the command had no effect.
     #[crate::boxed]
-    pub(crate) async fn command(&self, stream: StreamId, command: &Command) -> Result<Outcome, Error> {
-        self.submit(stream, |proposals| proposals.submit([command])).await
+    pub(crate) async fn propose_to_stream(
+        &self,
+        stream: StreamId,
+        propose_to_stream: &Command,
+    ) -> Result<Outcome, Error> {
+        self.submit(stream, |proposals| proposals.submit([propose_to_stream]))
+            .await
     }
 
     /// Like [`propose_to_stream`](Self::propose_to_stream), with a closure that submits the single command.
@@ -150,7 +155,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: the group has no quorum, or the stream is now in a group without a local replica.
-    pub(crate) async fn caught_up(
+    pub(crate) async fn locate_after_barrier(
         &self,
         account: &str,
         stream: &str,
@@ -159,8 +164,8 @@ impl Streams {
         loop {
             let (record, replica) = self.locate(account, stream)?;
             self.replica_barrier(&replica).await?;
-            let passage = |view: &mut View| view.stream(record.id).map(|stream| stream.move_state);
-            match replica.machine.with(passage) {
+            let move_state = |view: &mut View| view.stream(record.id).map(|stream| stream.move_state);
+            match replica.machine.with(move_state) {
                 Some(MoveState::Resident) => return Ok((record, replica)),
                 Some(MoveState::Frozen(_)) => {
                     // The frozen copy is current until the metadata names the target, which acknowledges nothing before that.
@@ -189,32 +194,38 @@ impl Streams {
         stream: &str,
     ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
         let (record, replica) = self.locate(account, stream)?;
-        let came_by = record.moves.arrival_move_id;
+        let arrival_move_id = record.moves.arrival_move_id;
         let has_arrived = |view: &mut View| match view.stream(record.id).map(|stream| stream.move_state) {
             Some(MoveState::Resident) => true,
-            Some(MoveState::Frozen(number)) => number > came_by,
+            Some(MoveState::Frozen(number)) => number > arrival_move_id,
             _ => false,
         };
-        if came_by == 0 || replica.machine.with(has_arrived) {
+        if arrival_move_id == 0 || replica.machine.with(has_arrived) {
             return Ok((record, replica));
         }
-        self.caught_up(account, stream).await
+        self.locate_after_barrier(account, stream).await
     }
 
-    async fn propose_move_step(&self, replica: &Replica, stream: StreamId, number: u64, step: Step) -> bool {
-        let command = Command::Moving { stream, number, step };
-        match replica.proposals.call(&command).await {
+    async fn propose_move_step(
+        &self,
+        replica: &Replica,
+        stream: StreamId,
+        number: u64,
+        step: MoveStep,
+    ) -> bool {
+        let propose_to_stream = Command::Moving { stream, number, step };
+        match replica.proposals.call(&propose_to_stream).await {
             Ok(outcome) => {
                 tracing::debug!(
                     group = replica.number(),
-                    ?command,
+                    command = ?propose_to_stream,
                     ?outcome,
                     "stream move step applied"
                 );
                 true
             }
             Err(error) => {
-                tracing::debug!(group = replica.number(), ?command, %error, "stream move step failed");
+                tracing::debug!(group = replica.number(), command = ?propose_to_stream, %error, "stream move step failed");
                 false
             }
         }
@@ -231,22 +242,22 @@ fn streams_in_transit(replica: &Replica) -> Vec<StreamInTransit> {
 
 /// Returns the step that a stream's metadata record requires of `group`. `None` means that there is nothing to do, or that it is
 /// up to the move's coordinator.
-fn required_step(passage: MoveState, record: &StreamRecord, group: u32) -> Option<(u64, Step)> {
+fn required_step(move_state: MoveState, record: &StreamRecord, group: u32) -> Option<(u64, MoveStep)> {
     let current = record.moves.current();
     let is_current = |number: u64| current.is_some_and(|(current, _)| current == number);
-    match passage {
+    match move_state {
         MoveState::Resident => None,
-        MoveState::Frozen(number) if record.group != group => Some((number, Step::Forget)),
+        MoveState::Frozen(number) if record.group != group => Some((number, MoveStep::Forget)),
         MoveState::Frozen(number) if is_current(number) => None,
-        MoveState::Frozen(number) => Some((number, Step::Thaw)),
+        MoveState::Frozen(number) => Some((number, MoveStep::Thaw)),
         MoveState::Arriving(number) | MoveState::Arrived(number) if is_current(number) => None,
         // `move_state` was read before `record`, so the rest of the move may have completed in between.
         MoveState::Arriving(number) | MoveState::Arrived(number)
             if record.group == group && record.moves.arrival_move_id == number =>
         {
-            Some((number, Step::CutOver))
+            Some((number, MoveStep::CutOver))
         }
-        MoveState::Arriving(number) | MoveState::Arrived(number) => Some((number, Step::Forget)),
+        MoveState::Arriving(number) | MoveState::Arrived(number) => Some((number, MoveStep::Forget)),
     }
 }
 
@@ -295,7 +306,7 @@ mod tests {
     use crate::config::StreamConfig;
     use crate::meta::Moves;
 
-    fn placed(group: u32, begun: u64, to: Option<u32>, came_by: u64) -> StreamRecord {
+    fn stream_record(group: u32, begun: u64, to: Option<u32>, arrival_move_id: u64) -> StreamRecord {
         StreamRecord {
             id: StreamId(1),
             account: "A".into(),
@@ -304,35 +315,55 @@ mod tests {
             config: Arc::new(StreamConfig::default()),
             moves: Moves {
                 last_move_id: begun,
-                to,
-                arrival_move_id: came_by,
+                target_group: to,
+                arrival_move_id,
             },
         }
     }
 
     #[test]
     fn metadata_record_determines_the_next_step() {
-        let in_progress = placed(20, 3, Some(21), 2);
-        let completed = placed(21, 3, None, 3);
-        let aborted = placed(20, 3, None, 2);
-        for (passage, record, group, expected) in [
+        let in_progress = stream_record(20, 3, Some(21), 2);
+        let completed = stream_record(21, 3, None, 3);
+        let aborted = stream_record(20, 3, None, 2);
+        for (move_state, record, group, expected) in [
             (MoveState::Frozen(3), &in_progress, 20, None),
             (MoveState::Arriving(3), &in_progress, 21, None),
             (MoveState::Arrived(3), &in_progress, 21, None),
-            (MoveState::Frozen(3), &completed, 20, Some((3, Step::Forget))),
-            (MoveState::Arrived(3), &completed, 21, Some((3, Step::CutOver))),
-            (MoveState::Arriving(3), &completed, 21, Some((3, Step::CutOver))),
-            (MoveState::Frozen(3), &aborted, 20, Some((3, Step::Thaw))),
-            (MoveState::Arrived(3), &aborted, 21, Some((3, Step::Forget))),
-            (MoveState::Arriving(3), &aborted, 21, Some((3, Step::Forget))),
+            (MoveState::Frozen(3), &completed, 20, Some((3, MoveStep::Forget))),
+            (
+                MoveState::Arrived(3),
+                &completed,
+                21,
+                Some((3, MoveStep::CutOver)),
+            ),
+            (
+                MoveState::Arriving(3),
+                &completed,
+                21,
+                Some((3, MoveStep::CutOver)),
+            ),
+            (MoveState::Frozen(3), &aborted, 20, Some((3, MoveStep::Thaw))),
+            (MoveState::Arrived(3), &aborted, 21, Some((3, MoveStep::Forget))),
+            (MoveState::Arriving(3), &aborted, 21, Some((3, MoveStep::Forget))),
             // Leftovers of earlier moves.
-            (MoveState::Frozen(2), &in_progress, 22, Some((2, Step::Forget))),
-            (MoveState::Arriving(1), &in_progress, 21, Some((1, Step::Forget))),
+            (
+                MoveState::Frozen(2),
+                &in_progress,
+                22,
+                Some((2, MoveStep::Forget)),
+            ),
+            (
+                MoveState::Arriving(1),
+                &in_progress,
+                21,
+                Some((1, MoveStep::Forget)),
+            ),
         ] {
             assert_eq!(
-                required_step(passage, record, group),
+                required_step(move_state, record, group),
                 expected,
-                "{passage:?} {record:?}"
+                "{move_state:?} {record:?}"
             );
         }
     }

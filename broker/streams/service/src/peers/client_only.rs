@@ -56,22 +56,22 @@ pub type CapturesChanged = Box<dyn Fn(&CapturedSubjects) + Send + Sync>;
 /// The stream-related state of a node that stores no streams.
 pub struct ClientOnlyNode {
     transport: Arc<Transport>,
-    changed: CapturesChanged,
+    on_captures_changed: CapturesChanged,
     /// The peer that requests are forwarded to; 0 if none is known.
     host: AtomicU64,
-    found: Notify,
+    host_found: Notify,
     /// Notified when a peer connects or disconnects.
     peers_changed: Notify,
     /// The lock also serializes refreshes.
     known: Mutex<KnownCaptures>,
-    storage: ArcSwap<Storage>,
+    remote_streams: ArcSwap<RemoteStreams>,
     configured_peers: usize,
     started: Instant,
-    call: OnceLock<(u8, calls::Handler)>,
+    call_handler: OnceLock<(u8, calls::Handler)>,
 }
 
 /// This node's knowledge of which accounts have streams on other nodes.
-enum Storage {
+enum RemoteStreams {
     Unknown,
     /// No node has streams.
     Absent,
@@ -88,18 +88,22 @@ struct KnownCaptures {
 }
 
 impl ClientOnlyNode {
-    pub fn new(transport: &Arc<Transport>, configured_peers: usize, changed: CapturesChanged) -> Arc<Self> {
+    pub fn new(
+        transport: &Arc<Transport>,
+        configured_peers: usize,
+        on_captures_changed: CapturesChanged,
+    ) -> Arc<Self> {
         Arc::new(Self {
             transport: Arc::clone(transport),
-            changed,
+            on_captures_changed,
             host: AtomicU64::new(0),
-            found: Notify::new(),
+            host_found: Notify::new(),
             peers_changed: Notify::new(),
             known: Mutex::default(),
-            storage: ArcSwap::from_pointee(Storage::Unknown),
+            remote_streams: ArcSwap::from_pointee(RemoteStreams::Unknown),
             configured_peers,
             started: Instant::now(),
-            call: OnceLock::new(),
+            call_handler: OnceLock::new(),
         })
     }
 
@@ -109,7 +113,7 @@ impl ClientOnlyNode {
         let service = ClientOnlyService(Arc::downgrade(self));
         self.transport.serve(Service::Ask, Arc::new(service));
         tokio::spawn(follow(Arc::downgrade(self)));
-        self.found.notified().await;
+        self.host_found.notified().await;
     }
 
     /// The connected peer with streams that requests go to. It stays the same while it is reachable.
@@ -125,7 +129,7 @@ impl ClientOnlyNode {
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        self.call
+        self.call_handler
             .get_or_init(|| (C::NUMBER, calls::protobuf_handler(owner, handler)));
     }
 
@@ -135,11 +139,13 @@ impl ClientOnlyNode {
     }
 
     /// Whether the account is known to have no durable destination, so that a message can be confirmed without being stored.
-    pub fn is_live_only(&self, account: &str) -> bool {
-        match &**self.storage.load() {
-            Storage::Unknown => false,
-            Storage::Absent => true,
-            Storage::Listed { accounts, at } => at.elapsed() < ROUTE_LEASE && !accounts.contains(account),
+    pub fn has_no_durable_destination(&self, account: &str) -> bool {
+        match &**self.remote_streams.load() {
+            RemoteStreams::Unknown => false,
+            RemoteStreams::Absent => true,
+            RemoteStreams::Listed { accounts, at } => {
+                at.elapsed() < ROUTE_LEASE && !accounts.contains(account)
+            }
         }
     }
 
@@ -150,7 +156,8 @@ impl ClientOnlyNode {
             .map(|stream| &*stream.account)
             .collect::<HashSet<_>>();
         let accounts = accounts.into_iter().map(Box::from).collect();
-        self.storage.store(Arc::new(Storage::Listed { accounts, at }));
+        self.remote_streams
+            .store(Arc::new(RemoteStreams::Listed { accounts, at }));
     }
 
     /// Refreshes the captured subjects from the host.
@@ -201,9 +208,9 @@ impl ClientOnlyNode {
         while let Some((node, response)) = probes.next().await {
             match response {
                 PeerResponse::Done(_) => {
-                    self.storage.store(Arc::new(Storage::Unknown));
+                    self.remote_streams.store(Arc::new(RemoteStreams::Unknown));
                     self.host.store(node, Ordering::Relaxed);
-                    self.found.notify_one();
+                    self.host_found.notify_one();
                     return Some(node);
                 }
                 PeerResponse::Refused(Error::StreamNotFound) => without_streams += 1,
@@ -222,7 +229,7 @@ impl ClientOnlyNode {
             false => 2 * without_streams > nodes,
         };
         if is_conclusive && self.host.load(Ordering::Relaxed) == 0 {
-            self.storage.store(Arc::new(Storage::Absent));
+            self.remote_streams.store(Arc::new(RemoteStreams::Absent));
         }
         None
     }
@@ -275,14 +282,14 @@ impl ClientOnlyNode {
         }
         for (id, captured) in &latest.streams {
             if known.streams.get(id) != Some(captured) {
-                (self.changed)(captured);
+                (self.on_captures_changed)(captured);
             }
         }
         *known = latest;
     }
 
     fn notify_deleted(&self, before: &CapturedSubjects) {
-        (self.changed)(&CapturedSubjects {
+        (self.on_captures_changed)(&CapturedSubjects {
             subjects: Vec::new(),
             ..before.clone()
         });
@@ -297,11 +304,11 @@ impl ClientOnlyNode {
             let page = self.request_page(node, 0, before, 1).await?;
             match page.streams.into_iter().find(|captured| captured.stream == *id) {
                 Some(captured) => {
-                    (self.changed)(&captured);
+                    (self.on_captures_changed)(&captured);
                     known.streams.insert(*id, captured);
-                    match **self.storage.load() {
-                        Storage::Listed { at, .. } => self.set_listed(&known, at),
-                        _ => self.storage.store(Arc::new(Storage::Unknown)),
+                    match **self.remote_streams.load() {
+                        RemoteStreams::Listed { at, .. } => self.set_listed(&known, at),
+                        _ => self.remote_streams.store(Arc::new(RemoteStreams::Unknown)),
                     }
                 }
                 None => {
@@ -357,7 +364,7 @@ impl Handler for ClientOnlyService {
             return serve::send::<u64>(responder, &PeerResponse::Refused(Error::StreamNotFound));
         }
         if let (Some(client_only), Ok(PeerRequest::Front(request))) = (self.0.upgrade(), &peer_request)
-            && let Some((number, handler)) = client_only.call.get()
+            && let Some((number, handler)) = client_only.call_handler.get()
             && request.first() == Some(number)
             && let Some(response) = handler(request.clone())
         {

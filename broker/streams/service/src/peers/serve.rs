@@ -182,11 +182,11 @@ impl ForwardedCommands {
         for (index, end) in self.ends.iter().enumerate() {
             let command = &self.commands[start..*end as usize];
             start = *end as usize;
-            let Some(stream) = command::published_to(command) else {
+            let Some(stream) = command::publish_target(command) else {
                 continue;
             };
             // Check an atomic batch's total size once, at its `Group` header; its messages then reuse the result.
-            if let Some((_, group)) = command::Group::from_command(command) {
+            if let Some((_, group)) = command::PublishGroup::from_command(command) {
                 let bytes = self
                     .ends
                     .get(index + group.count as usize)

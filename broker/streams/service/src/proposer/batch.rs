@@ -16,7 +16,7 @@ use crate::ingress::RedirectEpoch;
 use crate::{Format2, Format4};
 
 /// Estimated encoding overhead of a publish command.
-const OVERHEAD_BYTES: usize = 32;
+const COMMAND_ENCODING_BYTES: usize = 32;
 
 /// One thread's publishes, to any streams. Nothing is stored until the batch is [sent](PublishBatch::send).
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct PublishBatch {
     /// The redirect epoch in which the chunks' proposal queues were looked up.
     epoch: Option<RedirectEpoch>,
     /// Counter that assigns IDs to shared messages.
-    shared: u64,
+    last_sharing_id: u64,
 }
 
 struct OpenChunk {
@@ -50,18 +50,18 @@ pub struct Sharing {
 impl PublishBatch {
     /// Starts a message that is [written once](StreamPublisher::push_shared) for all of its streams in the same group.
     pub fn share(&mut self, _: Format2) -> Sharing {
-        self.shared += 1;
+        self.last_sharing_id += 1;
         Sharing {
-            id: self.shared,
+            id: self.last_sharing_id,
             allows_conditions: false,
         }
     }
 
     /// Like [`share`](Self::share), but each stream's copy may have its own conditions.
     pub fn share_conditional(&mut self, _: Format4) -> Sharing {
-        self.shared += 1;
+        self.last_sharing_id += 1;
         Sharing {
-            id: self.shared,
+            id: self.last_sharing_id,
             allows_conditions: true,
         }
     }
@@ -83,7 +83,7 @@ impl PublishBatch {
         stream: &'a StreamRef,
         messages: usize,
         bytes: usize,
-    ) -> Result<Publishing<'a>, Error> {
+    ) -> Result<StreamPublisher<'a>, Error> {
         self.to_pipelined(stream, None, messages, bytes)
     }
 
@@ -97,7 +97,7 @@ impl PublishBatch {
         pipeline: Option<&Pipeline>,
         messages: usize,
         bytes: usize,
-    ) -> Result<Publishing<'a>, Error> {
+    ) -> Result<StreamPublisher<'a>, Error> {
         match stream.limit_error(bytes) {
             Some(error) => Err(error),
             None => Ok(self.begin((stream, false), pipeline, messages, bytes)),
@@ -106,7 +106,7 @@ impl PublishBatch {
 
     /// Like [`to`](Self::to), for a record that allows messages to be removed. It bypasses limits and the disk-full check, since
     /// space could otherwise never be freed.
-    pub fn to_free_space<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> Publishing<'a> {
+    pub fn to_free_space<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> StreamPublisher<'a> {
         self.begin((stream, true), None, 1, bytes)
     }
 
@@ -116,7 +116,7 @@ impl PublishBatch {
         pipeline: Option<&Pipeline>,
         messages: usize,
         bytes: usize,
-    ) -> Publishing<'a> {
+    ) -> StreamPublisher<'a> {
         let (proposals, epoch) = stream.ingress().lookup();
         // After a redirect, the stream may have a different queue. Send the collected publishes first, so that new ones cannot
         // overtake them.
@@ -147,8 +147,8 @@ impl PublishBatch {
             self.chunks.len() - 1
         });
         let open = &mut self.chunks[at];
-        open.commands.reserve(bytes + messages * OVERHEAD_BYTES);
-        Publishing { stream, chunk: open }
+        open.commands.reserve(bytes + messages * COMMAND_ENCODING_BYTES);
+        StreamPublisher { stream, chunk: open }
     }
 
     /// Submits all publishes. Outcomes are reported through [`StreamEvents::published`](crate::StreamEvents::published),
@@ -178,12 +178,12 @@ impl PublishBatch {
 }
 
 /// Adds publishes for one stream to a batch.
-pub struct Publishing<'a> {
+pub struct StreamPublisher<'a> {
     stream: &'a StreamRef,
     chunk: &'a mut OpenChunk,
 }
 
-impl Publishing<'_> {
+impl StreamPublisher<'_> {
     /// Adds a message. The `ticket` is opaque, and is returned with the outcome; if it is empty, no outcome is reported.
     pub fn push(&mut self, message: &(impl Storable + ?Sized), ticket: &[u8]) {
         self.stream.encode(message, &mut self.chunk.commands);
@@ -194,7 +194,7 @@ impl Publishing<'_> {
     /// Like [`push`](Self::push), but stores the message's content only once in the log entry for all calls with the same
     /// `sharing`. Their messages must be equal except for their subjects.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
-        let sharing = sharing.filter(|_| !self.stream.transforms());
+        let sharing = sharing.filter(|_| !self.stream.has_active_transform());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };

@@ -133,7 +133,7 @@ impl BufferedPublishes {
 
     /// Removes and returns the buffered publishes of a stream that is ready for release, given that `completed` proposals have
     /// finished.
-    pub(super) fn next(&mut self, group: u32, completed: u64, is_closed: bool) -> Option<Release> {
+    pub(super) fn pop_releasable(&mut self, group: u32, completed: u64, is_closed: bool) -> Option<Release> {
         let (id, buffer) = self.streams.iter().find(|(_, buffer)| {
             let may_try = !buffer.stream.is_moving() && Instant::now() >= buffer.not_before;
             let may_release =

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Pipeline;
 use super::tickets::Publishers;
 use crate::command::share::{is_share, nth, select};
-use crate::command::{Group, Outcome, StreamId};
+use crate::command::{Outcome, PublishGroup, StreamId};
 use crate::error::Error;
 
 /// The response to a caller: one outcome per command, or the error for all of them.
@@ -26,8 +26,8 @@ pub(crate) struct Chunk {
     /// End offset of each command.
     ends: Vec<u32>,
     /// Whether the chunk counts as client publishes, which a full disk refuses.
-    published: bool,
-    scope: Scope,
+    is_client_publish: bool,
+    scope: ProposalScope,
     /// Flag shared by chunks that must be stored in order. Set once one of them is refused, which refuses the rest.
     is_broken: Option<Arc<AtomicBool>>,
     waiters: Waiters,
@@ -35,7 +35,7 @@ pub(crate) struct Chunk {
 
 /// Restricts the node and term in which a chunk may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
+enum ProposalScope {
     /// Any leader; the chunk is forwarded if needed.
     Anywhere,
     /// Only this node, if it leads. The chunk was already forwarded once.
@@ -63,7 +63,7 @@ impl Chunk {
         reply: oneshot::Sender<ChunkResult>,
     ) -> Self {
         Self {
-            scope: Scope::Anywhere,
+            scope: ProposalScope::Anywhere,
             ..Self::from_peer(commands, ends, false, reply)
         }
     }
@@ -72,15 +72,15 @@ impl Chunk {
     pub(crate) fn from_peer(
         commands: Vec<u8>,
         ends: Vec<u32>,
-        published: bool,
+        is_client_publish: bool,
         reply: oneshot::Sender<ChunkResult>,
     ) -> Self {
         let count = ends.len();
         Self {
             commands,
             ends,
-            published,
-            scope: Scope::Here,
+            is_client_publish,
+            scope: ProposalScope::Here,
             is_broken: None,
             waiters: Waiters::Caller { reply, count },
         }
@@ -92,8 +92,8 @@ impl Chunk {
         Self {
             commands,
             ends,
-            published: true,
-            scope: Scope::Anywhere,
+            is_client_publish: true,
+            scope: ProposalScope::Anywhere,
             is_broken: None,
             waiters: Waiters::Publishers(publishers),
         }
@@ -101,13 +101,13 @@ impl Chunk {
 
     /// Makes a full disk refuse the chunk, like client publishes.
     pub(crate) fn treat_as_published(mut self) -> Self {
-        self.published = true;
+        self.is_client_publish = true;
         self
     }
 
     /// Exempts the chunk from the disk-full check, because it allows messages to be removed.
     pub(super) fn freeing_space(mut self) -> Self {
-        self.published = false;
+        self.is_client_publish = false;
         self
     }
 
@@ -133,7 +133,7 @@ impl Chunk {
         let parts = by_stream.into_iter().map(|(stream, publishers)| {
             let (commands, ends) = select(first..first + publishers.len(), |at| self.command(at));
             let chunk = Self {
-                published: self.published,
+                is_client_publish: self.is_client_publish,
                 ..Self::from_publishers(commands, ends, publishers)
             };
             first += chunk.len();
@@ -163,10 +163,10 @@ impl Chunk {
     /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no atomic batch
     /// (`Group`), and no message shared by several streams, is split.
     pub(crate) fn count_fitting(&self, from: usize, max_bytes: usize) -> usize {
-        let start = self.start(from);
-        let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= max_bytes);
+        let start_offset = self.start_offset(from);
+        let fitting = self.ends[from..].partition_point(|&end| end as usize - start_offset <= max_bytes);
         let group_end =
-            |at: usize| Some(at + 1 + Group::from_command(self.command(from + at)?)?.1.count as usize);
+            |at: usize| Some(at + 1 + PublishGroup::from_command(self.command(from + at)?)?.1.count as usize);
         if from + fitting < self.len()
             && let Some(end) = (0..fitting.max(1)).rev().find_map(group_end)
             && end > fitting
@@ -187,12 +187,12 @@ impl Chunk {
 
     /// Whether a full disk refuses the chunk.
     pub(crate) fn is_published(&self) -> bool {
-        self.published
+        self.is_client_publish
     }
 
     /// Restricts the chunk to this node's leadership in `term`.
     pub(crate) fn in_term(mut self, term: u64) -> Self {
-        self.scope = Scope::Term(term);
+        self.scope = ProposalScope::Term(term);
         self
     }
 
@@ -204,7 +204,7 @@ impl Chunk {
 
     /// Whether the chunk may be forwarded to another leader.
     pub(crate) fn may_be_forwarded(&self) -> bool {
-        self.scope == Scope::Anywhere
+        self.scope == ProposalScope::Anywhere
     }
 
     /// Whether this node, as the leader in `term`, may propose the chunk.
@@ -212,8 +212,8 @@ impl Chunk {
         let is_broken = self.is_broken.as_ref();
         !is_broken.is_some_and(|is_broken| is_broken.load(Ordering::Relaxed))
             && match self.scope {
-                Scope::Term(only) => only == term,
-                Scope::Anywhere | Scope::Here => true,
+                ProposalScope::Term(only) => only == term,
+                ProposalScope::Anywhere | ProposalScope::Here => true,
             }
     }
 
@@ -228,11 +228,11 @@ impl Chunk {
 
     /// The bytes and relative end offsets of `count` commands starting at `from`.
     pub(super) fn range(&self, from: usize, count: usize) -> (&[u8], impl Iterator<Item = u32>) {
-        let start = self.start(from);
+        let start_offset = self.start_offset(from);
         let ends = &self.ends[from..from + count];
-        let end = ends.last().map_or(start, |end| *end as usize);
-        let ends = ends.iter().map(move |end| end - start as u32);
-        (&self.commands[start..end], ends)
+        let end = ends.last().map_or(start_offset, |end| *end as usize);
+        let ends = ends.iter().map(move |end| end - start_offset as u32);
+        (&self.commands[start_offset..end], ends)
     }
 
     /// Takes the waiters of the next `count` commands. Each waiter is taken only once.
@@ -258,7 +258,7 @@ impl Chunk {
         self.waiters
     }
 
-    fn start(&self, ordinal: usize) -> usize {
+    fn start_offset(&self, ordinal: usize) -> usize {
         match ordinal {
             0 => 0,
             _ => self.ends[ordinal - 1] as usize,

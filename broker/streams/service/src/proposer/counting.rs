@@ -7,8 +7,8 @@ use mainstem_record::{EntryBuilder, EntryReader};
 
 use super::route::{LeaderRoute, ProposalFailure, ProposalResult};
 use crate::command::share::unshared;
-use crate::command::{Group, Outcome, Storable, published_to};
-use crate::counter::{self, STALE};
+use crate::command::{Outcome, PublishGroup, Storable, publish_target};
+use crate::counter::{self, STALE_TOTAL_ERROR};
 use crate::error::Error;
 use crate::machine::GroupMachine;
 use crate::readers::Readers;
@@ -32,19 +32,19 @@ impl Counters {
     ) -> ProposalResult {
         let entry = EntryReader::new(&data).map_err(|_| ProposalFailure::Refused(Error::BadRequest))?;
         let mut outcomes = self.propose_once(&route, term, data.clone()).await?;
-        let streams = counter::streams_in(&self.machine, &data);
-        let stream_at = |ordinal: usize| entry.command(ordinal).and_then(published_to);
+        let streams = counter::counter_streams_in(&self.machine, &data);
+        let stream_at = |ordinal: usize| entry.command(ordinal).and_then(publish_target);
         let mut open: Vec<usize> = (0..outcomes.len())
             .filter(|ordinal| stream_at(*ordinal).is_some_and(|stream| streams.contains(&stream)))
             .collect();
         let mut stalls = 0;
-        for round in 1..timestamps(&data) {
+        for round in 1..timestamps_to_reserve(&data) {
             let (before, mut is_any_stale) = (open.len(), false);
             open.retain(|ordinal| match &outcomes[*ordinal] {
                 // A forwarded message is refused if its predecessor was.
                 Outcome::Refused(Error::WrongLastSequence { .. }) => is_any_stale,
                 outcome => {
-                    let is_stale = *outcome == Outcome::Refused(STALE);
+                    let is_stale = *outcome == Outcome::Refused(STALE_TOTAL_ERROR);
                     is_any_stale |= is_stale;
                     is_stale
                 }
@@ -57,14 +57,14 @@ impl Counters {
             if open.is_empty() {
                 break;
             }
-            let (retry, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
+            let (retry, ordinals) = build_retry_entry(&entry, &open, entry.timestamp_ns() + round);
             let retried = match self.propose_once(&route, term, retry).await {
                 // The rest of an atomic batch cannot follow its stream to another data group, so it stays refused.
                 Ok(retried) => retried
                     .into_iter()
                     .map(|outcome| {
                         if super::redirect::is_moving(&outcome) {
-                            Outcome::Refused(STALE)
+                            Outcome::Refused(STALE_TOTAL_ERROR)
                         } else {
                             outcome
                         }
@@ -102,20 +102,20 @@ impl Counters {
 }
 
 /// Number of timestamps to reserve for an entry and its retries, because no two entries may have the same.
-pub(super) fn timestamps(entry: &[u8]) -> u64 {
+pub(super) fn timestamps_to_reserve(entry: &[u8]) -> u64 {
     EntryReader::new(entry).map_or(0, |entry| (entry.count() * (MAX_STALLS + 1)) as u64)
 }
 
 /// Builds an entry of the commands at the ordinals `open`, with the counts in their `Group` headers adjusted. Also returns each
 /// command's original ordinal.
-fn select(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
+fn build_retry_entry(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
     let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
     for ordinal in 0..entry.count() {
-        if let Some((stream, group)) = entry.command(ordinal).and_then(Group::from_command) {
+        if let Some((stream, group)) = entry.command(ordinal).and_then(PublishGroup::from_command) {
             let up_to = |end: usize| open.partition_point(|at| *at <= end);
             let count = (up_to(ordinal + group.count as usize) - up_to(ordinal)) as u32;
             if count > 0 {
-                out.push_with(|out| Group { count, ..group }.encode_for(stream, out));
+                out.push_with(|out| PublishGroup { count, ..group }.encode_for(stream, out));
                 ordinals.push(ordinal);
             }
         } else if open.binary_search(&ordinal).is_ok()

@@ -20,30 +20,31 @@ const MAX_BACKOFF_EXPONENT: u32 = 8;
 
 pub(super) struct Linger {
     clock: Arc<dyn Clock>,
-    wait: Option<Wait>,
+    wait: Option<ActiveLinger>,
     /// Number of consecutive wasted lingers.
-    wasted: u32,
+    wasted_streak: u32,
     /// Number of upcoming entries that do not linger.
     skips_left: u32,
 }
 
-struct Wait {
+struct ActiveLinger {
     /// Number of chunks that arrived while the last entry was in flight.
-    before: usize,
+    queued_at_start: usize,
     latency_ns: u64,
     /// Number of queued chunks that ends the linger.
-    wanted: usize,
+    target_chunks: usize,
     started_ns: u64,
     end: Sleep,
 }
 
-impl Wait {
+impl ActiveLinger {
     /// Whether the linger was wasted: few chunks arrived, or not many more than at the usual rate.
     fn is_wasted(&self, waiting: usize, now_ns: u64) -> bool {
-        let arrived = waiting.saturating_sub(self.before);
+        let arrived = waiting.saturating_sub(self.queued_at_start);
         let waited_ns = now_ns.saturating_sub(self.started_ns);
-        let usual = self.before as u64 * waited_ns;
-        arrived * 2 <= self.wanted - self.before || arrived as u64 * self.latency_ns * 2 <= usual * 3
+        let usual = self.queued_at_start as u64 * waited_ns;
+        arrived * 2 <= self.target_chunks - self.queued_at_start
+            || arrived as u64 * self.latency_ns * 2 <= usual * 3
     }
 }
 
@@ -52,7 +53,7 @@ impl Linger {
         Self {
             clock,
             wait: None,
-            wasted: 0,
+            wasted_streak: 0,
             skips_left: 0,
         }
     }
@@ -75,10 +76,10 @@ impl Linger {
         }
         let max_ns = latency_ns.min(MAX_LINGER_NS);
         let started_ns = self.clock.steady_ns();
-        self.wait = Some(Wait {
-            before,
+        self.wait = Some(ActiveLinger {
+            queued_at_start: before,
             latency_ns,
-            wanted: before + chunks,
+            target_chunks: before + chunks,
             started_ns,
             end: self.clock.precise_sleep_until(started_ns + max_ns),
         });
@@ -91,17 +92,17 @@ impl Linger {
             return Poll::Ready(());
         };
         let waiting = queue.len();
-        let is_enough = waiting >= wait.wanted || queue.waiting_bytes() >= MIN_PIPELINED_BYTES;
+        let is_enough = waiting >= wait.target_chunks || queue.waiting_bytes() >= MIN_PIPELINED_BYTES;
         if !is_enough && wait.end.as_mut().poll(cx).is_pending() {
             return Poll::Pending;
         }
         let is_wasted = wait.is_wasted(waiting, self.clock.steady_ns());
-        self.wasted = if is_wasted {
-            (self.wasted + 1).min(MAX_BACKOFF_EXPONENT)
+        self.wasted_streak = if is_wasted {
+            (self.wasted_streak + 1).min(MAX_BACKOFF_EXPONENT)
         } else {
             0
         };
-        self.skips_left = (1 << self.wasted) - 1;
+        self.skips_left = (1 << self.wasted_streak) - 1;
         self.wait = None;
         queue.set_wake_threshold(0);
         Poll::Ready(())

@@ -23,7 +23,7 @@ mod run;
 mod tests;
 mod tickets;
 
-pub use batch::{PublishBatch, Publishing, Sharing};
+pub use batch::{PublishBatch, Sharing, StreamPublisher};
 pub(crate) use chunk::ChunkResult;
 pub(crate) use counting::Counters;
 pub use pipeline::Pipeline;

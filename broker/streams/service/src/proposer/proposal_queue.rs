@@ -155,13 +155,17 @@ impl ProposalQueue {
 
     /// Submits encoded commands to be applied in one entry, whichever node leads. Like publishes, they are refused if the disk
     /// is full.
-    pub(crate) fn submit_stored(&self, commands: Vec<u8>, ends: Vec<u32>) -> oneshot::Receiver<ChunkResult> {
+    pub(crate) fn submit_as_publishes(
+        &self,
+        commands: Vec<u8>,
+        ends: Vec<u32>,
+    ) -> oneshot::Receiver<ChunkResult> {
         self.submit_chunk(|reply_tx| Chunk::from_caller(commands, ends, reply_tx).treat_as_published())
     }
 
     /// Like [`submit_as_publishes`](Self::submit_as_publishes) for one command of a sequence. It is refused if this node does
     /// not lead in `term`, or if an earlier command that shares `is_broken` was refused.
-    pub(crate) fn submit_next(
+    pub(crate) fn submit_chained(
         &self,
         command: Vec<u8>,
         term: u64,
@@ -242,7 +246,7 @@ impl ProposalQueue {
     }
 
     /// Marks the proposer as exited, and refuses anything enqueued since.
-    pub(super) fn end(&self) {
+    pub(super) fn on_proposer_exit(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
         self.refuse_if_ended();

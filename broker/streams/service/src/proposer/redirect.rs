@@ -21,7 +21,7 @@ impl Proposer {
     fn buffer_moved_streams(&mut self) {
         while let Some(stream) = self.proposals.pop_moved() {
             let stream = self.proposals.stream(stream);
-            if let Some(stream) = stream.filter(|stream| stream.group() != self.route.number()) {
+            if let Some(stream) = stream.filter(|stream| stream.group() != self.route.group_number()) {
                 self.buffered.start_buffering(&stream, self.started_count);
             }
         }
@@ -44,9 +44,9 @@ impl Proposer {
         self.buffer_moved_streams();
         let mut progressed = false;
         let is_closed = self.queue.is_closed();
-        while let Some(turn) = self
-            .buffered
-            .next(self.route.number(), self.completed_count, is_closed)
+        while let Some(turn) =
+            self.buffered
+                .pop_releasable(self.route.group_number(), self.completed_count, is_closed)
         {
             progressed = true;
             match turn {

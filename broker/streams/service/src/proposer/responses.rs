@@ -71,7 +71,7 @@ impl<'a> Responses<'a> {
         let batch = std::mem::take(&mut self.batch);
         if let (Some((front, account)), false) = (&self.recipient, batch.is_empty()) {
             let mut published = batch.iter().flat_map(PublishOutcomes::published);
-            self.events.published(*front, account, &mut published);
+            self.events.on_published(*front, account, &mut published);
         }
     }
 }
@@ -90,7 +90,9 @@ impl PublishOutcomes {
                     _ => "",
                 },
                 result: match &self.outcomes {
-                    Ok(outcomes) => outcomes.get(number).map_or(Err(Error::OutcomeUnknown), stored),
+                    Ok(outcomes) => outcomes
+                        .get(number)
+                        .map_or(Err(Error::OutcomeUnknown), to_publish_result),
                     Err(error) => Err(error.clone()),
                 },
             })
@@ -98,7 +100,7 @@ impl PublishOutcomes {
     }
 }
 
-fn stored(outcome: &Outcome) -> Result<Stored, Error> {
+fn to_publish_result(outcome: &Outcome) -> Result<Stored, Error> {
     match outcome {
         Outcome::Stored { seq } | Outcome::Counted { seq, .. } => Ok(Stored {
             seq: *seq,

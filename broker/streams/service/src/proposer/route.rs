@@ -83,7 +83,7 @@ pub(crate) enum Leader {
 
 /// The route to a group's current leader.
 pub(crate) struct LeaderRoute {
-    number: u32,
+    group_number: u32,
     /// This node's replica. It can be added or removed while commands are queued.
     replica: ArcSwapOption<Group>,
     /// Set together with the replica.
@@ -93,9 +93,13 @@ pub(crate) struct LeaderRoute {
 }
 
 impl LeaderRoute {
-    pub(crate) fn new(number: u32, replica: Option<Arc<Group>>, peers: Option<Arc<Peers>>) -> Arc<Self> {
+    pub(crate) fn new(
+        group_number: u32,
+        replica: Option<Arc<Group>>,
+        peers: Option<Arc<Peers>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            number,
+            group_number,
             replica: ArcSwapOption::new(replica),
             counters: ArcSwapOption::empty(),
             peers,
@@ -103,8 +107,8 @@ impl LeaderRoute {
     }
 
     /// Returns the group number.
-    pub(super) fn number(&self) -> u32 {
-        self.number
+    pub(super) fn group_number(&self) -> u32 {
+        self.group_number
     }
 
     pub(super) fn has_peers(&self) -> bool {
@@ -141,7 +145,10 @@ impl LeaderRoute {
 
     /// Returns the leader as reported by peers.
     fn leader_from_peers(&self) -> Leader {
-        let known = self.peers.as_ref().and_then(|peers| peers.leader_of(self.number));
+        let known = self
+            .peers
+            .as_ref()
+            .and_then(|peers| peers.leader_of(self.group_number));
         known.map_or(Leader::Unknown, Leader::Remote)
     }
 
@@ -157,7 +164,7 @@ impl LeaderRoute {
         match (leader, role) {
             (Leader::Local, Some(role)) if role.leads || self.peers.is_none() => Some(role.term),
             (Leader::Remote(node), Some(role)) if role.leader == Some(node) => Some(role.term),
-            (Leader::Remote(node), None) => self.peers.as_ref()?.term_of(self.number, node),
+            (Leader::Remote(node), None) => self.peers.as_ref()?.term_of(self.group_number, node),
             _ => None,
         }
     }
@@ -210,7 +217,7 @@ impl LeaderRoute {
                 }
                 // Bounded, because this node may gain a replica or learn of a leader meanwhile.
                 (None, Some(peers)) => {
-                    let found = peers.find_leader(self.number);
+                    let found = peers.find_leader(self.group_number);
                     let _ = tokio::time::timeout(LEADER_SEARCH_TIMEOUT, found).await;
                 }
                 (None, None) => return,
@@ -219,7 +226,7 @@ impl LeaderRoute {
     }
 
     /// Returns the storage error if proposals that grow the store must be refused.
-    pub(super) fn is_full(&self) -> Option<StorageError> {
+    pub(super) fn disk_full_error(&self) -> Option<StorageError> {
         self.replica()?.is_full()
     }
 
@@ -264,7 +271,7 @@ impl LeaderRoute {
         ends: Vec<u32>,
     ) -> (ProposalFuture, SentCommands) {
         let request = PeerRequest::Propose {
-            group: self.number,
+            group: self.group_number,
             term: self.term(),
             published,
             commands,
@@ -284,24 +291,24 @@ impl LeaderRoute {
                 Error::NotAvailable,
             ))));
         };
-        let (number, peers, replica) = (self.number, Arc::clone(peers), self.replica());
+        let (group_number, peers, replica) = (self.group_number, Arc::clone(peers), self.replica());
         let pending = peers.request_with_timeout(to, request, FORWARD_TIMEOUT);
         Box::pin(async move {
             let response = tokio::select! {
                 response = pending => response,
                 // Stop waiting for a suspended or partitioned leader, so that later commands can go to its successor.
-                () = superseded(replica, to) => PeerResponse::Unknown,
+                () = wait_until_superseded(replica, to) => PeerResponse::Unknown,
             };
             match response {
                 PeerResponse::Done(outcomes) => Ok(outcomes),
                 PeerResponse::Refused(Error::NotAvailable) => Err(ProposalFailure::NotLeader),
                 PeerResponse::Refused(error) => Err(ProposalFailure::Refused(error)),
                 PeerResponse::NotLeader => {
-                    peers.forget_leader(number, to);
+                    peers.forget_leader(group_number, to);
                     Err(ProposalFailure::NotLeader)
                 }
                 PeerResponse::Unknown => {
-                    peers.forget_leader(number, to);
+                    peers.forget_leader(group_number, to);
                     Err(ProposalFailure::Unknown)
                 }
             }
@@ -310,7 +317,7 @@ impl LeaderRoute {
 }
 
 /// Completes a grace period after this node learns of a leader other than `node`.
-async fn superseded(replica: Option<Arc<Group>>, node: u64) {
+async fn wait_until_superseded(replica: Option<Arc<Group>>, node: u64) {
     let other = async {
         let mut role = replica.as_ref()?.role();
         let other = role.wait_for(|role| role.leader.is_some_and(|leader| leader != node));

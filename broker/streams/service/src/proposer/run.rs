@@ -71,7 +71,7 @@ pub(crate) struct Proposer {
     pub(super) buffer_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     in_flight: FuturesOrdered<PendingProposal>,
     leader_tracker: LeaderTracker,
-    delay: Linger,
+    linger: Linger,
     /// Running totals of the proposals started and completed.
     pub(super) started_count: u64,
     pub(super) completed_count: u64,
@@ -96,7 +96,7 @@ impl Proposer {
             events: Arc::clone(&proposals.events),
             proposals,
             route,
-            delay: Linger::new(Arc::clone(&clock)),
+            linger: Linger::new(Arc::clone(&clock)),
             clock,
             on_disk,
             current: None,
@@ -118,7 +118,7 @@ impl Proposer {
     /// Runs until the queue is closed and all its commands have completed.
     pub(crate) async fn run(mut self) {
         std::future::poll_fn(|cx| self.poll(cx)).await;
-        self.proposals.end();
+        self.proposals.on_proposer_exit();
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -173,7 +173,7 @@ impl Proposer {
             return false;
         }
         if self.in_flight.is_empty() {
-            return self.delay.poll(cx, &self.queue).is_ready();
+            return self.linger.poll(cx, &self.queue).is_ready();
         }
         if self.completed_count < self.counter_proposal {
             return false;
@@ -263,7 +263,7 @@ impl Proposer {
         let expected_bytes = current_bytes + self.queue.waiting_bytes();
         let capacity = expected_bytes.min(ENTRY_BYTES + 4096);
         let mut entry = EntryBuilder::with_capacity(self.last_timestamp_ns, capacity);
-        let full = self.route.is_full().filter(|_| self.on_disk);
+        let full = self.route.disk_full_error().filter(|_| self.on_disk);
         let term = self.route.term();
         let mut contents = EntryContents::default();
         while let Some((chunk, from)) = self.next_chunk() {
@@ -296,15 +296,15 @@ impl Proposer {
 
     fn propose_entry(&mut self, entry: Bytes, term: u64) -> (route::ProposalFuture, SentCommands) {
         let counters = self.route.counters.load_full();
-        let Some(counters) =
-            counters.filter(|counters| !crate::counter::streams_in(&counters.machine, &entry).is_empty())
+        let Some(counters) = counters
+            .filter(|counters| !crate::counter::counter_streams_in(&counters.machine, &entry).is_empty())
         else {
             return self.route.propose(entry);
         };
         let (gate, opened) = oneshot::channel();
         self.counter_gate = (!self.in_flight.is_empty()).then_some(gate);
         self.counter_proposal = self.started_count + 1;
-        self.last_timestamp_ns += super::counting::timestamps(&entry);
+        self.last_timestamp_ns += super::counting::timestamps_to_reserve(&entry);
         let proposal = counters.propose(Arc::clone(&self.route), term, entry.clone());
         let pending = async move {
             let _ = opened.await;
@@ -469,7 +469,7 @@ impl Proposer {
         }
         published.send();
         if self.in_flight.is_empty() && self.current.is_none() && self.ready.is_empty() && !is_barrier {
-            self.delay.on_committed(chunks, took_ns, waiting, &self.queue);
+            self.linger.on_committed(chunks, took_ns, waiting, &self.queue);
         }
     }
 }

@@ -40,7 +40,7 @@ impl StreamEvents for EventRecorder {
         DeliveryCapacity::Available
     }
 
-    fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
+    fn send_status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
 
     fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
@@ -50,7 +50,12 @@ impl StreamEvents for EventRecorder {
         false
     }
 
-    fn published(&self, front: FrontId, _account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    fn on_published(
+        &self,
+        front: FrontId,
+        _account: &str,
+        outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    ) {
         let reported = outcomes.map(|published| {
             let ticket = String::from_utf8_lossy(published.ticket).into_owned();
             (front, ticket, published.result.map(|stored| stored.seq))
@@ -58,11 +63,11 @@ impl StreamEvents for EventRecorder {
         self.0.lock().push(reported.collect());
     }
 
-    fn confirmed(&self, _account: &str, _reply: Bytes) {}
+    fn on_ack_committed(&self, _account: &str, _reply: Bytes) {}
 
     fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
-    fn advisory(&self, _account: &str, _advisory: Advisory) {}
+    fn publish_advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
 fn publishers(front: FrontId, account: &Arc<str>, all: &[&str]) -> Publishers {
@@ -147,7 +152,7 @@ fn chunks_enqueued_after_close_are_refused() {
     proposals.close();
     proposals.push(chunk("before"));
     assert!(recorder.take().is_empty());
-    proposals.end();
+    proposals.on_proposer_exit();
     assert_eq!(recorder.take(), [refused("before")]);
     proposals.push(chunk("after"));
     proposals.refuse_if_ended();

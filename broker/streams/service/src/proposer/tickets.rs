@@ -15,7 +15,7 @@ pub(super) struct Tickets {
     buffer: Vec<u8>,
     /// End offset of each message's ticket in `buffer`.
     ends: Vec<u32>,
-    parts: Vec<StreamSpan>,
+    spans: Vec<StreamSpan>,
     pub(super) pipeline: Option<Pipeline>,
 }
 
@@ -35,7 +35,7 @@ impl Tickets {
             account,
             buffer: Vec::new(),
             ends: Vec::new(),
-            parts: Vec::new(),
+            spans: Vec::new(),
             pipeline: None,
         }
     }
@@ -50,10 +50,10 @@ impl Tickets {
 
     /// Adds a message's ticket. An empty ticket requests no reply.
     pub(super) fn push(&mut self, (stream, name): (StreamId, &str), ticket: &[u8]) {
-        if self.parts.last().is_none_or(|part| part.stream != stream) {
+        if self.spans.last().is_none_or(|part| part.stream != stream) {
             let start = self.buffer.len();
             self.buffer.extend_from_slice(name.as_bytes());
-            self.parts.push(StreamSpan {
+            self.spans.push(StreamSpan {
                 stream,
                 first: self.ends.len(),
                 name: start..self.buffer.len(),
@@ -151,7 +151,7 @@ impl Publishers {
     }
 
     fn parts(&self) -> impl Iterator<Item = (&StreamSpan, Range<usize>)> {
-        let parts = &self.all.parts;
+        let parts = &self.all.spans;
         let started = parts.partition_point(|part| part.first <= self.indices.start);
         let parts = &parts[started.saturating_sub(1)..];
         let ends = parts.iter().skip(1).map(|next| next.first);

@@ -9,7 +9,7 @@ use super::watermarks::HighWatermark;
 use crate::error::Error;
 use crate::machine::{RecordSpan, View};
 use crate::replica_manager::replica::ReadEntry;
-use crate::unpack::{EntryRecord, find};
+use crate::unpack::{EntryRecord, find_record};
 use crate::{Streams, from_storage};
 
 /// Maximum records per fetch.
@@ -187,7 +187,7 @@ fn extract_records(spans: Vec<RecordSpan>, entries: &[ReadEntry]) -> Result<Vec<
         {}
         let Some((_, entry)) = entries.peek() else { break };
         let Some(entry) = entry else { continue };
-        let content = match find(entry, span.position.ordinal as usize).map_err(from_storage)? {
+        let content = match find_record(entry, span.position.ordinal as usize).map_err(from_storage)? {
             EntryRecord::Message(native) => RecordContent::Message {
                 subject: entry.slice_ref(native.subject),
                 headers: entry.slice_ref(native.headers),

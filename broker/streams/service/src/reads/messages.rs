@@ -29,7 +29,7 @@ impl Streams {
         stream: &str,
         get: GetMessage,
     ) -> Result<StoredMessage, Error> {
-        let (record, replica) = self.caught_up(account, stream).await?;
+        let (record, replica) = self.locate_after_barrier(account, stream).await?;
         read_message(&record, &replica, &get).await
     }
 
@@ -117,12 +117,12 @@ pub struct Batch {
     stream: StreamId,
     filters: Filters,
     /// Positions that were looked up but not read yet.
-    known: std::vec::IntoIter<Position>,
+    located: std::vec::IntoIter<Position>,
     /// The next sequence to search from. The search stops at `end`, the stable sequence when the batch began.
     next: u64,
     end: u64,
     /// The first sequence that has not been read.
-    unread: u64,
+    first_unread_seq: u64,
     /// A message was skipped that the stream still has, but this replica's log lacks.
     pub(crate) has_gap: bool,
     multi_last: bool,
@@ -157,14 +157,14 @@ impl Batch {
             replica,
             stream,
             filters: filters(get.subjects.iter().map(|subject| &**subject)),
-            known: Vec::new().into_iter(),
+            located: Vec::new().into_iter(),
             next: last_seq + 1,
             end: last_seq,
-            unread: last_seq + 1,
+            first_unread_seq: last_seq + 1,
             has_gap: false,
             multi_last: get.multi_last,
-            messages_left: limit(get.batch),
-            bytes_left: limit(get.max_bytes),
+            messages_left: limit_or_unlimited(get.batch),
+            bytes_left: limit_or_unlimited(get.max_bytes),
             pending: 0,
             last_seq: 0,
             up_to_seq: 0,
@@ -176,7 +176,7 @@ impl Batch {
                     Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
                     None => get.seq.max(1),
                 };
-                batch.unread = batch.next;
+                batch.first_unread_seq = batch.next;
                 batch.pending = view
                     .count_from(stream, &batch.filters, batch.next)
                     .map_err(from_storage)?;
@@ -187,7 +187,7 @@ impl Batch {
 
     fn find_last_of_each(&mut self, view: &mut View, get: &GetBatch) -> Result<(), Error> {
         // Limit wildcard requests: every subject of the stream is compared with each requested filter.
-        let max_subjects = limit(get.max_subjects);
+        let max_subjects = limit_or_unlimited(get.max_subjects);
         if get.subjects.len() > max_subjects && !self.filters.are_literal() {
             return Err(Error::TooManySubjects);
         }
@@ -212,7 +212,7 @@ impl Batch {
             .ok_or(Error::TooManySubjects)?;
         last.retain(|position| position.seq >= get.seq);
         self.pending = last.len() as u64;
-        self.known = last.into_iter();
+        self.located = last.into_iter();
         Ok(())
     }
 
@@ -242,7 +242,7 @@ impl Batch {
         all.sort_unstable();
         all.dedup_by_key(|position| position.seq);
         self.pending = all.len() as u64;
-        self.known = all.into_iter();
+        self.located = all.into_iter();
         Ok(())
     }
 
@@ -251,11 +251,11 @@ impl Batch {
     pub async fn read(&mut self) -> Result<Vec<StoredMessage>, Error> {
         let mut messages = Vec::new();
         while messages.is_empty() && self.messages_left > 0 && self.bytes_left > 0 {
-            let piece = self.piece().await?;
-            if piece.is_empty() {
+            let next_positions = self.next_positions().await?;
+            if next_positions.is_empty() {
                 break;
             }
-            let mut rest = &piece[..];
+            let mut rest = &next_positions[..];
             while !rest.is_empty() && self.bytes_left > 0 {
                 let loaded = self.replica.load(rest).await?;
                 let (now, later) = rest.split_at(loaded.len());
@@ -274,9 +274,9 @@ impl Batch {
                             .await?;
                         self.has_gap = removed.is_empty();
                     }
-                    self.unread = position.seq + 1;
+                    self.first_unread_seq = position.seq + 1;
                     self.pending = self.pending.saturating_sub(1);
-                    messages.extend(message.found().map(|message| self.account_for(message)));
+                    messages.extend(message.into_message().map(|message| self.account_for(message)));
                 }
                 rest = later;
             }
@@ -296,27 +296,27 @@ impl Batch {
     }
 
     /// Returns the positions to read next, or none at the end.
-    async fn piece(&mut self) -> Result<Vec<Position>, Error> {
+    async fn next_positions(&mut self) -> Result<Vec<Position>, Error> {
         match self.next > self.end {
-            true => self.known_piece().await,
+            true => self.next_located_piece().await,
             false => self.next_piece().await,
         }
     }
 
     /// Takes the next positions from `located`, skipping removed messages.
-    async fn known_piece(&mut self) -> Result<Vec<Position>, Error> {
+    async fn next_located_piece(&mut self) -> Result<Vec<Position>, Error> {
         loop {
-            let count = piece_len(self.known.as_slice(), self.messages_left.min(PIECE_MESSAGES));
-            let mut piece: Vec<_> = self.known.by_ref().take(count).collect();
-            let (stream, seqs) = (self.stream, || piece.iter().map(|position| position.seq));
+            let count = piece_len(self.located.as_slice(), self.messages_left.min(PIECE_MESSAGES));
+            let mut next_positions: Vec<_> = self.located.by_ref().take(count).collect();
+            let (stream, seqs) = (self.stream, || next_positions.iter().map(|position| position.seq));
             let deleted = self
                 .replica
                 .lookup(|view| view.missing_seqs(stream, seqs()).map_err(from_storage))
                 .await?;
-            piece.retain(|position| deleted.binary_search(&position.seq).is_err());
+            next_positions.retain(|position| deleted.binary_search(&position.seq).is_err());
             self.pending = self.pending.saturating_sub(deleted.len() as u64);
-            if count == 0 || !piece.is_empty() {
-                return Ok(piece);
+            if count == 0 || !next_positions.is_empty() {
+                return Ok(next_positions);
             }
         }
     }
@@ -353,7 +353,7 @@ impl Batch {
     #[crate::boxed]
     pub async fn end(&self) -> Result<BatchEnd, Error> {
         let mut pending = self.pending;
-        let (stream, from) = (self.stream, self.unread);
+        let (stream, from) = (self.stream, self.first_unread_seq);
         if !self.multi_last {
             let count = |view: &mut View| match view.stream(stream).is_some_and(|now| now.last_seq > self.end)
             {
@@ -382,7 +382,7 @@ fn piece_len(positions: &[Position], max: usize) -> usize {
 }
 
 /// Converts a request's limit, in which 0 means unlimited.
-fn limit(wanted: usize) -> usize {
+fn limit_or_unlimited(wanted: usize) -> usize {
     match wanted {
         0 => usize::MAX,
         _ => wanted,

@@ -45,7 +45,7 @@ impl Streams {
             .find_consumer(&replica, record.id, consumer)
             .ok_or(Error::ConsumerNotFound)?;
         let priority_subjects = self.events.priority_subjects(&record.config);
-        let Some((rank, candidates)) = candidates(&replica, record.id, &priority_subjects, from).await?
+        let Some((rank, candidates)) = next_candidates(&replica, record.id, &priority_subjects, from).await?
         else {
             return Ok(PeekPage::default());
         };
@@ -79,7 +79,7 @@ impl Streams {
         let messages: Vec<(StoredMessage, bool)> = loaded
             .into_iter()
             .zip(ready)
-            .filter_map(|(loaded, (_, redelivered))| Some((loaded.found()?, redelivered)))
+            .filter_map(|(loaded, (_, redelivered))| Some((loaded.into_message()?, redelivered)))
             .filter(|(message, _)| !is_expired(message) && !is_repeated(message))
             .take(limit)
             .collect();
@@ -95,7 +95,7 @@ impl Streams {
 }
 
 /// Returns the next stored messages of the highest remaining priority that has any, with that priority's rank.
-async fn candidates(
+async fn next_candidates(
     replica: &Replica,
     stream: StreamId,
     priority_subjects: &[Box<str>],

@@ -16,7 +16,7 @@ impl Streams {
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
-    pub async fn surplus(
+    pub async fn find_skip_position(
         &self,
         account: &str,
         stream: &str,
@@ -36,7 +36,7 @@ impl Streams {
             bytes += u64::from(message.size);
             message.seq < bounds.last_seq
         };
-        walk(&replica, record.id, filters, from, add).await?;
+        visit_matches(&replica, record.id, filters, from, add).await?;
         let pass = |message: &Position| {
             if bytes > max_bytes {
                 (bytes, next, count) = (
@@ -47,12 +47,12 @@ impl Streams {
             }
             bytes > max_bytes
         };
-        walk(&replica, record.id, filters, from, pass).await?;
+        visit_matches(&replica, record.id, filters, from, pass).await?;
         Ok((next, count))
     }
 }
 
-async fn walk(
+async fn visit_matches(
     replica: &Replica,
     stream: StreamId,
     filters: &Filters,

@@ -32,7 +32,7 @@ pub struct Tail {
     filters: Arc<Filters>,
     next_seq: u64,
     /// The stream's last sequence at the last lookup. An open transaction ends only with a later sequence.
-    seen_seq: u64,
+    last_seen_seq: u64,
 }
 
 impl Streams {
@@ -50,7 +50,7 @@ impl Streams {
             watermark,
             filters: Arc::default(),
             next_seq: seq.max(1),
-            seen_seq: 0,
+            last_seen_seq: 0,
         })
     }
 }
@@ -170,7 +170,7 @@ impl Tail {
             Ok(Some((found, stable_seq, last_seq)))
         };
         let (found, stable_seq, last_seq) = replica.lookup(query).await?.ok_or_else(|| self.end_error())?;
-        self.seen_seq = last_seq;
+        self.last_seen_seq = last_seq;
         if found.is_empty() {
             self.next_seq = from.max(stable_seq + 1);
         }
@@ -179,7 +179,7 @@ impl Tail {
 
     /// Waits until there may be a message to read.
     async fn wait_for_growth(&mut self) -> Result<(), Error> {
-        let next_seq = self.next_seq.max(self.seen_seq + 1);
+        let next_seq = self.next_seq.max(self.last_seen_seq + 1);
         let is_due = |watermark: &HighWatermark| match watermark {
             HighWatermark::At(last_seq) => *last_seq >= next_seq,
             HighWatermark::Ended => true,

@@ -15,7 +15,7 @@ use crate::types::ClusterInfo;
 #[derive(Default)]
 pub(crate) struct Alarms {
     is_disk_full: bool,
-    stalled: BTreeSet<u32>,
+    stalled_groups: BTreeSet<u32>,
 }
 
 impl Alarms {
@@ -26,12 +26,12 @@ impl Alarms {
             streams.events.cluster_event(ClusterEvent::DiskFull);
         }
         let replicas = streams.replicas.all();
-        let stalled = replicas
+        let stalled_groups = replicas
             .iter()
             .filter(|replica| replica.group.metrics().is_stalled)
             .map(|replica| replica.number());
-        let before = std::mem::replace(&mut self.stalled, stalled.collect());
-        for &number in self.stalled.difference(&before) {
+        let before = std::mem::replace(&mut self.stalled_groups, stalled_groups.collect());
+        for &number in self.stalled_groups.difference(&before) {
             streams.announce_group(number, false);
         }
     }

@@ -43,7 +43,7 @@ impl Cleaner {
                 let (mut interval, mut applied) = (parts.base_interval, 0);
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
                     parts.clean(&runtime, &mut failed);
-                    interval = parts.interval(&mut applied);
+                    interval = parts.next_interval(&mut applied);
                 }
                 drop(parts);
                 // The receiver is gone if the service was dropped.
@@ -65,7 +65,7 @@ impl Cleaner {
 
 impl CleanerParts {
     /// Returns the delay until the next pass. It is shorter while the log grows on a disk that could fill up between two passes.
-    fn interval(&self, applied: &mut u64) -> Duration {
+    fn next_interval(&self, applied: &mut u64) -> Duration {
         let total = (self.groups)().iter().map(|group| group.metrics().applied).sum();
         let grows = std::mem::replace(applied, total) != total;
         if grows && self.log.free_space().is_low() {

@@ -40,7 +40,7 @@ impl AckForwarder {
     pub(crate) fn drain(&self, replica: &Replica, registry: &Registry) {
         let mut inputs = Vec::new();
         while let Some(input) = replica.inbox.queue().pop() {
-            inputs.extend(forwardable(input, registry));
+            inputs.extend(to_forwardable_input(input, registry));
         }
         if !inputs.is_empty() {
             self.forward(inputs);
@@ -80,10 +80,10 @@ fn reject_pull(events: &dyn StreamEvents, consumer: &ConsumerRef, request: PullR
         messages: request.batch.max(1),
         bytes: request.max_bytes,
     };
-    events.status(&to, consumer, &status);
+    events.send_status(&to, consumer, &status);
 }
 
-fn forwardable(input: Input, registry: &Registry) -> Option<(ConsumerRef, ConsumerInput)> {
+fn to_forwardable_input(input: Input, registry: &Registry) -> Option<(ConsumerRef, ConsumerInput)> {
     match input {
         Input::Pull {
             stream,

@@ -93,7 +93,7 @@ impl Streams {
         };
         GroupInfo {
             id: group.id().0,
-            name: name(group.id().0, durability, voters),
+            name: format_group_name(group.id().0, durability, voters),
             leader: role
                 .leader
                 .filter(|leader| self.peers.is_none() || is_reachable(leader)),
@@ -111,7 +111,7 @@ impl Streams {
         let Some(peers) = &self.peers else {
             return Vec::new();
         };
-        let (membership, lags) = (group.members(), lags(group));
+        let (membership, lags) = (group.members(), replica_lags(group));
         self.meta.with_members(|nodes| {
             let member = |id: &u64| Member {
                 node: *id,
@@ -152,7 +152,7 @@ impl Streams {
 }
 
 /// Formats a group's name from its replica count, persistence mode (fsynced, async or memory) and number.
-pub(crate) fn name(id: u32, durability: Durability, replicas: usize) -> Box<str> {
+pub(crate) fn format_group_name(id: u32, durability: Durability, replicas: usize) -> Box<str> {
     let durability = match durability {
         Durability::Synced => 'F',
         Durability::Async => 'A',
@@ -162,7 +162,7 @@ pub(crate) fn name(id: u32, durability: Durability, replicas: usize) -> Box<str>
 }
 
 /// Returns the number of committed entries that each other replica lacks. Only the leader knows these.
-pub(crate) fn lags(group: &Group) -> BTreeMap<u64, Option<u64>> {
+pub(crate) fn replica_lags(group: &Group) -> BTreeMap<u64, Option<u64>> {
     let metrics = group.metrics();
     let uncommitted = metrics.last_index.saturating_sub(metrics.committed);
     let lag = group.lag().into_iter();

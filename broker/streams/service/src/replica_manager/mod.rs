@@ -58,7 +58,7 @@ impl Streams {
         if let Some(peers) = &self.peers {
             peers
                 .transport()
-                .set_removed(self.meta.with_members(Members::gone));
+                .set_removed(self.meta.with_members(Members::removed_nodes));
             peers
                 .transport()
                 .require_format_version(self.load_format_version());
@@ -221,7 +221,7 @@ impl Streams {
                 Some(_) => {}
             }
         }
-        for number in self.replicas.known() {
+        for number in self.replicas.known_groups() {
             let is_recorded = self.meta.with_members(|members| members.group(number).is_some());
             if !is_recorded && self.replicas.get(number).is_none() {
                 self.replicas.remove_ingress(number).await;

@@ -18,7 +18,7 @@ use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
 use crate::reads::watermarks::HighWatermarks;
 use crate::types::StoredMessage;
-use crate::unpack::{EntryRecord, Unpacked, find};
+use crate::unpack::{EntryRecord, Unpacked, find_record};
 
 /// Size limit of one read. It counts whole entries, because a message keeps its entry in memory.
 const MAX_READ_BYTES: usize = 512 << 10;
@@ -79,9 +79,15 @@ impl Replica {
         match self.log.get_cached(self.group.id(), position.index) {
             Ok(stored) => {
                 let entry = mainstem_raft::payload(&stored);
-                Ok(extract_message(self, &entry, position, &mut None).await?.found())
+                Ok(extract_message(self, &entry, position, &mut None)
+                    .await?
+                    .into_message())
             }
-            Err(_) => Ok(self.load(&[*position]).await?.pop().and_then(Loaded::found)),
+            Err(_) => Ok(self
+                .load(&[*position])
+                .await?
+                .pop()
+                .and_then(Loaded::into_message)),
         }
     }
 
@@ -173,7 +179,7 @@ pub(crate) enum Loaded {
 }
 
 impl Loaded {
-    pub(crate) fn found(self) -> Option<StoredMessage> {
+    pub(crate) fn into_message(self) -> Option<StoredMessage> {
         match self {
             Self::Message(message) => Some(message),
             Self::Deleted | Self::Unreadable => None,
@@ -220,7 +226,7 @@ async fn extract_message(
     position: &Position,
     unpacked: &mut Option<((u64, u32), Unpacked, usize)>,
 ) -> Result<Loaded, Error> {
-    let batch = match find(entry, position.ordinal as usize).map_err(from_storage)? {
+    let batch = match find_record(entry, position.ordinal as usize).map_err(from_storage)? {
         EntryRecord::Message(native) => return Ok(Loaded::Message(stored_message(entry, position, &native))),
         // The record was omitted from the log because it is no longer needed.
         EntryRecord::Omitted => return Ok(Loaded::Deleted),
@@ -255,7 +261,7 @@ async fn extract_message(
         return Ok(Loaded::Unreadable);
     };
     Ok(
-        match find(&messages.entry, ordinal as usize).map_err(from_storage)? {
+        match find_record(&messages.entry, ordinal as usize).map_err(from_storage)? {
             EntryRecord::Message(native) => {
                 Loaded::Message(stored_message(&messages.entry, position, &native))
             }

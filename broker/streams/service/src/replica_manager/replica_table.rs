@@ -42,7 +42,7 @@ impl Replicas {
     }
 
     /// Returns the numbers of all known groups.
-    pub(crate) fn known(&self) -> Vec<u32> {
+    pub(crate) fn known_groups(&self) -> Vec<u32> {
         self.ingresses.load().keys().copied().collect()
     }
 
@@ -68,26 +68,26 @@ impl Replicas {
     /// Registers a group's ingress and proposer task.
     pub(crate) fn add_ingress(&self, number: u32, ingress: &Arc<GroupIngress>, proposer: JoinHandle<()>) {
         self.ingresses
-            .rcu(|known| updated(known, number, Some(Arc::clone(ingress))));
-        put(&self.proposers, number, proposer);
+            .rcu(|known_groups| with_entry(known_groups, number, Some(Arc::clone(ingress))));
+        insert_task(&self.proposers, number, proposer);
     }
 
     /// Registers a local replica of a group that already has an ingress.
     pub(crate) fn add(&self, replica: &Arc<Replica>, engine: JoinHandle<()>) {
         self.local
-            .rcu(|replicas| updated(replicas, replica.number(), Some(Arc::clone(replica))));
-        put(&self.engines, replica.number(), engine);
+            .rcu(|replicas| with_entry(replicas, replica.number(), Some(Arc::clone(replica))));
+        insert_task(&self.engines, replica.number(), engine);
     }
 
     /// Removes the local replica, waiting until its engine has stopped. Publishes are then forwarded to other nodes.
     pub(crate) async fn remove(&self, replica: &Replica) {
         replica.inbox.close();
         replica.watermarks.close();
-        join(&self.engines, Some(replica.number())).await;
+        join_tasks(&self.engines, Some(replica.number())).await;
         replica.route.set_replica(None);
         replica.route.counters.store(None);
         self.local
-            .rcu(|replicas| updated(replicas, replica.number(), None));
+            .rcu(|replicas| with_entry(replicas, replica.number(), None));
     }
 
     /// Removes a deleted group's ingress, after its proposer has exited.
@@ -95,8 +95,9 @@ impl Replicas {
         if let Some(ingress) = self.ingress(number) {
             ingress.proposals.close();
         }
-        join(&self.proposers, Some(number)).await;
-        self.ingresses.rcu(|known| updated(known, number, None));
+        join_tasks(&self.proposers, Some(number)).await;
+        self.ingresses
+            .rcu(|known_groups| with_entry(known_groups, number, None));
     }
 
     /// Stops all engines and proposers, after accepted commands have completed.
@@ -105,16 +106,16 @@ impl Replicas {
             replica.inbox.close();
             replica.watermarks.close();
         }
-        join(&self.engines, None).await;
+        join_tasks(&self.engines, None).await;
         for ingress in self.ingresses.load().values() {
             ingress.proposals.close();
         }
-        join(&self.proposers, None).await;
+        join_tasks(&self.proposers, None).await;
     }
 }
 
 /// Returns a copy of the map with the entry for `number` set or removed.
-fn updated<T>(map: &BTreeMap<u32, Arc<T>>, number: u32, value: Option<Arc<T>>) -> BTreeMap<u32, Arc<T>> {
+fn with_entry<T>(map: &BTreeMap<u32, Arc<T>>, number: u32, value: Option<Arc<T>>) -> BTreeMap<u32, Arc<T>> {
     let mut map = map.clone();
     match value {
         Some(value) => drop(map.insert(number, value)),
@@ -123,13 +124,13 @@ fn updated<T>(map: &BTreeMap<u32, Arc<T>>, number: u32, value: Option<Arc<T>>) -
     map
 }
 
-fn put(tasks: &Tasks, number: u32, task: JoinHandle<()>) {
+fn insert_task(tasks: &Tasks, number: u32, task: JoinHandle<()>) {
     let mut tasks = tasks.lock();
     tasks.insert(number, task);
 }
 
 /// Waits for the task of one group, or for all.
-async fn join(tasks: &Tasks, number: Option<u32>) {
+async fn join_tasks(tasks: &Tasks, number: Option<u32>) {
     let ending: Vec<_> = {
         let mut tasks = tasks.lock();
         match number {

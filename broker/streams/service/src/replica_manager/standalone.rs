@@ -12,26 +12,26 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use crate::config::StreamConfig;
-use crate::meta::FIRST_GROUP;
+use crate::meta::FIRST_CLUSTER_GROUP;
 use crate::metadata::cluster::durability_of;
 use crate::{StartError, Streams};
 
-const SYNCED: u32 = 1;
-const MEMORY: u32 = 2;
-const ASYNC: u32 = 3;
+const SYNCED_GROUP: u32 = 1;
+const MEMORY_GROUP: u32 = 2;
+const ASYNC_GROUP: u32 = 3;
 
 /// The groups that always exist.
-pub(crate) const BASE: [(u32, Durability); 3] = [
-    (SYNCED, Durability::Synced),
-    (MEMORY, Durability::Memory),
-    (ASYNC, Durability::Async),
+pub(crate) const BASE_GROUPS: [(u32, Durability); 3] = [
+    (SYNCED_GROUP, Durability::Synced),
+    (MEMORY_GROUP, Durability::Memory),
+    (ASYNC_GROUP, Durability::Async),
 ];
 
 /// Further groups for fsynced streams.
-pub(crate) const EXTRA: Range<u32> = ASYNC + 1..FIRST_GROUP;
+pub(crate) const EXTRA_GROUPS: Range<u32> = ASYNC_GROUP + 1..FIRST_CLUSTER_GROUP;
 
 /// The most groups that a standalone node spreads fsynced streams over.
-pub const MAX_STANDALONE_GROUPS: usize = 1 + (EXTRA.end - EXTRA.start) as usize;
+pub const MAX_STANDALONE_GROUPS: usize = 1 + (EXTRA_GROUPS.end - EXTRA_GROUPS.start) as usize;
 
 pub(crate) struct Standalone {
     streams: Weak<Streams>,
@@ -56,18 +56,19 @@ impl Standalone {
 
 /// Whether the stream may be placed in any of the fsynced groups. Queues and internal streams stay in the base group, so that a
 /// message for many of them is written once.
-fn is_spread(config: &StreamConfig) -> bool {
+fn uses_extra_groups(config: &StreamConfig) -> bool {
     durability_of(config) == Durability::Synced && !config.name.starts_with('$')
 }
 
 impl Streams {
     /// The groups that this node has, or had while it was standalone.
     pub(crate) fn standalone_groups(&self) -> Vec<(u32, Durability)> {
-        let extra = EXTRA.filter(|&number| {
+        let extra = EXTRA_GROUPS.filter(|&number| {
             self.log.bounds(GroupId(number)).next > 0
-                || self.meta.with(|catalog| catalog.load(number).streams > 0)
+                || self.meta.with(|catalog| catalog.group_totals(number).streams > 0)
         });
-        BASE.into_iter()
+        BASE_GROUPS
+            .into_iter()
             .chain(extra.map(|number| (number, Durability::Synced)))
             .collect()
     }
@@ -77,7 +78,7 @@ impl Streams {
         for (number, durability) in self.standalone_groups() {
             replicas.push(self.open_replica(number, durability, None).await?);
         }
-        if replicas.len() > BASE.len() {
+        if replicas.len() > BASE_GROUPS.len() {
             // A repair may have lost the format version. This fails only on a store that cannot be written.
             let _ = self.require_format_5().await;
         }
@@ -88,9 +89,12 @@ impl Streams {
         }
         self.reconcile().await;
         self.register_all();
-        let spread = self
-            .meta
-            .with(|catalog| catalog.all().filter(|spread| is_spread(&spread.config)).count());
+        let spread = self.meta.with(|catalog| {
+            catalog
+                .all()
+                .filter(|spread| uses_extra_groups(&spread.config))
+                .count()
+        });
         self.standalone.placement_count.store(spread, Ordering::Relaxed);
         Ok(())
     }
@@ -98,10 +102,12 @@ impl Streams {
     /// Picks the group for a new stream, creating it if necessary.
     pub(crate) async fn standalone_group_for(&self, config: &StreamConfig) -> u32 {
         match durability_of(config) {
-            Durability::Memory => MEMORY,
-            Durability::Async => ASYNC,
-            Durability::Synced if is_spread(config) => self.next_extra_group().await.unwrap_or(SYNCED),
-            Durability::Synced => SYNCED,
+            Durability::Memory => MEMORY_GROUP,
+            Durability::Async => ASYNC_GROUP,
+            Durability::Synced if uses_extra_groups(config) => {
+                self.next_extra_group().await.unwrap_or(SYNCED_GROUP)
+            }
+            Durability::Synced => SYNCED_GROUP,
         }
     }
 
@@ -109,7 +115,7 @@ impl Streams {
     async fn next_extra_group(&self) -> Option<u32> {
         let groups = self.options.standalone_groups.clamp(1, MAX_STANDALONE_GROUPS);
         let turn = self.standalone.placement_count.fetch_add(1, Ordering::Relaxed) % groups;
-        let number = EXTRA.start + turn.checked_sub(1)? as u32;
+        let number = EXTRA_GROUPS.start + turn.checked_sub(1)? as u32;
         if self.replicas.get(number).is_none() {
             // The caller may be cancelled, and the group's tasks belong on the streams runtime.
             let streams = self.standalone.streams.upgrade()?;

@@ -34,7 +34,7 @@ pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
                 .into(),
         );
     }
-    let fixed = standalone::BASE
+    let fixed = standalone::BASE_GROUPS
         .into_iter()
         .filter(|(_, durability)| *durability != Durability::Memory)
         .map(|(number, _)| number);
@@ -43,7 +43,7 @@ pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
         .chain(durable.keys().map(|group| group.0))
         .collect();
     // Look for the extra groups on disk too: the record of durable log positions may be lost, or older than a group.
-    for number in standalone::EXTRA {
+    for number in standalone::EXTRA_GROUPS {
         if log.bounds(GroupId(number)).next > 0 || has_rows(&**state, number)? {
             groups.insert(number);
         }
@@ -249,7 +249,7 @@ impl GroupRepair<'_> {
             }
             if may_be_lost(Kind::Deadline)
                 && let Some(row) = self.state.get(&stream::key(number, id))?
-                && StreamRow::decode(&row).is_ok_and(|row| row.config.is_timed())
+                && StreamRow::decode(&row).is_ok_and(|row| row.config.has_message_deadlines())
             {
                 self.rebuild_deadlines(id)?;
                 report.push(format!(
@@ -290,7 +290,7 @@ impl GroupRepair<'_> {
         };
         let mut damaged = lost_rows.to_vec();
         for id in stream_rows(&**self.state, self.group.0)?.into_keys() {
-            let lost = machine.with(|view| view.unreadable(id))?;
+            let lost = machine.with(|view| view.unreadable_ranges(id))?;
             report.extend(lost.iter().map(|lost| {
                 format!(
                     "{}: sequences {} to {} are lost",

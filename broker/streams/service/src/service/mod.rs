@@ -73,7 +73,7 @@ pub struct Streams {
     /// Serializes changes to a stream and its consumers, by stream name.
     pub(crate) stream_locks: StripedLock,
     /// Streams that have compression enabled.
-    pub(crate) compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
+    pub(crate) compressed_streams: Mutex<foldhash::HashSet<crate::command::StreamId>>,
     /// Serializes the application of metadata changes to the registry.
     pub(crate) metadata_sync_lock: Mutex<()>,
     pub(crate) format_state: FormatState,
@@ -136,12 +136,12 @@ impl Streams {
 
     /// Whether any push consumer waits for a subscriber.
     pub fn awaits_subscribers(&self) -> bool {
-        !self.registry.awaited().is_empty()
+        !self.registry.subscription_waiters().is_empty()
     }
 
     /// Reports a new subscription, so that push consumers waiting for it start at once.
     pub fn on_subscribed(&self, account: &str, filter: &[u8]) {
-        self.registry.awaited().subscribed(account, filter);
+        self.registry.subscription_waiters().subscribed(account, filter);
     }
 
     /// Submits a pull request. If the consumer does not exist, that is reported to the request's reply subject.

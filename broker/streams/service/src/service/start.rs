@@ -147,7 +147,9 @@ impl Streams {
         let meta = MetaMachine::open(GroupId(replica::META), Arc::clone(&state))?;
         if let Some(cluster) = &cluster {
             // Reject removed and outdated nodes before they can reach any group.
-            cluster.transport.set_removed(meta.with_members(Members::gone));
+            cluster
+                .transport
+                .set_removed(meta.with_members(Members::removed_nodes));
             cluster
                 .transport
                 .require_format_version(meta.with_members(|members| members.format_version));
@@ -202,7 +204,7 @@ impl Streams {
             moves_changed: Notify::new(),
             leadership_changed: tokio::sync::watch::Sender::default(),
             stream_locks: StripedLock::new(),
-            compressed: Mutex::default(),
+            compressed_streams: Mutex::default(),
             metadata_sync_lock: Mutex::default(),
             format_state: Default::default(),
             handlers: Default::default(),

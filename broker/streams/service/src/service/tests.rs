@@ -35,7 +35,7 @@ impl StreamEvents for NoEvents {
         DeliveryCapacity::Available
     }
 
-    fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
+    fn send_status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
 
     fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
@@ -45,14 +45,19 @@ impl StreamEvents for NoEvents {
         false
     }
 
-    fn published(&self, _front: FrontId, _account: &str, _outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    fn on_published(
+        &self,
+        _front: FrontId,
+        _account: &str,
+        _outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    ) {
     }
 
-    fn confirmed(&self, _account: &str, _reply: Bytes) {}
+    fn on_ack_committed(&self, _account: &str, _reply: Bytes) {}
 
     fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
-    fn advisory(&self, _account: &str, _advisory: Advisory) {}
+    fn publish_advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
 /// Opens the store, retrying while the tasks of a stopped service still hold its lock.

@@ -17,20 +17,20 @@ pub struct Schema {
     pub stream: &'static str,
     pub origin: Origin,
     /// If `None`, only nodes with a replica can read the table.
-    pub remote: Option<Remote>,
+    pub remote: Option<RemoteReadCodec>,
 }
 
 /// Codec for reading a table from another node. The owning frontend's [`Service`](crate::Service) on the leader answers with
 /// [`Table::read_local`].
 #[derive(Clone, Copy)]
-pub struct Remote {
+pub struct RemoteReadCodec {
     pub request: fn(account: &str, stream: &str, query: &Query) -> Bytes,
     pub response: fn(&Bytes) -> Result<Page, Truncated>,
 }
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug)]
-pub enum Expected {
+pub enum WriteCondition {
     /// The row has this version; 0: it does not exist.
     Row(u64),
     /// This is the table's last sequence.
@@ -55,11 +55,11 @@ impl Schema {
     }
 
     /// Builds the message that [`Table::compare_and_set`] would store, for callers that pipeline their writes.
-    pub fn row<'a>(self, key: &'a str, value: &'a [u8], expected: Expected) -> Publish<'a> {
+    pub fn row<'a>(self, key: &'a str, value: &'a [u8], expected: WriteCondition) -> Publish<'a> {
         let mut conditions = Conditions::default();
         match expected {
-            Expected::Row(seq) => conditions.expected_last_subject_seq = Some(seq),
-            Expected::Table(seq) => conditions.expected_last_seq = Some(seq),
+            WriteCondition::Row(seq) => conditions.expected_last_subject_seq = Some(seq),
+            WriteCondition::Table(seq) => conditions.expected_last_seq = Some(seq),
         }
         let record = Record::Native(Native {
             origin: self.origin,
@@ -86,7 +86,7 @@ impl Table<'_> {
         key: &str,
         headers: &[u8],
         value: &[u8],
-        expected: Expected,
+        expected: WriteCondition,
     ) -> Result<u64, Error> {
         let stream = self.streams.find(self.account, self.schema.stream)?;
         let mut row = self.schema.row(key, value, expected);

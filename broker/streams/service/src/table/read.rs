@@ -6,7 +6,7 @@ use super::Table;
 use crate::{Error, GetBatch, StoredMessage};
 
 /// Approximate size limit of a page of [`Mode::Last`].
-const PAGE_BYTES: usize = 8 << 20;
+const MAX_PAGE_BYTES: usize = 8 << 20;
 /// Maximum wait in [`Mode::Wait`]. A call between nodes times out after ten seconds.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
@@ -130,7 +130,7 @@ impl<'a> Table<'a> {
             .await?;
         let size = |row: &StoredMessage| row.subject.len() + row.headers.len() + row.payload.len();
         let mut bytes = 0;
-        while bytes < PAGE_BYTES {
+        while bytes < MAX_PAGE_BYTES {
             let found = batch.read().await?;
             // Another replica may have the row, so the caller must not take it for deleted.
             if batch.has_gap && self.streams.is_clustered() {

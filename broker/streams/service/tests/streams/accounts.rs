@@ -8,7 +8,7 @@ use crate::common::{ACCOUNT, Harness};
 async fn a_disabled_account_stores_nothing_and_keeps_its_data() {
     let harness = Harness::new().await;
     let streams = &harness.streams;
-    let config = harness.try_stream("S", |_| {}).await.unwrap().config;
+    let config = harness.try_create_stream("S", |_| {}).await.unwrap().config;
     harness.publish("S", "S.a", "x").await.unwrap();
     let stream = streams.find(ACCOUNT, "S").unwrap();
     let on = AccountLimits::default();
@@ -17,7 +17,7 @@ async fn a_disabled_account_stores_nothing_and_keeps_its_data() {
         streams.set_account_limits(default, &named);
         assert_eq!(streams.is_enabled("other"), default.enabled);
         let refused = Some(Error::AccountDisabled);
-        assert_eq!(harness.try_stream("T", |_| {}).await.err(), refused);
+        assert_eq!(harness.try_create_stream("T", |_| {}).await.err(), refused);
         assert_eq!(streams.get_or_create(ACCOUNT, &config).await.err(), refused);
         assert_eq!(
             PublishBatch::for_front(FrontId::NATS).to(&stream, 1, 1).err(),

@@ -24,9 +24,9 @@ fn seqs(messages: &[StoredMessage]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_batch_is_as_long_as_asked_for() {
+async fn batch_returns_the_requested_message_count() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 2500).await;
     harness.publish("S", "S.b", "x").await.unwrap();
     harness.fill("S", "S.a", 2).await;
@@ -53,7 +53,7 @@ async fn a_batch_is_as_long_as_asked_for() {
 #[tokio::test]
 async fn batch_is_read_in_pieces_and_stops_at_max_bytes() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let payload = "x".repeat(100_000);
     for _ in 0..40 {
         harness.publish("S", "S.a", &payload).await.unwrap();
@@ -81,7 +81,7 @@ async fn batch_is_read_in_pieces_and_stops_at_max_bytes() {
 #[tokio::test]
 async fn batch_excludes_messages_published_while_it_is_read() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 300).await;
     let get = GetBatch {
         seq: 1,
@@ -111,7 +111,7 @@ async fn batch_excludes_messages_published_while_it_is_read() {
 #[tokio::test]
 async fn multi_last_reads_the_state_before_a_time() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let mut times = Vec::new();
     for subject in ["S.a", "S.b", "S.a"] {
         harness.clock.advance(Duration::from_secs(1));
@@ -140,7 +140,7 @@ async fn multi_last_reads_the_state_before_a_time() {
 #[tokio::test]
 async fn multi_last_refuses_too_many_subjects() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for number in 0..1024 {
         harness.send("S", &format!("S.{number}"), "x", Default::default());
     }
@@ -159,9 +159,9 @@ async fn multi_last_refuses_too_many_subjects() {
 }
 
 #[tokio::test]
-async fn a_message_that_matches_several_filters_comes_once() {
+async fn message_matching_several_filters_is_returned_once() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for subject in ["S.a.1", "S.b.1", "S.a.2", "S.a.1", "S.c", "S.b.1"] {
         harness.publish("S", subject, "x").await.unwrap();
     }
@@ -191,7 +191,7 @@ async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
     const SUBJECTS: u64 = 100_000;
     let harness = Harness::new().await;
     harness
-        .stream("S", |config| config.max_msgs_per_subject = 1)
+        .create_stream("S", |config| config.max_msgs_per_subject = 1)
         .await;
     for from in (0..SUBJECTS).step_by(5_000) {
         let numbers: Vec<_> = (from..from + 5_000)

@@ -11,12 +11,14 @@ use mainstem_streams::{
 };
 
 use crate::common::ACCOUNT;
-use crate::nodes::{ClusterLayout, Node, create, leader, start_nodes, three_nodes, until, wait_until_known};
+use crate::nodes::{
+    ClusterLayout, Node, create_stream, leader, start_nodes, three_nodes, until, wait_until_known,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[1], "S", 3).await;
+    create_stream(&nodes[1], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for round in 0..10 {
         for (at, node) in nodes.iter().enumerate() {
@@ -56,7 +58,7 @@ async fn replicated_stream_requests_wait_for_joining_nodes() {
     let mut listeners = (1..).zip(listeners);
     let (id, listener) = listeners.next().unwrap();
     let first = plan.start(id, listener).await;
-    create(&first, "S", 1).await;
+    create_stream(&first, "S", 1).await;
     let info = first
         .streams()
         .stream_info(ACCOUNT, "S", &InfoOptions::default())
@@ -67,7 +69,9 @@ async fn replicated_stream_requests_wait_for_joining_nodes() {
     };
     let started = Instant::now();
     let changed = first.streams().update_stream(ACCOUNT, config, false);
-    let replicated = first.harness.try_stream("T", |config| config.num_replicas = 3);
+    let replicated = first
+        .harness
+        .try_create_stream("T", |config| config.num_replicas = 3);
     let others = async {
         let mut others = Vec::new();
         for (id, listener) in listeners {
@@ -91,7 +95,7 @@ async fn replicated_stream_requests_wait_for_joining_nodes() {
 async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
     let (_plan, nodes) = three_nodes().await;
     for name in ["A", "B", "C"] {
-        create(&nodes[2], name, 1).await;
+        create_stream(&nodes[2], name, 1).await;
         wait_until_known(&nodes, name).await;
         for (at, node) in nodes.iter().enumerate() {
             let stored = node
@@ -122,7 +126,7 @@ async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_are_returned_through_any_node() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for node in &nodes {
         let conditions = Conditions {
@@ -140,7 +144,7 @@ async fn refusals_are_returned_through_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_resumes_after_its_leader_stops() {
     let (plan, mut nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for number in 0..20 {
         nodes[0]
@@ -156,7 +160,7 @@ async fn consumer_resumes_after_its_leader_stops() {
     };
     until("somebody leads", async || leader(&nodes).is_some()).await;
     let first = leader(&nodes).unwrap();
-    nodes[first].harness.consumer("S", "c", |_| ()).await;
+    nodes[first].harness.create_consumer("S", "c", |_| ()).await;
     let pull = |reply: &'static str| PullRequest {
         batch: 10,
         expires_ns: 0,
@@ -227,11 +231,13 @@ async fn consumer_resumes_after_its_leader_stops() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_creates_and_deletes_are_visible_on_all_nodes() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for (at, node) in nodes.iter().enumerate() {
         let name = format!("N{at}");
-        node.harness.stream(&name, |config| config.num_replicas = 3).await;
+        node.harness
+            .create_stream(&name, |config| config.num_replicas = 3)
+            .await;
         for node in &nodes {
             assert!(node.streams().find(ACCOUNT, &name).is_ok());
             node.harness
@@ -256,7 +262,7 @@ async fn acknowledged_creates_and_deletes_are_visible_on_all_nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_info_reports_only_committed_acks() {
     let (_plan, mut nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     nodes[0].harness.publish("S", "S.a", "x").await.unwrap();
     let leads =
@@ -264,7 +270,7 @@ async fn consumer_info_reports_only_committed_acks() {
     leader(&nodes, "S").await;
     let at = nodes.iter().position(leads);
     let node = nodes.remove(at.unwrap());
-    node.harness.consumer("S", "c", |_| ()).await;
+    node.harness.create_consumer("S", "c", |_| ()).await;
     node.harness.pull("S", "c", "inbox", 1);
     let got = node.harness.recorder.take(1).await;
     let others = nodes.into_iter().map(Node::shut_down);
@@ -304,7 +310,7 @@ async fn publish_until(node: &Node, publisher: usize, stop: &AtomicBool) -> Vec<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn publishes_stay_ordered_across_leadership_transfers() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     let (nodes, stop) = (Arc::new(nodes), Arc::new(AtomicBool::new(false)));
     let publishers: Vec<_> = (0..3)
@@ -385,7 +391,7 @@ async fn transfer_leadership<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_keeps_its_position_across_leadership_transfers() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for number in 0..40 {
         let payload = number.to_string();
@@ -394,7 +400,7 @@ async fn consumer_keeps_its_position_across_leadership_transfers() {
     // A requested transfer pins leadership, so that balancing does not interfere.
     transfer_leadership(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
-    node.harness.consumer("S", "c", |_| ()).await;
+    node.harness.create_consumer("S", "c", |_| ()).await;
     let mut all = Vec::new();
     for round in 0..8 {
         let node = leader(&nodes, "S").await;
@@ -438,7 +444,7 @@ async fn consumer_keeps_its_position_across_leadership_transfers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfers_lose_nothing_with_max_deliver_one() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     for number in 0..200 {
         let payload = number.to_string();
@@ -447,7 +453,7 @@ async fn leadership_transfers_lose_nothing_with_max_deliver_one() {
     transfer_leadership(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
     node.harness
-        .consumer("S", "c", |config| config.max_deliver = 1)
+        .create_consumer("S", "c", |config| config.max_deliver = 1)
         .await;
     for round in 0..8 {
         let node = leader(&nodes, "S").await;
@@ -470,7 +476,7 @@ async fn leadership_transfers_lose_nothing_with_max_deliver_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_node_without_a_replica_tracks_the_leader() {
     let (_plan, nodes) = start_nodes(4).await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     let has_replica = |node: &&Node| node.streams().has_replica(ACCOUNT, "S");
     until("three nodes have replicas", async || {
@@ -507,7 +513,7 @@ async fn idle_node_without_a_replica_tracks_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_consumer_created_through_a_follower_delivers() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     let leads = leader(&nodes, "S").await;
     leads.harness.publish("S", "S.a", "x").await.unwrap();
@@ -517,7 +523,7 @@ async fn push_consumer_created_through_a_follower_delivers() {
     other.streams().get_message(ACCOUNT, "S", get).await.unwrap();
     let created = other
         .harness
-        .try_consumer("S", "c", |config| config.deliver_subject = "d".into());
+        .try_create_consumer("S", "c", |config| config.deliver_subject = "d".into());
     // A frontend would retry at the leader, which has the consumer.
     assert_eq!(created.await.err(), Some(Error::NotAvailable));
     assert_eq!(leads.harness.recorder.take(1).await[0].to, "d");

@@ -7,7 +7,7 @@ use mainstem_streams::config::{AckPolicy, DeliverPolicy, Retention};
 use mainstem_streams::{AckKind, Advisory, PurgeOptions};
 
 /// Advances the clock until the consumer's runtime state is evicted.
-pub async fn idle(harness: &Harness, stream: &str, name: &str) {
+pub async fn advance_until_evicted(harness: &Harness, stream: &str, name: &str) {
     // The consumer commits its progress first. Each info request makes the engine observe the new time.
     for _ in 0..4 {
         harness.consumer_info(stream, name).await;
@@ -16,29 +16,32 @@ pub async fn idle(harness: &Harness, stream: &str, name: &str) {
     harness.consumer_info(stream, name).await;
 }
 
-fn seqs(got: &[Delivered]) -> Vec<(u64, u64)> {
+fn seqs_and_counts(got: &[Delivered]) -> Vec<(u64, u64)> {
     got.iter().map(|got| (got.seq, got.delivered)).collect()
 }
 
 #[tokio::test]
 async fn messages_stored_while_a_consumer_is_idle_are_first_deliveries() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 2).await;
     for (name, max_deliver) in [("c", -1), ("once", 1)] {
         harness
-            .consumer("S", name, |config| config.max_deliver = max_deliver)
+            .create_consumer("S", name, |config| config.max_deliver = max_deliver)
             .await;
         harness.pull("S", name, "inbox", 2);
         for got in harness.recorder.take(2).await {
             harness.ack_sync("S", name, &got).await;
         }
-        idle(&harness, "S", name).await;
+        advance_until_evicted(&harness, "S", name).await;
     }
     harness.fill("S", "S.a", 3).await;
     for name in ["c", "once"] {
         harness.pull("S", name, "inbox", 3);
-        assert_eq!(seqs(&harness.recorder.take(3).await), [(3, 1), (4, 1), (5, 1)]);
+        assert_eq!(
+            seqs_and_counts(&harness.recorder.take(3).await),
+            [(3, 1), (4, 1), (5, 1)]
+        );
     }
 }
 
@@ -46,12 +49,12 @@ async fn messages_stored_while_a_consumer_is_idle_are_first_deliveries() {
 async fn max_deliver_advisory_is_sent_once_after_a_crash() {
     for policy in [DeliverPolicy::All, DeliverPolicy::LastPerSubject] {
         let harness = Harness::new().await;
-        harness.stream("S", |_| {}).await;
+        harness.create_stream("S", |_| {}).await;
         for subject in ["S.a", "S.b", "S.c"] {
             harness.publish("S", subject, "x").await.unwrap();
         }
         harness
-            .consumer("S", "c", |config| {
+            .create_consumer("S", "c", |config| {
                 (config.max_deliver, config.deliver_policy) = (1, policy);
                 config.filter_subject = "S.*".into();
             })
@@ -65,7 +68,7 @@ async fn max_deliver_advisory_is_sent_once_after_a_crash() {
             |advisory: &Advisory| matches!(advisory, Advisory::MaxDeliver { stream_seq: 4, .. });
         harness.recorder.advisory(is_max_deliver).await;
         assert_eq!(harness.publish("S", "S.e", "x").await.unwrap().seq, 5);
-        assert_eq!(seqs(&harness.recorder.take(1).await), [(5, 1)]);
+        assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(5, 1)]);
         let info = harness.consumer_info("S", "c").await;
         assert_eq!((info.delivered.stream, info.num_pending), (5, 0));
         let rest = harness.recorder.advisories();
@@ -77,7 +80,7 @@ async fn max_deliver_advisory_is_sent_once_after_a_crash() {
 #[tokio::test]
 async fn num_pending_is_correct_when_a_deletion_offsets_a_skipped_gap() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 10).await;
     let delete = async |seq| {
         harness
@@ -89,7 +92,7 @@ async fn num_pending_is_correct_when_a_deletion_offsets_a_skipped_gap() {
     delete(2).await;
     for (name, filter) in [("wild", "S.*"), ("literal", "S.a"), ("all", "")] {
         harness
-            .consumer("S", name, |config| config.filter_subject = filter.into())
+            .create_consumer("S", name, |config| config.filter_subject = filter.into())
             .await;
         harness.pull("S", name, "inbox", 3);
         assert_eq!(harness.recorder.take(3).await[2].pending, 6);
@@ -107,14 +110,14 @@ async fn num_pending_is_correct_when_a_deletion_offsets_a_skipped_gap() {
 async fn num_pending_tracks_publishes_and_removals() {
     let harness = Harness::new().await;
     harness
-        .stream("S", |config| config.max_msgs_per_subject = 40)
+        .create_stream("S", |config| config.max_msgs_per_subject = 40)
         .await;
     harness.fill("S", "S.a", 30).await;
     harness.fill("S", "S.b", 20).await;
     let names = [("wild", "S.*"), ("literal", "S.a"), ("other", "S.b")];
     for (name, filter) in names {
         harness
-            .consumer("S", name, |config| config.filter_subject = filter.into())
+            .create_consumer("S", name, |config| config.filter_subject = filter.into())
             .await;
     }
     for round in 0..12_u64 {
@@ -125,7 +128,7 @@ async fn num_pending_tracks_publishes_and_removals() {
             assert_eq!(got[2].pending, info.num_pending);
             let fresh = format!("{name}{round}");
             let recounted = harness
-                .consumer("S", &fresh, |config| {
+                .create_consumer("S", &fresh, |config| {
                     config.filter_subject = names.iter().find(|entry| entry.0 == name).unwrap().1.into();
                     config.deliver_policy = DeliverPolicy::ByStartSequence;
                     config.opt_start_seq = got[2].seq + 1;
@@ -147,8 +150,8 @@ async fn num_pending_tracks_publishes_and_removals() {
 #[tokio::test]
 async fn pull_requests_are_served_round_robin() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     for inbox in ["one", "two", "three"] {
         harness.pull("S", "c", inbox, 10);
     }
@@ -163,8 +166,8 @@ async fn pull_requests_are_served_round_robin() {
 #[tokio::test]
 async fn inboxes_without_interest_get_no_deliveries() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     for inbox in ["one", "two", "three", "four"] {
         harness.pull("S", "c", inbox, 2);
     }
@@ -191,19 +194,19 @@ async fn inboxes_without_interest_get_no_deliveries() {
 async fn replaced_messages_stop_counting_as_ack_pending() {
     let harness = Harness::new().await;
     harness
-        .stream("S", |config| config.max_msgs_per_subject = 1)
+        .create_stream("S", |config| config.max_msgs_per_subject = 1)
         .await;
     for subject in ["S.first", "S.a"] {
         harness.publish("S", subject, "x").await.unwrap();
     }
     harness
-        .consumer("S", "c", |config| config.max_ack_pending = 2)
+        .create_consumer("S", "c", |config| config.max_ack_pending = 2)
         .await;
     harness.pull("S", "c", "inbox", 10_000);
-    assert_eq!(seqs(&harness.recorder.take(2).await), [(1, 1), (2, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(1, 1), (2, 1)]);
     for seq in 3..20 {
         harness.publish("S", "S.a", "x").await.unwrap();
-        assert_eq!(seqs(&harness.recorder.take(1).await), [(seq, 1)]);
+        assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(seq, 1)]);
     }
     // Too many deletions to be tracked individually.
     harness.fill("S", "S.a", 3_000).await;
@@ -217,12 +220,12 @@ async fn replaced_messages_stop_counting_as_ack_pending() {
 #[tokio::test]
 async fn last_per_subject_messages_survive_an_idle_period() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for subject in ["S.a", "S.b", "S.a", "S.b", "S.c"] {
         harness.publish("S", subject, "x").await.unwrap();
     }
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             config.deliver_policy = DeliverPolicy::LastPerSubject;
             config.filter_subject = "S.>".into();
         })
@@ -237,15 +240,18 @@ async fn last_per_subject_messages_survive_an_idle_period() {
         harness.consumer_info("S", "c").await;
     }
     harness.pull("S", "c", "inbox", 10);
-    assert_eq!(seqs(&harness.recorder.take(3).await), [(4, 1), (5, 1), (6, 1)]);
+    assert_eq!(
+        seqs_and_counts(&harness.recorder.take(3).await),
+        [(4, 1), (5, 1), (6, 1)]
+    );
 }
 
 #[tokio::test]
 async fn consumer_skips_purged_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 5).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "inbox", 1);
     harness.recorder.take(1).await;
     harness
@@ -260,15 +266,15 @@ async fn consumer_skips_purged_messages() {
     );
     harness.fill("S", "S.a", 1).await;
     harness.pull("S", "c", "inbox", 1);
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(6, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(6, 1)]);
 }
 
 #[tokio::test]
 async fn deleted_message_stops_counting_as_ack_pending() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 4).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "inbox", 3);
     let got = harness.recorder.take(3).await;
     for (seq, pending, floor) in [(2, 2, 0), (1, 1, 2)] {
@@ -285,19 +291,19 @@ async fn deleted_message_stops_counting_as_ack_pending() {
     }
     harness.ack("S", "c", &got[2], AckKind::Nak { delay_ns: 0 });
     harness.pull("S", "c", "inbox", 1);
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(3, 2)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(3, 2)]);
 }
 
 #[tokio::test]
 async fn push_consumer_resumes_after_a_restart() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness
-        .consumer("S", "c", |config| config.deliver_subject = "d".into())
+        .create_consumer("S", "c", |config| config.deliver_subject = "d".into())
         .await;
     // Startup deletes this memory consumer before streams are registered, so the engine loads the group's consumers early.
     harness
-        .consumer("S", "m", |config| config.mem_storage = true)
+        .create_consumer("S", "m", |config| config.mem_storage = true)
         .await;
     let harness = harness.restart().await;
     harness.fill("S", "S.a", 1).await;
@@ -307,19 +313,19 @@ async fn push_consumer_resumes_after_a_restart() {
 #[tokio::test]
 async fn messages_stored_after_a_crash_are_first_deliveries() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness
-        .consumer("S", "once", |config| config.max_deliver = 1)
+        .create_consumer("S", "once", |config| config.max_deliver = 1)
         .await;
     harness.publish("S", "S.a", "x").await.unwrap();
     harness.pull("S", "once", "inbox", 1);
     harness.recorder.take(1).await;
     let harness = harness.crash().await;
     // The consumer is active once an info request returns, and is evicted later.
-    idle(&harness, "S", "once").await;
+    advance_until_evicted(&harness, "S", "once").await;
     harness.fill("S", "S.a", 2).await;
     harness.pull("S", "once", "inbox", 2);
-    assert_eq!(seqs(&harness.recorder.take(2).await), [(2, 1), (3, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(2, 1), (3, 1)]);
     let rest = harness.recorder.advisories();
     let is_max_deliver = |advisory: &&Advisory| matches!(advisory, Advisory::MaxDeliver { .. });
     assert_eq!(rest.iter().filter(is_max_deliver).count(), 1);
@@ -328,27 +334,30 @@ async fn messages_stored_after_a_crash_are_first_deliveries() {
 #[tokio::test]
 async fn crash_before_a_pull_loses_nothing_with_max_deliver_one() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness
-        .consumer("S", "once", |config| config.max_deliver = 1)
+        .create_consumer("S", "once", |config| config.max_deliver = 1)
         .await;
     harness.fill("S", "S.a", 5).await;
     let harness = harness.crash().await;
     harness.pull("S", "once", "inbox", 2);
-    assert_eq!(seqs(&harness.recorder.take(2).await), [(1, 1), (2, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(1, 1), (2, 1)]);
     let harness = harness.crash().await;
     harness.pull("S", "once", "inbox", 3);
-    assert_eq!(seqs(&harness.recorder.take(3).await), [(3, 1), (4, 1), (5, 1)]);
+    assert_eq!(
+        seqs_and_counts(&harness.recorder.take(3).await),
+        [(3, 1), (4, 1), (5, 1)]
+    );
 }
 
 #[tokio::test]
 async fn push_consumer_create_response_reports_initial_num_pending() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 3).await;
     for name in ["a", "b", "c"] {
         let info = harness
-            .consumer("S", name, |config| config.deliver_subject = name.into())
+            .create_consumer("S", name, |config| config.deliver_subject = name.into())
             .await;
         assert_eq!((info.num_pending, info.delivered.consumer), (3, 0));
         harness.recorder.take(3).await;
@@ -360,29 +369,29 @@ async fn push_consumer_create_response_reports_initial_num_pending() {
 #[tokio::test]
 async fn lowered_ack_wait_applies_to_pending_deliveries() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 1).await;
     let waits = async |seconds: i64| {
         harness
-            .consumer("S", "c", |config| config.ack_wait_ns = seconds * 1_000_000_000)
+            .create_consumer("S", "c", |config| config.ack_wait_ns = seconds * 1_000_000_000)
             .await
     };
     waits(3600).await;
     harness.pull("S", "c", "inbox", 2);
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(1, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(1, 1)]);
     waits(1).await;
     harness.clock.advance(Duration::from_secs(2));
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(1, 2)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(1, 2)]);
 }
 
 #[tokio::test]
 async fn changing_the_deliver_subject_redelivers_unacked_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 1).await;
     for (subject, count) in [("one", 1), ("other", 2)] {
         harness
-            .consumer("S", "c", |config| config.deliver_subject = subject.into())
+            .create_consumer("S", "c", |config| config.deliver_subject = subject.into())
             .await;
         let got = harness.recorder.take(1).await;
         assert_eq!((got[0].to.as_str(), got[0].delivered), (subject, count));
@@ -393,12 +402,12 @@ async fn changing_the_deliver_subject_redelivers_unacked_messages() {
 #[tokio::test]
 async fn last_per_subject_num_pending_excludes_deleted_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for subject in ["S.a", "S.b", "S.c"] {
         harness.publish("S", subject, "x").await.unwrap();
     }
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             config.deliver_policy = DeliverPolicy::LastPerSubject;
             config.filter_subject = "S.*".into();
         })
@@ -413,25 +422,29 @@ async fn last_per_subject_num_pending_excludes_deleted_messages() {
 #[tokio::test]
 async fn reaching_max_deliver_frees_an_ack_pending_slot() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 2).await;
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             (config.max_deliver, config.max_ack_pending) = (1, 1);
         })
         .await;
     harness.pull("S", "c", "inbox", 2);
     let got = harness.recorder.take(1).await;
     harness.ack("S", "c", &got[0], AckKind::Nak { delay_ns: 0 });
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(2, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(2, 1)]);
 }
 
 #[tokio::test]
 async fn ack_after_max_deliver_removes_the_message() {
     for retention in [Retention::WorkQueue, Retention::Interest] {
         let harness = Harness::new().await;
-        harness.stream("S", |config| config.retention = retention).await;
-        harness.consumer("S", "c", |config| config.max_deliver = 1).await;
+        harness
+            .create_stream("S", |config| config.retention = retention)
+            .await;
+        harness
+            .create_consumer("S", "c", |config| config.max_deliver = 1)
+            .await;
         harness.fill("S", "S.a", 1).await;
         harness.pull("S", "c", "inbox", 1);
         let got = harness.recorder.take(1).await;
@@ -447,12 +460,12 @@ async fn ack_after_max_deliver_removes_the_message() {
 #[tokio::test]
 async fn ack_all_advances_a_last_per_subject_consumer() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for subject in ["S.a", "S.b"] {
         harness.publish("S", subject, "x").await.unwrap();
     }
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             config.ack_policy = AckPolicy::All;
             config.deliver_policy = DeliverPolicy::LastPerSubject;
             config.filter_subject = "S.*".into();
@@ -470,8 +483,8 @@ async fn ack_all_advances_a_last_per_subject_consumer() {
 #[tokio::test]
 async fn deleting_a_stream_announces_its_consumers_deletion() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.streams.delete_stream(ACCOUNT, "S").await.unwrap();
     let gone = |advisory: &Advisory| matches!(advisory, Advisory::ConsumerDeleted { .. });
     harness.recorder.advisory(gone).await;
@@ -481,18 +494,18 @@ async fn deleting_a_stream_announces_its_consumers_deletion() {
 async fn work_queue_removes_messages_acked_after_a_filter_change() {
     let harness = Harness::new().await;
     harness
-        .stream("W", |config| config.retention = Retention::WorkQueue)
+        .create_stream("W", |config| config.retention = Retention::WorkQueue)
         .await;
     for subject in ["W.a", "W.b"] {
         harness.publish("W", subject, "x").await.unwrap();
     }
     harness
-        .consumer("W", "c", |config| config.filter_subject = "W.*".into())
+        .create_consumer("W", "c", |config| config.filter_subject = "W.*".into())
         .await;
     harness.pull("W", "c", "inbox", 2);
     let got = harness.recorder.take(2).await;
     harness
-        .consumer("W", "c", |config| config.filter_subject = "W.a".into())
+        .create_consumer("W", "c", |config| config.filter_subject = "W.a".into())
         .await;
     for got in &got {
         harness.ack_sync("W", "c", got).await;
@@ -503,10 +516,10 @@ async fn work_queue_removes_messages_acked_after_a_filter_change() {
 #[tokio::test]
 async fn nak_delays_and_progress_acks_survive_a_restart() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 3).await;
     harness
-        .consumer("S", "c", |config| config.ack_wait_ns = 30_000_000_000)
+        .create_consumer("S", "c", |config| config.ack_wait_ns = 30_000_000_000)
         .await;
     harness.pull("S", "c", "inbox", 3);
     let got = harness.recorder.take(3).await;
@@ -521,7 +534,7 @@ async fn nak_delays_and_progress_acks_survive_a_restart() {
     for (seconds, seq) in [(15, 3), (20, 2), (3_600, 1)] {
         harness.clock.advance(Duration::from_secs(seconds));
         let again = harness.recorder.take(1).await;
-        assert_eq!(seqs(&again), [(seq, 2)]);
+        assert_eq!(seqs_and_counts(&again), [(seq, 2)]);
         harness.ack_sync("S", "c", &again[0]).await;
     }
 }
@@ -529,15 +542,15 @@ async fn nak_delays_and_progress_acks_survive_a_restart() {
 #[tokio::test]
 async fn last_active_times_survive_an_idle_period() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.fill("S", "S.a", 1).await;
     harness.pull("S", "c", "inbox", 1);
     let got = harness.recorder.take(1).await;
     harness.ack_sync("S", "c", &got[0]).await;
     let before = harness.consumer_info("S", "c").await;
     assert!(before.delivered.last_active_ns > 0 && before.ack_floor.last_active_ns > 0);
-    idle(&harness, "S", "c").await;
+    advance_until_evicted(&harness, "S", "c").await;
     let after = harness.consumer_info("S", "c").await;
     assert_eq!(
         (after.delivered, after.ack_floor),
@@ -548,8 +561,10 @@ async fn last_active_times_survive_an_idle_period() {
 #[tokio::test]
 async fn exhausted_messages_count_as_redelivered_until_acked() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |config| config.max_deliver = 2).await;
+    harness.create_stream("S", |_| {}).await;
+    harness
+        .create_consumer("S", "c", |config| config.max_deliver = 2)
+        .await;
     harness.fill("S", "S.a", 2).await;
     harness.pull("S", "c", "inbox", 4);
     let mut got = harness.recorder.take(2).await;
@@ -576,8 +591,8 @@ async fn exhausted_messages_count_as_redelivered_until_acked() {
 #[tokio::test]
 async fn removing_an_unacked_message_sends_a_terminated_advisory() {
     let harness = Harness::new().await;
-    harness.stream("S", |config| config.max_msgs = 3).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |config| config.max_msgs = 3).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.fill("S", "S.a", 3).await;
     harness.pull("S", "c", "inbox", 3);
     harness.recorder.take(3).await;

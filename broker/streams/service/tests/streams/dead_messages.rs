@@ -9,19 +9,19 @@ use proptest::test_runner::TestCaseResult;
 
 use crate::common::{ACCOUNT, Delivered, Harness};
 use mainstem_streams::config::Retention;
-use mainstem_streams::{AckKind, Cause, OWNED_KEY};
+use mainstem_streams::{AckKind, DeadLetterCause, OWNED_KEY};
 
 /// The queue's maximum message age. Large enough that the linger time which proposals add to the clock does not matter.
-const AGE: Duration = Duration::from_secs(1_000);
-const STEP: Duration = Duration::from_secs(300);
+const MAX_AGE: Duration = Duration::from_secs(1_000);
+const CLOCK_STEP: Duration = Duration::from_secs(300);
 const CLIENTS: [&str; 2] = ["a", "b"];
 /// One subject per priority, lowest first.
 const SUBJECTS: [&str; 3] = ["Q.a", "Q.b", "Q.c"];
 
-async fn queue(policy: &[(&str, String)]) -> Harness {
+async fn start_with_queue(policy: &[(&str, String)]) -> Harness {
     let harness = Harness::simulated(|log| log).await;
     harness
-        .stream("Q", |config| {
+        .create_stream("Q", |config| {
             config.retention = Retention::WorkQueue;
             let policy = policy
                 .iter()
@@ -30,7 +30,7 @@ async fn queue(policy: &[(&str, String)]) -> Harness {
         })
         .await;
     harness
-        .consumer("Q", "c", |config| {
+        .create_consumer("Q", "c", |config| {
             config.ack_wait_ns = Duration::from_secs(1 << 30).as_nanos() as i64;
             config.metadata.insert(OWNED_KEY.into(), "true".into());
         })
@@ -38,7 +38,7 @@ async fn queue(policy: &[(&str, String)]) -> Harness {
     harness
 }
 
-async fn take(harness: &Harness, inbox: &str, count: usize) -> Vec<Delivered> {
+async fn pull_and_claim(harness: &Harness, inbox: &str, count: usize) -> Vec<Delivered> {
     harness.pull("Q", "c", inbox, count as u64);
     let got = harness.recorder.take(count).await;
     for got in &got {
@@ -87,8 +87,8 @@ struct Model {
     priorities: Vec<usize>,
     /// Ready messages in delivery order, each with its publish time and delivery count.
     ready: BTreeMap<(Reverse<usize>, u64), (Duration, u64)>,
-    held: Vec<(Delivered, Duration)>,
-    dead: Vec<(u64, Cause)>,
+    unacked: Vec<(Delivered, Duration)>,
+    dead: Vec<(u64, DeadLetterCause)>,
 }
 
 impl Model {
@@ -103,8 +103,8 @@ impl Model {
         while next.len() < count
             && let Some(((_, seq), (published_at, delivered))) = self.ready.pop_first()
         {
-            match self.now - published_at >= AGE {
-                true => self.dead.push((seq, Cause::Expired)),
+            match self.now - published_at >= MAX_AGE {
+                true => self.dead.push((seq, DeadLetterCause::Expired)),
                 false => next.push((seq, published_at, delivered)),
             }
         }
@@ -112,9 +112,9 @@ impl Model {
     }
 
     fn requeue(&mut self, at: usize) {
-        let (got, published_at) = self.held.remove(at);
+        let (got, published_at) = self.unacked.remove(at);
         match self.max_deliver.is_some_and(|max| got.delivered >= max) {
-            true => self.dead.push((got.seq, Cause::DeliveryLimit)),
+            true => self.dead.push((got.seq, DeadLetterCause::DeliveryLimit)),
             false => drop(
                 self.ready
                     .insert(self.sort_key(got.seq), (published_at, got.delivered)),
@@ -123,19 +123,19 @@ impl Model {
     }
 
     fn requeue_all(&mut self, client: Option<&str>) {
-        for at in (0..self.held.len()).rev() {
-            if client.is_none_or(|client| self.held[at].0.to == client) {
+        for at in (0..self.unacked.len()).rev() {
+            if client.is_none_or(|client| self.unacked[at].0.to == client) {
                 self.requeue(at);
             }
         }
     }
 
-    fn reap(&mut self) {
+    fn remove_dead_messages(&mut self) {
         let mut excess = (self.ready.len() as u64).saturating_sub(self.max_msgs.unwrap_or(u64::MAX));
         while let Some((&(priority, seq), &(published_at, _))) = self.ready.first_key_value() {
-            let cause = match self.now - published_at >= AGE {
-                true => Cause::Expired,
-                false if excess > 0 => Cause::MaxLength,
+            let cause = match self.now - published_at >= MAX_AGE {
+                true => DeadLetterCause::Expired,
+                false if excess > 0 => DeadLetterCause::MaxLength,
                 false => break,
             };
             excess = excess.saturating_sub(1);
@@ -154,11 +154,11 @@ async fn run(
     let limits = limits
         .into_iter()
         .filter_map(|(key, limit)| Some((key, limit?.to_string())));
-    let age = [("max_age_ns", AGE.as_nanos().to_string())];
+    let age = [("max_age_ns", MAX_AGE.as_nanos().to_string())];
     let keeps_dead = keeps.then(|| ("keeps_dead", String::new()));
     let urgent = has_priorities.then(|| ("urgent", format!("{} {}", SUBJECTS[2], SUBJECTS[1])));
     let policy: Vec<_> = limits.chain(age).chain(keeps_dead).chain(urgent).collect();
-    let mut harness = queue(&policy).await;
+    let mut harness = start_with_queue(&policy).await;
     let mut model = Model {
         max_msgs,
         max_deliver,
@@ -180,28 +180,28 @@ async fn run(
                 if next.is_empty() {
                     continue;
                 }
-                let got = take(&harness, CLIENTS[client], next.len()).await;
+                let got = pull_and_claim(&harness, CLIENTS[client], next.len()).await;
                 for (got, (seq, published_at, delivered)) in got.into_iter().zip(next) {
                     prop_assert_eq!((got.seq, got.delivered), (seq, delivered + 1));
-                    model.held.push((got, published_at));
+                    model.unacked.push((got, published_at));
                 }
             }
-            Op::Ack(_) | Op::Nack(_) | Op::Reject(_) if model.held.is_empty() => continue,
+            Op::Ack(_) | Op::Nack(_) | Op::Reject(_) if model.unacked.is_empty() => continue,
             Op::Ack(at) => {
-                let (got, _) = model.held.remove(at % model.held.len());
+                let (got, _) = model.unacked.remove(at % model.unacked.len());
                 harness.ack("Q", "c", &got, AckKind::Ack);
             }
             Op::Nack(at) => {
-                let at = at % model.held.len();
-                harness.ack("Q", "c", &model.held[at].0, AckKind::Nak { delay_ns: 0 });
+                let at = at % model.unacked.len();
+                harness.ack("Q", "c", &model.unacked[at].0, AckKind::Nak { delay_ns: 0 });
                 model.requeue(at);
             }
             Op::Reject(at) => {
-                let (got, _) = model.held.remove(at % model.held.len());
+                let (got, _) = model.unacked.remove(at % model.unacked.len());
                 let reason = String::new();
                 harness.ack("Q", "c", &got, AckKind::Term { reason });
                 if keeps {
-                    model.dead.push((got.seq, Cause::Rejected));
+                    model.dead.push((got.seq, DeadLetterCause::Rejected));
                 }
             }
             Op::Leave(client) => {
@@ -214,8 +214,8 @@ async fn run(
                 model.requeue_all(Some(CLIENTS[client]));
             }
             Op::Wait(steps) => {
-                model.now += STEP * steps;
-                harness.clock.advance(STEP * steps);
+                model.now += CLOCK_STEP * steps;
+                harness.clock.advance(CLOCK_STEP * steps);
             }
             Op::Purge => {
                 let count = model.ready.len() as u64;
@@ -239,11 +239,11 @@ async fn run(
                 model.requeue_all(None);
             }
         }
-        model.reap();
+        model.remove_dead_messages();
         model.dead[before..].sort_unstable_by_key(|(seq, _)| *seq);
         let (died, left) = (
             model.dead.len() as u64,
-            (model.ready.len() + model.held.len()) as u64,
+            (model.ready.len() + model.unacked.len()) as u64,
         );
         let ready = model.ready.len() as u64;
         let matches_model = || async {
@@ -258,7 +258,7 @@ async fn run(
             )
             .await;
         if keeps {
-            let mut letters = harness.recorder.letters();
+            let mut letters = harness.recorder.take_dead_letters();
             if has_priorities {
                 letters.sort_unstable_by_key(|(seq, _)| *seq);
             }
@@ -284,18 +284,18 @@ proptest! {
 
 #[tokio::test]
 async fn unsettled_dead_letters_are_retried() {
-    let harness = queue(&[("max_msgs", "1".into()), ("keeps_dead", String::new())]).await;
-    harness.recorder.refuse_letters(true);
+    let harness = start_with_queue(&[("max_msgs", "1".into()), ("keeps_dead", String::new())]).await;
+    harness.recorder.refuse_dead_letters(true);
     harness.fill("Q", "Q.a", 2).await;
-    let expected = [(1, Cause::MaxLength)];
-    assert_eq!(harness.recorder.wait_for_letters().await, expected);
+    let expected = [(1, DeadLetterCause::MaxLength)];
+    assert_eq!(harness.recorder.wait_for_dead_letters().await, expected);
     // Dead messages are not delivered, even while their letters are unsettled.
-    assert_eq!(take(&harness, "a", 1).await[0].seq, 2);
+    assert_eq!(pull_and_claim(&harness, "a", 1).await[0].seq, 2);
     harness.clock.advance(Duration::from_secs(2));
-    assert_eq!(harness.recorder.wait_for_letters().await, expected);
-    harness.recorder.refuse_letters(false);
+    assert_eq!(harness.recorder.wait_for_dead_letters().await, expected);
+    harness.recorder.refuse_dead_letters(false);
     harness.clock.advance(Duration::from_secs(2));
-    assert_eq!(harness.recorder.wait_for_letters().await, expected);
+    assert_eq!(harness.recorder.wait_for_dead_letters().await, expected);
     wait_for_count(&harness, 1).await;
 }
 
@@ -306,15 +306,15 @@ async fn wait_for_count(harness: &Harness, msgs: u64) {
 
 #[tokio::test]
 async fn reject_is_confirmed_after_its_dead_letter_is_settled() {
-    let harness = queue(&[("keeps_dead", String::new())]).await;
-    harness.recorder.refuse_letters(true);
+    let harness = start_with_queue(&[("keeps_dead", String::new())]).await;
+    harness.recorder.refuse_dead_letters(true);
     harness.fill("Q", "Q.a", 1).await;
-    let got = take(&harness, "a", 1).await;
+    let got = pull_and_claim(&harness, "a", 1).await;
     let reason = String::new();
     harness.ack_with("Q", "c", &got[0], AckKind::Term { reason }, Some("a.1"));
-    harness.recorder.wait_for_letters().await;
+    harness.recorder.wait_for_dead_letters().await;
     assert_eq!(harness.info("Q").await.state.msgs, 1);
-    harness.recorder.refuse_letters(false);
+    harness.recorder.refuse_dead_letters(false);
     harness.clock.advance(Duration::from_secs(2));
     assert_eq!(harness.recorder.confirmation().await, "a.1");
     assert_eq!(harness.info("Q").await.state.msgs, 0);
@@ -322,20 +322,20 @@ async fn reject_is_confirmed_after_its_dead_letter_is_settled() {
 
 #[tokio::test]
 async fn unacked_messages_do_not_count_towards_max_bytes() {
-    let harness = queue(&[("max_bytes", "100".into())]).await;
+    let harness = start_with_queue(&[("max_bytes", "100".into())]).await;
     // Each message counts 30 bytes of overhead.
     for payload in ["1", "2", "3"] {
         harness.publish("Q", "Q.a", payload).await.unwrap();
     }
     wait_for_count(&harness, 2).await;
-    assert_eq!(take(&harness, "a", 1).await[0].payload, "2");
+    assert_eq!(pull_and_claim(&harness, "a", 1).await[0].payload, "2");
     harness.publish("Q", "Q.a", "4").await.unwrap();
     harness.consumer_info("Q", "c").await;
     harness.recorder.set_unsubscribed("a", true);
     harness.clock.advance(Duration::from_millis(200));
     harness.consumer_info("Q", "c").await;
     wait_for_count(&harness, 2).await;
-    let left = take(&harness, "b", 2).await;
+    let left = pull_and_claim(&harness, "b", 2).await;
     assert_eq!(
         left.iter().map(|got| &*got.payload).collect::<Vec<_>>(),
         ["3", "4"]

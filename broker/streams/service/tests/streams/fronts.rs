@@ -11,7 +11,7 @@ use crate::common::gate::GatedLog;
 #[tokio::test]
 async fn each_frontend_gets_its_own_outcomes() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let fronts = [FrontId::NATS, FrontId::MQTT, FrontId::MQTT, FrontId::NATS];
     let sent: Vec<_> = fronts
         .iter()
@@ -33,7 +33,7 @@ async fn each_frontend_gets_its_own_outcomes() {
 #[tokio::test]
 async fn no_ack_applies_only_to_nats_publishers() {
     let harness = Harness::new().await;
-    harness.stream("S", |config| config.no_ack = true).await;
+    harness.create_stream("S", |config| config.no_ack = true).await;
     let silent = harness.send("S", "S.a", "x", Default::default());
     let mqtt = harness.send_from(FrontId::MQTT, "S", "S.a", "x", Default::default());
     assert_eq!(harness.recorder.outcome(mqtt).await.unwrap().seq, 2);
@@ -46,7 +46,7 @@ async fn unknown_outcome_is_reported_to_mqtt_but_not_nats() {
     let harness =
         Harness::simulated(|log| Arc::clone(gate.get_or_init(|| GatedLog::new(log))) as Arc<dyn LogStore>);
     let harness = harness.await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.publish("S", "S.a", "x").await.unwrap();
     gate.get().unwrap().fail();
     let nats = harness.send("S", "S.a", "y", Default::default());

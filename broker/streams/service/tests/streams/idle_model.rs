@@ -7,7 +7,7 @@ use mainstem_streams::{AckKind, PurgeOptions, Status};
 use proptest::prelude::*;
 
 use crate::common::{ACCOUNT, Delivered, Harness};
-use crate::consumers::idle;
+use crate::consumers::advance_until_evicted;
 
 const SUBJECTS: [&str; 3] = ["S.a", "S.b", "S.c"];
 const START_SEQ: u64 = 3;
@@ -116,7 +116,7 @@ impl Model {
             .any(|&filter| filter == "S.*" || filter == subject)
     }
 
-    fn of_subject(&self, subject: &str) -> Vec<u64> {
+    fn seqs_of_subject(&self, subject: &str) -> Vec<u64> {
         let same = self.messages.iter().filter(|(_, stored)| **stored == subject);
         same.map(|(seq, _)| *seq).collect()
     }
@@ -124,9 +124,10 @@ impl Model {
     fn publish(&mut self, subject: &'static str) {
         self.last_seq += 1;
         self.messages.insert(self.last_seq, subject);
-        let of_subject = self.of_subject(subject);
-        if self.scenario.max_per_subject > 0 && of_subject.len() > self.scenario.max_per_subject as usize {
-            self.remove(of_subject[0]);
+        let seqs_of_subject = self.seqs_of_subject(subject);
+        if self.scenario.max_per_subject > 0 && seqs_of_subject.len() > self.scenario.max_per_subject as usize
+        {
+            self.remove(seqs_of_subject[0]);
         }
         if self.scenario.max_msgs > 0 && self.messages.len() > self.scenario.max_msgs as usize {
             self.remove(*self.messages.keys().next().unwrap());
@@ -151,7 +152,7 @@ impl Model {
             DeliverPolicy::Last => matching.into_iter().next_back().into_iter().collect(),
             DeliverPolicy::All | DeliverPolicy::ByStartSequence => matching.into_iter().collect(),
             DeliverPolicy::LastPerSubject => {
-                let last = SUBJECTS.map(|subject| self.of_subject(subject).into_iter().next_back());
+                let last = SUBJECTS.map(|subject| self.seqs_of_subject(subject).into_iter().next_back());
                 let last = last.into_iter().flatten();
                 last.filter(|seq| matching.contains(seq)).collect()
             }
@@ -160,7 +161,7 @@ impl Model {
     }
 
     /// Iterates over the messages that the consumer has yet to receive for the first time.
-    fn fresh(&self) -> impl Iterator<Item = u64> {
+    fn undelivered(&self) -> impl Iterator<Item = u64> {
         let since = self.messages.range(self.delivered + 1..);
         let wanted = since.filter(|(seq, subject)| match **seq <= self.created_at_seq {
             true => self.initial.contains(seq),
@@ -170,21 +171,25 @@ impl Model {
     }
 
     /// Returns the expected deliveries: all redeliveries, then up to `more` new messages.
-    fn next(&self, more: u64) -> Vec<(u64, u64)> {
+    fn expected_deliveries(&self, more: u64) -> Vec<(u64, u64)> {
         let again = self.unacked.iter().filter(|(_, unacked)| unacked.is_requeued);
-        let mut next: Vec<_> = again
+        let mut expected_deliveries: Vec<_> = again
             .map(|(seq, unacked)| (*seq, unacked.got.delivered + 1))
             .collect();
         let capacity = (self.scenario.max_ack_pending as usize).saturating_sub(self.unacked.len());
-        next.extend(self.fresh().take(capacity.min(more as usize)).map(|seq| (seq, 1)));
-        next
+        expected_deliveries.extend(
+            self.undelivered()
+                .take(capacity.min(more as usize))
+                .map(|seq| (seq, 1)),
+        );
+        expected_deliveries
     }
 
     /// Whether deleting `seq` would expose an earlier message of its subject to a last-per-subject consumer. After a restart
     /// that message would be delivered instead, which is a known limitation.
     fn has_earlier_substitute(&self, seq: u64) -> bool {
         let is_first = seq > self.delivered && self.initial.contains(&seq);
-        let is_earlier = |subject: &&str| self.of_subject(subject)[0] < seq;
+        let is_earlier = |subject: &&str| self.seqs_of_subject(subject)[0] < seq;
         self.scenario.policy == DeliverPolicy::LastPerSubject
             && is_first
             && self.messages.get(&seq).is_some_and(is_earlier)
@@ -204,7 +209,7 @@ impl Run {
             config.max_msgs_per_subject = scenario.max_per_subject;
             config.max_age_ns = 10 * HOUR_NS;
         };
-        harness.stream("S", limits).await;
+        harness.create_stream("S", limits).await;
         let model = Model {
             scenario: scenario.clone(),
             messages: BTreeMap::new(),
@@ -230,7 +235,7 @@ impl Run {
             config.ack_wait_ns = 100_000 * HOUR_NS;
             (config.max_deliver, config.max_ack_pending) = (scenario.max_deliver, scenario.max_ack_pending);
         };
-        run.harness.consumer("S", "c", configure).await;
+        run.harness.create_consumer("S", "c", configure).await;
         run
     }
 
@@ -241,7 +246,7 @@ impl Run {
     }
 
     async fn pull(&mut self, more: u64) {
-        let expected = self.model.next(more);
+        let expected = self.model.expected_deliveries(more);
         let again = expected.iter().filter(|(_, count)| *count > 1).count();
         let batch = again as u64 + more;
         self.harness.pull_with("S", "c", "inbox", |request| {
@@ -357,7 +362,7 @@ impl Run {
             }
             Step::Purge => self.purge(default(), |_, _| true).await,
             Step::Age => self.age().await,
-            Step::Idle => idle(&self.harness, "S", "c").await,
+            Step::Idle => advance_until_evicted(&self.harness, "S", "c").await,
             Step::Restart => {
                 // The info response shows that all earlier input was processed.
                 self.harness.consumer_info("S", "c").await;
@@ -370,7 +375,7 @@ impl Run {
     async fn check(&self) {
         let info = self.harness.consumer_info("S", "c").await;
         assert_eq!(info.num_ack_pending, self.model.unacked.len());
-        assert_eq!(info.num_pending, self.model.fresh().count() as u64);
+        assert_eq!(info.num_pending, self.model.undelivered().count() as u64);
     }
 }
 

@@ -23,11 +23,11 @@ fn options() -> Options {
 }
 
 /// Fills a stream with messages that are retained, and returns their payloads by sequence.
-async fn filled(harness: &Harness) -> BTreeMap<u64, String> {
+async fn fill_retained_stream(harness: &Harness) -> BTreeMap<u64, String> {
     harness
-        .stream("kept", |config| config.max_msgs_per_subject = 1)
+        .create_stream("kept", |config| config.max_msgs_per_subject = 1)
         .await;
-    harness.consumer("kept", "reader", |_| {}).await;
+    harness.create_consumer("kept", "reader", |_| {}).await;
     let mut kept = BTreeMap::new();
     for number in 0..SUBJECTS {
         let payload = format!("{number} {}", "p".repeat(number % 300));
@@ -40,7 +40,7 @@ async fn filled(harness: &Harness) -> BTreeMap<u64, String> {
 
 /// Publishes short-lived messages until log segments have been reclaimed.
 async fn churn(harness: &Harness) {
-    harness.stream("churn", |config| config.max_msgs = 1).await;
+    harness.create_stream("churn", |config| config.max_msgs = 1).await;
     let payload = "c".repeat(20_000);
     while harness.segments_freed() < 6 {
         harness.publish("churn", "churn.a", &payload).await.unwrap();
@@ -106,7 +106,7 @@ async fn state_is_rebuilt_from_a_complete_log() {
         ..options()
     };
     let mut harness = Harness::with_segments(options, SEGMENT_BYTES).await;
-    let kept = filled(&harness).await;
+    let kept = fill_retained_stream(&harness).await;
     for percent in [1, 30, 60] {
         harness = harness
             .restart_after(async |directory| {
@@ -128,7 +128,7 @@ async fn state_is_rebuilt_from_a_complete_log() {
 async fn unrecoverable_messages_are_reported_as_lost() {
     for percent in [1, 20, 40, 60, 80] {
         let harness = Harness::with_segments(options(), SEGMENT_BYTES).await;
-        let kept = filled(&harness).await;
+        let kept = fill_retained_stream(&harness).await;
         churn(&harness).await;
         let mut report = Vec::new();
         let harness = harness

@@ -9,7 +9,7 @@ use mainstem_streams::command::Conditions;
 use mainstem_streams::{AckKind, ConsumerInfo, Error, GetMessage, InfoOptions, StreamInfo};
 
 use crate::common::{ACCOUNT, Harness};
-use crate::nodes::{Node, create, leader, three_nodes, until, wait_until_known};
+use crate::nodes::{Node, create_stream, leader, three_nodes, until, wait_until_known};
 
 /// Fetches the stream's info from its leader.
 async fn info(nodes: &[Node], stream: &str) -> Option<StreamInfo> {
@@ -118,7 +118,7 @@ fn with_id(id: &str) -> Conditions<'_> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_preserves_messages_consumers_and_message_ids() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[1], "S", 1).await;
+    create_stream(&nodes[1], "S", 1).await;
     wait_until_known(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
     node.harness.fill("S", "S.a", 150).await;
@@ -135,7 +135,7 @@ async fn move_preserves_messages_consumers_and_message_ids() {
             .await
             .unwrap();
     }
-    node.harness.consumer("S", "c", |_| ()).await;
+    node.harness.create_consumer("S", "c", |_| ()).await;
     node.harness.pull("S", "c", "inbox", 20);
     let got = node.harness.recorder.take(20).await;
     for message in got.iter().filter(|message| message.seq % 3 != 0) {
@@ -210,7 +210,7 @@ async fn publish_until(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_only_pauses_publishers() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 1).await;
+    create_stream(&nodes[0], "S", 1).await;
     wait_until_known(&nodes, "S").await;
     leader(&nodes, "S")
         .await
@@ -264,7 +264,7 @@ async fn move_only_pauses_publishers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_replicas_than_nodes_are_refused() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 1).await;
+    create_stream(&nodes[0], "S", 1).await;
     wait_until_known(&nodes, "S").await;
     let mut config = info(&nodes, "S").await.unwrap().config;
     config.num_replicas = 5;
@@ -277,7 +277,7 @@ async fn more_replicas_than_nodes_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tail_ends_on_a_move_and_can_restart_in_the_new_group() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 1).await;
+    create_stream(&nodes[0], "S", 1).await;
     wait_until_known(&nodes, "S").await;
     let first = leader(&nodes, "S").await;
     first.harness.fill("S", "S.a", 50).await;

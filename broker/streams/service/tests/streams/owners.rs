@@ -7,13 +7,13 @@ use mainstem_streams::config::Retention;
 use mainstem_streams::{AckKind, OWNED_KEY, Window};
 
 /// Creates a queue with five messages.
-async fn queue() -> Harness {
+async fn start_with_queue() -> Harness {
     let harness = Harness::new().await;
     harness
-        .stream("Q", |config| config.retention = Retention::WorkQueue)
+        .create_stream("Q", |config| config.retention = Retention::WorkQueue)
         .await;
     harness
-        .consumer("Q", "c", |config| {
+        .create_consumer("Q", "c", |config| {
             config.ack_wait_ns = Duration::from_secs(1800).as_nanos() as i64;
             config.metadata.insert(OWNED_KEY.into(), "true".into());
         })
@@ -36,13 +36,13 @@ async fn ack_as_owner(harness: &Harness, got: &Delivered) {
     assert_eq!(harness.recorder.confirmation().await, reply);
 }
 
-fn seqs(got: &[Delivered]) -> Vec<(u64, u64)> {
+fn seqs_and_counts(got: &[Delivered]) -> Vec<(u64, u64)> {
     got.iter().map(|got| (got.seq, got.delivered)).collect()
 }
 
 #[tokio::test]
 async fn departed_owners_messages_are_requeued_in_order() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     let of_a = take(&harness, "a", 2).await;
     take(&harness, "b", 1).await;
     take(&harness, "a", 1).await;
@@ -50,30 +50,33 @@ async fn departed_owners_messages_are_requeued_in_order() {
     harness.recorder.set_unsubscribed("a", true);
     harness.clock.advance(Duration::from_millis(200));
     harness.consumer_info("Q", "c").await;
-    assert_eq!(seqs(&take(&harness, "b", 3).await), [(2, 2), (4, 2), (5, 1)]);
+    assert_eq!(
+        seqs_and_counts(&take(&harness, "b", 3).await),
+        [(2, 2), (4, 2), (5, 1)]
+    );
 }
 
 #[tokio::test]
 async fn former_owner_cannot_settle_a_message() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     let of_a = take(&harness, "a", 2).await;
     // Requeue in reverse order.
     harness.ack("Q", "c", &of_a[1], AckKind::Nak { delay_ns: 0 });
     harness.ack("Q", "c", &of_a[0], AckKind::Nak { delay_ns: 0 });
     let of_b = take(&harness, "b", 2).await;
-    assert_eq!(seqs(&of_b), [(1, 2), (2, 2)]);
+    assert_eq!(seqs_and_counts(&of_b), [(1, 2), (2, 2)]);
     harness.ack_with("Q", "c", &of_a[0], AckKind::Nak { delay_ns: 0 }, Some("heard"));
     assert_eq!(harness.recorder.confirmation().await, "heard");
     // A former owner's ack is not confirmed until the current owner acknowledges.
     harness.ack_with("Q", "c", &of_a[0], AckKind::Ack, Some("a.early"));
     ack_as_owner(&harness, &of_b[0]).await;
     ack_as_owner(&harness, &of_a[0]).await;
-    assert_eq!(seqs(&take(&harness, "b", 1).await), [(3, 1)]);
+    assert_eq!(seqs_and_counts(&take(&harness, "b", 1).await), [(3, 1)]);
 }
 
 #[tokio::test]
 async fn claimed_deliveries_keep_their_owner_after_a_crash() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     let of_a = take(&harness, "a", 2).await;
     take(&harness, "b", 1).await;
     // This acknowledgement also commits the earlier deliveries.
@@ -91,7 +94,7 @@ async fn claimed_deliveries_keep_their_owner_after_a_crash() {
     harness.recorder.set_unsubscribed("a", true);
     harness.clock.advance(Duration::from_millis(200));
     harness.consumer_info("Q", "c").await;
-    assert_eq!(seqs(&take(&harness, "c", 2).await), [(1, 2), (2, 2)]);
+    assert_eq!(seqs_and_counts(&take(&harness, "c", 2).await), [(1, 2), (2, 2)]);
 }
 
 /// Sends a pull request that allows `credit` further deliveries after consumer sequence `seen`.
@@ -105,18 +108,18 @@ fn pull_window(harness: &Harness, inbox: &str, batch: u64, (seen, credit): (u64,
 
 #[tokio::test]
 async fn repeated_window_counts_deliveries_in_flight() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     pull_window(&harness, "a", 2, (0, 2));
     let of_a = harness.recorder.take(2).await;
     pull_window(&harness, "a", 2, (0, 2));
     pull_window(&harness, "a", 2, (of_a[0].consumer_seq, 2));
-    assert_eq!(seqs(&harness.recorder.take(1).await), [(3, 1)]);
-    assert_eq!(seqs(&take(&harness, "b", 2).await), [(4, 1), (5, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(3, 1)]);
+    assert_eq!(seqs_and_counts(&take(&harness, "b", 2).await), [(4, 1), (5, 1)]);
 }
 
 #[tokio::test]
 async fn repeated_pulls_renew_a_readers_single_request() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     for got in take(&harness, "b", 5).await {
         ack_as_owner(&harness, &got).await;
     }
@@ -126,32 +129,32 @@ async fn repeated_pulls_renew_a_readers_single_request() {
         harness.clock.advance(Duration::from_secs(9));
     }
     harness.fill("Q", "Q.a", 3).await;
-    assert_eq!(seqs(&harness.recorder.take(2).await), [(6, 1), (7, 1)]);
-    assert_eq!(seqs(&take(&harness, "b", 1).await), [(8, 1)]);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(6, 1), (7, 1)]);
+    assert_eq!(seqs_and_counts(&take(&harness, "b", 1).await), [(8, 1)]);
 }
 
 #[tokio::test]
 async fn a_delivery_that_reached_no_client_does_not_count() {
-    let harness = queue().await;
+    let harness = start_with_queue().await;
     for (kind, count) in [
         (AckKind::Unseen, 1),
         (AckKind::Nak { delay_ns: 0 }, 1),
         (AckKind::Unseen, 2),
     ] {
         let got = take(&harness, "a", 1).await;
-        assert_eq!(seqs(&got), [(1, count)]);
+        assert_eq!(seqs_and_counts(&got), [(1, count)]);
         harness.ack("Q", "c", &got[0], kind);
     }
-    assert_eq!(seqs(&take(&harness, "a", 2).await), [(1, 2), (2, 1)]);
+    assert_eq!(seqs_and_counts(&take(&harness, "a", 2).await), [(1, 2), (2, 1)]);
     assert_eq!(harness.consumer_info("Q", "c").await.num_redelivered, 1);
 }
 
 #[tokio::test]
 async fn an_unseen_message_is_a_redelivery_once_a_later_one_has_overtaken_it() {
     for withdraws in [true, false] {
-        let harness = queue().await;
+        let harness = start_with_queue().await;
         let mut unseen = take(&harness, "a", 2).await;
-        assert_eq!(seqs(&take(&harness, "b", 1).await), [(3, 1)]);
+        assert_eq!(seqs_and_counts(&take(&harness, "b", 1).await), [(3, 1)]);
         unseen.extend(take(&harness, "a", 1).await);
         match withdraws {
             true => pull_window(&harness, "a", 1, (0, 0)),
@@ -160,8 +163,12 @@ async fn an_unseen_message_is_a_redelivery_once_a_later_one_has_overtaken_it() {
                 .for_each(|got| harness.ack("Q", "c", got, AckKind::Unseen)),
         }
         let of_b = take(&harness, "b", 4).await;
-        assert_eq!(seqs(&of_b), [(1, 2), (2, 2), (4, 1), (5, 1)]);
+        assert_eq!(seqs_and_counts(&of_b), [(1, 2), (2, 2), (4, 1), (5, 1)]);
         harness.ack("Q", "c", &of_b[0], AckKind::Unseen);
-        assert_eq!(seqs(&take(&harness, "b", 1).await), [(1, 2)], "it counts once");
+        assert_eq!(
+            seqs_and_counts(&take(&harness, "b", 1).await),
+            [(1, 2)],
+            "it counts once"
+        );
     }
 }

@@ -18,8 +18,10 @@ async fn setup() -> (Harness, Arc<GatedLog>) {
     let harness =
         Harness::simulated(|log| Arc::clone(gate.get_or_init(|| GatedLog::new(log))) as Arc<dyn LogStore>);
     let harness = harness.await;
-    harness.stream("S", |config| config.allow_direct = true).await;
-    harness.stream("T", |_| {}).await;
+    harness
+        .create_stream("S", |config| config.allow_direct = true)
+        .await;
+    harness.create_stream("T", |_| {}).await;
     for number in 1..=20 {
         let subject = if number % 4 == 0 { "S.b" } else { "S.a" };
         harness.publish("S", subject, &number.to_string()).await.unwrap();
@@ -41,7 +43,7 @@ async fn read_and_publish<R>(harness: &Harness, gate: &GatedLog, read: impl Futu
 }
 
 #[tokio::test]
-async fn consumers_that_read_old_messages_hold_up_no_publish() {
+async fn consumer_disk_reads_do_not_block_publishes() {
     let (harness, gate) = setup().await;
     for (name, filter, seqs) in [
         ("all", "", [1, 2, 3, 4]),
@@ -49,7 +51,7 @@ async fn consumers_that_read_old_messages_hold_up_no_publish() {
         ("wild", "*.b", [4, 8, 12, 16]),
     ] {
         harness
-            .consumer("S", name, |config| config.filter_subject = filter.into())
+            .create_consumer("S", name, |config| config.filter_subject = filter.into())
             .await;
         let read = async {
             harness.pull("S", name, "inbox", 4);
@@ -63,7 +65,7 @@ async fn consumers_that_read_old_messages_hold_up_no_publish() {
 }
 
 #[tokio::test]
-async fn gets_of_old_messages_hold_up_no_publish() {
+async fn direct_get_disk_reads_do_not_block_publishes() {
     let (harness, gate) = setup().await;
     let streams = &harness.streams;
     for get in [

@@ -12,7 +12,7 @@ use mainstem_streams::{
 
 use crate::common::{ACCOUNT, Harness};
 
-const ALL: u64 = 1 << 20;
+const LARGE_FETCH_BYTES: u64 = 1 << 20;
 
 async fn fetch(harness: &Harness, from: u64, bytes: u64) -> Vec<FetchedRecord> {
     harness.streams.fetch(ACCOUNT, "S", from, bytes).await.unwrap()
@@ -39,49 +39,49 @@ async fn delete(harness: &Harness, seq: u64) {
 #[tokio::test]
 async fn records_are_read_whole_from_any_sequence_in_them() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    assert_eq!(fetch(&harness, 1, ALL).await, []);
+    harness.create_stream("S", |_| {}).await;
+    assert_eq!(fetch(&harness, 1, LARGE_FETCH_BYTES).await, []);
     assert_eq!(harness.publish_batch("S", "S.a", "a b c").await, 3);
     harness.publish("S", "S.b", "d").await.unwrap();
     assert_eq!(harness.publish_batch("S", "S.a", "e f").await, 6);
     let record = |first, last, content: &str| (first, last, content.to_owned(), vec![]);
     let all = [record(1, 3, "a b c"), record(4, 4, "d"), record(5, 6, "e f")];
-    assert_eq!(summarize(&fetch(&harness, 1, ALL).await), all);
-    assert_eq!(summarize(&fetch(&harness, 3, ALL).await), all);
+    assert_eq!(summarize(&fetch(&harness, 1, LARGE_FETCH_BYTES).await), all);
+    assert_eq!(summarize(&fetch(&harness, 3, LARGE_FETCH_BYTES).await), all);
     assert_eq!(summarize(&fetch(&harness, 3, 1).await), all[..1]);
-    assert_eq!(summarize(&fetch(&harness, 6, ALL).await), all[2..]);
-    assert_eq!(fetch(&harness, 7, ALL).await, []);
+    assert_eq!(summarize(&fetch(&harness, 6, LARGE_FETCH_BYTES).await), all[2..]);
+    assert_eq!(fetch(&harness, 7, LARGE_FETCH_BYTES).await, []);
     let bounds = harness.streams.bounds(ACCOUNT, "S").unwrap();
     assert_eq!((bounds.start_seq, bounds.stable_seq, bounds.last_seq), (1, 6, 6));
-    let missing = harness.streams.fetch(ACCOUNT, "T", 1, ALL).await;
+    let missing = harness.streams.fetch(ACCOUNT, "T", 1, LARGE_FETCH_BYTES).await;
     assert_eq!(missing, Err(Error::StreamNotFound));
     // Reading from disk gives the same result.
     let harness = harness.restart().await;
-    assert_eq!(summarize(&fetch(&harness, 1, ALL).await), all);
+    assert_eq!(summarize(&fetch(&harness, 1, LARGE_FETCH_BYTES).await), all);
     harness.stop().await;
 }
 
 #[tokio::test]
 async fn fetch_lists_deleted_sequences() {
     let harness = Harness::new().await;
-    harness.stream("S", |config| config.max_msgs = 6).await;
+    harness.create_stream("S", |config| config.max_msgs = 6).await;
     harness.publish_batch("S", "S.a", "a b c d").await;
     delete(&harness, 3).await;
-    let left = summarize(&fetch(&harness, 3, ALL).await);
+    let left = summarize(&fetch(&harness, 3, LARGE_FETCH_BYTES).await);
     assert_eq!(left, [(1, 4, "a b c d".to_owned(), vec![3])]);
     // `max_msgs` removes the first two messages.
     harness.publish_batch("S", "S.a", "e f g h i").await;
-    let left = summarize(&fetch(&harness, 1, ALL).await);
+    let left = summarize(&fetch(&harness, 1, LARGE_FETCH_BYTES).await);
     assert_eq!(left[0], (1, 4, "a b c d".to_owned(), vec![1, 2, 3]));
     delete(&harness, 4).await;
-    assert_eq!(summarize(&fetch(&harness, 1, ALL).await)[0].0, 5);
+    assert_eq!(summarize(&fetch(&harness, 1, LARGE_FETCH_BYTES).await)[0].0, 5);
     harness.stop().await;
 }
 
 #[tokio::test]
 async fn growth_watch_wakes_on_new_messages_and_deletion() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let mut growth = harness.streams.watch_growth(ACCOUNT, "S").unwrap();
     let waited = tokio::time::timeout(Duration::from_millis(5), growth.wait_for_seq(1)).await;
     assert!(waited.is_err());
@@ -95,7 +95,7 @@ async fn growth_watch_wakes_on_new_messages_and_deletion() {
 #[tokio::test]
 async fn consumers_get_the_messages_of_a_record_one_by_one() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.publish("S", "S.b", "first").await.unwrap();
     let many: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
     harness.publish_batch("S", "S.a", &many.join(" ")).await;
@@ -105,7 +105,7 @@ async fn consumers_get_the_messages_of_a_record_one_by_one() {
     let words = std::iter::once("first").chain(words).chain(["x", "z", "last"]);
     let expected: Vec<(u64, &str)> = (1..=1005).filter(|seq| *seq != 1003).zip(words).collect();
     harness
-        .consumer("S", "c", |config| config.max_ack_pending = -1)
+        .create_consumer("S", "c", |config| config.max_ack_pending = -1)
         .await;
     harness.pull("S", "c", "inbox", 2000);
     let got = harness.recorder.take(expected.len()).await;
@@ -122,7 +122,7 @@ async fn consumers_get_the_messages_of_a_record_one_by_one() {
         config.opt_start_seq = 700;
         config.filter_subject = "S.a".into();
     };
-    harness.consumer("S", "later", from).await;
+    harness.create_consumer("S", "later", from).await;
     harness.pull("S", "later", "inbox", 1);
     assert_eq!(harness.recorder.take(1).await[0].payload, "698");
     harness.stop().await;
@@ -131,7 +131,7 @@ async fn consumers_get_the_messages_of_a_record_one_by_one() {
 #[tokio::test]
 async fn gets_and_tails_unpack_batch_records() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.publish_batch("S", "S.a", "a ? c").await;
     harness.publish("S", "S.b", "d").await.unwrap();
     for (get, expected) in [
@@ -172,14 +172,14 @@ async fn stream_without_subjects_stores_and_delivers() {
     let harness = harness.restart().await;
     assert_eq!(harness.streams.subjects(ACCOUNT, "S"), Some(Vec::new()));
     assert_eq!(harness.publish_batch("S", "a.b", "c").await, 3);
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "inbox", 3);
     let got = harness.recorder.take(3).await;
     assert!(got.iter().map(|got| &*got.payload).eq(["a", "b", "c"]));
     // The stream's name is not captured as a default subject, so another stream can use it.
     assert!(
         harness
-            .try_stream("T", |config| config.subjects = vec!["S".into()])
+            .try_create_stream("T", |config| config.subjects = vec!["S".into()])
             .await
             .is_ok()
     );
@@ -189,7 +189,7 @@ async fn stream_without_subjects_stores_and_delivers() {
 #[tokio::test]
 async fn write_chain_refuses_everything_after_a_refusal() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let stream = harness.streams.find(ACCOUNT, "S").unwrap();
     let publish = |payload| Publish {
         conditions: Conditions::default(),

@@ -4,7 +4,7 @@ use mainstem_streams::GetMessage;
 use mainstem_streams::config::StreamConfig;
 
 use crate::common::ACCOUNT;
-use crate::nodes::{ClusterLayout, create, leader, until, wait_until_known};
+use crate::nodes::{ClusterLayout, create_stream, leader, until, wait_until_known};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_grow_when_the_third_node_joins() {
@@ -16,7 +16,7 @@ async fn streams_grow_when_the_third_node_joins() {
     let streams = nodes[0].streams().clone();
     until("two nodes are known", async || streams.nodes().len() == 2).await;
     // Create streams as an earlier release did, without a recorded wanted replica count.
-    create(&nodes[0], "$QUEUE_old", 1).await;
+    create_stream(&nodes[0], "$QUEUE_old", 1).await;
     let topic = |name: &str| StreamConfig {
         name: name.into(),
         metadata: [("mainstem.topic".into(), "1".into())].into(),
@@ -28,7 +28,7 @@ async fn streams_grow_when_the_third_node_joins() {
 
     // A replica count set by an operator is final. Other updates keep the wanted count, even if they clear the stream's
     // metadata.
-    create(&nodes[0], "$QUEUE_reduced", 2).await;
+    create_stream(&nodes[0], "$QUEUE_reduced", 2).await;
     for name in ["$QUEUE_reduced", "new"] {
         wait_until_known(&nodes, name).await;
         let leader = leader(&nodes, name).await.streams();

@@ -10,15 +10,15 @@ use mainstem_streams::{AckKind, Advisory, Error, GetMessage, PurgeOptions, Statu
 #[tokio::test]
 async fn published_messages_survive_a_restart() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    assert_eq!(harness.recorder.captured("S"), Some(vec!["S.>".into()]));
+    harness.create_stream("S", |_| {}).await;
+    assert_eq!(harness.recorder.captured_subjects("S"), Some(vec!["S.>".into()]));
     for number in 1..=3 {
         let stored = harness.publish("S", "S.a", &number.to_string()).await.unwrap();
         assert_eq!(stored.seq, number);
     }
     let before = harness.info("S").await;
     let harness = harness.restart().await;
-    assert_eq!(harness.recorder.captured("S"), Some(vec!["S.>".into()]));
+    assert_eq!(harness.recorder.captured_subjects("S"), Some(vec!["S.>".into()]));
     let after = harness.info("S").await;
     assert_eq!((after.state, after.created_ns), (before.state, before.created_ns));
     let message = harness
@@ -33,12 +33,12 @@ async fn published_messages_survive_a_restart() {
 #[tokio::test]
 async fn stream_creation_is_idempotent_and_refuses_conflicts() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.stream("S", |_| {}).await;
-    let differs = harness.try_stream("S", |config| config.max_msgs = 5).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    let differs = harness.try_create_stream("S", |config| config.max_msgs = 5).await;
     assert_eq!(differs.unwrap_err(), Error::StreamNameInUse);
     let overlaps = harness
-        .try_stream("T", |config| config.subjects = vec!["S.*".into()])
+        .try_create_stream("T", |config| config.subjects = vec!["S.*".into()])
         .await;
     assert_eq!(overlaps.unwrap_err(), Error::SubjectsOverlap);
 }
@@ -46,16 +46,16 @@ async fn stream_creation_is_idempotent_and_refuses_conflicts() {
 #[tokio::test]
 async fn a_deleted_stream_is_gone_and_its_name_is_free() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.publish("S", "S.a", "x").await.unwrap();
     harness.streams.delete_stream(ACCOUNT, "S").await.unwrap();
-    assert_eq!(harness.recorder.captured("S"), Some(vec![]));
+    assert_eq!(harness.recorder.captured_subjects("S"), Some(vec![]));
     assert_eq!(
         harness.streams.delete_stream(ACCOUNT, "S").await,
         Err(Error::StreamNotFound)
     );
     let harness = harness.restart().await;
-    let info = harness.stream("S", |config| config.max_msgs = 7).await;
+    let info = harness.create_stream("S", |config| config.max_msgs = 7).await;
     assert_eq!(info.state.msgs, 0);
 }
 
@@ -63,9 +63,9 @@ async fn a_deleted_stream_is_gone_and_its_name_is_free() {
 async fn a_memory_stream_is_gone_after_a_restart() {
     let harness = Harness::new().await;
     harness
-        .stream("M", |config| config.storage = Storage::Memory)
+        .create_stream("M", |config| config.storage = Storage::Memory)
         .await;
-    harness.stream("F", |_| {}).await;
+    harness.create_stream("F", |_| {}).await;
     harness.publish("M", "M.a", "x").await.unwrap();
     assert_eq!(harness.info("M").await.state.msgs, 1);
     let harness = harness.restart().await;
@@ -76,7 +76,7 @@ async fn a_memory_stream_is_gone_after_a_restart() {
 #[tokio::test]
 async fn a_message_id_is_stored_once() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     let id = Conditions {
         msg_id: b"one",
         ..Conditions::default()
@@ -91,7 +91,7 @@ async fn a_message_id_is_stored_once() {
 async fn failed_conditions_and_full_streams_refuse_publishes() {
     let harness = Harness::new().await;
     harness
-        .stream("S", |config| {
+        .create_stream("S", |config| {
             (config.max_msgs, config.discard) = (1, Discard::New)
         })
         .await;
@@ -111,9 +111,9 @@ async fn failed_conditions_and_full_streams_refuse_publishes() {
 #[tokio::test]
 async fn pull_consumer_delivers_the_requested_batch() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 5).await;
-    assert_eq!(harness.consumer("S", "c", |_| {}).await.num_pending, 5);
+    assert_eq!(harness.create_consumer("S", "c", |_| {}).await.num_pending, 5);
     harness.pull("S", "c", "inbox", 3);
     let got = harness.recorder.take(3).await;
     let seqs: Vec<_> = got
@@ -138,8 +138,8 @@ async fn pull_consumer_delivers_the_requested_batch() {
 #[tokio::test]
 async fn waiting_pulls_share_new_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "one", 10);
     harness.pull("S", "c", "two", 10);
     harness
@@ -155,8 +155,8 @@ async fn waiting_pulls_share_new_messages() {
 #[tokio::test]
 async fn no_wait_pulls_end_with_no_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull_with("S", "c", "inbox", |request| request.no_wait = true);
     assert_eq!(harness.recorder.status().await.1, Status::NoMessages);
     harness.publish("S", "S.a", "x").await.unwrap();
@@ -170,8 +170,8 @@ async fn no_wait_pulls_end_with_no_messages() {
 #[tokio::test]
 async fn pull_request_expires() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull_with("S", "c", "inbox", |request| {
         (request.batch, request.expires_ns) = (7, 1_000_000_000)
     });
@@ -191,10 +191,10 @@ async fn pull_request_expires() {
 #[tokio::test]
 async fn unacked_messages_are_redelivered() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 2).await;
     harness
-        .consumer("S", "c", |config| config.ack_wait_ns = 1_000_000_000)
+        .create_consumer("S", "c", |config| config.ack_wait_ns = 1_000_000_000)
         .await;
     harness.pull("S", "c", "inbox", 10);
     let got = harness.recorder.take(2).await;
@@ -213,10 +213,10 @@ async fn unacked_messages_are_redelivered() {
 #[tokio::test]
 async fn a_message_is_not_delivered_more_often_than_allowed() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 1).await;
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             (config.ack_wait_ns, config.max_deliver) = (1_000_000_000, 2)
         })
         .await;
@@ -243,9 +243,9 @@ async fn a_message_is_not_delivered_more_often_than_allowed() {
 #[tokio::test]
 async fn consumer_resumes_after_a_restart() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 6).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "inbox", 4);
     let got = harness.recorder.take(4).await;
     harness.ack_sync("S", "c", &got[0]).await;
@@ -286,9 +286,9 @@ async fn consumer_resumes_after_a_restart() {
 async fn push_consumer_waits_for_a_subscriber() {
     let harness = Harness::new().await;
     harness.recorder.set_unsubscribed("d", true);
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness
-        .consumer("S", "c", |config| {
+        .create_consumer("S", "c", |config| {
             config.deliver_subject = "d".into();
             config.ack_policy = AckPolicy::None;
         })
@@ -307,9 +307,9 @@ async fn push_consumer_waits_for_a_subscriber() {
 #[tokio::test]
 async fn an_unused_ephemeral_consumer_is_removed() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness
-        .consumer("S", "e", |config| {
+        .create_consumer("S", "e", |config| {
             config.durable = "".into();
             config.inactive_threshold_ns = 1_000_000_000;
         })
@@ -331,16 +331,16 @@ async fn an_unused_ephemeral_consumer_is_removed() {
 #[tokio::test]
 async fn filters_and_deliver_policies_set_the_start() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for subject in ["S.a", "S.b", "S.a", "S.c", "S.b"] {
         harness.publish("S", subject, subject).await.unwrap();
     }
     let filtered = harness
-        .consumer("S", "f", |config| config.filter_subject = "S.b".into())
+        .create_consumer("S", "f", |config| config.filter_subject = "S.b".into())
         .await;
     assert_eq!(filtered.num_pending, 2);
     let last = harness
-        .consumer("S", "l", |config| {
+        .create_consumer("S", "l", |config| {
             (config.deliver_policy, config.filter_subject) = (DeliverPolicy::LastPerSubject, "S.>".into())
         })
         .await;
@@ -357,11 +357,11 @@ async fn filters_and_deliver_policies_set_the_start() {
     harness.publish("S", "S.a", "new").await.unwrap();
     assert_eq!(harness.recorder.take(1).await[0].seq, 6);
     let new = harness
-        .consumer("S", "n", |config| config.deliver_policy = DeliverPolicy::New)
+        .create_consumer("S", "n", |config| config.deliver_policy = DeliverPolicy::New)
         .await;
     assert_eq!(new.num_pending, 0);
     let from = harness
-        .consumer("S", "s", |config| {
+        .create_consumer("S", "s", |config| {
             config.deliver_policy = DeliverPolicy::ByStartSequence;
             config.opt_start_seq = 4;
         })
@@ -370,13 +370,13 @@ async fn filters_and_deliver_policies_set_the_start() {
 }
 
 #[tokio::test]
-async fn a_work_queue_removes_what_is_acknowledged() {
+async fn work_queue_removes_acknowledged_messages() {
     let harness = Harness::new().await;
     harness
-        .stream("W", |config| config.retention = Retention::WorkQueue)
+        .create_stream("W", |config| config.retention = Retention::WorkQueue)
         .await;
     harness.fill("W", "W.a", 3).await;
-    harness.consumer("W", "c", |_| {}).await;
+    harness.create_consumer("W", "c", |_| {}).await;
     harness.pull("W", "c", "inbox", 3);
     let got = harness.recorder.take(3).await;
     harness.ack_sync("W", "c", &got[1]).await;
@@ -387,10 +387,10 @@ async fn a_work_queue_removes_what_is_acknowledged() {
 #[tokio::test]
 async fn too_many_unacknowledged_messages_stop_deliveries() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 5).await;
     harness
-        .consumer("S", "c", |config| config.max_ack_pending = 2)
+        .create_consumer("S", "c", |config| config.max_ack_pending = 2)
         .await;
     harness.pull("S", "c", "inbox", 5);
     let got = harness.recorder.take(2).await;
@@ -403,7 +403,7 @@ async fn too_many_unacknowledged_messages_stop_deliveries() {
 async fn messages_expire_at_max_age() {
     let harness = Harness::new().await;
     harness
-        .stream("S", |config| config.max_age_ns = 10_000_000_000)
+        .create_stream("S", |config| config.max_age_ns = 10_000_000_000)
         .await;
     harness.fill("S", "S.a", 3).await;
     harness.clock.advance(Duration::from_secs(5));
@@ -421,9 +421,9 @@ async fn messages_expire_at_max_age() {
 #[tokio::test]
 async fn purge_clears_pending_and_unacked_messages() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 5).await;
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull("S", "c", "inbox", 2);
     harness.recorder.take(2).await;
     let purged = harness
@@ -443,11 +443,11 @@ async fn purge_clears_pending_and_unacked_messages() {
 #[tokio::test]
 async fn pull_respects_max_bytes() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     for _ in 0..3 {
         harness.publish("S", "S.a", &"x".repeat(97)).await.unwrap();
     }
-    harness.consumer("S", "c", |_| {}).await;
+    harness.create_consumer("S", "c", |_| {}).await;
     harness.pull_with("S", "c", "inbox", |request| {
         (request.batch, request.max_bytes) = (3, 250)
     });
@@ -462,7 +462,7 @@ async fn pull_respects_max_bytes() {
 #[tokio::test]
 async fn pull_on_a_missing_consumer_gets_a_status() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.pull("S", "nobody", "inbox", 1);
     assert_eq!(
         harness.recorder.status().await.1,

@@ -9,7 +9,7 @@ use mainstem_streams::{Error, LeaderLocation, StoredMessage, Tail};
 
 use crate::common::gate::GatedLog;
 use crate::common::{ACCOUNT, Harness};
-use crate::nodes::{create, leader, three_nodes, until, wait_until_known};
+use crate::nodes::{create_stream, leader, three_nodes, until, wait_until_known};
 
 /// A standalone node's group for fsynced streams.
 const GROUP: GroupId = GroupId(1);
@@ -38,7 +38,7 @@ async fn take(tail: &mut Tail, count: usize) -> Vec<StoredMessage> {
 #[tokio::test]
 async fn tail_reads_stored_messages_then_new_ones() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 10).await;
     for seq in [4, 5, 10] {
         harness
@@ -71,8 +71,8 @@ async fn tail_reads_stored_messages_then_new_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_message_wakes_all_tails() {
     let harness = Harness::new().await;
-    harness.stream("S", |_| {}).await;
-    harness.stream("T", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_stream("T", |_| {}).await;
     let mut tails = Vec::new();
     for _ in 0..3 {
         tails.push(harness.streams.tail(ACCOUNT, "S", 1).unwrap());
@@ -97,7 +97,7 @@ async fn each_message_wakes_all_tails() {
 async fn tail_distinguishes_deletion_from_shutdown() {
     let harness = Harness::new().await;
     for name in ["S", "T"] {
-        harness.stream(name, |_| {}).await;
+        harness.create_stream(name, |_| {}).await;
     }
     assert_eq!(
         harness.streams.tail(ACCOUNT, "U", 1).err(),
@@ -116,14 +116,14 @@ async fn tail_distinguishes_deletion_from_shutdown() {
 }
 
 #[tokio::test]
-async fn a_tail_that_reads_old_messages_holds_up_no_publish() {
+async fn tail_disk_reads_do_not_block_publishes() {
     let gate = OnceLock::new();
     let harness =
         Harness::simulated(|log| Arc::clone(gate.get_or_init(|| GatedLog::new(log))) as Arc<dyn LogStore>);
     let harness = harness.await;
     let gate = gate.get().unwrap();
-    harness.stream("S", |_| {}).await;
-    harness.stream("T", |_| {}).await;
+    harness.create_stream("S", |_| {}).await;
+    harness.create_stream("T", |_| {}).await;
     for _ in 0..20 {
         harness.publish("S", "S.a", &"x".repeat(60_000)).await.unwrap();
     }
@@ -143,9 +143,9 @@ async fn a_tail_that_reads_old_messages_holds_up_no_publish() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_replica_gives_all_messages_in_order() {
+async fn tails_on_all_replicas_read_messages_in_order() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     until("all have whole replicas", async || {
         nodes

@@ -3,7 +3,7 @@
 use mainstem_streams::config::StreamConfig;
 
 use crate::common::ACCOUNT;
-use crate::nodes::{create, three_nodes, wait_until_known};
+use crate::nodes::{create_stream, three_nodes, wait_until_known};
 
 /// Many updates are needed, because a response only rarely overtakes the local replica.
 const UPDATES: u64 = 300;
@@ -12,7 +12,7 @@ const UPDATES: u64 = 300;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn update_response_reflects_the_update_on_any_node() {
     let (_plan, nodes) = three_nodes().await;
-    create(&nodes[0], "S", 3).await;
+    create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     nodes[0].harness.fill("S", "S.a", UPDATES).await;
     nodes[0].streams().catch_up(ACCOUNT, "S").await.unwrap();

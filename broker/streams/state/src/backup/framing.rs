@@ -74,7 +74,7 @@ impl Encoder {
 /// Incremental archive decoder. Decompresses only as much as the next record needs.
 pub(super) struct Decoder {
     input: BytesMut,
-    plain: BytesMut,
+    decompressed: BytesMut,
     has_identifier: bool,
     has_magic: bool,
     digest: Context,
@@ -84,7 +84,7 @@ impl Default for Decoder {
     fn default() -> Self {
         Self {
             input: BytesMut::new(),
-            plain: BytesMut::new(),
+            decompressed: BytesMut::new(),
             has_identifier: false,
             has_magic: false,
             digest: Context::new(&SHA256),
@@ -98,27 +98,27 @@ impl Decoder {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.input.is_empty() && self.plain.is_empty()
+        self.input.is_empty() && self.decompressed.is_empty()
     }
 
     /// Returns the next record, or `None` if more input is needed.
     pub(super) fn next(&mut self) -> Result<Option<(Kind, Bytes)>, BackupError> {
         loop {
-            self.has_magic = self.has_magic || skip(&mut self.plain, MAGIC)?;
+            self.has_magic = self.has_magic || consume_prefix(&mut self.decompressed, MAGIC)?;
             if self.has_magic
-                && let Some(record) = self.record()?
+                && let Some(take_record) = self.take_record()?
             {
-                return Ok(Some(record));
+                return Ok(Some(take_record));
             }
-            self.has_identifier = self.has_identifier || skip(&mut self.input, STREAM_IDENTIFIER)?;
+            self.has_identifier = self.has_identifier || consume_prefix(&mut self.input, STREAM_IDENTIFIER)?;
             if !self.has_identifier || !self.decompress_frame()? {
                 return Ok(None);
             }
         }
     }
 
-    fn record(&mut self) -> Result<Option<(Kind, Bytes)>, BackupError> {
-        let Some(&[tag, a, b, c, d]) = self.plain.first_chunk::<RECORD_HEADER_BYTES>() else {
+    fn take_record(&mut self) -> Result<Option<(Kind, Bytes)>, BackupError> {
+        let Some(&[tag, a, b, c, d]) = self.decompressed.first_chunk::<RECORD_HEADER_BYTES>() else {
             return Ok(None);
         };
         let kind = [Kind::Header, Kind::Manifest, Kind::Command, Kind::Digest]
@@ -127,16 +127,16 @@ impl Decoder {
         let kind = kind.ok_or(BackupError::Damaged("unknown record type"))?;
         let len = RECORD_HEADER_BYTES + u32::from_le_bytes([a, b, c, d]) as usize;
         ensure(len <= MAX_RECORD_BYTES, "a record is too large")?;
-        if self.plain.len() < len {
+        if self.decompressed.len() < len {
             return Ok(None);
         }
-        let record = self.plain.split_to(len).freeze();
-        let body = record.slice(RECORD_HEADER_BYTES..);
+        let take_record = self.decompressed.split_to(len).freeze();
+        let body = take_record.slice(RECORD_HEADER_BYTES..);
         ensure(
             kind != Kind::Digest || self.digest.clone().finish().as_ref() == &body[..],
             "SHA-256 checksum mismatch",
         )?;
-        self.digest.update(&record);
+        self.digest.update(&take_record);
         Ok(Some((kind, body)))
     }
 
@@ -152,17 +152,17 @@ impl Decoder {
         if self.input.len() < len {
             return Ok(false);
         }
-        let (frame, mut plain) = (self.input.split_to(len), Vec::new());
-        let read =
-            FrameDecoder::new(std::io::Read::chain(STREAM_IDENTIFIER, &frame[..])).read_to_end(&mut plain);
+        let (frame, mut decompressed) = (self.input.split_to(len), Vec::new());
+        let read = FrameDecoder::new(std::io::Read::chain(STREAM_IDENTIFIER, &frame[..]))
+            .read_to_end(&mut decompressed);
         ensure(read.is_ok_and(|len| len > 0), "frame checksum mismatch")?;
-        self.plain.extend_from_slice(&plain);
+        self.decompressed.extend_from_slice(&decompressed);
         Ok(true)
     }
 }
 
 /// Consumes a required prefix. Returns `false` if more input is needed.
-fn skip(buffer: &mut BytesMut, prefix: &[u8]) -> Result<bool, BackupError> {
+fn consume_prefix(buffer: &mut BytesMut, prefix: &[u8]) -> Result<bool, BackupError> {
     if buffer.starts_with(prefix) {
         buffer.advance(prefix.len());
         return Ok(true);

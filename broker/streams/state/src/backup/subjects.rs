@@ -3,7 +3,7 @@
 use mainstem_core::auth::Reader;
 use mainstem_record::Record;
 
-use crate::command::{Command, Decoded, Step};
+use crate::command::{Command, Decoded, MoveStep};
 use crate::keys::outbox::OutboxRow;
 
 /// Whether `reader` may receive the command. Also `false` if the subject of its message cannot be determined.
@@ -19,7 +19,7 @@ pub fn may_export(reader: &Reader, command: &[u8]) -> bool {
             // An outbox row holds a copy of a message to republish, which can outlive the message itself. The row at sequence 0
             // holds only totals.
             Command::Moving {
-                step: Step::Outbox { seq: 1.., row },
+                step: MoveStep::Outbox { seq: 1.., row },
                 ..
             } => OutboxRow::decode(&row).is_ok_and(|row| may_read(row.record)),
             _ => true,

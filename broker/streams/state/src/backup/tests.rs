@@ -3,7 +3,7 @@ use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::ManifestEntry;
 
 use super::{BackupError, Encoder, Header, Kind, Verifier};
-use crate::command::{Command, MovedMessage, Step, StreamId, Summary};
+use crate::command::{Command, MoveStep, MoveSummary, MovedMessage, StreamId};
 use crate::config::StreamConfig;
 
 const STREAM: StreamId = StreamId(7);
@@ -14,7 +14,7 @@ fn encoded(command: &Command) -> Vec<u8> {
     out
 }
 
-fn step(step: Step) -> Vec<u8> {
+fn step(step: MoveStep) -> Vec<u8> {
     encoded(&Command::Moving {
         stream: STREAM,
         number: 0,
@@ -70,7 +70,7 @@ fn archive(command: Vec<u8>) -> Vec<u8> {
         .encode_to_vec(),
     );
     for command in [
-        step(Step::Prepare {
+        step(MoveStep::Prepare {
             account: "A".into(),
             created_ns: 1,
             first_seq: 1,
@@ -78,11 +78,11 @@ fn archive(command: Vec<u8>) -> Vec<u8> {
         }),
         message(STREAM, 1, b"a"),
         command,
-        step(Step::Skip { up_to: 2 }),
-        step(Step::Verify {
-            summary: Summary {
+        step(MoveStep::Skip { up_to: 2 }),
+        step(MoveStep::Verify {
+            summary: MoveSummary {
                 last_seq: 2,
-                ..Summary::default()
+                ..MoveSummary::default()
             },
             config,
         }),
@@ -135,9 +135,9 @@ fn valid_checksums_do_not_admit_invalid_commands() {
         message(STREAM, u64::MAX, b"b"),
         message(STREAM, 2, b"b 1 0\r\n"),
         encoded(&Command::DeleteStream { stream: STREAM }),
-        step(Step::CutOver),
-        step(Step::TransactionState { row: Box::new([1]) }),
-        step(Step::Deleted {
+        step(MoveStep::CutOver),
+        step(MoveStep::TransactionState { row: Box::new([1]) }),
+        step(MoveStep::Deleted {
             first_seq: 0,
             ranges: vec![(1, 9)],
         }),

@@ -12,7 +12,7 @@ use mainstem_rpc::backup::ManifestEntry;
 use super::BackupError::Damaged;
 use super::framing::Decoder;
 use super::{BackupError, Header, Kind, ensure};
-use crate::command::{Command, Decoded, MovedMessage, Step, StreamId};
+use crate::command::{Command, Decoded, MoveStep, MovedMessage, StreamId};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::keys::consumer::ConsumerRow;
 use crate::keys::transaction_state::TransactionState;
@@ -31,7 +31,7 @@ pub enum Item<'a> {
         subject: &'a [u8],
         headers: &'a [u8],
     },
-    Step(Box<Step>),
+    Step(Box<MoveStep>),
 }
 
 /// Checks an archive as its bytes arrive.
@@ -48,7 +48,7 @@ struct Contents {
     header: Option<Header>,
     names: HashSet<(String, Box<str>)>,
     /// Streams in the manifest whose data is not yet complete, in archive order.
-    expected: VecDeque<StreamId>,
+    remaining_streams: VecDeque<StreamId>,
     /// Last sequence of the current stream; `None` between streams.
     last_seq: Option<u64>,
     messages: u64,
@@ -97,7 +97,7 @@ impl Verifier {
                     return contents.manifest_entry(&header, &self.record).map(Some);
                 }
                 (Kind::Command, _) if has_manifest => return contents.command(&self.record).map(Some),
-                (Kind::Digest, _) if has_manifest && contents.expected.is_empty() => {
+                (Kind::Digest, _) if has_manifest && contents.remaining_streams.is_empty() => {
                     self.digest = Some(self.record.clone())
                 }
                 _ => return Err(Damaged("records are out of order")),
@@ -127,7 +127,7 @@ impl Contents {
         let entry = ManifestEntry::decode(record).map_err(|_| Damaged(INVALID))?;
         let config = StreamConfig::decode(&mut mainstem_record::Reader::new(&entry.config))
             .map_err(|_| Damaged(INVALID))?;
-        let previous = self.expected.back().map_or(0, |id| id.0);
+        let previous = self.remaining_streams.back().map_or(0, |id| id.0);
         ensure(
             previous < entry.id
                 && entry.id < header.next_stream_id
@@ -138,7 +138,7 @@ impl Contents {
             self.names.insert((entry.account.clone(), config.name.clone())),
             INVALID,
         )?;
-        self.expected.push_back(StreamId(entry.id));
+        self.remaining_streams.push_back(StreamId(entry.id));
         Ok(Item::Stream(StreamRecord {
             id: StreamId(entry.id),
             account: entry.account.into(),
@@ -154,12 +154,14 @@ impl Contents {
             record.len() <= MAX_ROW_BYTES || MovedMessage::is_command(record),
             "a record is too large",
         )?;
-        let expected = self.expected.front().copied();
+        let remaining_streams = self.remaining_streams.front().copied();
         match Decoded::decode(record) {
-            Ok(Decoded::MovedMessage(stream, message)) if Some(stream) == expected => self.message(message),
+            Ok(Decoded::MovedMessage(stream, message)) if Some(stream) == remaining_streams => {
+                self.message(message)
+            }
             Ok(Decoded::Other(command)) => match *command {
-                Command::Moving { stream, step, .. } if Some(stream) == expected => {
-                    ensure(self.accepts(&step), "invalid stream state")?;
+                Command::Moving { stream, step, .. } if Some(stream) == remaining_streams => {
+                    ensure(self.check_step(&step), "invalid stream state")?;
                     Ok(Item::Step(Box::new(step)))
                 }
                 _ => Err(Damaged("unexpected command")),
@@ -189,33 +191,36 @@ impl Contents {
         })
     }
 
-    fn accepts(&mut self, step: &Step) -> bool {
+    fn check_step(&mut self, step: &MoveStep) -> bool {
         match (step, self.last_seq) {
-            (Step::Prepare { first_seq, .. }, None) => {
+            (MoveStep::Prepare { first_seq, .. }, None) => {
                 self.last_seq = first_seq.checked_sub(1);
                 (1..=MAX_SEQ + 1).contains(first_seq)
             }
-            (Step::Skip { up_to }, Some(last)) => {
+            (MoveStep::Skip { up_to }, Some(last)) => {
                 self.last_seq = Some(*up_to);
                 (last..=MAX_SEQ).contains(up_to)
             }
-            (Step::Deleted { first_seq: 0, ranges }, Some(last)) => {
+            (MoveStep::Deleted { first_seq: 0, ranges }, Some(last)) => {
                 ranges.iter().all(|(from, to)| from <= to && *to <= last)
             }
             (
-                Step::MsgIds { .. } | Step::Mark { .. } | Step::Outbox { .. } | Step::Schedules { .. },
+                MoveStep::MsgIds { .. }
+                | MoveStep::Mark { .. }
+                | MoveStep::Outbox { .. }
+                | MoveStep::Schedules { .. },
                 Some(_),
             ) => true,
-            (Step::Consumer { consumer, row }, Some(_)) => {
+            (MoveStep::Consumer { consumer, row }, Some(_)) => {
                 consumer.0 <= MAX_SEQ && ConsumerRow::decode(row).is_ok()
             }
-            (Step::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),
-            (Step::TransactionState { row }, Some(last)) => {
+            (MoveStep::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),
+            (MoveStep::TransactionState { row }, Some(last)) => {
                 TransactionState::decode(row).is_ok_and(|state| is_consistent(&state, last))
             }
-            (Step::Verify { summary, .. }, Some(last)) => {
+            (MoveStep::Verify { summary, .. }, Some(last)) => {
                 self.last_seq = None;
-                self.expected.pop_front();
+                self.remaining_streams.pop_front();
                 summary.last_seq == last
             }
             _ => false,

@@ -14,14 +14,14 @@ use foldhash::{HashMap, HashSet};
 use mainstem_record::{EntryBuilder, EntryReader, Native, Record};
 
 use self::value::Value;
-use crate::command::{Conditions, Decoded, Publish, Share, StreamId, published_to};
+use crate::command::{Conditions, Decoded, Publish, Share, StreamId, publish_target};
 use crate::config::MAX_SEQ;
 use crate::error::{CounterRefusal, Error};
 use crate::machine::GroupMachine;
 
 /// The error with which apply refuses a counter total that was computed from an outdated previous value. The leader then
 /// recomputes it.
-pub const STALE: Error = Error::NotAvailable;
+pub const STALE_TOTAL_ERROR: Error = Error::NotAvailable;
 
 /// Once totals have added this much to an entry, further increments are left for the next one.
 const MAX_GROWTH_BYTES: usize = 16 << 20;
@@ -71,10 +71,10 @@ fn without_expectations<'a>(conditions: &Conditions<'a>) -> Conditions<'a> {
 
 /// The counter streams that an entry publishes to.
 #[inline]
-pub fn streams_in(machine: &GroupMachine, entry: &[u8]) -> HashSet<StreamId> {
+pub fn counter_streams_in(machine: &GroupMachine, entry: &[u8]) -> HashSet<StreamId> {
     machine.with(|view| match EntryReader::new(entry) {
         Ok(entry) if view.may_have_counters() => (0..entry.count())
-            .filter_map(|ordinal| published_to(entry.command(ordinal)?))
+            .filter_map(|ordinal| publish_target(entry.command(ordinal)?))
             .filter(|stream| view.is_counter(*stream))
             .collect(),
         _ => HashSet::default(),
@@ -82,15 +82,15 @@ pub fn streams_in(machine: &GroupMachine, entry: &[u8]) -> HashSet<StreamId> {
 }
 
 /// A log entry in which increments are replaced by totals. Its commands keep their ordinals.
-pub struct Resolved {
+pub struct ResolvedEntry {
     pub entry: Bytes,
     /// The totals to report to publishers, by ordinal.
     pub totals: HashMap<usize, Box<str>>,
 }
 
 /// Replaces the entry's increments with totals. May block on disk reads.
-pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
-    let streams = streams_in(machine, data);
+pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<ResolvedEntry, Error> {
+    let streams = counter_streams_in(machine, data);
     let entry = EntryReader::new(data).map_err(|_| Error::BadRequest)?;
     let mut resolver = Resolver {
         machine,
@@ -131,7 +131,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
             }
         }
     }
-    Ok(Resolved {
+    Ok(ResolvedEntry {
         entry: resolver.out.finish(),
         totals: resolver.totals,
     })
@@ -172,7 +172,7 @@ impl<'a> Resolver<'a> {
             _ if is_full => None,
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(unknown) => {
-                load(self.machine, stream, native.subject).map(|last| unknown.insert(last))
+                load_last_value(self.machine, stream, native.subject).map(|last| unknown.insert(last))
             }
         };
         let Some(last) = last else {
@@ -204,7 +204,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// Loads a subject's last message. `None` if it cannot be read now.
-fn load(machine: &GroupMachine, stream: StreamId, subject: &[u8]) -> Option<LastValue> {
+fn load_last_value(machine: &GroupMachine, stream: StreamId, subject: &[u8]) -> Option<LastValue> {
     let Some(position) = machine
         .lookup(|view| view.last_of_subject(stream, subject))
         .ok()?

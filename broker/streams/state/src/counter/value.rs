@@ -9,9 +9,9 @@ use super::integer::Integer;
 use crate::command::Conditions;
 use crate::error::CounterRefusal;
 
-const INCREMENT: &str = "Nats-Incr";
-const SOURCES: &str = "Nats-Counter-Sources";
-const STREAM_SOURCE: &str = "Nats-Stream-Source";
+const INCREMENT_HEADER: &str = "Nats-Incr";
+const SOURCES_HEADER: &str = "Nats-Counter-Sources";
+const STREAM_SOURCE_HEADER: &str = "Nats-Stream-Source";
 
 /// Limits the size of a total, which every increment stores and returns, however small the increment is.
 const MAX_DIGITS: usize = 4096;
@@ -23,7 +23,7 @@ pub(super) struct Value {
     sources: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-fn total_in(payload: &[u8]) -> Option<Integer> {
+fn parse_total(payload: &[u8]) -> Option<Integer> {
     #[derive(Deserialize)]
     struct Body {
         val: String,
@@ -34,9 +34,9 @@ fn total_in(payload: &[u8]) -> Option<Integer> {
 impl Value {
     /// Parses a stored message. `None` if it is not a valid counter.
     pub(super) fn read(block: &[u8], payload: &[u8]) -> Option<Self> {
-        let sources = headers::value(block, SOURCES).map(serde_json::from_slice);
+        let sources = headers::value(block, SOURCES_HEADER).map(serde_json::from_slice);
         Some(Self {
-            total: total_in(payload)?,
+            total: parse_total(payload)?,
             sources: sources.transpose().ok()?.unwrap_or_default(),
         })
     }
@@ -47,9 +47,9 @@ impl Value {
         message: &Native<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<(Self, Vec<u8>), CounterRefusal> {
-        let increment = headers::value(message.headers, INCREMENT).ok_or(CounterRefusal::Missing)?;
+        let increment = headers::value(message.headers, INCREMENT_HEADER).ok_or(CounterRefusal::Missing)?;
         let mut increment = Integer::parse(increment).ok_or(CounterRefusal::Invalid)?;
-        let source = headers::value(message.headers, STREAM_SOURCE);
+        let source = headers::value(message.headers, STREAM_SOURCE_HEADER);
         match source {
             Some(source) if conditions.link.is_some() => {
                 increment = self
@@ -67,14 +67,14 @@ impl Value {
         for (name, value) in headers::lines(message.headers) {
             block = match &*String::from_utf8_lossy(name) {
                 // A publisher must not be able to change what the sources have contributed.
-                SOURCES => block,
-                INCREMENT if source.is_some() => block.line(INCREMENT, increment.to_string()),
+                SOURCES_HEADER => block,
+                INCREMENT_HEADER if source.is_some() => block.line(INCREMENT_HEADER, increment.to_string()),
                 name => block.line(name, value),
             };
         }
         if !self.sources.is_empty() {
             block = block.line(
-                SOURCES,
+                SOURCES_HEADER,
                 serde_json::to_vec(&self.sources).map_err(|_| CounterRefusal::Broken)?,
             );
         }
@@ -90,7 +90,7 @@ impl Value {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = header.split(|byte| *byte == b' ');
         let (stream, subject) = (fields.next()?, fields.nth(3).unwrap_or(message.subject));
-        let total = total_in(message.payload)?;
+        let total = parse_total(message.payload)?;
         match self
             .sources
             .entry(text(stream))

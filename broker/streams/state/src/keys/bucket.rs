@@ -4,7 +4,7 @@ use mainstem_record::Writer;
 
 use super::{InvalidRow, Kind, kind_prefix, new_value, number_at_end, read_value, with_number};
 
-pub(crate) const ENTRIES: u64 = 64;
+pub(crate) const ENTRIES_PER_BUCKET: u64 = 64;
 
 pub(crate) fn key(group: u32, bucket: u64) -> Vec<u8> {
     with_number(kind_prefix(group, Kind::Bucket), bucket)

@@ -99,7 +99,7 @@ mod tests {
                 pending: pending
                     .into_iter()
                     .map(|(stream_seq, consumer_seq, delivered_ns, count)| Pending {
-                        stream_seq, consumer_seq, delivered_ns, count,
+                        stream_seq, consumer_seq, delivered_ns, delivery_count: count,
                     })
                     .collect(),
                 abandoned,

@@ -18,7 +18,7 @@ pub(crate) enum Index {
     NextFiring = 2,
 }
 
-fn section(group: u32, stream: StreamId, number: u8) -> Vec<u8> {
+fn section_prefix(group: u32, stream: StreamId, number: u8) -> Vec<u8> {
     let mut key = stream_prefix(group, Kind::Deadline, stream);
     key.push(number);
     key
@@ -26,7 +26,7 @@ fn section(group: u32, stream: StreamId, number: u8) -> Vec<u8> {
 
 /// Key of the row that holds the half-open range of sequences that may not be indexed yet.
 pub fn backlog_key(group: u32, stream: StreamId) -> Vec<u8> {
-    section(group, stream, 0)
+    section_prefix(group, stream, 0)
 }
 
 pub fn encode_backlog(from: u64, end: u64) -> Vec<u8> {
@@ -43,12 +43,12 @@ pub(crate) fn decode_backlog(value: &[u8]) -> Result<(u64, u64), InvalidRow> {
 
 impl Index {
     pub(crate) fn block_key(self, group: u32, stream: StreamId, block: u64) -> Vec<u8> {
-        with_number(section(group, stream, 1 + 2 * self as u8), block)
+        with_number(section_prefix(group, stream, 1 + 2 * self as u8), block)
     }
 
     pub(crate) fn queue_key(self, group: u32, stream: StreamId, (due_ns, block): (u64, u64)) -> Vec<u8> {
         with_number(
-            with_number(section(group, stream, 2 + 2 * self as u8), due_ns),
+            with_number(section_prefix(group, stream, 2 + 2 * self as u8), due_ns),
             block,
         )
     }

@@ -4,12 +4,12 @@ use super::{InvalidRow, Kind, stream_prefix, with_number};
 use crate::command::StreamId;
 
 /// Sequences per row. Small in tests, so that they span many rows.
-pub(crate) const SEQS: u64 = if cfg!(test) { 128 } else { 4096 };
-const WORDS: usize = (SEQS / 64) as usize;
+pub(crate) const SEQS_PER_ROW: u64 = if cfg!(test) { 128 } else { 4096 };
+const WORDS_PER_ROW: usize = (SEQS_PER_ROW / 64) as usize;
 
 /// One bit per sequence, set if the message was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Bits(Box<[u64; WORDS]>);
+pub(crate) struct DeletedBitmap(Box<[u64; WORDS_PER_ROW]>);
 
 pub(crate) fn key(group: u32, stream: StreamId, block: u64) -> Vec<u8> {
     with_number(stream_prefix(group, Kind::Deleted, stream), block)
@@ -19,14 +19,14 @@ pub(crate) fn block_of(key: &[u8]) -> Option<u64> {
     super::number_at_end(key)
 }
 
-impl Bits {
+impl DeletedBitmap {
     pub(crate) fn new() -> Self {
-        Self(Box::new([0; WORDS]))
+        Self(Box::new([0; WORDS_PER_ROW]))
     }
 
     /// A bitmap with all messages deleted.
     pub(crate) fn full() -> Self {
-        Self(Box::new([u64::MAX; WORDS]))
+        Self(Box::new([u64::MAX; WORDS_PER_ROW]))
     }
 
     pub(crate) fn set(&mut self, offset: u64) {
@@ -40,7 +40,7 @@ impl Bits {
 
     /// The first offset at or after `offset` that is not deleted.
     pub(crate) fn next_clear(&self, offset: u64) -> Option<u64> {
-        if offset >= SEQS {
+        if offset >= SEQS_PER_ROW {
             return None;
         }
         let mut word = (offset / 64) as usize;
@@ -112,16 +112,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bitmap_matches_a_set_model(removed: BTreeSet<u16>, all: bool, from in 0..SEQS, len in 0..SEQS) {
-            let mut removed: BTreeSet<u64> = removed.iter().map(|offset| u64::from(*offset) % SEQS).collect();
+        fn bitmap_matches_a_set_model(removed: BTreeSet<u16>, all: bool, from in 0..SEQS_PER_ROW, len in 0..SEQS_PER_ROW) {
+            let mut removed: BTreeSet<u64> = removed.iter().map(|offset| u64::from(*offset) % SEQS_PER_ROW).collect();
             if all {
-                removed = (0..SEQS).collect();
+                removed = (0..SEQS_PER_ROW).collect();
             }
-            let mut bits = Bits::new();
+            let mut bits = DeletedBitmap::new();
             removed.iter().for_each(|offset| bits.set(*offset));
-            prop_assert_eq!(&Bits::decode(&bits.encode()).unwrap(), &bits);
-            prop_assert_eq!(bits.next_clear(from), (from..SEQS).find(|offset| !removed.contains(offset)));
-            let to = (from + len).min(SEQS);
+            prop_assert_eq!(&DeletedBitmap::decode(&bits.encode()).unwrap(), &bits);
+            prop_assert_eq!(bits.next_clear(from), (from..SEQS_PER_ROW).find(|offset| !removed.contains(offset)));
+            let to = (from + len).min(SEQS_PER_ROW);
             prop_assert_eq!(bits.count(from, to), removed.range(from..to).count() as u64);
             prop_assert!(bits.iter_set(from, to).eq(removed.range(from..to).copied()));
         }

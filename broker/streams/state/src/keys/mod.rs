@@ -120,7 +120,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// The smallest key that is greater than `key`.
-pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 

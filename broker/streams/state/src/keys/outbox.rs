@@ -14,13 +14,13 @@ pub(crate) fn seq_of(key: &[u8]) -> u64 {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct OutboxTotals {
     /// Everything up to this sequence has been republished. Scans start here, to avoid tombstones.
     pub floor: u64,
     pub bytes: u64,
 }
 
-impl Totals {
+impl OutboxTotals {
     pub fn encode(self) -> Vec<u8> {
         let mut out = new_value();
         out.put_varint(self.floor);
@@ -82,9 +82,9 @@ mod tests {
         fn rows_round_trip(one: u64, other: u64, headers_only: bool, payload: Vec<u8>) {
             let record = Record::Native(Native { subject: b"a", payload: &payload, ..Native::default() });
             let row = OutboxRow { timestamp_ns: one, previous_seq: other, headers_only, destination: b"b", record };
-            let (encoded, totals) = (row.encode(), Totals { floor: one, bytes: other });
+            let (encoded, totals) = (row.encode(), OutboxTotals { floor: one, bytes: other });
             prop_assert_eq!(OutboxRow::decode(&encoded), Ok(row));
-            prop_assert_eq!(Totals::decode(&totals.encode()), Ok(totals));
+            prop_assert_eq!(OutboxTotals::decode(&totals.encode()), Ok(totals));
         }
     }
 }

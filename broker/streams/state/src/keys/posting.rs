@@ -42,15 +42,15 @@ pub(crate) fn first_of(key: &[u8]) -> u64 {
 
 pub(crate) fn encode(postings: &[Posting]) -> Vec<u8> {
     let mut out = new_value();
-    put(&mut out, postings);
+    encode_into(&mut out, postings);
     out
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Vec<Posting>, InvalidRow> {
-    get(&mut read_value(value)?)
+    decode_from(&mut read_value(value)?)
 }
 
-pub(super) fn put(out: &mut Vec<u8>, postings: &[Posting]) {
+pub(super) fn encode_into(out: &mut Vec<u8>, postings: &[Posting]) {
     out.put_varint(postings.len() as u64);
     let mut end = 0;
     for posting in postings {
@@ -60,7 +60,7 @@ pub(super) fn put(out: &mut Vec<u8>, postings: &[Posting]) {
     }
 }
 
-pub(super) fn get(reader: &mut Reader<'_>) -> Result<Vec<Posting>, InvalidRow> {
+pub(super) fn decode_from(reader: &mut Reader<'_>) -> Result<Vec<Posting>, InvalidRow> {
     let count = usize::try_from(reader.varint()?).map_err(|_| InvalidRow::Value)?;
     let mut postings = Vec::with_capacity(count.min(RUNS_PER_BLOCK));
     let mut end = 0_u64;

@@ -68,15 +68,15 @@ pub(crate) fn key(group: u32, stream: StreamId, first_seq: u64) -> Vec<u8> {
 
 pub(crate) fn encode(runs: &[Run]) -> Vec<u8> {
     let mut out = new_value();
-    put(&mut out, runs);
+    encode_into(&mut out, runs);
     out
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Vec<Run>, InvalidRow> {
-    get(&mut read_value(value)?)
+    decode_from(&mut read_value(value)?)
 }
 
-pub(super) fn put(out: &mut Vec<u8>, runs: &[Run]) {
+pub(super) fn encode_into(out: &mut Vec<u8>, runs: &[Run]) {
     out.put_varint(runs.len() as u64);
     let (mut seq, mut index, mut timestamp_ns, mut size) = (0, 0, 0_u64, 0_i64);
     for run in runs {
@@ -93,7 +93,7 @@ pub(super) fn put(out: &mut Vec<u8>, runs: &[Run]) {
     }
 }
 
-pub(super) fn get(reader: &mut Reader<'_>) -> Result<Vec<Run>, InvalidRow> {
+pub(super) fn decode_from(reader: &mut Reader<'_>) -> Result<Vec<Run>, InvalidRow> {
     let count = usize::try_from(reader.varint()?).map_err(|_| InvalidRow::Value)?;
     let mut runs: Vec<Run> = Vec::with_capacity(count.min(RUNS_PER_BLOCK));
     let (mut seq, mut index, mut timestamp_ns, mut size) = (0_u64, 0_u64, 0_u64, 0_i64);

@@ -89,7 +89,7 @@ impl StateRow {
             out.put_varint(*bucket);
             out.put_varint(*count);
         }
-        run::put(&mut out, &self.tail);
+        run::encode_into(&mut out, &self.tail);
         out
     }
 
@@ -113,7 +113,7 @@ impl StateRow {
                     .map(|_| Ok((reader.varint()?, reader.varint()?)))
                     .collect::<Result<_, InvalidRow>>()?
             },
-            tail: run::get(&mut reader)?,
+            tail: run::decode_from(&mut reader)?,
         })
     }
 }

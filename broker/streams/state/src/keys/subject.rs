@@ -41,7 +41,7 @@ impl SubjectRow {
         out.put_varint(u64::from(last.size));
         out.put_varint(last.timestamp_ns);
         out.put_varint(self.blocks);
-        posting::put(&mut out, &self.tail);
+        posting::encode_into(&mut out, &self.tail);
         out
     }
 
@@ -60,7 +60,7 @@ impl SubjectRow {
                 timestamp_ns: reader.varint()?,
             },
             blocks: reader.varint()?,
-            tail: posting::get(&mut reader)?,
+            tail: posting::decode_from(&mut reader)?,
         })
     }
 }

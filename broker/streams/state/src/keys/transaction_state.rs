@@ -16,7 +16,7 @@ pub struct TransactionState {
     /// Open transactions, by writer ID.
     pub open: BTreeMap<u64, OpenTransaction>,
     /// Producer timestamp bounds, in sequence order. Each period ends where the next begins.
-    pub periods: Vec<Period>,
+    pub periods: Vec<TimestampPeriod>,
     /// Compaction progress, opaque to the state machine.
     pub compaction_note: Box<[u8]>,
     /// Leader epochs with the first sequence written in each, ascending. Format 5.
@@ -35,7 +35,7 @@ pub struct OpenTransaction {
 
 /// Upper bounds on the producer timestamps in a range of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Period {
+pub struct TimestampPeriod {
     pub first_seq: u64,
     /// The latest producer timestamp in the range.
     pub max_produced_ms: i64,
@@ -48,7 +48,7 @@ pub fn key(group: u32, stream: StreamId) -> Vec<u8> {
 }
 
 /// Reads a count, and then that many items.
-pub(super) fn list<'a, T, C: FromIterator<T>>(
+pub(super) fn read_list<'a, T, C: FromIterator<T>>(
     reader: &mut Reader<'a>,
     item: impl Fn(&mut Reader<'a>) -> Result<T, InvalidRow>,
 ) -> Result<C, InvalidRow> {
@@ -91,17 +91,17 @@ impl TransactionState {
         let reader = &mut read_value(value)?;
         Ok(Self {
             start_seq: reader.varint()?,
-            open: list(reader, |reader| {
+            open: read_list(reader, |reader| {
                 let writer = reader.u64()?;
                 let open = OpenTransaction {
                     number: reader.varint()?,
                     is_aborted: reader.u8()? != 0,
-                    ranges: list(reader, |reader| Ok((reader.varint()?, reader.varint()?)))?,
+                    ranges: read_list(reader, |reader| Ok((reader.varint()?, reader.varint()?)))?,
                 };
                 Ok((writer, open))
             })?,
-            periods: list(reader, |reader| {
-                Ok(Period {
+            periods: read_list(reader, |reader| {
+                Ok(TimestampPeriod {
                     first_seq: reader.varint()?,
                     max_produced_ms: reader.signed()?,
                     max_ahead_ms: reader.signed()?,
@@ -110,7 +110,7 @@ impl TransactionState {
             compaction_note: reader.bytes()?.into(),
             epochs: match reader.is_empty() {
                 true => Vec::new(),
-                false => list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?,
+                false => read_list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?,
             },
         })
     }
@@ -128,7 +128,7 @@ mod tests {
             let state = TransactionState {
                 start_seq,
                 open: open.into_iter().map(one).collect(),
-                periods: periods.into_iter().map(|(first_seq, made_ms, ahead_ms)| Period { first_seq, max_produced_ms: made_ms, max_ahead_ms: ahead_ms }).collect(),
+                periods: periods.into_iter().map(|(first_seq, made_ms, ahead_ms)| TimestampPeriod { first_seq, max_produced_ms: made_ms, max_ahead_ms: ahead_ms }).collect(),
                 compaction_note: note.into(),
                 epochs,
             };

@@ -2,7 +2,7 @@
 
 use mainstem_record::Writer;
 
-use super::transaction_state::list;
+use super::transaction_state::read_list;
 use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
@@ -54,7 +54,7 @@ impl WriterRow {
             epoch: reader.varint()?.try_into().map_err(|_| InvalidRow::Value)?,
             last_ended_txn: reader.varint()?,
             last_active_ns: reader.varint()?,
-            recent_records: list(reader, |reader| {
+            recent_records: read_list(reader, |reader| {
                 Ok(RecentRecord {
                     first: reader.u32()?,
                     count: reader.u32()?,

@@ -17,9 +17,9 @@ use crate::matching::Filters;
 const COMMANDS_PER_SWEEP: usize = 100_000;
 
 /// Estimated checkpoint size of a stream's configuration.
-const CONFIG_BYTES: usize = 512;
+const CONFIG_CHECKPOINT_BYTES: usize = 512;
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
 impl View {
     /// Applies an entry and returns one outcome per command. After an error, the state is broken and rejects all further
@@ -45,7 +45,7 @@ impl View {
     }
 
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
-        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         // Keep time monotonic within the group, even across leaders.
         self.last_ns = self.last_ns.max(entry.timestamp_ns());
         self.prefetch(&entry);
@@ -53,7 +53,7 @@ impl View {
         while outcomes.len() < entry.count() {
             let ordinal = outcomes.len();
             let command = entry.command(ordinal).unwrap_or_default();
-            let decoded = Decoded::decode(command).map_err(|error| self.cx.bad_entry(index, &error))?;
+            let decoded = Decoded::decode(command).map_err(|error| self.cx.bad_entry_error(index, &error))?;
             let slot = LogSlot {
                 index,
                 ordinal: ordinal as u32,
@@ -63,7 +63,7 @@ impl View {
                 Decoded::Publish(stream, publish) => self.publish(slot, stream, &publish)?,
                 Decoded::Share(stream, share) => {
                     let publish = share.resolve(ordinal, |at| entry.command(at));
-                    let publish = publish.map_err(|error| self.cx.bad_entry(index, &error))?;
+                    let publish = publish.map_err(|error| self.cx.bad_entry_error(index, &error))?;
                     self.publish(slot, stream, &publish)?
                 }
                 Decoded::Write(stream, write) => match self.resident(stream) {
@@ -117,7 +117,7 @@ impl View {
                 config,
             } => {
                 self.create_stream(stream, &account, config);
-                Ok(DONE)
+                Ok(NOTHING_REMOVED)
             }
             Command::UpdateStream { stream, config } => self.update_stream(stream, config),
             Command::DeleteStream { stream } => self.delete_stream(stream),
@@ -167,7 +167,7 @@ impl View {
             Command::SetMark { stream, source, seq } => Ok(match self.resident(stream) {
                 Ok((stream, cx)) => {
                     stream.set_mark(cx, source, seq);
-                    DONE
+                    NOTHING_REMOVED
                 }
                 Err(refused) => refused,
             }),
@@ -180,7 +180,7 @@ impl View {
                 Err(refused) => Ok(refused),
             },
             Command::Progress(progress) => match self.resident(progress.stream) {
-                Ok((stream, cx)) => stream.advance(cx, &progress),
+                Ok((stream, cx)) => stream.apply_progress(cx, &progress),
                 Err(refused) => Ok(refused),
             },
             Command::TransactionMarker { stream, marker } => match self.resident(stream) {
@@ -207,7 +207,7 @@ impl View {
         stream.record_change(&mut self.cx, |change| change.configured = true);
         self.cx.has_counters |= stream.config.allow_msg_counter;
         self.streams.insert(id, Box::new(stream));
-        self.cx.changed_bytes += CONFIG_BYTES;
+        self.cx.changed_bytes += CONFIG_CHECKPOINT_BYTES;
     }
 
     fn update_stream(&mut self, id: StreamId, config: StreamConfig) -> Result<Outcome, StorageError> {
@@ -231,7 +231,7 @@ impl View {
         }
         stream.config_changed = true;
         stream.reconfigure_deadlines(cx, &old);
-        cx.changed_bytes += CONFIG_BYTES;
+        cx.changed_bytes += CONFIG_CHECKPOINT_BYTES;
         stream.record_change(cx, |change| change.configured = true);
         if old.republish.is_some() && stream.config.republish.is_none() {
             stream.clear_outbox(cx);

@@ -119,7 +119,7 @@ impl GroupMachine {
             CacheMiss::Row(key) => self.store.get(key).map(drop),
             CacheMiss::Rows(key, end) => self.fetch_rows(key, key..end, ahead_bytes, false),
             CacheMiss::RowsBefore(key, start) => {
-                self.fetch_rows(key, start..&keys::after(key), ahead_bytes, true)
+                self.fetch_rows(key, start..&keys::key_after(key), ahead_bytes, true)
             }
         }
     }

@@ -42,7 +42,7 @@ pub struct Activity {
 }
 
 /// Estimated checkpoint size of a pending message.
-const PENDING_BYTES: usize = 16;
+const PENDING_CHECKPOINT_BYTES: usize = 16;
 
 impl ConsumerState {
     pub(super) fn new(id: ConsumerId, config: ConsumerConfig, start_seq: u64, created_ns: u64) -> Self {
@@ -110,7 +110,7 @@ impl ConsumerState {
 
     /// Estimated checkpoint size of the consumer.
     pub(super) fn row_bytes(&self) -> usize {
-        256 + (self.pending.len() + self.abandoned.len()) * PENDING_BYTES
+        256 + (self.pending.len() + self.abandoned.len()) * PENDING_CHECKPOINT_BYTES
     }
 
     pub(super) fn reconfigure(&mut self, config: ConsumerConfig) {
@@ -140,11 +140,11 @@ impl ConsumerState {
                 self.abandoned.insert(*seq);
             }
         }
-        self.raise_floor();
+        self.raise_ack_floor();
     }
 
     /// Drops pending and abandoned messages that were removed, and advances the consumer to just before `first_seq`.
-    pub(super) fn skip(&mut self, first_seq: u64, mut is_live: impl FnMut(u64) -> bool) {
+    pub(super) fn skip_removed(&mut self, first_seq: u64, mut is_live: impl FnMut(u64) -> bool) {
         let before = self.pending.len();
         self.pending.retain(|seq, _| is_live(*seq));
         self.abandoned.retain(|seq| is_live(*seq));
@@ -152,11 +152,11 @@ impl ConsumerState {
             self.delivered.stream = self.delivered.stream.max(first_seq.saturating_sub(1));
             self.reserved = self.reserved.max(self.delivered.stream);
             self.changed = true;
-            self.raise_floor();
+            self.raise_ack_floor();
         }
     }
 
-    fn raise_floor(&mut self) {
+    fn raise_ack_floor(&mut self) {
         let floor = match self.pending.first_key_value() {
             Some((seq, pending)) => SeqPair {
                 stream: seq - 1,

@@ -12,10 +12,10 @@ use crate::error::Error;
 use crate::keys::consumer;
 use crate::matching::{Filters, collide};
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
 /// Estimated checkpoint size of a new consumer.
-const CONSUMER_BYTES: usize = 512;
+const CONSUMER_CHECKPOINT_BYTES: usize = 512;
 
 impl StreamState {
     /// Checks that a consumer with this configuration may be created.
@@ -23,7 +23,7 @@ impl StreamState {
         if config.holder().is_some() {
             return Ok(());
         }
-        let consumers = self.consumers.len() - self.holds;
+        let consumers = self.consumers.len() - self.hold_count;
         if self.config.max_consumers > 0 && consumers as i64 >= self.config.max_consumers {
             return Err(Error::MaximumConsumers);
         }
@@ -93,7 +93,7 @@ impl StreamState {
         let consumer = ConsumerState::new(id, config, start_seq, now_ns);
         if let Some(existing) = self.consumer_named(&consumer.name) {
             return match existing.config == consumer.config {
-                true => DONE,
+                true => NOTHING_REMOVED,
                 false => Outcome::Refused(Error::ConsumerNameInUse),
             };
         }
@@ -104,10 +104,10 @@ impl StreamState {
         if let Err(error) = self.check_new_consumer(&consumer.config) {
             return Outcome::Refused(error);
         }
-        cx.changed_bytes += CONSUMER_BYTES;
+        cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
         self.record_change(cx, |change| change.consumers_configured.push(id));
         self.add_consumer(consumer);
-        DONE
+        NOTHING_REMOVED
     }
 
     pub(super) fn update_consumer(
@@ -130,7 +130,7 @@ impl StreamState {
         let filters_changed = before != consumer.filters;
         self.interest.remove(id, &before);
         self.interest.add(id, &consumer.filters);
-        cx.changed_bytes += CONSUMER_BYTES;
+        cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
         self.record_change(cx, |change| change.consumers_configured.push(id));
         let removed = match filters_changed {
             true => self.remove_unwanted(cx, self.first_seq)?,
@@ -150,7 +150,7 @@ impl StreamState {
         };
         let from = consumer.first_needed();
         **consumer = ConsumerState::new(id, (*consumer.config).clone(), start_seq, consumer.created_ns);
-        cx.changed_bytes += CONSUMER_BYTES;
+        cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
         self.record_change(cx, |change| change.consumers = true);
         let removed = match from < start_seq {
             true => self.remove_unwanted(cx, from)?,
@@ -240,7 +240,11 @@ impl StreamState {
         Ok(true)
     }
 
-    pub(super) fn advance(&mut self, cx: &mut Context, progress: &Progress) -> Result<Outcome, StorageError> {
+    pub(super) fn apply_progress(
+        &mut self,
+        cx: &mut Context,
+        progress: &Progress,
+    ) -> Result<Outcome, StorageError> {
         let retention = self.config.retention;
         let Some(consumer) = self.consumers.get_mut(&progress.consumer) else {
             return Ok(Outcome::Refused(Error::ConsumerNotFound));
@@ -251,13 +255,13 @@ impl StreamState {
         let before = consumer.delivered.stream;
         consumer.advance(
             progress,
-            retention == Retention::Interest || (retention == Retention::WorkQueue && self.holds > 0),
+            retention == Retention::Interest || (retention == Retention::WorkQueue && self.hold_count > 0),
         );
         let after = consumer.delivered.stream;
         let has_no_acks = consumer.config.ack_policy == AckPolicy::None;
         self.record_change(cx, |change| change.consumers = true);
         if retention == Retention::Limits {
-            return Ok(DONE);
+            return Ok(NOTHING_REMOVED);
         }
         let mut acked = progress.acked.clone();
         if has_no_acks && before < after {
@@ -276,7 +280,7 @@ impl StreamState {
         let mut seq = first;
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= last) {
             seq = live + 1;
-            if self.config.retention == Retention::Interest || self.holds > 0 {
+            if self.config.retention == Retention::Interest || self.hold_count > 0 {
                 removed += u64::from(self.remove_if_unwanted(cx, live)?);
                 continue;
             }
@@ -298,7 +302,7 @@ impl StreamState {
         let mut failed = None;
         for consumer in consumers.values_mut() {
             let first_seq = self.first_seq;
-            consumer.skip(first_seq, |seq| match self.is_live(&cx.rows, seq) {
+            consumer.skip_removed(first_seq, |seq| match self.is_live(&cx.rows, seq) {
                 Ok(is_live) => is_live,
                 Err(error) => {
                     failed = Some(error);

@@ -93,12 +93,12 @@ impl Context {
         match record_at_position(&entry, position) {
             Some(Record::Native(native)) => Ok(entry.slice_ref(native.subject)),
             Some(Record::Batch(batch)) => Ok(entry.slice_ref(batch.subject)),
-            _ => Err(self.no_record(position)),
+            _ => Err(self.missing_record_error(position)),
         }
     }
 
     /// The error for a record that is missing from its log entry.
-    pub(crate) fn no_record(&self, position: &Position) -> StorageError {
+    pub(crate) fn missing_record_error(&self, position: &Position) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
             offset: position.index,
@@ -110,7 +110,7 @@ impl Context {
     }
 
     /// The error for a log entry that cannot be decoded.
-    pub(crate) fn bad_entry(&self, index: u64, error: &dyn std::error::Error) -> StorageError {
+    pub(crate) fn bad_entry_error(&self, index: u64, error: &dyn std::error::Error) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
             offset: index,

@@ -7,7 +7,7 @@ use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Conditions, StreamId};
-use crate::counter::{Basis, STALE};
+use crate::counter::{Basis, STALE_TOTAL_ERROR};
 use crate::error::Error;
 
 impl StreamState {
@@ -37,7 +37,7 @@ impl StreamState {
             cx.stale_entry = Some(slot.index);
         }
         // Later increments must not overtake one that is proposed again.
-        Ok((cx.stale_entry == Some(slot.index)).then_some(STALE))
+        Ok((cx.stale_entry == Some(slot.index)).then_some(STALE_TOTAL_ERROR))
     }
 }
 

@@ -9,7 +9,7 @@ use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Step, StreamId};
+use crate::command::{Command, MoveStep, StreamId};
 use crate::keys::deadline::{self, BLOCK_SEQS, Block, Index};
 use crate::keys::{Kind, stream_prefix};
 use crate::timed::NEVER;
@@ -26,12 +26,12 @@ pub(super) struct Cursors {
 
 /// A limited batch of a stream's due work.
 #[derive(Default)]
-pub struct Due {
+pub struct DueWork {
     /// The first message whose deadlines are not indexed yet. Nothing else is due until all messages are indexed.
-    pub backlog: Option<u64>,
+    pub first_unindexed_seq: Option<u64>,
     /// Sequences of expired messages, in ascending order.
     pub expired: Vec<u64>,
-    pub expires_more: bool,
+    pub has_more_expired: bool,
     /// Deadline and sequence of each due schedule, in ascending order.
     pub schedules: Vec<(u64, u64)>,
 }
@@ -85,7 +85,7 @@ impl StreamState {
     }
 
     pub(super) fn cursors(&mut self) -> &mut Cursors {
-        self.cursors.get_or_insert_default()
+        self.deadline_cursors.get_or_insert_default()
     }
 
     /// The next firing time of a schedule, or 0 if the message is not a schedule.
@@ -113,12 +113,12 @@ impl StreamState {
     }
 
     pub(super) fn clear_deadlines(&self, rows: &mut Rows) {
-        if self.config.is_timed() {
+        if self.config.has_message_deadlines() {
             rows.delete_prefix(&stream_prefix(rows.group(), Kind::Deadline, self.id));
         }
     }
 
-    pub(super) fn backlog(&self, rows: &Rows) -> Result<Option<(u64, u64)>, StorageError> {
+    pub(super) fn unindexed_range(&self, rows: &Rows) -> Result<Option<(u64, u64)>, StorageError> {
         let row = rows.get(&deadline::backlog_key(rows.group(), self.id))?;
         row.map(|row| {
             deadline::decode_backlog(&row).map_err(|error| rows.damaged("message deadlines", error))
@@ -127,19 +127,19 @@ impl StreamState {
     }
 
     /// Marks the messages in `from..end` for indexing by the leader.
-    pub(super) fn set_backlog(&mut self, rows: &mut Rows, from: u64, end: u64) {
+    pub(super) fn set_unindexed_range(&mut self, rows: &mut Rows, from: u64, end: u64) {
         let key = deadline::backlog_key(rows.group(), self.id);
         match from < end {
             true => rows.put(key, deadline::encode_backlog(from, end)),
             false => rows.delete(key),
         }
-        self.cursors = None;
+        self.deadline_cursors = None;
     }
 
     /// Lower bound on the next deadline. `None` if nothing can become due until the stream changes.
     pub fn next_deadline_ns(&self) -> Option<u64> {
         let config = &self.config;
-        if !config.is_timed()
+        if !config.has_message_deadlines()
             || self.msgs == 0
             || config.sealed
             || !self.is_resident()
@@ -147,7 +147,7 @@ impl StreamState {
         {
             return None;
         }
-        let Some(cursors) = &self.cursors else {
+        let Some(cursors) = &self.deadline_cursors else {
             return Some(0);
         };
         let aged_ns = (config.max_age_ns > 0)
@@ -185,7 +185,7 @@ impl StreamState {
     }
 
     /// Messages that have reached `max_age`, except those that never expire, and whether there may be more.
-    fn aged(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
+    fn messages_past_max_age(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
         let (mut aged, mut from) = (Vec::new(), self.cursors().aging_seq);
         for _ in 0..MAX_MESSAGES_PER_COMMAND {
             let seq = self.next_live(rows, from)?.unwrap_or(self.last_seq + 1);
@@ -215,25 +215,25 @@ impl View {
             .map_or(Ok(0), |stream| stream.firing_ns(&self.cx.rows, seq))
     }
 
-    pub fn due(&mut self, id: StreamId, now_ns: u64) -> Result<Due, StorageError> {
+    pub fn due(&mut self, id: StreamId, now_ns: u64) -> Result<DueWork, StorageError> {
         let Some((stream, cx)) = self
             .stream_and_context(id)
             .filter(|(stream, _)| stream.next_deadline_ns().is_some())
         else {
-            return Ok(Due::default());
+            return Ok(DueWork::default());
         };
-        let mut due = Due {
-            backlog: stream.backlog(&cx.rows)?.map(|(from, _)| from),
-            ..Due::default()
+        let mut due = DueWork {
+            first_unindexed_seq: stream.unindexed_range(&cx.rows)?.map(|(from, _)| from),
+            ..DueWork::default()
         };
-        if due.backlog.is_some() {
-            return Ok(Due {
-                expires_more: true,
+        if due.first_unindexed_seq.is_some() {
+            return Ok(DueWork {
+                has_more_expired: true,
                 ..due
             });
         }
         if stream.config.max_age_ns > 0 {
-            (due.expired, due.expires_more) = stream.aged(&cx.rows, now_ns)?;
+            (due.expired, due.has_more_expired) = stream.messages_past_max_age(&cx.rows, now_ns)?;
         }
         due.expired.extend(
             stream
@@ -243,7 +243,7 @@ impl View {
         );
         due.expired.sort_unstable();
         due.expired.dedup();
-        due.expires_more |= due.expired.len() as u64 >= MAX_MESSAGES_PER_COMMAND;
+        due.has_more_expired |= due.expired.len() as u64 >= MAX_MESSAGES_PER_COMMAND;
         for index in [Index::FirstFiring, Index::NextFiring] {
             if !stream.config.allow_msg_schedules {
                 // Clear the cursor: a stream with schedule rows can be restored without `allow_msg_schedules`.
@@ -264,7 +264,7 @@ impl OutgoingMove {
             [0, u64::MAX].map(|number| Index::NextFiring.block_key(rows.group(), self.stream, number));
         rows.scan(&from, &to, |key, row| {
             let firings = decode(rows, row)?.entries(deadline::block_of(key)).collect();
-            commands.push(self.step(Step::Schedules { firings }));
+            commands.push(self.step(MoveStep::Schedules { firings }));
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(commands)

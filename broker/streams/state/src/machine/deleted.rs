@@ -10,25 +10,25 @@ use mainstem_storage::{Batch, StorageError};
 use super::rows::Rows;
 use super::stream::StreamState;
 use crate::command::StreamId;
-use crate::keys::deleted::{self, Bits, SEQS};
+use crate::keys::deleted::{self, DeletedBitmap, SEQS_PER_ROW};
 use crate::keys::{Kind, stream_prefix};
 
 /// Number of cached blocks above which the clean ones are evicted.
 const MAX_CACHED_BLOCKS: usize = 64;
 
-const MAX_RECENT: usize = 1024;
+const MAX_RECENT_DELETIONS: usize = 1024;
 
 /// A count over at most this many blocks uses point lookups; a wider one scans.
 const MAX_POINT_LOOKUPS: u64 = 4;
 
 /// Estimated checkpoint size of a block.
-const BLOCK_BYTES: usize = (SEQS / 8) as usize + 24;
+const BLOCK_CHECKPOINT_BYTES: usize = (SEQS_PER_ROW / 8) as usize + 24;
 
 /// A stream's deleted sequences, as one bitmap per block.
 #[derive(Debug, Default)]
 pub(crate) struct Deleted {
     /// Dirty and recently used blocks, each with its dirty flag.
-    cached: HashMap<u64, (Bits, bool)>,
+    cached: HashMap<u64, (DeletedBitmap, bool)>,
     pub(super) recent: RecentDeletions,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct RecentDeletions {
 
 impl RecentDeletions {
     pub(super) fn push(&mut self, seq: u64) {
-        if self.seqs.len() >= MAX_RECENT {
+        if self.seqs.len() >= MAX_RECENT_DELETIONS {
             self.seqs.pop_front();
         }
         self.seqs.push_back(seq);
@@ -80,14 +80,14 @@ impl Deleted {
         stream: StreamId,
         seq: u64,
     ) -> Result<MarkResult, StorageError> {
-        let (bits, is_changed) = self.load(rows, stream, seq / SEQS)?;
-        bits.set(seq % SEQS);
+        let (bits, is_changed) = self.load(rows, stream, seq / SEQS_PER_ROW)?;
+        bits.set(seq % SEQS_PER_ROW);
         Ok(MarkResult {
-            is_word_full: bits.is_word_full(seq % SEQS),
+            is_word_full: bits.is_word_full(seq % SEQS_PER_ROW),
             changed_bytes: if std::mem::replace(is_changed, true) {
                 0
             } else {
-                BLOCK_BYTES
+                BLOCK_CHECKPOINT_BYTES
             },
         })
     }
@@ -102,29 +102,34 @@ impl Deleted {
         to: u64,
     ) -> Result<usize, StorageError> {
         let mut changed_bytes = 0;
-        for block in from / SEQS..=to / SEQS {
-            let start = block * SEQS;
-            let (first, end) = (from.max(start) - start, (to + 1 - start).min(SEQS));
-            if end - first == SEQS {
+        for block in from / SEQS_PER_ROW..=to / SEQS_PER_ROW {
+            let start = block * SEQS_PER_ROW;
+            let (first, end) = (from.max(start) - start, (to + 1 - start).min(SEQS_PER_ROW));
+            if end - first == SEQS_PER_ROW {
                 self.cached.remove(&block);
                 let key = deleted::key(rows.group(), stream, block);
-                rows.put(key, Bits::full().encode());
+                rows.put(key, DeletedBitmap::full().encode());
                 continue;
             }
             let (bits, is_changed) = self.load(rows, stream, block)?;
             (first..end).for_each(|offset| bits.set(offset));
             if !std::mem::replace(is_changed, true) {
-                changed_bytes += BLOCK_BYTES;
+                changed_bytes += BLOCK_CHECKPOINT_BYTES;
             }
         }
         Ok(changed_bytes)
     }
 
-    fn load(&mut self, rows: &Rows, stream: StreamId, block: u64) -> Result<&mut (Bits, bool), StorageError> {
+    fn load(
+        &mut self,
+        rows: &Rows,
+        stream: StreamId,
+        block: u64,
+    ) -> Result<&mut (DeletedBitmap, bool), StorageError> {
         match self.cached.entry(block) {
             Entry::Occupied(cached) => Ok(cached.into_mut()),
             Entry::Vacant(vacant) => {
-                let bits = stored(rows, stream, block)?.unwrap_or_else(Bits::new);
+                let bits = read_block(rows, stream, block)?.unwrap_or_else(DeletedBitmap::new);
                 Ok(vacant.insert((bits, false)))
             }
         }
@@ -138,7 +143,7 @@ impl Deleted {
         from: u64,
         to: u64,
     ) -> Result<(), StorageError> {
-        for block in from / SEQS..=to / SEQS {
+        for block in from / SEQS_PER_ROW..=to / SEQS_PER_ROW {
             self.load(rows, stream, block)?;
         }
         Ok(())
@@ -152,7 +157,7 @@ impl Deleted {
     }
 
     /// Marks all blocks as clean after the checkpoint was written.
-    pub(crate) fn written(&mut self) {
+    pub(crate) fn mark_clean(&mut self) {
         for (_, is_changed) in self.cached.values_mut() {
             *is_changed = false;
         }
@@ -165,29 +170,29 @@ impl Deleted {
         }
     }
 
-    fn with<R>(
+    fn with_block<R>(
         &self,
         rows: &Rows,
         stream: StreamId,
         block: u64,
-        query: impl FnOnce(Option<&Bits>) -> R,
+        query: impl FnOnce(Option<&DeletedBitmap>) -> R,
     ) -> Result<R, StorageError> {
         match self.cached.get(&block) {
             Some((bits, _)) => Ok(query(Some(bits))),
-            None => Ok(query(stored(rows, stream, block)?.as_ref())),
+            None => Ok(query(read_block(rows, stream, block)?.as_ref())),
         }
     }
 
     /// The first sequence at or after `seq` that is not deleted.
     pub(crate) fn next_live(&self, rows: &Rows, stream: StreamId, mut seq: u64) -> Result<u64, StorageError> {
         loop {
-            let offset = self.with(rows, stream, seq / SEQS, |bits| match bits {
-                Some(bits) => bits.next_clear(seq % SEQS),
-                None => Some(seq % SEQS),
+            let offset = self.with_block(rows, stream, seq / SEQS_PER_ROW, |bits| match bits {
+                Some(bits) => bits.next_clear(seq % SEQS_PER_ROW),
+                None => Some(seq % SEQS_PER_ROW),
             })?;
             match offset {
-                Some(offset) => return Ok(seq / SEQS * SEQS + offset),
-                None => seq = (seq / SEQS + 1) * SEQS,
+                Some(offset) => return Ok(seq / SEQS_PER_ROW * SEQS_PER_ROW + offset),
+                None => seq = (seq / SEQS_PER_ROW + 1) * SEQS_PER_ROW,
             }
         }
     }
@@ -203,16 +208,16 @@ impl Deleted {
         if from > to {
             return Ok(0);
         }
-        let count_in = |block: u64, bits: &Bits| {
-            let start = from.max(block * SEQS) - block * SEQS;
-            let end = (to + 1).min((block + 1) * SEQS) - block * SEQS;
+        let count_in = |block: u64, bits: &DeletedBitmap| {
+            let start = from.max(block * SEQS_PER_ROW) - block * SEQS_PER_ROW;
+            let end = (to + 1).min((block + 1) * SEQS_PER_ROW) - block * SEQS_PER_ROW;
             bits.count(start, end)
         };
-        let (first, last) = (from / SEQS, to / SEQS);
+        let (first, last) = (from / SEQS_PER_ROW, to / SEQS_PER_ROW);
         let mut count = 0;
         if last - first < MAX_POINT_LOOKUPS {
             for block in first..=last {
-                count += self.with(rows, stream, block, |bits| {
+                count += self.with_block(rows, stream, block, |bits| {
                     bits.map_or(0, |bits| count_in(block, bits))
                 })?;
             }
@@ -246,15 +251,15 @@ impl Deleted {
         to: u64,
         mut visit: impl FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let mut visit_block = |block: u64, bits: &Bits| {
-            let start = block * SEQS;
+        let mut visit_block = |block: u64, bits: &DeletedBitmap| {
+            let start = block * SEQS_PER_ROW;
             let mut removed = bits.iter_set(
                 from.saturating_sub(start),
-                (to + 1).saturating_sub(start).min(SEQS),
+                (to + 1).saturating_sub(start).min(SEQS_PER_ROW),
             );
             removed.try_for_each(|offset| visit(start + offset))
         };
-        let (first, last) = (from / SEQS, to / SEQS);
+        let (first, last) = (from / SEQS_PER_ROW, to / SEQS_PER_ROW);
         let mut cached: Vec<_> = self
             .cached
             .iter()
@@ -300,8 +305,8 @@ impl Deleted {
         from: u64,
         to: u64,
     ) -> Result<(), StorageError> {
-        let end = to / SEQS;
-        if from / SEQS == end {
+        let end = to / SEQS_PER_ROW;
+        if from / SEQS_PER_ROW == end {
             return Ok(());
         }
         self.cached.retain(|block, _| *block >= end);
@@ -309,7 +314,7 @@ impl Deleted {
         let end_key = deleted::key(rows.group(), stream, end);
         let mut keys = Vec::new();
         rows.scan(
-            &deleted::key(rows.group(), stream, from / SEQS),
+            &deleted::key(rows.group(), stream, from / SEQS_PER_ROW),
             &end_key,
             |key, _| {
                 keys.push(key.to_vec());
@@ -327,11 +332,11 @@ impl Deleted {
     }
 }
 
-fn stored(rows: &Rows, stream: StreamId, block: u64) -> Result<Option<Bits>, StorageError> {
+fn read_block(rows: &Rows, stream: StreamId, block: u64) -> Result<Option<DeletedBitmap>, StorageError> {
     let value = rows.get(&deleted::key(rows.group(), stream, block))?;
     value.map(|value| decode(rows, &value)).transpose()
 }
 
-fn decode(rows: &Rows, value: &[u8]) -> Result<Bits, StorageError> {
-    Bits::decode(value).map_err(|error| rows.damaged("removed messages", error))
+fn decode(rows: &Rows, value: &[u8]) -> Result<DeletedBitmap, StorageError> {
+    DeletedBitmap::decode(value).map_err(|error| rows.damaged("removed messages", error))
 }

@@ -7,10 +7,10 @@ use mainstem_storage::StorageError;
 use super::MAX_SEQ;
 use super::context::Context;
 use super::publish::{LogSlot, RecordInfo};
-use super::remove::limit;
+use super::remove::limit_or_unlimited;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Conditions, Decoded, Group, Outcome, Publish, Rollup, StreamId};
+use crate::command::{Conditions, Decoded, Outcome, Publish, PublishGroup, Rollup, StreamId};
 use crate::config::Discard;
 use crate::error::{Error, StoreRefusal};
 
@@ -18,18 +18,18 @@ type Member<'a> = (LogSlot, Publish<'a>, RecordInfo<'a>);
 
 /// The totals that the already checked messages of an atomic batch would add to the stream.
 #[derive(Default)]
-struct Added<'a> {
+struct BatchTotals<'a> {
     msgs: u64,
     bytes: u64,
     subjects: HashMap<&'a [u8], u64>,
     ids: HashSet<&'a [u8]>,
 }
 
-fn duplicate() -> Error {
+fn duplicate_id_error() -> Error {
     Error::api(400, 10201, "atomic publish batch contains duplicate message id")
 }
 
-fn wrong_sequence() -> Error {
+fn wrong_sequence_error() -> Error {
     Error::api(400, 10164, "wrong last sequence")
 }
 
@@ -39,7 +39,7 @@ impl View {
         &mut self,
         entry: &EntryReader<'_>,
         slot: LogSlot,
-        (id, group): (StreamId, Group),
+        (id, group): (StreamId, PublishGroup),
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), StorageError> {
         let member = |ordinal: u32| match Decoded::decode(entry.command(ordinal as usize)?) {
@@ -61,7 +61,7 @@ impl View {
             Ok((stream, cx)) => {
                 outcomes.push(Outcome::Done { removed: 0 });
                 match group.is_atomic {
-                    true => stream.publish_all(cx, &members, outcomes)?,
+                    true => stream.publish_atomically(cx, &members, outcomes)?,
                     false => stream.publish_until_refused(cx, &members, outcomes)?,
                 }
                 .map(Outcome::Refused)
@@ -91,24 +91,24 @@ impl StreamState {
     }
 
     /// Stores an atomic batch completely or not at all. All conditions refer to the stream as it was before the batch.
-    fn publish_all(
+    fn publish_atomically(
         &mut self,
         cx: &mut Context,
         members: &[Member<'_>],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<Option<Error>, StorageError> {
-        let mut added = Added::default();
+        let mut added = BatchTotals::default();
         let needs_subjects = self.config.discard_new_per_subject
             || members
                 .iter()
                 .any(|(_, publish, _)| !publish.conditions.is_none());
         for (_, publish, message) in members {
-            if let Some(error) = self.conflict(&mut added, message.subject, &publish.conditions) {
+            if let Some(error) = self.check_batch_conflict(&mut added, message.subject, &publish.conditions) {
                 return Ok(Some(error));
             }
             match self.admit(cx, members[0].0, publish, message)? {
                 Some(Outcome::Refused(error)) => return Ok(Some(error)),
-                Some(_) => return Ok(Some(duplicate())),
+                Some(_) => return Ok(Some(duplicate_id_error())),
                 None => {}
             }
             added.msgs += u64::from(message.count);
@@ -129,21 +129,21 @@ impl StreamState {
     }
 
     /// Returns an error if a message's conditions conflict with an earlier message of the same atomic batch.
-    fn conflict<'a>(
+    fn check_batch_conflict<'a>(
         &self,
-        added: &mut Added<'a>,
+        added: &mut BatchTotals<'a>,
         subject: &[u8],
         conditions: &Conditions<'a>,
     ) -> Option<Error> {
         if !conditions.msg_id.is_empty() && !added.ids.insert(conditions.msg_id) {
-            return Some(duplicate());
+            return Some(duplicate_id_error());
         }
         if added.msgs == 0 || self.config.allow_msg_counter {
             return None;
         }
         let last = self.last_seq + added.msgs;
         match conditions.expected_last_seq {
-            Some(seq) if seq == last => return Some(wrong_sequence()),
+            Some(seq) if seq == last => return Some(wrong_sequence_error()),
             Some(_) => return Some(Error::WrongLastSequence { last }),
             None => {}
         }
@@ -152,7 +152,7 @@ impl StreamState {
                 .subjects
                 .contains_key(conditions.expected_subject.unwrap_or(subject))
         {
-            return Some(wrong_sequence());
+            return Some(wrong_sequence_error());
         }
         match conditions.rollup {
             _ if !self.config.allow_rollup => None,
@@ -168,7 +168,7 @@ impl StreamState {
     fn check_batch_limits(
         &mut self,
         cx: &Context,
-        added: &Added<'_>,
+        added: &BatchTotals<'_>,
         subject: &[u8],
         rollup: Rollup,
     ) -> Result<Option<StoreRefusal>, StorageError> {
@@ -178,10 +178,10 @@ impl StreamState {
         if self.config.discard != Discard::New {
             return Ok(None);
         }
-        if self.msgs + added.msgs > limit(self.config.max_msgs) {
+        if self.msgs + added.msgs > limit_or_unlimited(self.config.max_msgs) {
             return Ok(Some(StoreRefusal::MaxMsgs));
         }
-        if self.bytes + added.bytes > limit(self.config.max_bytes) {
+        if self.bytes + added.bytes > limit_or_unlimited(self.config.max_bytes) {
             return Ok(Some(StoreRefusal::MaxBytes));
         }
         if !self.config.discard_new_per_subject || rollup != Rollup::None {
@@ -189,6 +189,7 @@ impl StreamState {
         }
         let stored = self.subjects.summary(&cx.rows, self.id, subject)?;
         let count = stored.map_or(0, |(count, ..)| count) + added.subjects.get(subject).unwrap_or(&0);
-        Ok((count > limit(self.config.max_msgs_per_subject)).then_some(StoreRefusal::MaxMsgsPerSubject))
+        Ok((count > limit_or_unlimited(self.config.max_msgs_per_subject))
+            .then_some(StoreRefusal::MaxMsgsPerSubject))
     }
 }

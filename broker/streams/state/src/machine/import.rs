@@ -13,9 +13,9 @@ use crate::error::Error;
 use crate::keys::consumer::{self, ConsumerRow};
 
 /// Maximum sequence gap between two imported messages, since every 4,096 skipped sequences cost a bitmap row.
-const MAX_GAP: u64 = 1 << 31;
+const MAX_SEQ_GAP: u64 = 1 << 31;
 
-fn invalid(reason: &'static str) -> Error {
+fn invalid_stream_error(reason: &'static str) -> Error {
     Error::InvalidStream(reason.into())
 }
 
@@ -24,11 +24,11 @@ impl StreamState {
     #[inline]
     pub(super) fn check_writable(&self) -> Option<Error> {
         if self.config.mirror.is_some() {
-            return Some(invalid("stream is a mirror"));
+            return Some(invalid_stream_error("stream is a mirror"));
         }
         self.config
             .is_importing()
-            .then(|| invalid("stream is being migrated"))
+            .then(|| invalid_stream_error("stream is being migrated"))
     }
 
     pub(super) fn import(
@@ -56,20 +56,20 @@ impl StreamState {
 
     fn check_import(&self, import: &Import<'_>) -> Option<Error> {
         Some(match import.is_mirror {
-            true if self.config.mirror.is_none() => invalid("stream is not a mirror"),
-            false if !self.config.is_importing() => invalid("stream is not being migrated"),
+            true if self.config.mirror.is_none() => invalid_stream_error("stream is not a mirror"),
+            false if !self.config.is_importing() => invalid_stream_error("stream is not being migrated"),
             _ if self.config.sealed => Error::StreamSealed,
             _ if import.seq > MAX_SEQ => Error::BadRequest,
             _ if import.previous > self.last_seq => Error::WrongLastSequence { last: self.last_seq },
-            _ if self.msgs > 0 && import.seq > self.last_seq + MAX_GAP => {
-                invalid("the gap after the stream's last message is too wide")
+            _ if self.msgs > 0 && import.seq > self.last_seq + MAX_SEQ_GAP => {
+                invalid_stream_error("the gap after the stream's last message is too wide")
             }
             _ => return None,
         })
     }
 
     fn import_gap(&mut self, cx: &mut Context, import: &Import<'_>) -> Result<Outcome, StorageError> {
-        self.skip(cx, import.seq)?;
+        self.skip_to(cx, import.seq)?;
         self.last_ns = self.last_ns.max(import.timestamp_ns);
         Ok(Outcome::Stored { seq: import.seq })
     }
@@ -109,11 +109,11 @@ impl StreamState {
         if conditions.rollup == Rollup::All {
             self.remove_all(cx, self.last_seq)?;
         }
-        self.skip(cx, import.seq - 1)?;
+        self.skip_to(cx, import.seq - 1)?;
         let timestamp_ns = import.timestamp_ns;
         let seq = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?;
         // The deduplication index needs ascending times, so it gets the log entry's timestamp instead of the message's.
-        match now.timestamp_ns.saturating_sub(timestamp_ns) < self.window_ns() {
+        match now.timestamp_ns.saturating_sub(timestamp_ns) < self.duplicate_window_ns() {
             true => self.record_msg_id(cx, now, conditions, seq),
             false => self.last_msg_id = conditions.msg_id.into(),
         }
@@ -124,13 +124,13 @@ impl StreamState {
     /// Replaces the consumer of the same name, if there is one, without removing messages.
     pub(super) fn import_consumer(&mut self, cx: &mut Context, id: ConsumerId, row: &[u8]) -> Outcome {
         if !self.config.is_importing() {
-            return Outcome::Refused(invalid("stream is not being migrated"));
+            return Outcome::Refused(invalid_stream_error("stream is not being migrated"));
         }
         let row = ConsumerRow::decode(row).ok();
         let Some(row) =
             row.filter(|row| row.delivered.stream <= self.last_seq && row.delivered.consumer <= MAX_SEQ)
         else {
-            return Outcome::Refused(invalid(
+            return Outcome::Refused(invalid_stream_error(
                 "the consumer's position is beyond the stream's last sequence",
             ));
         };

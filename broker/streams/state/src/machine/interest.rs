@@ -9,9 +9,9 @@ use crate::matching::Filters;
 
 /// The consumers that share one filter.
 #[derive(Clone, Default)]
-struct Ids(BTreeSet<ConsumerId>);
+struct ConsumerIds(BTreeSet<ConsumerId>);
 
-impl Value for Ids {
+impl Value for ConsumerIds {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -19,7 +19,7 @@ impl Value for Ids {
 
 /// The filters of all of a stream's consumers.
 #[derive(Default)]
-pub(crate) struct Interest(Trie<Ids>);
+pub(crate) struct Interest(Trie<ConsumerIds>);
 
 impl Interest {
     pub(crate) fn add(&mut self, id: ConsumerId, filters: &Filters) {
@@ -37,7 +37,7 @@ impl Interest {
     /// Whether any consumer that matches the subject satisfies `predicate`.
     pub(crate) fn any_match(&self, subject: &[u8], mut predicate: impl FnMut(ConsumerId) -> bool) -> bool {
         let mut found = false;
-        self.0.visit(subject, &mut |ids: &Ids| {
+        self.0.visit(subject, &mut |ids: &ConsumerIds| {
             found = found || ids.0.iter().any(|id| predicate(*id));
         });
         found

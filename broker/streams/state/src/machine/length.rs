@@ -16,12 +16,12 @@ pub const PADDED_FROM_KEY: &str = "mainstem.queue.padded_from";
 pub const MAX_READY_KEY: &str = "mainstem.queue.max_ready";
 pub const MAX_READY_BYTES_KEY: &str = "mainstem.queue.max_ready_bytes";
 
-const OVERHEAD_BYTES: u64 = 1024;
+const MESSAGE_PADDING_BYTES: u64 = 1024;
 /// Maximum unacknowledged messages that a publish to a full queue checks for having been requeued. The others are assumed to be
 /// with clients, and of average size.
-const MAX_EXAMINED: usize = 64;
+const MAX_EXAMINED_PENDING: usize = 64;
 
-fn setting(config: &StreamConfig, key: &str) -> Option<u64> {
+fn queue_setting(config: &StreamConfig, key: &str) -> Option<u64> {
     if config.retention != Retention::WorkQueue {
         return None;
     }
@@ -30,20 +30,23 @@ fn setting(config: &StreamConfig, key: &str) -> Option<u64> {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Padding {
-    from: Option<u64>,
+    first_padded_seq: Option<u64>,
 }
 
 impl Padding {
     #[inline]
     pub fn from_config(config: &StreamConfig) -> Self {
         Self {
-            from: setting(config, PADDED_FROM_KEY),
+            first_padded_seq: queue_setting(config, PADDED_FROM_KEY),
         }
     }
 
     pub(super) fn bytes(self, seq: u64) -> u64 {
-        if self.from.is_some_and(|from| seq >= from) {
-            OVERHEAD_BYTES
+        if self
+            .first_padded_seq
+            .is_some_and(|first_padded_seq| seq >= first_padded_seq)
+        {
+            MESSAGE_PADDING_BYTES
         } else {
             0
         }
@@ -60,9 +63,9 @@ impl StreamState {
     /// The sum of the [weights](Padding::weight) of all messages.
     pub(super) fn weight(&self, rows: &Rows) -> Result<u64, StorageError> {
         let padded = Padding::from_config(&self.config)
-            .from
+            .first_padded_seq
             .map_or(Ok(0), |from| self.count_from(rows, from))?;
-        Ok(self.bytes.saturating_sub(padded * OVERHEAD_BYTES))
+        Ok(self.bytes.saturating_sub(padded * MESSAGE_PADDING_BYTES))
     }
 
     fn next_weight(&self, size: u64) -> u64 {
@@ -71,7 +74,7 @@ impl StreamState {
 
     /// Whether even an empty queue would refuse a message of this size.
     pub(super) fn exceeds_ready_bytes(&self, size: u64) -> bool {
-        setting(&self.config, MAX_READY_BYTES_KEY).is_some_and(|max| self.next_weight(size) > max)
+        queue_setting(&self.config, MAX_READY_BYTES_KEY).is_some_and(|max| self.next_weight(size) > max)
     }
 
     /// Whether a message of this size would exceed the limits on ready messages.
@@ -81,8 +84,8 @@ impl StreamState {
         size: u64,
         now_ns: u64,
     ) -> Result<Option<StoreRefusal>, StorageError> {
-        let [max_msgs, max_bytes] =
-            [MAX_READY_KEY, MAX_READY_BYTES_KEY].map(|key| setting(&self.config, key).unwrap_or(u64::MAX));
+        let [max_msgs, max_bytes] = [MAX_READY_KEY, MAX_READY_BYTES_KEY]
+            .map(|key| queue_setting(&self.config, key).unwrap_or(u64::MAX));
         let weight = self.weight(rows)?;
         let (mut msgs, mut bytes) = (self.msgs, weight + self.next_weight(size));
         if (msgs >= max_msgs || bytes > max_bytes)
@@ -90,12 +93,12 @@ impl StreamState {
         {
             // A requeued message is recorded as one whose acknowledgement timeout has passed.
             let since_ns = now_ns.saturating_sub(consumer.config.ack_wait_ns.unsigned_abs() / 2);
-            let examined = consumer.pending.values().take(MAX_EXAMINED);
+            let examined = consumer.pending.values().take(MAX_EXAMINED_PENDING);
             let held: Vec<u64> = examined
                 .filter(|pending| pending.delivered_ns > since_ns)
                 .map(|pending| pending.stream_seq)
                 .collect();
-            let others = consumer.pending.len().saturating_sub(MAX_EXAMINED) as u64;
+            let others = consumer.pending.len().saturating_sub(MAX_EXAMINED_PENDING) as u64;
             msgs = msgs.saturating_sub(held.len() as u64 + others);
             bytes = bytes.saturating_sub(others * (weight / self.msgs.max(1)));
             let padding = Padding::from_config(&self.config);

@@ -17,11 +17,17 @@ pub(crate) struct LiveBytes {
 
 impl LiveBytes {
     pub(crate) fn add(&mut self, index: u64, bytes: u64) {
-        *self.changed.entry(index / bucket::ENTRIES).or_default() += bytes as i64;
+        *self
+            .changed
+            .entry(index / bucket::ENTRIES_PER_BUCKET)
+            .or_default() += bytes as i64;
     }
 
     pub(crate) fn remove(&mut self, index: u64, bytes: u64) {
-        *self.changed.entry(index / bucket::ENTRIES).or_default() -= bytes as i64;
+        *self
+            .changed
+            .entry(index / bucket::ENTRIES_PER_BUCKET)
+            .or_default() -= bytes as i64;
     }
 
     pub(crate) fn changed_bytes(&self) -> usize {
@@ -33,7 +39,7 @@ impl LiveBytes {
         let changed = std::mem::take(&mut self.changed);
         for (bucket, change) in changed {
             let key = bucket::key(rows.group(), bucket);
-            let bytes = stored(rows, &key)?.saturating_add_signed(change);
+            let bytes = read_bucket_bytes(rows, &key)?.saturating_add_signed(change);
             match bytes {
                 0 => rows.delete(key),
                 _ => rows.put(key, bucket::encode(bytes)),
@@ -49,7 +55,8 @@ impl LiveBytes {
             return Ok(0);
         }
         let mut buckets: HashMap<u64, u64> = HashMap::default();
-        let bucket_range = range.start / bucket::ENTRIES..range.end.div_ceil(bucket::ENTRIES);
+        let bucket_range =
+            range.start / bucket::ENTRIES_PER_BUCKET..range.end.div_ceil(bucket::ENTRIES_PER_BUCKET);
         let from = bucket::key(rows.group(), bucket_range.start);
         rows.scan_prefix_from(&from, &kind_prefix(rows.group(), Kind::Bucket), |key, value| {
             let number = bucket::bucket_of(key).unwrap_or(u64::MAX);
@@ -67,7 +74,8 @@ impl LiveBytes {
             }
         }
         let share = |(bucket, bytes): (&u64, &u64)| {
-            let entries = bucket * bucket::ENTRIES..((bucket + 1) * bucket::ENTRIES).min(end.max(range.end));
+            let entries = bucket * bucket::ENTRIES_PER_BUCKET
+                ..((bucket + 1) * bucket::ENTRIES_PER_BUCKET).min(end.max(range.end));
             let common = entries
                 .end
                 .min(range.end)
@@ -78,7 +86,7 @@ impl LiveBytes {
     }
 }
 
-fn stored(rows: &Rows, key: &[u8]) -> Result<u64, StorageError> {
+fn read_bucket_bytes(rows: &Rows, key: &[u8]) -> Result<u64, StorageError> {
     match rows.get(key)? {
         Some(value) => bucket::decode(&value).map_err(|error| rows.damaged("live bytes", error)),
         None => Ok(0),

@@ -113,7 +113,7 @@ impl View {
 
     /// Returns the entry with only the records that are still needed; `None` if there are none.
     fn strip(&mut self, index: u64, data: &Bytes) -> Result<Option<Bytes>, StorageError> {
-        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         let mut needed = vec![false; entry.count()];
         for ordinal in 0..entry.count() {
             if self.is_needed(index, ordinal as u32, &entry)? {
@@ -124,11 +124,12 @@ impl View {
             }
         }
         mainstem_record::strip(data, |ordinal, _| needed[ordinal])
-            .map_err(|error| self.cx.bad_entry(index, &error))
+            .map_err(|error| self.cx.bad_entry_error(index, &error))
     }
 
     fn is_needed(&mut self, index: u64, ordinal: u32, entry: &EntryReader<'_>) -> Result<bool, StorageError> {
-        let record = record_at(entry, ordinal as usize).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let record =
+            record_at(entry, ordinal as usize).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         let Some((id, record)) = record else {
             return Ok(false);
         };

@@ -11,7 +11,7 @@ use super::publish::{LogSlot, RecordInfo};
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Link, Outcome, Publish, SourceSeq, Step, StreamId};
+use crate::command::{Command, ForwardingLink, MoveStep, Outcome, Publish, SourceSeq, StreamId};
 use crate::error::Error;
 use crate::keys::{Kind, mark, stream_prefix};
 
@@ -21,7 +21,7 @@ impl StreamState {
         cx: &mut Context,
         slot: LogSlot,
         mut publish: Publish<'_>,
-        link: Link,
+        link: ForwardingLink,
     ) -> Result<Outcome, StorageError> {
         let last = self.mark_of(&cx.rows, link.source)?;
         if last.covers(link.seq) {
@@ -40,7 +40,7 @@ impl StreamState {
             false => self.publish(cx, slot, &publish)?,
         };
         // A message that can never fit must not block those behind it.
-        if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_by_links()) {
+        if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_when_forwarding()) {
             let stored_ns = link.seq.stored_ns.max(last.stored_ns);
             self.set_mark(
                 cx,
@@ -86,12 +86,12 @@ impl View {
 
 impl OutgoingMove {
     /// Builds the move steps for the stream's forwarding marks, outbox and schedules.
-    pub fn marks(&self, view: &View) -> Result<Vec<Command>, StorageError> {
+    pub fn forwarding_steps(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
         commands.extend(self.schedules(view)?);
         let prefix = stream_prefix(rows.group(), Kind::Mark, self.stream);
         rows.scan_prefix_from(&prefix, &prefix, |key, value| {
-            commands.push(self.step(Step::Mark {
+            commands.push(self.step(MoveStep::Mark {
                 source: mark::source_of(key),
                 seq: decode(rows, value)?,
             }));

@@ -44,12 +44,12 @@ struct MatchBuffer {
     from: u64,
     /// Inclusive end of that range.
     through: u64,
-    plan: Plan,
+    plan: RefillPlan,
     refills_left: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Plan {
+enum RefillPlan {
     #[default]
     Merge,
     Scan,
@@ -280,13 +280,13 @@ impl MatchBuffer {
             return self.scan(cx, stream, filters, from);
         }
         if self.refills_left == 0 {
-            self.plan = plan(cx, stream, filters)?;
+            self.plan = choose_plan(cx, stream, filters)?;
             self.refills_left = REFILLS_PER_PLAN;
         }
         self.refills_left -= 1;
         match self.plan {
-            Plan::Merge => self.merge(cx, stream, filters, from),
-            Plan::Scan => self.scan(cx, stream, filters, from),
+            RefillPlan::Merge => self.merge(cx, stream, filters, from),
+            RefillPlan::Scan => self.scan(cx, stream, filters, from),
         }
     }
 
@@ -345,7 +345,7 @@ impl MatchBuffer {
 }
 
 /// Chooses the cheaper way to find the next [`MATCHES_PER_REFILL`] matches.
-fn plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<Plan, StorageError> {
+fn choose_plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<RefillPlan, StorageError> {
     let (mut subjects, mut matching) = (0_u64, 0_u64);
     stream.subjects.scan(&cx.rows, stream.id, filters, |_, row| {
         subjects += 1;
@@ -355,8 +355,8 @@ fn plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<Plan, S
     let merging = subjects.saturating_mul(SUBJECT_COST);
     let scanning = (MATCHES_PER_REFILL as u64).saturating_mul(stream.msgs) / matching.max(1);
     Ok(if scanning <= merging {
-        Plan::Scan
+        RefillPlan::Scan
     } else {
-        Plan::Merge
+        RefillPlan::Merge
     })
 }

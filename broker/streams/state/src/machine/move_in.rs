@@ -10,17 +10,17 @@ use super::publish::{LogSlot, RecordInfo};
 use super::remove::Removal;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{ConsumerId, MovedMessage, Outcome, StreamId, Summary};
+use crate::command::{ConsumerId, MoveSummary, MovedMessage, Outcome, StreamId};
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::keys::consumer::ConsumerRow;
 use crate::keys::msg_id::MsgIdRow;
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 const BAD_REQUEST: Outcome = Outcome::Refused(Error::BadRequest);
 
 /// Estimated checkpoint size of a stream's state row.
-const STATE_BYTES: usize = 128;
+const STATE_CHECKPOINT_BYTES: usize = 128;
 
 impl StreamState {
     /// Stores a moved message unless it is already present. Limits are not enforced, since the source enforced them.
@@ -38,7 +38,7 @@ impl StreamState {
             return Ok(BAD_REQUEST);
         }
         if moved.seq > self.last_seq {
-            self.skip(cx, moved.seq - 1)?;
+            self.skip_to(cx, moved.seq - 1)?;
             self.append(cx, slot, &message)?;
         }
         Ok(Outcome::Stored { seq: self.last_seq })
@@ -55,7 +55,7 @@ impl StreamState {
     }
 
     /// Advances the last sequence to `up_to`, marking the skipped sequences as deleted.
-    pub(super) fn skip(&mut self, cx: &mut Context, up_to: u64) -> Result<(), StorageError> {
+    pub(super) fn skip_to(&mut self, cx: &mut Context, up_to: u64) -> Result<(), StorageError> {
         if up_to <= self.last_seq {
             return Ok(());
         }
@@ -126,17 +126,21 @@ impl StreamState {
         let consumer = ConsumerState::from_unsaved_row(id, row);
         cx.changed_bytes += consumer.row_bytes();
         self.add_consumer(consumer);
-        DONE
+        NOTHING_REMOVED
     }
 
     pub(super) fn mark_state_dirty(&mut self, cx: &mut Context) {
-        cx.changed_bytes += if self.state_changed { 0 } else { STATE_BYTES };
+        cx.changed_bytes += if self.state_changed {
+            0
+        } else {
+            STATE_CHECKPOINT_BYTES
+        };
         self.state_changed = true;
     }
 
     /// Summarizes the stream's contents, so that the target of a move can verify its copy.
-    pub fn summary(&self) -> Summary {
-        Summary {
+    pub fn summary(&self) -> MoveSummary {
+        MoveSummary {
             msgs: self.msgs,
             bytes: self.bytes,
             first_seq: self.first_seq,
@@ -154,14 +158,14 @@ impl View {
         &mut self,
         id: StreamId,
         move_id: u64,
-        summary: &Summary,
+        summary: &MoveSummary,
         config: StreamConfig,
     ) -> Result<Outcome, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Outcome::Refused(Error::StreamNotFound));
         };
         match stream.move_state {
-            MoveState::Arrived(id_of_move) if id_of_move == move_id => return Ok(DONE),
+            MoveState::Arrived(id_of_move) if id_of_move == move_id => return Ok(NOTHING_REMOVED),
             MoveState::Arriving(id_of_move) if id_of_move == move_id => {}
             _ => return Ok(Outcome::Refused(Error::Moving)),
         }
@@ -185,6 +189,6 @@ impl View {
         stream.reconfigure_deadlines(cx, &old);
         stream.config_changed = true;
         stream.set_move_state(cx, MoveState::Arrived(move_id));
-        Ok(DONE)
+        Ok(NOTHING_REMOVED)
     }
 }

@@ -12,7 +12,7 @@ use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::view::View;
 use super::writers::read_writers;
 use super::{GroupMachine, Position};
-use crate::command::{Command, MovedMessage, Step, StreamId, record_at};
+use crate::command::{Command, MoveStep, MovedMessage, StreamId, record_at};
 use crate::keys::msg_id::{self, MsgIdRow};
 use crate::keys::{Kind, stream_prefix};
 use crate::matching::Filters;
@@ -56,13 +56,13 @@ pub struct OutgoingMove {
 
 /// Progress of copying message IDs: those of all messages below `seq` are sent, and they lie in buckets up to `bucket`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct IdMark {
+pub struct MsgIdWatermark {
     bucket: u64,
     seq: u64,
 }
 
 impl OutgoingMove {
-    pub fn step(&self, step: Step) -> Command {
+    pub fn step(&self, step: MoveStep) -> Command {
         Command::Moving {
             stream: self.stream,
             number: self.move_id,
@@ -156,7 +156,7 @@ impl OutgoingMove {
         for chunk in deleted.chunks(MAX_MESSAGES_PER_COMMAND as usize) {
             let ranges = chunk.chunk_by(|one, next| one + 1 == *next);
             let ranges = ranges.map(|seqs| (seqs[0], seqs[seqs.len() - 1])).collect();
-            commands.push(|out| self.step(Step::Deleted { first_seq: 0, ranges }).encode(out));
+            commands.push(|out| self.step(MoveStep::Deleted { first_seq: 0, ranges }).encode(out));
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl OutgoingMove {
     pub fn msg_ids(
         &self,
         view: &mut View,
-        mark: IdMark,
+        mark: MsgIdWatermark,
         from: &mut Option<Vec<u8>>,
         max_bytes: usize,
     ) -> Result<Commands, StorageError> {
@@ -212,7 +212,7 @@ impl OutgoingMove {
         for bucket_ids in found.chunk_by(|(one, _), (other, _)| one == other) {
             let bucket = bucket_ids.first().map_or(0, |(bucket, _)| *bucket);
             let ids = bucket_ids.iter().map(|(_, id)| id.clone()).collect();
-            commands.push(|out| self.step(Step::MsgIds { bucket, ids }).encode(out));
+            commands.push(|out| self.step(MoveStep::MsgIds { bucket, ids }).encode(out));
         }
         Ok(commands)
     }
@@ -247,7 +247,7 @@ impl OutgoingMove {
             None => {}
         }
         let step = |ranges: &[(u64, u64)]| {
-            self.step(Step::Deleted {
+            self.step(MoveStep::Deleted {
                 first_seq,
                 ranges: ranges.to_vec(),
             })
@@ -263,7 +263,7 @@ impl OutgoingMove {
         let state = view.stream(self.stream).into_iter();
         let all = state.flat_map(|stream| stream.consumers());
         all.map(|consumer| {
-            self.step(Step::Consumer {
+            self.step(MoveStep::Consumer {
                 consumer: consumer.id,
                 row: consumer.row().encode().into(),
             })
@@ -283,11 +283,11 @@ impl OutgoingMove {
         let mut rows = read_writers(&view.cx.rows, self.stream, from, MAX_ROWS_PER_SCAN + 1)?;
         let next = rows.get(MAX_ROWS_PER_SCAN).map(|(writer, _)| *writer);
         rows.truncate(MAX_ROWS_PER_SCAN);
-        let writers = rows.into_iter().map(|(writer, row)| Step::Writer {
+        let writers = rows.into_iter().map(|(writer, row)| MoveStep::Writer {
             writer,
             row: row.encode().into(),
         });
-        let txn_state = next.is_none().then(|| Step::TransactionState {
+        let txn_state = next.is_none().then(|| MoveStep::TransactionState {
             row: txn_state.encode().into(),
         });
         Ok((
@@ -299,7 +299,7 @@ impl OutgoingMove {
     /// Builds the final `Verify` step; `None` if the stream does not exist.
     pub fn verify_step(&self, view: &View) -> Option<Command> {
         let stream = view.stream(self.stream)?;
-        Some(self.step(Step::Verify {
+        Some(self.step(MoveStep::Verify {
             summary: stream.summary(),
             config: (*stream.config).clone(),
         }))
@@ -316,7 +316,7 @@ impl View {
             .position(outgoing.stream, first_seq)?
             .map_or(0, |position| position.part);
         Ok(self.stream(outgoing.stream).map(|stream| {
-            outgoing.step(Step::Prepare {
+            outgoing.step(MoveStep::Prepare {
                 account: Box::from(&*stream.account),
                 created_ns: stream.created_ns,
                 first_seq: first_seq - u64::from(part),
@@ -326,9 +326,9 @@ impl View {
     }
 
     /// Returns a watermark that covers all of the stream's current message IDs.
-    pub fn id_mark(&self, stream: StreamId) -> IdMark {
+    pub fn msg_id_watermark(&self, stream: StreamId) -> MsgIdWatermark {
         let state = self.stream(stream);
-        IdMark {
+        MsgIdWatermark {
             bucket: state
                 .and_then(|state| state.msg_ids.buckets.back())
                 .map_or(0, |(bucket, _)| *bucket),

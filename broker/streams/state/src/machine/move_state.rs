@@ -7,19 +7,19 @@ use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
 use super::{MAX_SEQ, MoveState};
-use crate::command::{MovedMessage, Outcome, Step, StreamId};
+use crate::command::{MoveStep, MovedMessage, Outcome, StreamId};
 use crate::config::StreamConfig;
 use crate::error::Error;
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
-const REFUSED: Outcome = Outcome::Refused(Error::Moving);
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
+const REFUSED_MOVING: Outcome = Outcome::Refused(Error::Moving);
 
 impl View {
     /// Returns a stream that this group serves, with the shared context; otherwise the refusal for its commands.
     pub(super) fn resident(&mut self, id: StreamId) -> Result<(&mut StreamState, &mut Context), Outcome> {
         match self.stream_and_context(id) {
             Some((stream, cx)) if stream.is_resident() => Ok((stream, cx)),
-            Some(_) => Err(REFUSED),
+            Some(_) => Err(REFUSED_MOVING),
             None => Err(Outcome::Refused(Error::StreamNotFound)),
         }
     }
@@ -38,7 +38,7 @@ impl View {
     ) -> Result<Outcome, StorageError> {
         match self.arriving(id, moved.move_id) {
             Some((stream, cx)) => stream.receive_message(cx, slot, moved),
-            None => Ok(REFUSED),
+            None => Ok(REFUSED_MOVING),
         }
     }
 
@@ -46,63 +46,67 @@ impl View {
         &mut self,
         id: StreamId,
         move_id: u64,
-        step: Step,
+        step: MoveStep,
     ) -> Result<Outcome, StorageError> {
         match step {
-            Step::Prepare {
+            MoveStep::Prepare {
                 account,
                 created_ns,
                 first_seq,
                 config,
             } => self.prepare_move((id, move_id), &account, created_ns, first_seq, config),
-            Step::Restored { mut summary, config } => {
+            MoveStep::Restored { mut summary, config } => {
                 summary.bytes = self.stream(id).map_or(0, |stream| stream.bytes);
                 // The outcome can be ignored: the cutover is refused unless this verification succeeded, now or earlier.
                 self.verify_move(id, move_id, &summary, config)?;
                 Ok(self.cut_over(id, move_id))
             }
-            Step::CutOver => Ok(self.cut_over(id, move_id)),
-            Step::Freeze => Ok(self.transition(id, MoveState::Resident, MoveState::Frozen(move_id))),
-            Step::Thaw => Ok(self.transition(id, MoveState::Frozen(move_id), MoveState::Resident)),
-            Step::Forget => self.drop_copy(id, move_id),
-            Step::Skip { up_to } => match self.arriving(id, move_id) {
-                Some((stream, cx)) => stream.skip(cx, up_to.min(MAX_SEQ)).map(|()| DONE),
-                None => Ok(REFUSED),
+            MoveStep::CutOver => Ok(self.cut_over(id, move_id)),
+            MoveStep::Freeze => Ok(self.transition(id, MoveState::Resident, MoveState::Frozen(move_id))),
+            MoveStep::Thaw => Ok(self.transition(id, MoveState::Frozen(move_id), MoveState::Resident)),
+            MoveStep::Forget => self.drop_copy(id, move_id),
+            MoveStep::Skip { up_to } => match self.arriving(id, move_id) {
+                Some((stream, cx)) => stream.skip_to(cx, up_to.min(MAX_SEQ)).map(|()| NOTHING_REMOVED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::Deleted { first_seq, ranges } => match self.arriving(id, move_id) {
+            MoveStep::Deleted { first_seq, ranges } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => Ok(stream.receive_deletions(cx, first_seq, &ranges)?.outcome()),
-                None => Ok(REFUSED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::MsgIds { bucket, ids } => match self.arriving(id, move_id) {
-                Some((stream, cx)) => stream.receive_msg_ids(cx, bucket, &ids).map(|()| DONE),
-                None => Ok(REFUSED),
+            MoveStep::MsgIds { bucket, ids } => match self.arriving(id, move_id) {
+                Some((stream, cx)) => stream.receive_msg_ids(cx, bucket, &ids).map(|()| NOTHING_REMOVED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::Consumer { consumer, row } => match self.arriving(id, move_id) {
+            MoveStep::Consumer { consumer, row } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => Ok(stream.receive_consumer(cx, consumer, &row)),
-                None => Ok(REFUSED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::Writer { writer, row } => match self.arriving(id, move_id) {
+            MoveStep::Writer { writer, row } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => Ok(stream.receive_writer_state(cx, Some(writer), &row)),
-                None => Ok(REFUSED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::TransactionState { row } => match self.arriving(id, move_id) {
+            MoveStep::TransactionState { row } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => Ok(stream.receive_writer_state(cx, None, &row)),
-                None => Ok(REFUSED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::Outbox { seq, row } => self.arriving(id, move_id).map_or(Ok(REFUSED), |(stream, cx)| {
-                stream.receive_outbox_row(cx, seq, &row)
-            }),
-            Step::Schedules { firings } => self
+            MoveStep::Outbox { seq, row } => self
                 .arriving(id, move_id)
-                .map_or(Ok(REFUSED), |(stream, cx)| stream.receive_schedules(cx, &firings)),
-            Step::Mark { source, seq } => match self.arriving(id, move_id) {
+                .map_or(Ok(REFUSED_MOVING), |(stream, cx)| {
+                    stream.receive_outbox_row(cx, seq, &row)
+                }),
+            MoveStep::Schedules { firings } => self
+                .arriving(id, move_id)
+                .map_or(Ok(REFUSED_MOVING), |(stream, cx)| {
+                    stream.receive_schedules(cx, &firings)
+                }),
+            MoveStep::Mark { source, seq } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => {
                     stream.set_mark(cx, source, seq);
                     Ok(Outcome::Done { removed: 0 })
                 }
-                None => Ok(REFUSED),
+                None => Ok(REFUSED_MOVING),
             },
-            Step::Verify { summary, config } => self.verify_move(id, move_id, &summary, config),
+            MoveStep::Verify { summary, config } => self.verify_move(id, move_id, &summary, config),
         }
     }
 
@@ -120,7 +124,9 @@ impl View {
             match stream.move_state {
                 MoveState::Arriving(current) if current == move_id => return Ok(Outcome::Stored { seq }),
                 MoveState::Arrived(current) if current == move_id => return Ok(Outcome::Duplicate { seq }),
-                state if move_id_of(state).max(stream.arrival_move_id) >= move_id => return Ok(REFUSED),
+                state if move_id_of(state).max(stream.arrival_move_id) >= move_id => {
+                    return Ok(REFUSED_MOVING);
+                }
                 _ => drop(self.delete_stream(id)?),
             }
         }
@@ -139,14 +145,14 @@ impl View {
             return Outcome::Refused(Error::StreamNotFound);
         };
         if stream.move_state == to {
-            return DONE;
+            return NOTHING_REMOVED;
         }
         if stream.move_state != from || move_id_of(to) <= stream.arrival_move_id && to != MoveState::Resident
         {
-            return REFUSED;
+            return REFUSED_MOVING;
         }
         stream.set_move_state(cx, to);
-        DONE
+        NOTHING_REMOVED
     }
 
     fn cut_over(&mut self, id: StreamId, move_id: u64) -> Outcome {
@@ -154,10 +160,10 @@ impl View {
             return Outcome::Refused(Error::StreamNotFound);
         };
         if stream.is_resident() && stream.arrival_move_id == move_id {
-            return DONE;
+            return NOTHING_REMOVED;
         }
         if stream.move_state != MoveState::Arrived(move_id) {
-            return REFUSED;
+            return REFUSED_MOVING;
         }
         stream.arrival_move_id = move_id;
         stream.set_move_state(cx, MoveState::Resident);
@@ -165,15 +171,15 @@ impl View {
         self.last_ns = self
             .last_ns
             .max(self.streams.get(&id).map_or(0, |stream| stream.last_ns));
-        DONE
+        NOTHING_REMOVED
     }
 
     /// Deletes the group's copy of a stream if it belongs to this move.
     fn drop_copy(&mut self, id: StreamId, move_id: u64) -> Result<Outcome, StorageError> {
         match self.stream(id).map(StreamState::current_move_id) {
-            None => Ok(DONE),
+            None => Ok(NOTHING_REMOVED),
             Some(current) if current == move_id => self.delete_stream(id),
-            Some(_) => Ok(REFUSED),
+            Some(_) => Ok(REFUSED_MOVING),
         }
     }
 }

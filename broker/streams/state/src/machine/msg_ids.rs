@@ -12,7 +12,7 @@ use crate::keys::msg_id::{self, MsgIdRow};
 const BUCKETS_PER_WINDOW: u64 = 4;
 
 /// Maximum IDs per stream. Beyond it, the oldest bucket is dropped early.
-const MAX_IDS: u64 = if cfg!(test) { 40_000 } else { 4_000_000 };
+const MAX_MSG_IDS: u64 = if cfg!(test) { 40_000 } else { 4_000_000 };
 
 /// A stream's ID buckets, oldest first: each has the time of its first ID and its ID count.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl MsgIds {
             // bucket.
             Some((first_ns, count))
                 if now_ns - *first_ns < window_ns / BUCKETS_PER_WINDOW
-                    && (*count < MAX_IDS / BUCKETS_PER_WINDOW || now_ns == *first_ns) =>
+                    && (*count < MAX_MSG_IDS / BUCKETS_PER_WINDOW || now_ns == *first_ns) =>
             {
                 *count += 1;
                 *first_ns
@@ -101,7 +101,7 @@ impl MsgIds {
                 .buckets
                 .get(1)
                 .is_some_and(|(next_ns, _)| *next_ns <= before_ns);
-            if !is_old && total < MAX_IDS {
+            if !is_old && total < MAX_MSG_IDS {
                 break;
             }
             total -= count;

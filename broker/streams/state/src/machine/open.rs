@@ -86,7 +86,7 @@ impl View {
             return;
         }
         for stream in self.streams.values_mut() {
-            stream.written();
+            stream.mark_clean();
         }
         self.cx.rows.written();
         self.cx.changed_bytes = 0;

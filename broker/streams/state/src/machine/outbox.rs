@@ -14,52 +14,56 @@ use super::move_out::OutgoingMove;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Cycle, Outcome, Step, StreamId};
+use crate::command::{Command, Cycle, MoveStep, Outcome, StreamId};
 use crate::error::Error;
-use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
+use crate::keys::outbox::{OutboxRow, OutboxTotals, key, seq_of};
 use crate::keys::{Kind, stream_prefix};
 
 /// Outbox size above which the stream refuses messages that it would republish.
-const MAX_BYTES: u64 = 32 << 20;
+const MAX_OUTBOX_BYTES: u64 = 32 << 20;
 
 /// Outbox size limit for copies that [pass](Cycle::Passing) through a cycle of republishing streams. It must fit all messages
 /// that entered those streams below [`MAX_OUTBOX_BYTES`], with the headers that republishing adds.
-const MAX_CYCLE_BYTES: u64 = 8 * MAX_BYTES;
+const MAX_CYCLE_BYTES: u64 = 8 * MAX_OUTBOX_BYTES;
 
 /// Memory overhead of a row beyond its value.
 const ROW_OVERHEAD_BYTES: u64 = 64;
 
 /// Maximum bytes of outbox rows that the leader reads at once.
-const READ_BYTES: u64 = 512 << 10;
+const MAX_READ_BYTES: u64 = 512 << 10;
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
-fn cost(row: &[u8]) -> u64 {
+fn accounted_bytes(row: &[u8]) -> u64 {
     row.len() as u64 + ROW_OVERHEAD_BYTES
 }
 
-fn totals(rows: &Rows, id: StreamId) -> Result<Totals, StorageError> {
+fn read_totals(rows: &Rows, id: StreamId) -> Result<OutboxTotals, StorageError> {
     let Some(row) = rows.get(&key(rows.group(), id, 0))? else {
-        return Ok(Totals::default());
+        return Ok(OutboxTotals::default());
     };
-    Totals::decode(&row).map_err(|error| rows.damaged("republish outbox", error))
+    OutboxTotals::decode(&row).map_err(|error| rows.damaged("republish outbox", error))
 }
 
 /// The rows in a range of sequences, up to and including the one that reaches `max_bytes`.
-fn read(
+fn read_rows(
     rows: &Rows,
     id: StreamId,
     seqs: RangeInclusive<u64>,
     max_bytes: u64,
 ) -> Result<Vec<(u64, Bytes)>, StorageError> {
-    let from = key(rows.group(), id, (totals(rows, id)?.floor + 1).max(*seqs.start()));
+    let from = key(
+        rows.group(),
+        id,
+        (read_totals(rows, id)?.floor + 1).max(*seqs.start()),
+    );
     let (mut found, mut bytes) = (Vec::new(), 0);
     rows.scan(
         &from,
         &key(rows.group(), id, seqs.end().saturating_add(1)),
         |key, row| {
             found.push((seq_of(key), row.clone()));
-            bytes += cost(row);
+            bytes += accounted_bytes(row);
             Ok(if bytes < max_bytes {
                 ControlFlow::Continue(())
             } else {
@@ -84,11 +88,11 @@ impl StreamState {
             return Ok(None);
         };
         let (max_bytes, refusal) = match cycle {
-            Cycle::None => (MAX_BYTES, Error::TooManyRequests),
+            Cycle::None => (MAX_OUTBOX_BYTES, Error::TooManyRequests),
             Cycle::Passing => (MAX_CYCLE_BYTES, Error::TooManyRequests),
-            Cycle::Returning => (MAX_BYTES, Error::IN_CYCLE),
+            Cycle::Returning => (MAX_OUTBOX_BYTES, Error::IN_CYCLE),
         };
-        let is_full = totals(&cx.rows, self.id)?.bytes >= max_bytes
+        let is_full = read_totals(&cx.rows, self.id)?.bytes >= max_bytes
             && republish.transform.apply_seeded(subject, || 0).is_some();
         Ok(is_full.then_some(refusal))
     }
@@ -141,14 +145,14 @@ impl StreamState {
         if cx.rows.get(&key(cx.rows.group(), self.id, seq))?.is_none() {
             self.put_outbox(cx, seq, row.to_vec())?;
         }
-        Ok(DONE)
+        Ok(NOTHING_REMOVED)
     }
 
     fn put_outbox(&self, cx: &mut Context, seq: u64, row: Vec<u8>) -> Result<(), StorageError> {
-        let Totals { floor, bytes } = totals(&cx.rows, self.id)?;
-        let totals = Totals {
+        let OutboxTotals { floor, bytes } = read_totals(&cx.rows, self.id)?;
+        let totals = OutboxTotals {
             floor: floor.min(seq - 1),
-            bytes: bytes + cost(&row),
+            bytes: bytes + accounted_bytes(&row),
         };
         cx.rows.put(key(cx.rows.group(), self.id, seq), row);
         cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());
@@ -163,11 +167,11 @@ impl StreamState {
         last: u64,
     ) -> Result<Outcome, StorageError> {
         if self.config.republish.is_none() {
-            return Ok(DONE);
+            return Ok(NOTHING_REMOVED);
         }
-        let (mut totals, last) = (totals(&cx.rows, self.id)?, last.min(self.last_seq));
-        for (seq, row) in read(&cx.rows, self.id, first..=last, u64::MAX)? {
-            totals.bytes = totals.bytes.saturating_sub(cost(&row));
+        let (mut totals, last) = (read_totals(&cx.rows, self.id)?, last.min(self.last_seq));
+        for (seq, row) in read_rows(&cx.rows, self.id, first..=last, u64::MAX)? {
+            totals.bytes = totals.bytes.saturating_sub(accounted_bytes(&row));
             cx.rows.delete(key(cx.rows.group(), self.id, seq));
         }
         if first <= totals.floor {
@@ -178,7 +182,7 @@ impl StreamState {
             totals.bytes = 0;
         }
         cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());
-        Ok(DONE)
+        Ok(NOTHING_REMOVED)
     }
 
     pub(super) fn clear_outbox(&self, cx: &mut Context) {
@@ -190,17 +194,17 @@ impl StreamState {
 impl View {
     /// The next rows after `seq`, up to the first open transaction.
     pub fn outbox(&self, id: StreamId, seq: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        read(&self.cx.rows, id, seq + 1..=self.stable_seq(id), READ_BYTES)
+        read_rows(&self.cx.rows, id, seq + 1..=self.stable_seq(id), MAX_READ_BYTES)
     }
 }
 
 impl OutgoingMove {
     pub(super) fn outbox(&self, view: &View) -> Result<Vec<Command>, StorageError> {
-        let rows = read(&view.cx.rows, self.stream, 1..=MAX_SEQ, u64::MAX)?;
+        let rows = read_rows(&view.cx.rows, self.stream, 1..=MAX_SEQ, u64::MAX)?;
         Ok(rows
             .into_iter()
             .map(|(seq, row)| {
-                self.step(Step::Outbox {
+                self.step(MoveStep::Outbox {
                     seq,
                     row: row[..].into(),
                 })

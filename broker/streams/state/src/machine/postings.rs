@@ -47,12 +47,12 @@ pub(super) fn next_posting(
         return Ok(None);
     }
     if is_before_tail(row, from) {
-        if let Some((_, value)) = rows.last_to(&block_key(prefix, from), prefix)?
+        if let Some((_, value)) = rows.last_at_or_before(&block_key(prefix, from), prefix)?
             && let Some(seq) = next_in(&decode_block(rows, &value)?, from)
         {
             return Ok(Some(seq));
         }
-        if let Some((_, value)) = rows.first_from(&block_key(prefix, from), prefix)?
+        if let Some((_, value)) = rows.first_at_or_after(&block_key(prefix, from), prefix)?
             && let Some(seq) = next_in(&decode_block(rows, &value)?, from)
         {
             return Ok(Some(seq));
@@ -81,7 +81,7 @@ pub(crate) fn scan_postings(
         ControlFlow::Continue(())
     };
     if is_before_tail(row, from) {
-        let first = rows.last_to(&block_key(prefix, from), prefix)?;
+        let first = rows.last_at_or_before(&block_key(prefix, from), prefix)?;
         let key = first.map_or_else(|| block_key(prefix, from), |(key, _)| key);
         let mut ended = false;
         rows.scan_prefix_from(&key, prefix, |_, value| {
@@ -112,7 +112,7 @@ pub(crate) fn count_postings(
     }
     let mut count = count_in(&row.tail, from);
     if is_before_tail(row, from) {
-        let first = rows.last_to(&block_key(prefix, from), prefix)?;
+        let first = rows.last_at_or_before(&block_key(prefix, from), prefix)?;
         let key = first.map_or_else(|| block_key(prefix, from), |(key, _)| key);
         rows.scan_prefix_from(&key, prefix, |_, value| {
             count += count_in(&decode_block(rows, value)?, from);
@@ -141,7 +141,7 @@ pub(crate) fn last_posting_to(
     let mut key = block_key(prefix, to);
     // A block whose first messages were removed starts above its key, so the result may be in the previous block.
     for _ in 0..2 {
-        let Some((found, value)) = rows.last_to(&key, prefix)? else {
+        let Some((found, value)) = rows.last_at_or_before(&key, prefix)? else {
             break;
         };
         if let Some(seq) = last(&decode_block(rows, &value)?) {
@@ -160,7 +160,7 @@ pub(super) fn last_posting(
     if let Some(newest) = row.tail.last() {
         return Ok(Some(newest.end() - 1));
     }
-    let newest = rows.last_to(&block_key(prefix, u64::MAX), prefix)?;
+    let newest = rows.last_at_or_before(&block_key(prefix, u64::MAX), prefix)?;
     let Some((_, value)) = newest else { return Ok(None) };
     Ok(decode_block(rows, &value)?
         .last()
@@ -206,7 +206,7 @@ pub(super) fn remove_posting(
         remove_seq(&mut row.tail, seq);
         return Ok(());
     }
-    let Some((key, value)) = rows.last_to(&block_key(prefix, seq), prefix)? else {
+    let Some((key, value)) = rows.last_at_or_before(&block_key(prefix, seq), prefix)? else {
         return Ok(());
     };
     let mut postings = decode_block(rows, &value)?;

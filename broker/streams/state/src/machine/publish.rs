@@ -5,9 +5,9 @@ use mainstem_record::Record;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
-use super::remove::limit;
+use super::remove::limit_or_unlimited;
 use super::stream::StreamState;
-use super::subjects::Pushed;
+use super::subjects::PushResult;
 use super::{MAX_SEQ, Padding, Position};
 use crate::command::{Conditions, Outcome, Publish, Rollup};
 use crate::config::{Discard, Retention, Storage};
@@ -20,9 +20,9 @@ use crate::matching::{Filters, is_literal};
 const MAX_HEADER_BYTES: usize = u16::MAX as usize;
 
 /// Estimated checkpoint size of a new run.
-const RUN_BYTES: usize = 12;
+const RUN_CHECKPOINT_BYTES: usize = 12;
 /// Estimated checkpoint size of a stream's state row.
-const STATE_BYTES: usize = 128;
+const STATE_CHECKPOINT_BYTES: usize = 128;
 
 /// The log position and timestamp of the command being applied.
 #[derive(Clone, Copy)]
@@ -139,7 +139,7 @@ impl StreamState {
         {
             return Ok(Some(Outcome::Refused(error)));
         }
-        if let Some(subject) = self.cancelled_by(message)
+        if let Some(subject) = self.cancelled_schedule_subject(message)
             && let Some(error) = self.check_cancellation(cx, subject)?
         {
             return Ok(Some(Outcome::Refused(error)));
@@ -169,7 +169,7 @@ impl StreamState {
         message: &RecordInfo<'_>,
     ) -> Result<Outcome, StorageError> {
         let conditions = &publish.conditions;
-        if let Some(subject) = self.cancelled_by(message) {
+        if let Some(subject) = self.cancelled_schedule_subject(message) {
             self.purge_schedule(cx, subject)?;
         }
         if !self.has_interest_in(message.subject) {
@@ -224,7 +224,7 @@ impl StreamState {
             return refused(Error::WrongLastSequence { last: self.last_seq });
         }
         if !conditions.msg_id.is_empty() {
-            let window_ns = self.window_ns();
+            let window_ns = self.duplicate_window_ns();
             let seen =
                 self.msg_ids
                     .get(&cx.rows, self.id, conditions.msg_id, window_ns, slot.timestamp_ns)?;
@@ -257,12 +257,12 @@ impl StreamState {
         Ok(last.map_or(0, |last| last.seq))
     }
 
-    pub(super) fn window_ns(&self) -> u64 {
+    pub(super) fn duplicate_window_ns(&self) -> u64 {
         self.config.duplicate_window_ns.try_into().unwrap_or(0)
     }
 
     pub(super) fn check_size(&self, message: &RecordInfo<'_>) -> Option<Error> {
-        let max = limit(self.config.max_msg_size.into());
+        let max = limit_or_unlimited(self.config.max_msg_size.into());
         if (message.headers.len() + message.body_len) as u64 > max {
             return Some(Error::MessageTooLarge);
         }
@@ -279,7 +279,7 @@ impl StreamState {
         message: &RecordInfo<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<Option<StoreRefusal>, StorageError> {
-        let max_per_subject = limit(self.config.max_msgs_per_subject);
+        let max_per_subject = limit_or_unlimited(self.config.max_msgs_per_subject);
         let summary = match max_per_subject {
             u64::MAX => None,
             _ => self.subjects.summary(&cx.rows, self.id, message.subject)?,
@@ -289,11 +289,11 @@ impl StreamState {
         if replaced.is_some() && self.config.discard_new_per_subject && conditions.rollup == Rollup::None {
             return Ok(Some(StoreRefusal::MaxMsgsPerSubject));
         }
-        if self.msgs >= limit(self.config.max_msgs) && replaced.is_none() {
+        if self.msgs >= limit_or_unlimited(self.config.max_msgs) && replaced.is_none() {
             return Ok(Some(StoreRefusal::MaxMsgs));
         }
         let size = self.size_of(message);
-        if self.bytes + size > limit(self.config.max_bytes) {
+        if self.bytes + size > limit_or_unlimited(self.config.max_bytes) {
             let freed = match replaced {
                 Some((_, first, last)) if first == last.seq => u64::from(last.size),
                 Some((_, first, _)) => self
@@ -317,14 +317,14 @@ impl StreamState {
     ) -> Result<u64, StorageError> {
         let was_within = self.is_within_limits();
         let pushed = self.append(cx, slot, message)?;
-        if pushed.count > limit(self.config.max_msgs_per_subject) {
+        if pushed.count > limit_or_unlimited(self.config.max_msgs_per_subject) {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
             let mut count = pushed.count;
             if let Some(replaced) = pushed.replaced {
                 self.remove_known(cx, &replaced, message.subject)?;
                 count -= 1;
             }
-            if count > limit(self.config.max_msgs_per_subject) {
+            if count > limit_or_unlimited(self.config.max_msgs_per_subject) {
                 self.enforce_subject_limit(cx, message.subject)?;
             }
         }
@@ -340,7 +340,7 @@ impl StreamState {
         cx: &mut Context,
         slot: LogSlot,
         message: &RecordInfo<'_>,
-    ) -> Result<Pushed, StorageError> {
+    ) -> Result<PushResult, StorageError> {
         let count = u64::from(message.count);
         let size = u32::try_from(self.size_of(message) / count).unwrap_or(u32::MAX);
         let first = self.last_seq + 1;
@@ -374,8 +374,13 @@ impl StreamState {
                 timestamp_ns: slot.timestamp_ns,
             },
         )?;
-        cx.changed_bytes +=
-            pushed.changed_bytes + RUN_BYTES + if self.state_changed { 0 } else { STATE_BYTES };
+        cx.changed_bytes += pushed.changed_bytes
+            + RUN_CHECKPOINT_BYTES
+            + if self.state_changed {
+                0
+            } else {
+                STATE_CHECKPOINT_BYTES
+            };
         cx.live.add(slot.index, u64::from(size) * count);
         self.state_changed = true;
         self.msgs += count;
@@ -383,7 +388,7 @@ impl StreamState {
         self.record_message_change(cx, |change| change.stored = true);
         self.last_seq = seq;
         self.last_ns = slot.timestamp_ns;
-        if self.config.is_timed() {
+        if self.config.has_message_deadlines() {
             self.index_appended(cx, &position, message)?;
         }
         Ok(pushed)
@@ -419,7 +424,11 @@ impl StreamState {
             self.leave_gap(cx)?;
         }
         self.last_ns = slot.timestamp_ns;
-        cx.changed_bytes += if self.state_changed { 0 } else { STATE_BYTES };
+        cx.changed_bytes += if self.state_changed {
+            0
+        } else {
+            STATE_CHECKPOINT_BYTES
+        };
         self.state_changed = true;
         let seq = self.last_seq;
         self.record_msg_id(cx, slot, conditions, seq);
@@ -443,7 +452,7 @@ impl StreamState {
             return;
         }
         self.last_msg_id = conditions.msg_id.into();
-        let window_ns = self.window_ns();
+        let window_ns = self.duplicate_window_ns();
         if window_ns == 0 {
             return;
         }

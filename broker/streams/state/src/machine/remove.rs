@@ -192,12 +192,12 @@ impl StreamState {
         let is_soft = config.max_bytes > 0
             && config.discard == Discard::Old
             && config.metadata.contains_key(SOFT_LIMIT_KEY);
-        limit(config.max_bytes) + if is_soft { SOFT_LIMIT_SLACK } else { 0 }
+        limit_or_unlimited(config.max_bytes) + if is_soft { SOFT_LIMIT_SLACK } else { 0 }
     }
 
     /// Whether `Discard::Old` requires no removal.
     pub(super) fn is_within_limits(&self) -> bool {
-        let (max_msgs, max_bytes) = (limit(self.config.max_msgs), self.byte_limit());
+        let (max_msgs, max_bytes) = (limit_or_unlimited(self.config.max_msgs), self.byte_limit());
         self.config.discard != Discard::Old || (self.msgs <= max_msgs && self.bytes <= max_bytes)
     }
 
@@ -235,7 +235,7 @@ impl StreamState {
         cx: &mut Context,
         subject: &[u8],
     ) -> Result<(), StorageError> {
-        let max = limit(self.config.max_msgs_per_subject);
+        let max = limit_or_unlimited(self.config.max_msgs_per_subject);
         while let Some((count, first, last)) = self.subjects.summary(&cx.rows, self.id, subject)? {
             if count <= max {
                 break;
@@ -264,7 +264,7 @@ impl StreamState {
 
     /// Enforces `max_msgs_per_subject` for all subjects.
     pub(super) fn enforce_subject_limits(&mut self, cx: &mut Context) -> Result<(), StorageError> {
-        let max = limit(self.config.max_msgs_per_subject);
+        let max = limit_or_unlimited(self.config.max_msgs_per_subject);
         let mut over = Vec::new();
         self.subjects
             .scan(&cx.rows, self.id, &Filters::all(), |subject, row| {
@@ -288,7 +288,7 @@ impl StreamState {
                 None => Err(cx.missing_from_index(stream.id, stream.first_seq)),
             }
         })?;
-        self.expires_more = !removal.is_complete;
+        self.has_more_expired = !removal.is_complete;
         Ok(removal)
     }
 
@@ -416,7 +416,7 @@ impl StreamState {
 }
 
 /// Converts a configured limit, mapping -1 and 0 to unlimited.
-pub(super) fn limit(value: i64) -> u64 {
+pub(super) fn limit_or_unlimited(value: i64) -> u64 {
     u64::try_from(value)
         .ok()
         .filter(|limit| *limit > 0)

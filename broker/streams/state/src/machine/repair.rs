@@ -29,7 +29,7 @@ impl GroupMachine {
 
 impl View {
     /// The sequence ranges of a stream's messages that can no longer be read.
-    pub fn unreadable(&mut self, id: StreamId) -> Result<Vec<Range<u64>>, StorageError> {
+    pub fn unreadable_ranges(&mut self, id: StreamId) -> Result<Vec<Range<u64>>, StorageError> {
         let mut lost: Vec<Range<u64>> = Vec::new();
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(lost);
@@ -72,7 +72,7 @@ impl View {
             } else if let Some((stream, cx)) = self.stream_and_context(id) {
                 stream.for_each_run(cx, |live, run, bytes| live.add(run.index, bytes))?;
             }
-            self.write(state)?;
+            self.write_checkpoint(state)?;
         }
         Ok(lost)
     }
@@ -89,7 +89,7 @@ impl View {
             .filter(|(stream, _)| next <= stream.last_seq)
         {
             next = stream.reindex(cx, next)?;
-            self.write(state)?;
+            self.write_checkpoint(state)?;
         }
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(0);
@@ -102,7 +102,7 @@ impl View {
         Ok(old_count.saturating_sub(stream.msgs))
     }
 
-    fn write(&mut self, state: &dyn StateStore) -> Result<(), StorageError> {
+    fn write_checkpoint(&mut self, state: &dyn StateStore) -> Result<(), StorageError> {
         let mut batch = Batch::default();
         self.checkpoint(&mut batch)?;
         state.write(batch)?;

@@ -76,7 +76,7 @@ impl Rows {
     }
 
     /// Iterates over the stored rows, ignoring unwritten changes.
-    fn stored(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
+    fn stored_rows(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
         match self.read_mode.is_cache_only() {
             false => self.store.rows(keys),
             true => self.store.cached_rows(keys),
@@ -125,7 +125,7 @@ impl Rows {
     }
 
     /// The first row at or after `key` whose key begins with `prefix`.
-    pub(crate) fn first_from(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
+    pub(crate) fn first_at_or_after(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
         let mut first = None;
         self.scan(key, &keys::prefix_end(prefix), |key, value| {
             first = Some((key.to_vec(), value.clone()));
@@ -135,7 +135,7 @@ impl Rows {
     }
 
     /// The last row at or before `key` whose key begins with `prefix`.
-    pub(crate) fn last_to(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
+    pub(crate) fn last_at_or_before(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
         let found = self.seek_last(key, prefix);
         found.inspect_err(|error| {
             self.read_mode
@@ -150,7 +150,7 @@ impl Rows {
             .range::<[u8], _>(range)
             .rev()
             .find_map(|(key, value)| value.as_ref().map(|value| (key.clone(), value.clone())));
-        let mut rows = self.stored(prefix..&keys::after(key));
+        let mut rows = self.stored_rows(prefix..&keys::key_after(key));
         rows.seek_back(key)?;
         while let Some((stored_key, value)) = rows.current() {
             if !stored_key.starts_with(prefix) {
@@ -204,7 +204,7 @@ impl Rows {
             .changed
             .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
             .peekable();
-        let mut rows = self.stored(from..to);
+        let mut rows = self.stored_rows(from..to);
         rows.seek(from)?;
         loop {
             let stored = rows.current();

@@ -127,7 +127,7 @@ impl Runs {
             }
             let key = run::key(rows.group(), stream, seq);
             let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
-            if let Some(block) = decode(rows, rows.first_from(&key, &prefix)?)? {
+            if let Some(block) = decode(rows, rows.first_at_or_after(&key, &prefix)?)? {
                 return Ok(block.first().copied());
             }
         }
@@ -147,7 +147,7 @@ impl Runs {
             rest.try_for_each(&mut visit)
         };
         let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
-        let first = rows.last_to(&run::key(rows.group(), stream, seq), &prefix)?;
+        let first = rows.last_at_or_before(&run::key(rows.group(), stream, seq), &prefix)?;
         let from = first.map_or_else(|| prefix.clone(), |(key, _)| key);
         rows.scan_prefix_from(&from, &prefix, |_, value| {
             let runs = run::decode(value).map_err(|error| rows.damaged("sequence index block", error))?;
@@ -177,7 +177,7 @@ impl Runs {
         }
         let key = run::key(rows.group(), stream, seq);
         let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
-        let block = decode(rows, rows.last_to(&key, &prefix)?)?;
+        let block = decode(rows, rows.last_at_or_before(&key, &prefix)?)?;
         if let Some(block) = block.as_ref().filter(|block| covers(block)) {
             if self.cached.len() >= MAX_CACHED_BLOCKS {
                 self.cached.remove(0);
@@ -218,7 +218,7 @@ impl Runs {
                     let at = run::key(rows.group(), stream, before);
                     let block = match self.in_tail(before).is_some() {
                         true => None,
-                        false => rows.last_to(&at, &prefix)?,
+                        false => rows.last_at_or_before(&at, &prefix)?,
                     };
                     block.map_or(at, |(key, _)| key)
                 }
@@ -227,7 +227,7 @@ impl Runs {
                 // All remaining blocks precede the tail, which has the first message, so none is needed.
                 self.drop_blocks(rows, &from, &prefix)?;
             } else {
-                self.head = decode(rows, rows.first_from(&from, &prefix)?)?;
+                self.head = decode(rows, rows.first_at_or_after(&from, &prefix)?)?;
                 self.no_blocks = self.head.is_none();
             }
         }

@@ -25,10 +25,10 @@ use crate::keys::transaction_state::{self, TransactionState};
 use crate::matching::Filters;
 
 /// Maximum cached filter sets that are known to match every message of the stream.
-const MAX_COVERING: usize = 8;
+const MAX_COVERING_FILTERS: usize = 8;
 
 /// Estimated checkpoint size of a change in move state.
-const MOVE_STATE_BYTES: usize = 48;
+const MOVE_STATE_CHECKPOINT_BYTES: usize = 48;
 
 /// A stream's configuration, indexes and consumers.
 pub struct StreamState {
@@ -50,19 +50,19 @@ pub struct StreamState {
     pub(super) consumers: BTreeMap<ConsumerId, Box<ConsumerState>>,
     consumer_names: HashMap<Arc<str>, ConsumerId>,
     /// Number of internal consumers (holds) that keep messages in the stream until a mirror or source has copied them.
-    pub holds: usize,
+    pub hold_count: usize,
     /// Index of the consumers' filters.
     pub(super) interest: Interest,
     /// The subject of all messages, if they are known to share one.
     pub(super) sole_subject: Option<Bytes>,
     pub(super) last_msg_id: Box<[u8]>,
     /// Filter sets that were found to match all of the stream's messages.
-    covering: Vec<Filters>,
+    covering_filters: Vec<Filters>,
     pub(super) runs: Runs,
     pub(super) subjects: Subjects,
     pub(super) deleted: Deleted,
     pub(super) msg_ids: MsgIds,
-    pub(super) cursors: Option<Box<Cursors>>,
+    pub(super) deadline_cursors: Option<Box<Cursors>>,
     /// `None` until writers or compaction use the stream.
     pub txn_state: Option<Box<TransactionState>>,
     /// Changes since the consumer engine last took them.
@@ -70,7 +70,7 @@ pub struct StreamState {
     /// The bytes currently charged to the account, and the index of its usage counter.
     charged: (u64, Option<usize>),
     /// Whether the last `Expire` left expired messages behind.
-    pub expires_more: bool,
+    pub has_more_expired: bool,
     /// The state of this copy in a move between groups.
     pub move_state: MoveState,
     /// ID of the move that brought the stream here; 0 if it was created here.
@@ -117,22 +117,22 @@ impl StreamState {
             num_subjects: state.num_subjects,
             consumers: BTreeMap::new(),
             consumer_names: HashMap::default(),
-            holds: 0,
+            hold_count: 0,
             interest: Interest::default(),
             sole_subject: state.sole_subject,
             last_msg_id: state.last_msg_id,
-            covering: Vec::new(),
+            covering_filters: Vec::new(),
             runs: Runs::new(state.tail),
             subjects: Subjects::default(),
             deleted: Deleted::default(),
             msg_ids: MsgIds {
                 buckets: state.msg_ids,
             },
-            cursors: None,
+            deadline_cursors: None,
             txn_state: None,
             change: Change::default(),
             charged: (0, None),
-            expires_more: false,
+            has_more_expired: false,
             move_state: MoveState::Resident,
             arrival_move_id: 0,
             move_state_changed: false,
@@ -143,19 +143,19 @@ impl StreamState {
 
     /// Whether all of the stream's messages are known to match, without a scan.
     pub(super) fn is_covered(&self, filters: &Filters) -> bool {
-        filters.is_all() || self.covering.contains(filters)
+        filters.is_all() || self.covering_filters.contains(filters)
     }
 
     /// Records that `filters` match all messages. This is common, since a consumer of a whole stream often names the stream's
     /// subject.
     pub(super) fn record_covering(&mut self, filters: &Filters) {
-        self.covering.truncate(MAX_COVERING - 1);
-        self.covering.insert(0, filters.clone());
+        self.covering_filters.truncate(MAX_COVERING_FILTERS - 1);
+        self.covering_filters.insert(0, filters.clone());
     }
 
     /// Drops the cached match-everything filter sets that do not match a new subject.
     pub(super) fn on_new_subject(&mut self, subject: &[u8]) {
-        self.covering.retain(|filters| filters.matches(subject));
+        self.covering_filters.retain(|filters| filters.matches(subject));
     }
 
     /// Adds the stream's changes to a checkpoint batch. They stay dirty until [`mark_clean`](StreamState::mark_clean).
@@ -201,10 +201,10 @@ impl StreamState {
     }
 
     /// Marks the stream as clean after the checkpoint was written.
-    pub(super) fn written(&mut self) {
+    pub(super) fn mark_clean(&mut self) {
         if self.state_changed {
-            self.subjects.written();
-            self.deleted.written();
+            self.subjects.mark_clean();
+            self.deleted.mark_clean();
         }
         for consumer in self.consumers.values_mut() {
             consumer.changed = false;
@@ -230,7 +230,7 @@ impl StreamState {
     pub(super) fn set_move_state(&mut self, cx: &mut Context, move_state: MoveState) {
         self.move_state = move_state;
         self.move_state_changed = true;
-        cx.changed_bytes += MOVE_STATE_BYTES;
+        cx.changed_bytes += MOVE_STATE_CHECKPOINT_BYTES;
         self.update_usage(cx);
         self.record_change(cx, |change| change.configured = true);
     }
@@ -250,7 +250,7 @@ impl StreamState {
     /// Records that messages were stored or removed. The engine is notified only if the stream has consumers or expiry.
     pub(super) fn record_message_change(&mut self, cx: &mut Context, update: impl FnOnce(&mut Change)) {
         self.update_usage(cx);
-        if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.is_timed() {
+        if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.has_message_deadlines() {
             self.record_change(cx, update);
         }
     }
@@ -293,14 +293,14 @@ impl StreamState {
         self.consumer_names
             .insert(Arc::clone(&consumer.name), consumer.id);
         self.interest.add(consumer.id, &consumer.filters);
-        self.holds += usize::from(consumer.config.holder().is_some());
+        self.hold_count += usize::from(consumer.config.holder().is_some());
         self.consumers.insert(consumer.id, Box::new(consumer));
     }
 
     pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Option<ConsumerState> {
         let consumer = self.consumers.remove(&id)?;
         self.consumer_names.remove(&consumer.name);
-        self.holds -= usize::from(consumer.config.holder().is_some());
+        self.hold_count -= usize::from(consumer.config.holder().is_some());
         self.interest.remove(id, &consumer.filters);
         Some(*consumer)
     }

@@ -42,7 +42,7 @@ impl CachedSubject {
     }
 
     /// Advances `first` after the first message was removed. Postings below it are ignored, and dropped with their block.
-    fn advance(&mut self, rows: &mut Rows, prefix: &[u8]) -> Result<(), StorageError> {
+    fn advance_first(&mut self, rows: &mut Rows, prefix: &[u8]) -> Result<(), StorageError> {
         let from = self.row.first + 1;
         // Seek directly to the oldest block, which has the first message. Earlier blocks are deleted, and scanning there would
         // only walk over tombstones.
@@ -50,8 +50,8 @@ impl CachedSubject {
         while self.row.blocks > 0 {
             if self.oldest.is_none() {
                 let found = match dropped.take() {
-                    Some(key) => rows.first_from(&keys::prefix_end(&key), prefix)?,
-                    None => rows.last_to(&block_key(prefix, self.row.first), prefix)?,
+                    Some(key) => rows.first_at_or_after(&keys::prefix_end(&key), prefix)?,
+                    None => rows.last_at_or_before(&block_key(prefix, self.row.first), prefix)?,
                 };
                 self.oldest = match found {
                     Some((key, value)) => Some(Box::new((key, decode_block(rows, &value)?))),
@@ -91,7 +91,7 @@ pub(crate) struct Subjects {
 }
 
 /// Estimated checkpoint size of a subject's row.
-const ROW_BYTES: usize = 64;
+const ROW_CHECKPOINT_BYTES: usize = 64;
 
 impl Subjects {
     pub(crate) fn cached_count(&self) -> usize {
@@ -125,7 +125,7 @@ impl Subjects {
 
     /// Marks all subjects as clean after a checkpoint. Evicts new ones: many are never used again, and the others cost only one
     /// read.
-    pub(crate) fn written(&mut self) {
+    pub(crate) fn mark_clean(&mut self) {
         self.cache.retain(|cached| {
             cached.changed = false;
             !cached.is_new
@@ -210,7 +210,7 @@ impl Subjects {
         subject: &[u8],
         last: Position,
         more: u64,
-    ) -> Result<Pushed, StorageError> {
+    ) -> Result<PushResult, StorageError> {
         let added = Posting {
             first: last.seq - more,
             len: more + 1,
@@ -231,18 +231,18 @@ impl Subjects {
                 ..CachedSubject::new(row, true)
             };
             self.cache.insert(subject.into(), cached);
-            return Ok(Pushed {
+            return Ok(PushResult {
                 count: added.len,
                 is_new: true,
                 replaced: None,
-                changed_bytes: ROW_BYTES + subject.len(),
+                changed_bytes: ROW_CHECKPOINT_BYTES + subject.len(),
             });
         };
         let row = &mut cached.row;
         let mut changed_bytes = if cached.changed {
             0
         } else {
-            ROW_BYTES + subject.len()
+            ROW_CHECKPOINT_BYTES + subject.len()
         };
         cached.changed = true;
         let replaced = (row.count == 1).then_some(row.last);
@@ -261,7 +261,7 @@ impl Subjects {
                 changed_bytes += 4;
             }
         }
-        Ok(Pushed {
+        Ok(PushResult {
             count: row.count,
             is_new: false,
             replaced,
@@ -276,17 +276,17 @@ impl Subjects {
         stream: StreamId,
         subject: &[u8],
         seq: u64,
-    ) -> Result<Removed, StorageError> {
+    ) -> Result<RemoveResult, StorageError> {
         let Some(cached) = self
             .load_cached(rows, stream, subject)?
             .filter(|cached| !cached.is_deleted)
         else {
-            return Ok(Removed::default());
+            return Ok(RemoveResult::default());
         };
         let changed_bytes = if cached.changed {
             0
         } else {
-            ROW_BYTES + subject.len()
+            ROW_CHECKPOINT_BYTES + subject.len()
         };
         cached.changed = true;
         let row = &mut cached.row;
@@ -297,14 +297,14 @@ impl Subjects {
             if row.blocks > 0 {
                 rows.delete_prefix(&key);
             }
-            return Ok(Removed {
+            return Ok(RemoveResult {
                 is_empty: true,
                 new_last: None,
                 changed_bytes,
             });
         }
         if seq == row.first {
-            cached.advance(rows, &key)?;
+            cached.advance_first(rows, &key)?;
         } else {
             cached.oldest = None;
             remove_posting(rows, &key, row, seq)?;
@@ -314,7 +314,7 @@ impl Subjects {
             true => last_posting(rows, &key, row)?,
             false => None,
         };
-        Ok(Removed {
+        Ok(RemoveResult {
             is_empty: false,
             new_last,
             changed_bytes,
@@ -470,7 +470,7 @@ fn key_ranges(rows: &Rows, stream: StreamId, filters: &Filters) -> impl Iterator
     SubjectRange::covering(filters).into_iter().map(move |range| {
         let start = subject::key(rows.group(), stream, range.prefix);
         let end = if range.is_exact {
-            keys::after(&start)
+            keys::key_after(&start)
         } else {
             keys::prefix_end(&start)
         };
@@ -479,7 +479,7 @@ fn key_ranges(rows: &Rows, stream: StreamId, filters: &Filters) -> impl Iterator
 }
 
 /// The result of adding a message to a subject.
-pub(crate) struct Pushed {
+pub(crate) struct PushResult {
     /// The subject's new message count.
     pub(crate) count: u64,
     /// Whether the subject had no messages before.
@@ -491,7 +491,7 @@ pub(crate) struct Pushed {
 
 /// The result of removing a message from a subject.
 #[derive(Default)]
-pub(crate) struct Removed {
+pub(crate) struct RemoveResult {
     /// Whether the subject has no messages left.
     pub(crate) is_empty: bool,
     /// The subject's new last sequence, if it changed.

@@ -12,11 +12,11 @@ use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, Timed, TimedAc
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::keys::deadline::{BLOCK_SEQS, Index};
-use crate::timed::{self, Directive, NEVER};
+use crate::timed::{self, NEVER, ScheduleDirective};
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 /// Maximum message bytes that one command reads to index the deadlines of already stored messages.
-const INDEX_BYTES: u64 = 4 << 20;
+const MAX_INDEX_READ_BYTES: u64 = 4 << 20;
 
 impl StreamState {
     /// Indexes the deadlines of a message that was just appended.
@@ -33,7 +33,7 @@ impl StreamState {
         // rolled up the subject.
         if self.config.allow_msg_schedules
             && let Some((2.., first, _)) = self.subjects.summary(&cx.rows, self.id, message.subject)?
-            && headers::value(message.headers, timed::SCHEDULER).is_none()
+            && headers::value(message.headers, timed::SCHEDULER_HEADER).is_none()
             && self.firing_ns(&cx.rows, first)? != 0
         {
             self.reschedule(&mut cx.rows, first, NEVER)?;
@@ -50,7 +50,7 @@ impl StreamState {
         if let Some(due_ns) = self.config.expiry_ns(message.headers, position.timestamp_ns) {
             self.set_deadline(&mut cx.rows, Index::Expiry, position.seq, due_ns)?;
         }
-        if let Some(directive) = Directive::decode(message.properties)
+        if let Some(directive) = ScheduleDirective::decode(message.properties)
             && self.config.allow_msg_schedules
             && self.firing_ns(&cx.rows, position.seq)? == 0
         {
@@ -63,7 +63,7 @@ impl StreamState {
     pub(super) fn reconfigure_deadlines(&mut self, cx: &mut Context, old: &StreamConfig) {
         let flags = |config: &StreamConfig| (config.allow_msg_ttl, config.allow_msg_schedules);
         if flags(old) != flags(&self.config) {
-            self.set_backlog(&mut cx.rows, self.first_seq, self.last_seq + 1);
+            self.set_unindexed_range(&mut cx.rows, self.first_seq, self.last_seq + 1);
         }
     }
 
@@ -78,14 +78,15 @@ impl StreamState {
                 self.reschedule(&mut cx.rows, seq, due_ns)?;
             }
         }
-        Ok(DONE)
+        Ok(NOTHING_REMOVED)
     }
 
     /// The subject of the schedule that a message cancels.
     #[inline]
-    pub(super) fn cancelled_by<'a>(&self, message: &RecordInfo<'a>) -> Option<&'a [u8]> {
-        let cancels = self.config.allow_msg_schedules && Directive::decode(message.properties)?.cancels;
-        cancels.then(|| headers::value(message.headers, timed::SCHEDULER))?
+    pub(super) fn cancelled_schedule_subject<'a>(&self, message: &RecordInfo<'a>) -> Option<&'a [u8]> {
+        let cancels =
+            self.config.allow_msg_schedules && ScheduleDirective::decode(message.properties)?.cancels;
+        cancels.then(|| headers::value(message.headers, timed::SCHEDULER_HEADER))?
     }
 
     /// Refuses a cancellation whose subject holds no schedule, since it would purge ordinary messages.
@@ -159,7 +160,7 @@ impl StreamState {
                 }
             }
         }
-        Ok(DONE)
+        Ok(NOTHING_REMOVED)
     }
 
     fn expire_message(
@@ -183,24 +184,27 @@ impl StreamState {
     }
 
     fn index_backlog(&mut self, cx: &mut Context, mut from: u64) -> Result<(), StorageError> {
-        let Some((_, end)) = self.backlog(&cx.rows)?.filter(|(first, _)| *first == from) else {
+        let Some((_, end)) = self
+            .unindexed_range(&cx.rows)?
+            .filter(|(first, _)| *first == from)
+        else {
             return Ok(());
         };
         let (end, mut count, mut bytes) = (end.min(self.last_seq + 1), 0, 0);
-        while from < end && count < MAX_MESSAGES_PER_COMMAND && bytes < INDEX_BYTES {
+        while from < end && count < MAX_MESSAGES_PER_COMMAND && bytes < MAX_INDEX_READ_BYTES {
             let seq = self.next_live(&cx.rows, from)?.unwrap_or(end);
             if let Some(position) = self.position(&cx.rows, seq)? {
                 let entry = cx.entry(position.index)?;
                 let message = record_at_position(&entry, &position)
                     .as_ref()
                     .and_then(RecordInfo::from_record)
-                    .ok_or_else(|| cx.no_record(&position))?;
+                    .ok_or_else(|| cx.missing_record_error(&position))?;
                 self.index_message(cx, &position, &message)?;
                 bytes += u64::from(position.size);
             }
             (from, count) = (seq + 1, count + 1);
         }
-        self.set_backlog(&mut cx.rows, from, end);
+        self.set_unindexed_range(&mut cx.rows, from, end);
         Ok(())
     }
 }

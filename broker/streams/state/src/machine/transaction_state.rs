@@ -10,7 +10,7 @@ use super::stream::StreamState;
 use super::{Position, View};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
-use crate::keys::transaction_state::{Period, TransactionState};
+use crate::keys::transaction_state::{TimestampPeriod, TransactionState};
 use crate::matching::Filters;
 
 /// Maximum producer timestamp periods per stream. Each spans at least `MIN_PERIOD_SEQS` sequences. Both are small in tests.
@@ -117,7 +117,7 @@ impl TransactionState {
     }
 
     /// Merges in the producer timestamp of a record that was just stored.
-    pub(super) fn record_producer_time(&mut self, new: Period) {
+    pub(super) fn record_producer_time(&mut self, new: TimestampPeriod) {
         let width = new.first_seq.saturating_sub(self.start_seq) / MAX_PERIODS as u64;
         let periods = &mut self.periods;
         match periods.last_mut() {
@@ -138,7 +138,7 @@ impl TransactionState {
     }
 }
 
-impl Period {
+impl TimestampPeriod {
     fn join(&mut self, later: Self) {
         self.max_produced_ms = self.max_produced_ms.max(later.max_produced_ms);
         self.max_ahead_ms = self.max_ahead_ms.max(later.max_ahead_ms);

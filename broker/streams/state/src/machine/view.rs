@@ -225,7 +225,7 @@ impl View {
 
     /// The bytes that a queue's messages count toward its byte limit.
     #[inline]
-    pub fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
+    pub fn queue_body_bytes(&mut self, id: StreamId) -> Result<u64, StorageError> {
         self.stream_and_context(id)
             .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
     }
@@ -422,20 +422,20 @@ impl View {
     }
 
     /// Up to `limit` deleted sequences between the first and the last.
-    pub fn deleted(&mut self, id: StreamId, limit: usize) -> Result<Vec<u64>, StorageError> {
-        let mut deleted = Vec::new();
+    pub fn deleted_seqs(&mut self, id: StreamId, limit: usize) -> Result<Vec<u64>, StorageError> {
+        let mut deleted_seqs = Vec::new();
         let Some(stream) = self.streams.get(&id).filter(|stream| stream.num_deleted() > 0) else {
-            return Ok(deleted);
+            return Ok(deleted_seqs);
         };
         let (first, last) = (stream.first_seq, stream.last_seq);
         stream.deleted.for_each(&self.cx.rows, id, first, last, |seq| {
-            if deleted.len() >= limit {
+            if deleted_seqs.len() >= limit {
                 return ControlFlow::Break(());
             }
-            deleted.push(seq);
+            deleted_seqs.push(seq);
             ControlFlow::Continue(())
         })?;
-        Ok(deleted)
+        Ok(deleted_seqs)
     }
 }
 

@@ -14,9 +14,9 @@ use super::publish::LogSlot;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Marker, MarkerKind, Numbering, Outcome, StreamId, Write, Writer};
+use crate::command::{Marker, MarkerKind, Outcome, ProducerSequence, StreamId, Write, Writer};
 use crate::error::{Error, WriterRefusal};
-use crate::keys::transaction_state::{OpenTransaction, Period, TransactionState};
+use crate::keys::transaction_state::{OpenTransaction, TimestampPeriod, TransactionState};
 use crate::keys::writer::{self, RecentRecord, WriterRow};
 use crate::keys::{Kind, stream_prefix};
 
@@ -27,22 +27,22 @@ const WRITER_IDLE_TIMEOUT_NS: u64 = 7 * 24 * 3600 * 1_000_000_000;
 /// Number of writers checked for idleness when a new one appears.
 const WRITERS_PER_SWEEP: usize = 4;
 /// Maximum open transactions per stream. `MAX_RANGES_PER_TRANSACTION` limits the separate sequence ranges of each.
-const MAX_OPEN: usize = 10_000;
-const MAX_RANGES: usize = 65_536;
+const MAX_OPEN_TRANSACTIONS: usize = 10_000;
+const MAX_RANGES_PER_TRANSACTION: usize = 65_536;
 
 const SEQUENCE_MASK: u32 = u32::MAX >> 1;
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
 /// A writer's state, for administration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriterInfo {
     pub writer: Writer,
     /// Producer sequence of its last message.
-    pub last_number: Option<u32>,
+    pub last_producer_seq: Option<u32>,
     /// Time of its last activity, in nanoseconds since the Unix epoch.
     pub last_active_ns: u64,
     /// Number and first sequence of its open transaction.
-    pub open: Option<(u64, Option<u64>)>,
+    pub open_transaction: Option<(u64, Option<u64>)>,
 }
 
 fn refused(reason: WriterRefusal) -> Outcome {
@@ -50,7 +50,7 @@ fn refused(reason: WriterRefusal) -> Outcome {
 }
 
 impl WriterRow {
-    fn next_number(&self) -> u32 {
+    fn next_producer_seq(&self) -> u32 {
         self.recent_records
             .last()
             .map_or(0, |last| last.first.wrapping_add(last.count) & SEQUENCE_MASK)
@@ -79,9 +79,13 @@ impl StreamState {
             let id = std::mem::take(&mut publish.conditions.msg_id);
             known = self.writer(&cx.rows, numbering.writer.id)?;
             if known.is_none()
-                && let Some(seq) =
-                    self.msg_ids
-                        .get(&cx.rows, self.id, id, self.window_ns(), slot.timestamp_ns)?
+                && let Some(seq) = self.msg_ids.get(
+                    &cx.rows,
+                    self.id,
+                    id,
+                    self.duplicate_window_ns(),
+                    slot.timestamp_ns,
+                )?
             {
                 return Ok(Outcome::Duplicate { seq });
             }
@@ -98,14 +102,14 @@ impl StreamState {
         let first_seq = last_seq + 1 - u64::from(count);
         let txn_state = self.txn_state_mut(cx);
         txn_state.record_epoch(write.leader_epoch.unwrap_or(0), first_seq);
-        txn_state.record_producer_time(Period {
+        txn_state.record_producer_time(TimestampPeriod {
             first_seq,
             max_produced_ms: write.produced_ms,
             max_ahead_ms: write
                 .produced_ms
                 .saturating_sub((slot.timestamp_ns / 1_000_000) as i64),
         });
-        let Some(Numbering { writer, first, .. }) = write.numbering else {
+        let Some(ProducerSequence { writer, first, .. }) = write.numbering else {
             return Ok(outcome);
         };
         if let Some(open) = txn_state.open.get_mut(&writer.id) {
@@ -131,7 +135,7 @@ impl StreamState {
     fn check_producer_sequence(
         &self,
         known: Option<&mut WriterRow>,
-        numbering: &Numbering,
+        numbering: &ProducerSequence,
         count: u32,
         is_format_5: bool,
     ) -> Option<Outcome> {
@@ -156,7 +160,7 @@ impl StreamState {
             self.open_transaction(numbering.writer.id),
             numbering.is_transactional,
         ) {
-            (Some(open), true) if open.ranges.len() >= MAX_RANGES => {
+            (Some(open), true) if open.ranges.len() >= MAX_RANGES_PER_TRANSACTION => {
                 return Some(refused(WriterRefusal::TooMuch));
             }
             (Some(open), true) if is_same_epoch && !open.is_aborted => {
@@ -170,7 +174,7 @@ impl StreamState {
             (None, false) => {}
             _ => return Some(refused(WriterRefusal::NoTransaction)),
         }
-        (numbering.first != row.next_number()).then(|| refused(WriterRefusal::OutOfOrder))
+        (numbering.first != row.next_producer_seq()).then(|| refused(WriterRefusal::OutOfOrder))
     }
 
     /// Applies a transaction marker. An abort may take several commands.
@@ -194,17 +198,17 @@ impl StreamState {
                 return Ok(refused(WriterRefusal::Fenced));
             }
             let open = &mut self.txn_state_mut(cx).open;
-            if open.len() >= MAX_OPEN && !open.contains_key(&writer.id) {
+            if open.len() >= MAX_OPEN_TRANSACTIONS && !open.contains_key(&writer.id) {
                 return Ok(refused(WriterRefusal::TooMuch));
             }
             open.entry(writer.id).or_default().number = number;
             self.update_writer(cx, (writer, known), now_ns, |_| ())?;
-            return Ok(DONE);
+            return Ok(NOTHING_REMOVED);
         }
         if is_late {
-            return Ok(DONE);
+            return Ok(NOTHING_REMOVED);
         }
-        let mut outcome = DONE;
+        let mut outcome = NOTHING_REMOVED;
         if let Some(mut open) = self.txn_state_mut(cx).open.remove(&writer.id) {
             open.is_aborted |= kind == MarkerKind::Abort;
             if open.is_aborted {
@@ -277,7 +281,7 @@ impl StreamState {
             }),
             None => TransactionState::decode(row).map(|txn_state| *self.txn_state_mut(cx) = txn_state),
         };
-        result.map_or(Outcome::Refused(Error::BadRequest), |()| DONE)
+        result.map_or(Outcome::Refused(Error::BadRequest), |()| NOTHING_REMOVED)
     }
 }
 
@@ -312,12 +316,12 @@ impl View {
         };
         let info = |(id, row): (u64, WriterRow)| WriterInfo {
             writer: Writer { id, epoch: row.epoch },
-            last_number: row
+            last_producer_seq: row
                 .recent_records
                 .last()
-                .map(|_| row.next_number().wrapping_sub(1) & SEQUENCE_MASK),
+                .map(|_| row.next_producer_seq().wrapping_sub(1) & SEQUENCE_MASK),
             last_active_ns: row.last_active_ns,
-            open: stream
+            open_transaction: stream
                 .open_transaction(id)
                 .map(|open| (open.number, open.ranges.front().map(|(first, _)| *first))),
         };

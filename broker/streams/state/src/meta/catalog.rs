@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::Staged;
+use super::StagedStream;
 use super::totals::Totals;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
@@ -30,7 +30,7 @@ pub struct Moves {
     /// ID of the last move that was started, which is also the number of moves.
     pub last_move_id: u64,
     /// Target group of the move in progress.
-    pub to: Option<u32>,
+    pub target_group: Option<u32>,
     /// ID of the move that brought the stream to its group; 0 if it was created there.
     pub arrival_move_id: u64,
 }
@@ -38,7 +38,7 @@ pub struct Moves {
 impl Moves {
     /// ID and target group of the move in progress.
     pub fn current(&self) -> Option<(u64, u32)> {
-        Some((self.last_move_id, self.to?))
+        Some((self.last_move_id, self.target_group?))
     }
 }
 
@@ -52,9 +52,9 @@ pub struct StreamCatalog {
     totals: Totals,
     groups: BTreeMap<u32, Totals>,
     /// Streams being restored. They count only toward the load of their groups.
-    staged: BTreeMap<StreamId, Staged>,
+    staged: BTreeMap<StreamId, StagedStream>,
     /// Move ID of the last cluster restore that began. Streams of a restore arrive as in a move, with this ID.
-    pub last_restore: u64,
+    pub last_restore_move_id: u64,
     /// Changes whenever any record does. Not replicated, and never repeats in a process, even after a snapshot replaces the
     /// catalog.
     pub version: u64,
@@ -94,7 +94,7 @@ impl StreamCatalog {
     }
 
     /// Totals of a group's streams. A moving stream counts toward its target.
-    pub fn load(&self, group: u32) -> Totals {
+    pub fn group_totals(&self, group: u32) -> Totals {
         self.groups.get(&group).copied().unwrap_or_default()
     }
 
@@ -104,10 +104,10 @@ impl StreamCatalog {
         let account = self.accounts.entry(Arc::clone(&record.account)).or_default();
         let group = self
             .groups
-            .entry(record.moves.to.unwrap_or(record.group))
+            .entry(record.moves.target_group.unwrap_or(record.group))
             .or_default();
         for totals in [&mut self.totals, &mut account.totals, group] {
-            totals.count(&record.config, sign);
+            totals.add_stream(&record.config, sign);
         }
     }
 
@@ -164,28 +164,28 @@ impl StreamCatalog {
         }
     }
 
-    pub fn staged(&self) -> impl Iterator<Item = &Staged> {
+    pub fn staged(&self) -> impl Iterator<Item = &StagedStream> {
         self.staged.values()
     }
 
-    pub fn get_staged(&self, id: StreamId) -> Option<&Staged> {
+    pub fn get_staged(&self, id: StreamId) -> Option<&StagedStream> {
         self.staged.get(&id)
     }
 
-    pub(super) fn stage(&mut self, staged: Staged) {
+    pub(super) fn stage(&mut self, staged: StagedStream) {
         self.groups
             .entry(staged.record.group)
             .or_default()
-            .count(&staged.record.config, 1);
+            .add_stream(&staged.record.config, 1);
         self.staged.insert(staged.record.id, staged);
     }
 
     pub(super) fn unstage(&mut self, id: StreamId) {
-        if let Some(Staged { record, .. }) = self.staged.remove(&id) {
+        if let Some(StagedStream { record, .. }) = self.staged.remove(&id) {
             self.groups
                 .entry(record.group)
                 .or_default()
-                .count(&record.config, -1);
+                .add_stream(&record.config, -1);
         }
     }
 
@@ -200,7 +200,7 @@ impl StreamCatalog {
                 false => drop(account.literals.insert(subject.clone(), record.id)),
             }
         }
-        if record.moves.to.is_some() {
+        if record.moves.target_group.is_some() {
             self.moving.insert(record.id.0);
         }
         self.by_id.insert(record.id.0, record);
@@ -276,7 +276,7 @@ mod tests {
         for (id, max_bytes, to) in [(1, 7, None), (2, i64::MAX, None), (1, 10, Some(2))] {
             let mut one = Arc::unwrap_or_clone(record(id, &id.to_string(), &[]));
             let config = Arc::make_mut(&mut one.config);
-            (config.max_bytes, config.num_replicas, one.moves.to) = (max_bytes, 3, to);
+            (config.max_bytes, config.num_replicas, one.moves.target_group) = (max_bytes, 3, to);
             catalog.insert(one.into());
         }
         assert_eq!(catalog.totals(None).reserved_bytes(File), i64::MAX);
@@ -286,7 +286,7 @@ mod tests {
             queries.map(|(scope, storage)| catalog.totals(scope).reserved_bytes(storage)),
             [30, 30, 0, 0]
         );
-        assert_eq!([1, 2].map(|group| catalog.load(group).streams), [0, 1]);
+        assert_eq!([1, 2].map(|group| catalog.group_totals(group).streams), [0, 1]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use mainstem_record::{Reader, Writer};
 use super::RestoreCommand;
 use super::catalog::StreamRecord;
 use super::members::{GroupRecord, NodeRecord, NodeState, StartId};
-use super::rows::{self, InvalidMetadata, name};
+use super::rows::{self, InvalidMetadata, read_name};
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -238,7 +238,7 @@ impl MetaCommand {
         }
         match bytes.u8()? {
             CREATE => Ok(Self::Create {
-                account: Box::from(name(&mut bytes)?),
+                account: Box::from(read_name(&mut bytes)?),
                 group: bytes.varint()? as u32,
                 created_ns: bytes.varint()?,
                 max_streams: bytes.signed()?,

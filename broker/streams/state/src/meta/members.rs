@@ -6,10 +6,10 @@ use std::sync::Arc;
 use mainstem_record::{Reader, Writer};
 use mainstem_storage::Durability;
 
-use super::rows::{InvalidMetadata, name};
+use super::rows::{InvalidMetadata, read_name};
 
 /// The first clustered group ID. Lower IDs belong to a standalone node, and have records only once it has grown into a cluster.
-pub const FIRST_GROUP: u32 = 16;
+pub const FIRST_CLUSTER_GROUP: u32 = 16;
 
 /// Maximum members per group and tags per node.
 const MAX_LIST_LEN: u64 = 1024;
@@ -80,7 +80,7 @@ impl Default for Members {
             states: BTreeMap::new(),
             starts: BTreeMap::new(),
             groups: BTreeMap::new(),
-            next_group: FIRST_GROUP,
+            next_group: FIRST_CLUSTER_GROUP,
             format_version: 1,
         }
     }
@@ -93,7 +93,7 @@ impl Members {
     }
 
     /// All current and removed nodes, ordered by ID.
-    pub fn known(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+    pub fn all_known_nodes(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         self.nodes.values()
     }
 
@@ -109,9 +109,9 @@ impl Members {
     }
 
     /// IDs of the nodes that were removed from the cluster.
-    pub fn gone(&self) -> BTreeSet<u64> {
-        let gone = self.states.iter().filter(|(_, state)| **state == NodeState::Gone);
-        gone.map(|(id, _)| *id).collect()
+    pub fn removed_nodes(&self) -> BTreeSet<u64> {
+        let removed_nodes = self.states.iter().filter(|(_, state)| **state == NodeState::Gone);
+        removed_nodes.map(|(id, _)| *id).collect()
     }
 
     pub fn state(&self, id: u64) -> NodeState {
@@ -154,12 +154,12 @@ impl Members {
     }
 
     /// The node's last recorded start.
-    pub fn start(&self, id: u64) -> StartId {
+    pub fn last_start(&self, id: u64) -> StartId {
         self.starts.get(&id).copied().unwrap_or_default()
     }
 
-    pub(crate) fn set_start(&mut self, id: u64, start: StartId) {
-        self.starts.insert(id, start);
+    pub(crate) fn set_start(&mut self, id: u64, last_start: StartId) {
+        self.starts.insert(id, last_start);
     }
 
     pub fn remove_group(&mut self, id: u32) {
@@ -191,10 +191,10 @@ impl NodeRecord {
     pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         Ok(Self {
             id: bytes.varint()?,
-            name: name(bytes)?.into(),
-            address: name(bytes)?.into(),
-            tags: (0..count(bytes)?)
-                .map(|_| name(bytes).map(Box::from))
+            name: read_name(bytes)?.into(),
+            address: read_name(bytes)?.into(),
+            tags: (0..read_count(bytes)?)
+                .map(|_| read_name(bytes).map(Box::from))
                 .collect::<Result<_, _>>()?,
         })
     }
@@ -262,8 +262,8 @@ impl GroupRecord {
     pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         let new = Self::decode_new(bytes)?;
         Ok(Self {
-            initial_voters: set(bytes)?,
-            replicas: count(bytes)? as usize,
+            initial_voters: read_set(bytes)?,
+            replicas: read_count(bytes)? as usize,
             ..new
         })
     }
@@ -287,7 +287,7 @@ impl GroupRecord {
             2 => Durability::Memory,
             other => return Err(InvalidMetadata::Kind(other)),
         };
-        Ok(Self::new(id, durability, set(bytes)?))
+        Ok(Self::new(id, durability, read_set(bytes)?))
     }
 }
 
@@ -298,12 +298,12 @@ fn put_set(out: &mut Vec<u8>, nodes: &BTreeSet<u64>) {
     }
 }
 
-fn set(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, InvalidMetadata> {
-    let nodes = (0..count(bytes)?).map(|_| bytes.varint());
+fn read_set(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, InvalidMetadata> {
+    let nodes = (0..read_count(bytes)?).map(|_| bytes.varint());
     Ok(nodes.collect::<Result<_, _>>()?)
 }
 
-fn count(bytes: &mut Reader<'_>) -> Result<u64, InvalidMetadata> {
+fn read_count(bytes: &mut Reader<'_>) -> Result<u64, InvalidMetadata> {
     match bytes.varint()? {
         count @ ..=MAX_LIST_LEN => Ok(count),
         _ => Err(InvalidMetadata::Key),

@@ -6,7 +6,7 @@ use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
 
 use super::catalog::{Moves, StreamRecord};
 use super::machine::MetaMachine;
-use super::members::FIRST_GROUP;
+use super::members::FIRST_CLUSTER_GROUP;
 use super::rows;
 use crate::command::StreamId;
 use crate::keys::stream::StreamRow;
@@ -38,7 +38,7 @@ pub fn repair_catalog(
     }
     let key = rows::next_id_key(group);
     if state.get(&key)?.is_none() {
-        batch.put(key, rows::encode_next(next_id, FIRST_GROUP));
+        batch.put(key, rows::encode_next(next_id, FIRST_CLUSTER_GROUP));
     }
     state.write(batch)?;
     Ok(added)

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_storage::{GroupId, StorageError};
 
-use super::Staged;
+use super::StagedStream;
 use super::catalog::{Moves, StreamRecord};
-use super::members::{FIRST_GROUP, GroupRecord, NodeRecord, NodeState, StartId};
+use super::members::{FIRST_CLUSTER_GROUP, GroupRecord, NodeRecord, NodeState, StartId};
 use crate::command::StreamId;
 use crate::config::{InvalidConfig, StreamConfig};
 
@@ -44,7 +44,7 @@ pub(super) enum Row {
     Node(NodeRecord, NodeState, StartId),
     Group(GroupRecord),
     ActiveFormat(u32),
-    Staged(Staged),
+    Staged(StagedStream),
     LastRestore(u64),
 }
 
@@ -118,7 +118,7 @@ pub(super) fn staged_key(group: GroupId, id: StreamId) -> Vec<u8> {
     [&key(group, STAGED)[..], &id.0.to_be_bytes()[..]].concat()
 }
 
-pub(super) fn encode_staged(staged: &Staged) -> Vec<u8> {
+pub(super) fn encode_staged(staged: &StagedStream) -> Vec<u8> {
     let mut value = vec![VERSION];
     staged.encode(&mut value);
     value
@@ -153,15 +153,15 @@ pub(super) fn encode(record: &StreamRecord) -> Vec<u8> {
 fn encode_moves(moves: &Moves, value: &mut Vec<u8>) {
     value.put_varint(moves.last_move_id);
     value.put_varint(moves.arrival_move_id);
-    value.put_u8(moves.to.is_some().into());
-    value.put_varint(u64::from(moves.to.unwrap_or_default()));
+    value.put_u8(moves.target_group.is_some().into());
+    value.put_varint(u64::from(moves.target_group.unwrap_or_default()));
 }
 
 fn decode_moves(value: &mut Reader<'_>) -> Result<Moves, InvalidMetadata> {
     Ok(Moves {
         last_move_id: value.varint()?,
         arrival_move_id: value.varint()?,
-        to: {
+        target_group: {
             let is_set = value.u8()? != 0;
             let to = u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?;
             Some(to).filter(|_| is_set)
@@ -192,7 +192,7 @@ pub(super) fn decode_stream(id: StreamId, value: &mut Reader<'_>) -> Result<Stre
     };
     Ok(StreamRecord {
         id,
-        account: Arc::from(name(value)?),
+        account: Arc::from(read_name(value)?),
         group: value.varint()? as u32,
         created_ns: value.varint()?,
         config: Arc::new(StreamConfig::decode(value)?),
@@ -223,7 +223,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
             let stream = value.varint()?;
             let group = match is_new {
                 true => u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?,
-                false => FIRST_GROUP,
+                false => FIRST_CLUSTER_GROUP,
             };
             Ok(Row::Next(stream, group))
         }
@@ -235,7 +235,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
             })
         }
         ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),
-        STAGED => Staged::decode(&mut value).map(Row::Staged),
+        STAGED => StagedStream::decode(&mut value).map(Row::Staged),
         LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
         GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
@@ -243,7 +243,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
     }
 }
 
-pub(super) fn name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, InvalidMetadata> {
+pub(super) fn read_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, InvalidMetadata> {
     std::str::from_utf8(reader.bytes()?).map_err(|_| InvalidMetadata::Name)
 }
 
@@ -272,11 +272,11 @@ mod tests {
                 group,
                 created_ns,
                 config: Arc::new(config),
-                moves: Moves { last_move_id: begun, to, arrival_move_id: came_by },
+                moves: Moves { last_move_id: begun, target_group: to, arrival_move_id: came_by },
             };
             let key = stream_key(GroupId(0), placed.id);
             let owner = crate::meta::OperationId { node: 1, token: id };
-            let staged = Staged { owner, keeps_id: true, record: Arc::new(placed.clone()) };
+            let staged = StagedStream { owner, keeps_id: true, record: Arc::new(placed.clone()) };
             let row = decode(&staged_key(GroupId(0), placed.id), &encode_staged(&staged)).unwrap();
             prop_assert_eq!(row, Row::Staged(staged));
             let last = last_restore_row(GroupId(0), id);
@@ -304,7 +304,7 @@ mod tests {
             prop_assert_eq!(decode(&key, &encode_group(&record)).unwrap(), Row::Group(record));
             let mut old = vec![VERSION];
             old.put_varint(id);
-            prop_assert_eq!(decode(&next_id_key(GroupId(0)), &old).unwrap(), Row::Next(id, FIRST_GROUP));
+            prop_assert_eq!(decode(&next_id_key(GroupId(0)), &old).unwrap(), Row::Next(id, FIRST_CLUSTER_GROUP));
         }
 
         #[test]

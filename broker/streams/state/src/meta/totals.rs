@@ -23,7 +23,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds a stream to the totals (`sign` 1) or subtracts it (-1).
-    pub(super) fn count(&mut self, config: &StreamConfig, sign: i64) {
+    pub(super) fn add_stream(&mut self, config: &StreamConfig, sign: i64) {
         self.streams += sign;
         self.dedicated += sign * i64::from(is_dedicated(config));
         self.reserved_bytes[config.storage as usize] +=

@@ -54,7 +54,7 @@ impl Members {
     }
 
     /// Chooses up to `replicas` of the candidates with the fewest replicas over their zone's limit, preferring earlier ones.
-    pub fn spread(&self, candidates: &[u64], replicas: usize) -> BTreeSet<u64> {
+    pub fn spread_over_zones(&self, candidates: &[u64], replicas: usize) -> BTreeSet<u64> {
         let mut chosen = BTreeSet::new();
         for may_exceed in [false, true] {
             for node in candidates {
@@ -69,12 +69,12 @@ impl Members {
     /// Whether the candidates could form a group of this size with fewer replicas over their zone's limit.
     pub fn can_spread_better(&self, group: &BTreeSet<u64>, candidates: &[u64]) -> bool {
         candidates.len() >= group.len()
-            && self.zone_excess(&self.spread(candidates, group.len())) < self.zone_excess(group)
+            && self.zone_excess(&self.spread_over_zones(candidates, group.len())) < self.zone_excess(group)
     }
 
     /// Whether three replicas on the candidates survive the loss of a zone but `replicas` do not, as in zones of 3, 1 and 1 nodes.
-    pub fn three_are_safer(&self, candidates: &[u64], replicas: usize) -> bool {
-        let excess = |replicas| self.zone_excess(&self.spread(candidates, replicas));
+    pub fn are_three_replicas_safer(&self, candidates: &[u64], replicas: usize) -> bool {
+        let excess = |replicas| self.zone_excess(&self.spread_over_zones(candidates, replicas));
         replicas > 3 && self.all_have_zones() && excess(3) == 0 && excess(replicas) > 0
     }
 
@@ -129,7 +129,10 @@ mod tests {
     #[test]
     fn earlier_candidates_are_chosen_while_their_zone_has_room() {
         for (zones, chosen) in [("-----", [1, 2, 3]), ("aabbc", [1, 3, 5]), ("aaaab", [1, 2, 5])] {
-            assert_eq!(cluster(zones).spread(&[1, 2, 3, 4, 5], 3), BTreeSet::from(chosen));
+            assert_eq!(
+                cluster(zones).spread_over_zones(&[1, 2, 3, 4, 5], 3),
+                BTreeSet::from(chosen)
+            );
         }
     }
 
@@ -142,7 +145,7 @@ mod tests {
             ("aaab-", false),
         ] {
             assert_eq!(
-                cluster(zones).three_are_safer(&[1, 2, 3, 4, 5], 5),
+                cluster(zones).are_three_replicas_safer(&[1, 2, 3, 4, 5], 5),
                 expected,
                 "{zones}"
             );

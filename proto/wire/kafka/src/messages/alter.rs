@@ -7,16 +7,16 @@ pub type IncrementalAlterConfigsResponse = AlterConfigsResponse;
 
 messages! {
     DeleteRecordsRequest {
-        topics: Vec<TrimmedTopic> [0..],
+        topics: Vec<DeleteRecordsTopic> [0..],
         timeout_ms: i32 [0..],
     }
 
-    TrimmedTopic {
+    DeleteRecordsTopic {
         name: String [0..],
-        partitions: Vec<TrimmedPartition> [0..],
+        partitions: Vec<DeleteRecordsPartition> [0..],
     }
 
-    TrimmedPartition {
+    DeleteRecordsPartition {
         partition: i32 [0..],
         /// Records before this offset are deleted; -1 deletes all.
         offset: i64 [0..],
@@ -24,15 +24,15 @@ messages! {
 
     DeleteRecordsResponse {
         throttle_ms: i32 [0..],
-        topics: Vec<TrimmedTopicResult> [0..],
+        topics: Vec<DeleteRecordsTopicResult> [0..],
     }
 
-    TrimmedTopicResult {
+    DeleteRecordsTopicResult {
         name: String [0..],
-        partitions: Vec<TrimmedPartitionResult> [0..],
+        partitions: Vec<DeleteRecordsPartitionResult> [0..],
     }
 
-    TrimmedPartitionResult {
+    DeleteRecordsPartitionResult {
         partition: i32 [0..],
         /// The first remaining offset.
         low_watermark: i64 [0..] or -1,
@@ -40,12 +40,12 @@ messages! {
     }
 
     CreatePartitionsRequest {
-        topics: Vec<GrownTopic> [0..],
+        topics: Vec<CreatePartitionsTopic> [0..],
         timeout_ms: i32 [0..],
         validate_only: bool [0..],
     }
 
-    GrownTopic {
+    CreatePartitionsTopic {
         name: String [0..],
         /// The new total number of partitions.
         count: i32 [0..],
@@ -58,10 +58,10 @@ messages! {
 
     CreatePartitionsResponse {
         throttle_ms: i32 [0..],
-        topics: Vec<GrownTopicResult> [0..],
+        topics: Vec<CreatePartitionsTopicResult> [0..],
     }
 
-    GrownTopicResult {
+    CreatePartitionsTopicResult {
         name: String [0..],
         error: ErrorCode [0..],
         error_message: Option<String> [0..],
@@ -118,30 +118,30 @@ messages! {
 
     OffsetDeleteRequest {
         group: String [0..],
-        topics: Vec<UncommittedTopic> [0..],
+        topics: Vec<OffsetDeleteTopic> [0..],
     }
 
-    UncommittedTopic {
+    OffsetDeleteTopic {
         name: String [0..],
-        partitions: Vec<UncommittedPartition> [0..],
+        partitions: Vec<OffsetDeletePartition> [0..],
     }
 
-    UncommittedPartition {
+    OffsetDeletePartition {
         partition: i32 [0..],
     }
 
     OffsetDeleteResponse {
         error: ErrorCode [0..],
         throttle_ms: i32 [0..],
-        topics: Vec<UncommittedTopicResult> [0..],
+        topics: Vec<OffsetDeleteTopicResult> [0..],
     }
 
-    UncommittedTopicResult {
+    OffsetDeleteTopicResult {
         name: String [0..],
-        partitions: Vec<UncommittedPartitionResult> [0..],
+        partitions: Vec<OffsetDeletePartitionResult> [0..],
     }
 
-    UncommittedPartitionResult {
+    OffsetDeletePartitionResult {
         partition: i32 [0..],
         error: ErrorCode [0..],
     }

@@ -115,15 +115,15 @@ messages! {
     LogDir {
         error: ErrorCode [0..],
         path: String [0..],
-        topics: Vec<SizedTopic> [0..],
+        topics: Vec<LogDirTopic> [0..],
     }
 
-    SizedTopic {
+    LogDirTopic {
         name: String [0..],
-        partitions: Vec<SizedPartition> [0..],
+        partitions: Vec<LogDirPartition> [0..],
     }
 
-    SizedPartition {
+    LogDirPartition {
         partition: i32 [0..],
         bytes: i64 [0..],
         lag: i64 [0..],
@@ -186,15 +186,15 @@ messages! {
         throttle_ms: i32 [0..],
         error: ErrorCode [0..],
         error_message: Option<String> [0..],
-        topics: Vec<MovingTopic> [0..],
+        topics: Vec<OngoingTopicReassignment> [0..],
     }
 
-    MovingTopic {
+    OngoingTopicReassignment {
         name: String [0..],
-        partitions: Vec<MovingPartition> [0..],
+        partitions: Vec<OngoingPartitionReassignment> [0..],
     }
 
-    MovingPartition {
+    OngoingPartitionReassignment {
         partition: i32 [0..],
         replicas: Vec<i32> [0..],
         adding_replicas: Vec<i32> [0..],

@@ -122,10 +122,10 @@ messages! {
     LeaveGroupResponse {
         throttle_ms: i32 [1..],
         error: ErrorCode [0..],
-        members: Vec<LeftMember> [3..],
+        members: Vec<LeaveMemberResult> [3..],
     }
 
-    LeftMember {
+    LeaveMemberResult {
         member: String [3..],
         instance: Option<String> [3..],
         error: ErrorCode [3..],

@@ -34,7 +34,7 @@ macro_rules! messages {
         impl Default for $name {
             fn default() -> Self {
                 Self {
-                    $($field: $crate::messages::absent!($($default)?),)*
+                    $($field: $crate::messages::default_value!($($default)?),)*
                 }
             }
         }
@@ -53,7 +53,7 @@ macro_rules! messages {
                 let message = Self {$(
                     $field: match ($versions).contains(&reader.version) {
                         true => $crate::codec::Value::read(reader)?,
-                        false => $crate::messages::absent!($($default)?),
+                        false => $crate::messages::default_value!($($default)?),
                     },
                 )*};
                 reader.end()?;
@@ -70,7 +70,7 @@ macro_rules! messages {
     )*};
 }
 
-macro_rules! absent {
+macro_rules! default_value {
     () => {
         Default::default()
     };
@@ -79,4 +79,4 @@ macro_rules! absent {
     };
 }
 
-use {absent, messages};
+use {default_value, messages};

@@ -38,7 +38,7 @@ fn record() -> impl Strategy<Value = OwnedRecord> {
     )
 }
 
-fn build(base_offset: i64, records: &[OwnedRecord]) -> Vec<u8> {
+fn build_batch(base_offset: i64, records: &[OwnedRecord]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(base_offset);
     for (offset, record) in (base_offset..).zip(records) {
         let headers: Vec<_> = record
@@ -62,7 +62,7 @@ fn build(base_offset: i64, records: &[OwnedRecord]) -> Vec<u8> {
 }
 
 /// Decodes all records of a batch.
-fn read(batch: &Batch<'_>) -> Vec<OwnedRecord> {
+fn decode_records(batch: &Batch<'_>) -> Vec<OwnedRecord> {
     let mut records = Records::new(batch, 1 << 20).unwrap();
     let mut all = Vec::new();
     while let Some(next) = records.next().unwrap() {
@@ -97,13 +97,13 @@ fn with_body(batch: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
 proptest! {
     #[test]
     fn others_read_what_we_write(records in prop::collection::vec(record(), 1..12), offset in 0..1_i64 << 40) {
-        let batch = build(offset, &records);
+        let batch = build_batch(offset, &records);
         let (own, rest) = Batch::read(&batch).unwrap();
         prop_assert!(rest.is_empty());
         prop_assert_eq!(own.check(), Ok(()));
         prop_assert_eq!(own.base_offset(), offset);
         prop_assert_eq!(own.max_timestamp_ms(), records.iter().map(|record| record.timestamp_ms).max().unwrap());
-        prop_assert_eq!(&read(&own), &records);
+        prop_assert_eq!(&decode_records(&own), &records);
         let theirs = RecordBatchDecoder::decode(&mut Bytes::from(batch)).unwrap().records;
         prop_assert_eq!(theirs.len(), records.len());
         for ((theirs, own), offset) in theirs.iter().zip(&records).zip(offset..) {
@@ -142,7 +142,7 @@ proptest! {
         let (batch, _) = Batch::read(&out).unwrap();
         prop_assert_eq!(batch.check(), Ok(()));
         prop_assert_eq!((batch.producer_id(), batch.producer_epoch(), batch.base_sequence()), (producer_id, 5, 70));
-        let own = read(&batch);
+        let own = decode_records(&batch);
         prop_assert_eq!(own.len(), values.len());
         for ((own, value), number) in own.into_iter().zip(values).zip(0..) {
             let expected = OwnedRecord {
@@ -157,7 +157,7 @@ proptest! {
 
     #[test]
     fn all_compressions_are_read(records in prop::collection::vec(record(), 1..40)) {
-        let plain = build(0, &records);
+        let plain = build_batch(0, &records);
         let body = &plain[HEADER_BYTES..];
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         gzip.write_all(body).unwrap();
@@ -176,13 +176,13 @@ proptest! {
             let batch = with_body(&plain, kind, &body);
             let (batch, _) = Batch::read(&batch).unwrap();
             prop_assert_eq!(batch.check(), Ok(()));
-            prop_assert_eq!(&read(&batch), &records, "compression {}", kind);
+            prop_assert_eq!(&decode_records(&batch), &records, "compression {}", kind);
         }
     }
 
     #[test]
     fn any_bytes_are_read_without_a_panic(body: Vec<u8>, kind in 0..8_u8, count: i32) {
-        let mut start = build(0, &[]);
+        let mut start = build_batch(0, &[]);
         start[57..61].copy_from_slice(&count.to_be_bytes());
         let batch = with_body(&start, kind, &body);
         let (batch, _) = Batch::read(&batch).unwrap();
@@ -202,7 +202,7 @@ fn corrupt_batches_are_refused() {
         value: Some(b"value".to_vec()),
         headers: Vec::new(),
     };
-    let batch = build(0, &[record.clone(), record]);
+    let batch = build_batch(0, &[record.clone(), record]);
     let check = |batch: &[u8]| Batch::read(batch).and_then(|(batch, _)| batch.check());
     assert_eq!(check(&batch), Ok(()));
     assert_eq!(check(&batch[..batch.len() - 1]), Err(InvalidBatch::Short));
@@ -228,7 +228,7 @@ fn oversized_record_is_skipped() {
         value: Some(vec![b'x'; len]),
         headers: Vec::new(),
     };
-    let batch = build(0, &[record(1), record(5000), record(2)]);
+    let batch = build_batch(0, &[record(1), record(5000), record(2)]);
     let (batch, _) = Batch::read(&batch).unwrap();
     let mut records = Records::new(&batch, 1000).unwrap();
     let mut lengths = Vec::new();
@@ -249,7 +249,7 @@ fn assigning_offsets_keeps_the_checksum_valid() {
         value: None,
         headers: Vec::new(),
     };
-    let batch = build(0, &[record]);
+    let batch = build_batch(0, &[record]);
     let (stored, _) = Batch::read(&batch).unwrap();
     let placed = [&stored.prefix_with_offset(700, 3)[..], &batch[16..]].concat();
     let (placed, _) = Batch::read(&placed).unwrap();
@@ -265,7 +265,7 @@ fn every_codec_round_trips_and_detects_truncation_and_excess() {
         headers: Vec::new(),
     };
     let records = [record(1), record(100_000), record(2)];
-    let plain = build(0, &records);
+    let plain = build_batch(0, &records);
     for kind in 0..5 {
         let pack = |plain: &[u8]| {
             let mut body = Vec::new();
@@ -286,7 +286,7 @@ fn every_codec_round_trips_and_detects_truncation_and_excess() {
         let body = pack(&plain[HEADER_BYTES..]);
         validate(&body).unwrap();
         assert_eq!(
-            read(&Batch::read(&with_body(&plain, kind, &body)).unwrap().0),
+            decode_records(&Batch::read(&with_body(&plain, kind, &body)).unwrap().0),
             records
         );
         for cut in 1..20 {

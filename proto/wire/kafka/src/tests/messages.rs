@@ -10,7 +10,12 @@ use crate::messages as ours;
 use crate::messages::{FetchedPartition, FetchedTopic, ProduceRequest};
 use crate::{APIS, Api, ErrorCode, Reader, Request, Value, Writer};
 
-fn compare<O: Value + Sample + PartialEq + std::fmt::Debug, T: Decodable + Encodable>(api: &Api) {
+fn assert_matches_reference_codec<
+    O: Value + Sample + PartialEq + std::fmt::Debug,
+    T: Decodable + Encodable,
+>(
+    api: &Api,
+) {
     for version in api.min_version..=api.max_version {
         let flexible = api.is_flexible(version);
         let what = format!("{} {version}", api.name);
@@ -51,8 +56,8 @@ macro_rules! compared {
     ($($test:ident: $api:ident $request:ident $response:ident;)*) => {$(
         #[test]
         fn $test() {
-            compare::<ours::$request, theirs::$request>(&Api::$api);
-            compare::<ours::$response, theirs::$response>(&Api::$api);
+            assert_matches_reference_codec::<ours::$request, theirs::$request>(&Api::$api);
+            assert_matches_reference_codec::<ours::$response, theirs::$response>(&Api::$api);
         }
     )*};
 }
@@ -122,7 +127,7 @@ fn api_versions_response_carries_features() {
 
 #[test]
 fn fetch_request() {
-    compare::<ours::FetchRequest, theirs::FetchRequest>(&Api::FETCH);
+    assert_matches_reference_codec::<ours::FetchRequest, theirs::FetchRequest>(&Api::FETCH);
 }
 
 #[test]
@@ -130,7 +135,7 @@ fn produce_response() {
     // Versions 0 to 2 only ever get an error response, and the reference codec no longer supports them.
     let mut api = Api::PRODUCE;
     api.min_version = 3;
-    compare::<ours::ProduceResponse, theirs::ProduceResponse>(&api);
+    assert_matches_reference_codec::<ours::ProduceResponse, theirs::ProduceResponse>(&api);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Encodes CONNACK and its properties.
 
-use super::{bytes_property, packet, reason_and_reference, u16_property, u32_property, with_length};
+use super::{
+    bytes_property, packet, u16_property, u32_property, with_length, write_reason_and_server_reference,
+};
 use crate::property::id;
 use crate::{ReasonCode, Version};
 
@@ -79,7 +81,7 @@ fn connack_properties(out: &mut Vec<u8>, properties: &ConnAck<'_>) {
     if let Some(information) = properties.response_information {
         bytes_property(out, id::RESPONSE_INFORMATION, information.as_bytes());
     }
-    reason_and_reference(out, properties.reason, properties.server_reference);
+    write_reason_and_server_reference(out, properties.reason, properties.server_reference);
 }
 
 #[cfg(test)]

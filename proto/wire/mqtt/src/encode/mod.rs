@@ -39,7 +39,7 @@ pub fn publish_head(
     out.reserve(body_len - payload_len + 5);
     out.push(0x30 | u8::from(head.dup) << 3 | (head.qos as u8) << 1 | u8::from(head.retain));
     var_int(out, body_len);
-    field(out, head.topic);
+    write_length_prefixed(out, head.topic);
     let mut id_at = 0;
     if head.qos != QoS::AtMostOnce {
         id_at = out.len() - start;
@@ -91,8 +91,8 @@ pub fn property(out: &mut Vec<u8>, property: &Property<'_>) {
         Property::User(key, value) => {
             if key.len().max(value.len()) <= MAX_FIELD_BYTES {
                 out.push(id::USER);
-                field(out, key.as_bytes());
-                field(out, value.as_bytes());
+                write_length_prefixed(out, key.as_bytes());
+                write_length_prefixed(out, value.as_bytes());
             }
         }
     }
@@ -173,7 +173,9 @@ pub fn disconnect(out: &mut Vec<u8>, code: ReasonCode, reason: &str, server_refe
     packet(out, 0xe0, |out| {
         out.push(code as u8);
         if !reason.is_empty() || server_reference.is_some() {
-            with_length(out, |out| reason_and_reference(out, reason, server_reference));
+            with_length(out, |out| {
+                write_reason_and_server_reference(out, reason, server_reference)
+            });
         }
     });
 }
@@ -191,7 +193,7 @@ pub fn auth(out: &mut Vec<u8>, code: ReasonCode, method: &str, data: &[u8]) {
     });
 }
 
-fn reason_and_reference(out: &mut Vec<u8>, reason: &str, server_reference: Option<&str>) {
+fn write_reason_and_server_reference(out: &mut Vec<u8>, reason: &str, server_reference: Option<&str>) {
     if !reason.is_empty() {
         bytes_property(out, id::REASON, reason.as_bytes());
     }
@@ -230,12 +232,12 @@ fn u32_property(out: &mut Vec<u8>, id: u8, value: u32) {
 fn bytes_property(out: &mut Vec<u8>, id: u8, bytes: &[u8]) {
     if bytes.len() <= MAX_FIELD_BYTES {
         out.push(id);
-        field(out, bytes);
+        write_length_prefixed(out, bytes);
     }
 }
 
 #[inline]
-fn field(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     debug_assert!(bytes.len() <= MAX_FIELD_BYTES);
     out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
     out.extend_from_slice(bytes);

@@ -17,14 +17,14 @@ const BRIDGE: u8 = 0x80;
 
 pub(super) fn connect(first: u8, body: &[u8]) -> Result<Connect<'_>, ProtocolError> {
     let mut reader = Reader::new(body);
-    let (version, is_bridge) = protocol(&mut reader)?;
-    with_version(first, reader, version, is_bridge).map_err(|error| ProtocolError {
+    let (version, is_bridge) = read_protocol_version(&mut reader)?;
+    parse_after_version(first, reader, version, is_bridge).map_err(|error| ProtocolError {
         version: Some(version),
         ..error
     })
 }
 
-fn protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), ProtocolError> {
+fn read_protocol_version(reader: &mut Reader<'_>) -> Result<(Version, bool), ProtocolError> {
     let name = reader.binary()?;
     if !matches!(name, b"MQTT" | b"MQIsdp") {
         return Err(ProtocolError::protocol("invalid protocol name"));
@@ -44,7 +44,7 @@ fn protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), ProtocolError> {
     Ok((version, level & BRIDGE != 0))
 }
 
-fn with_version(
+fn parse_after_version(
     first: u8,
     mut reader: Reader<'_>,
     version: Version,
@@ -67,12 +67,12 @@ fn with_version(
         topic_alias_maximum: 0,
         request_response_information: false,
         request_problem_information: true,
-        user: Properties::default(),
+        user_properties: Properties::default(),
         authentication_method: None,
         authentication_data: None,
     };
     if version == Version::V5 {
-        connection_properties(&mut reader, &mut connect)?;
+        read_connect_properties(&mut reader, &mut connect)?;
     }
     connect.client_id = reader.text()?;
     let needs_id = match version {
@@ -87,7 +87,7 @@ fn with_version(
         ));
     }
     if flags & WILL != 0 {
-        connect.will = Some(will(flags, &mut reader, version)?);
+        connect.will = Some(read_will(flags, &mut reader, version)?);
     }
     // In 3.1 the user name and password may be missing although their flags are set: the packet length decides.
     let is_present = |reader: &Reader<'_>| version != Version::V3_1 || !reader.is_empty();
@@ -118,7 +118,7 @@ fn check_flags(first: u8, flags: u8, version: Version) -> Result<(), ProtocolErr
     Err(ProtocolError::malformed(what))
 }
 
-fn connection_properties<'a>(
+fn read_connect_properties<'a>(
     reader: &mut Reader<'a>,
     connect: &mut Connect<'a>,
 ) -> Result<(), ProtocolError> {
@@ -133,7 +133,7 @@ fn connection_properties<'a>(
         id::MAXIMUM_PACKET_SIZE,
     ]);
 
-    connect.user = properties(reader, ALLOWED, |field| {
+    connect.user_properties = properties(reader, ALLOWED, |field| {
         match field {
             Field::ReceiveMaximum(0) => return Err(ProtocolError::protocol("receive maximum must not be 0")),
             Field::MaximumPacketSize(0) => {
@@ -157,7 +157,7 @@ fn connection_properties<'a>(
     Ok(())
 }
 
-fn will<'a>(flags: u8, reader: &mut Reader<'a>, version: Version) -> Result<Will<'a>, ProtocolError> {
+fn read_will<'a>(flags: u8, reader: &mut Reader<'a>, version: Version) -> Result<Will<'a>, ProtocolError> {
     const ALLOWED: AllowedProperties = AllowedProperties::new(&[
         id::PAYLOAD_FORMAT,
         id::MESSAGE_EXPIRY,
@@ -177,7 +177,7 @@ fn will<'a>(flags: u8, reader: &mut Reader<'a>, version: Version) -> Result<Will
         })?,
         _ => Properties::default(),
     };
-    let topic = topic::name(reader.binary()?)?;
+    let topic = topic::validate_name(reader.binary()?)?;
     if topic.is_empty() {
         return Err(ProtocolError::protocol("will topic must not be empty"));
     }

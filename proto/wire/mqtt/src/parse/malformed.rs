@@ -5,15 +5,15 @@ use crate::Version::{self, *};
 use crate::{Parsed, parse};
 
 /// Converts hex such as `"30 02 0000"` to bytes.
-fn bytes(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().filter(|byte| *byte != b' ').collect();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
     digits.chunks(2).map(byte).collect()
 }
 
-fn check(version: Option<Version>, cases: &[(&str, ReasonCode, &str)]) {
+fn assert_reason_codes(version: Option<Version>, cases: &[(&str, ReasonCode, &str)]) {
     for (hex, code, name) in cases {
-        let wire = bytes(hex);
+        let wire = from_hex(hex);
         match parse(&wire, version, 1000) {
             Err(error) => assert_eq!(error.code, *code, "{name} ({error}): {hex}"),
             Ok(parsed) => panic!("{name}: {hex} is {parsed:?}"),
@@ -23,7 +23,7 @@ fn check(version: Option<Version>, cases: &[(&str, ReasonCode, &str)]) {
 
 #[test]
 fn first_byte_and_length() {
-    check(
+    assert_reason_codes(
         None,
         &[
             ("30", PROTOCOL_ERROR, "a message before CONNECT"),
@@ -31,7 +31,7 @@ fn first_byte_and_length() {
             ("16 03 01 02 00", MALFORMED_PACKET, "TLS"),
         ],
     );
-    check(
+    assert_reason_codes(
         Some(V5),
         &[
             ("10", PROTOCOL_ERROR, "second CONNECT"),
@@ -54,16 +54,16 @@ fn first_byte_and_length() {
             ("30 E707", PACKET_TOO_LARGE, "1,002 bytes"),
         ],
     );
-    check(Some(V3_1_1), &[("F0", PROTOCOL_ERROR, "AUTH in 3.1.1")]);
+    assert_reason_codes(Some(V3_1_1), &[("F0", PROTOCOL_ERROR, "AUTH in 3.1.1")]);
     assert_eq!(
-        parse(&bytes("30 E507"), Some(V5), 1000),
+        parse(&from_hex("30 E507"), Some(V5), 1000),
         Ok(Parsed::Incomplete { total: 1000 })
     );
 }
 
 #[test]
 fn connect() {
-    check(
+    assert_reason_codes(
         None,
         &[
             ("10 06 0003 4D5154 04", PROTOCOL_ERROR, "another name"),
@@ -169,7 +169,7 @@ fn connect() {
 
 #[test]
 fn connect_errors_carry_the_version() {
-    let broken = |hex| parse(&bytes(hex), None, 1000).unwrap_err();
+    let broken = |hex| parse(&from_hex(hex), None, 1000).unwrap_err();
     let error = broken("10 0C 0004 4D515454 04 00 000A 0000");
     assert_eq!((error.version, error.connack_v3()), (Some(V3_1_1), Some(2)));
     let error = broken("10 07 0004 4D515454 06");
@@ -180,7 +180,7 @@ fn connect_errors_carry_the_version() {
 
 #[test]
 fn publish() {
-    check(
+    assert_reason_codes(
         Some(V5),
         &[
             ("30 00", MALFORMED_PACKET, "no topic length"),
@@ -221,12 +221,12 @@ fn publish() {
             ),
         ],
     );
-    check(Some(V3_1_1), &[("30 02 0000", PROTOCOL_ERROR, "no topic")]);
+    assert_reason_codes(Some(V3_1_1), &[("30 02 0000", PROTOCOL_ERROR, "no topic")]);
 }
 
 #[test]
 fn acknowledgements() {
-    check(
+    assert_reason_codes(
         Some(V5),
         &[
             ("40 01 01", MALFORMED_PACKET, "half a packet id"),
@@ -252,7 +252,7 @@ fn acknowledgements() {
             ),
         ],
     );
-    check(
+    assert_reason_codes(
         Some(V3_1_1),
         &[
             ("40 03 0001 00", MALFORMED_PACKET, "PUBACK with a code"),
@@ -263,7 +263,7 @@ fn acknowledgements() {
 
 #[test]
 fn subscribe_and_unsubscribe() {
-    check(
+    assert_reason_codes(
         Some(V5),
         &[
             ("82 07 0000 00 0001 70 00", MALFORMED_PACKET, "packet id 0"),
@@ -312,7 +312,7 @@ fn subscribe_and_unsubscribe() {
             ),
         ],
     );
-    check(
+    assert_reason_codes(
         Some(V3_1_1),
         &[(
             "82 06 0001 0001 70 04",

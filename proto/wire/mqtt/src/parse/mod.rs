@@ -6,7 +6,7 @@ mod malformed;
 mod publish;
 mod subscribe;
 
-use crate::property::{AllowedProperties, Field, id, ignore, properties};
+use crate::property::{AllowedProperties, Field, id, ignore_property, properties};
 use crate::read::{Reader, var_int};
 use crate::{Ack, Auth, Disconnect, Packet, ProtocolError, ReasonCode, Version};
 
@@ -109,14 +109,14 @@ fn check_non_publish_first_byte(first: u8, version: Option<Version>) -> Result<(
 fn parse_non_publish(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, ProtocolError> {
     let reader = Reader::new(body);
     Ok(match first >> 4 {
-        kind::PUBACK => Packet::PubAck(ack(reader, version, PUBACK_PUBREC_CODES)?),
-        kind::PUBREC => Packet::PubRec(ack(reader, version, PUBACK_PUBREC_CODES)?),
-        kind::PUBREL => Packet::PubRel(ack(reader, version, PUBREL_PUBCOMP_CODES)?),
-        kind::PUBCOMP => Packet::PubComp(ack(reader, version, PUBREL_PUBCOMP_CODES)?),
+        kind::PUBACK => Packet::PubAck(parse_ack(reader, version, PUBACK_PUBREC_CODES)?),
+        kind::PUBREC => Packet::PubRec(parse_ack(reader, version, PUBACK_PUBREC_CODES)?),
+        kind::PUBREL => Packet::PubRel(parse_ack(reader, version, PUBREL_PUBCOMP_CODES)?),
+        kind::PUBCOMP => Packet::PubComp(parse_ack(reader, version, PUBREL_PUBCOMP_CODES)?),
         kind::SUBSCRIBE => Packet::Subscribe(subscribe::subscribe(reader, version)?),
         kind::UNSUBSCRIBE => Packet::Unsubscribe(subscribe::unsubscribe(reader, version)?),
-        kind::DISCONNECT => Packet::Disconnect(disconnect(reader, version)?),
-        kind::AUTH => Packet::Auth(auth(reader)?),
+        kind::DISCONNECT => Packet::Disconnect(parse_disconnect(reader, version)?),
+        kind::AUTH => Packet::Auth(parse_auth(reader)?),
         // `check_first_byte` has refused all other types.
         _ => reader.end().map(|()| Packet::PingReq)?,
     })
@@ -140,7 +140,7 @@ const PUBREL_PUBCOMP_CODES: &[ReasonCode] = &[ReasonCode::SUCCESS, ReasonCode::P
 
 const ACK_PROPERTIES: AllowedProperties = AllowedProperties::new(&[id::REASON]);
 
-fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result<Ack, ProtocolError> {
+fn parse_ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result<Ack, ProtocolError> {
     let id = reader.packet_id()?;
     let mut code = ReasonCode::SUCCESS;
     if version == Version::V5 && !reader.is_empty() {
@@ -151,7 +151,7 @@ fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result
             ));
         }
         if !reader.is_empty() {
-            properties(&mut reader, ACK_PROPERTIES, ignore)?;
+            properties(&mut reader, ACK_PROPERTIES, ignore_property)?;
         }
     }
     reader.end()?;
@@ -162,7 +162,7 @@ fn reason_code(value: u8) -> Result<ReasonCode, ProtocolError> {
     ReasonCode::from_u8(value).ok_or(ProtocolError::protocol("unknown reason code"))
 }
 
-fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>, ProtocolError> {
+fn parse_disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>, ProtocolError> {
     const ALLOWED: AllowedProperties =
         AllowedProperties::new(&[id::SESSION_EXPIRY, id::SERVER_REFERENCE, id::REASON]);
 
@@ -189,7 +189,7 @@ fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>
     Ok(disconnect)
 }
 
-fn auth(mut reader: Reader<'_>) -> Result<Auth<'_>, ProtocolError> {
+fn parse_auth(mut reader: Reader<'_>) -> Result<Auth<'_>, ProtocolError> {
     const ALLOWED: AllowedProperties =
         AllowedProperties::new(&[id::AUTHENTICATION_METHOD, id::AUTHENTICATION_DATA, id::REASON]);
 
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(subscribe.filters().collect::<Vec<_>>(), [special, plain]);
     }
 
-    const SAMPLES: [&[u8]; 6] = [
+    const VALID_PACKETS: [&[u8]; 6] = [
         b"\x10\x25\x00\x04MQTT\x05\xc6\x00\x0a\x05\x11\x00\x00\x00\x09\x00\x01c\x05\x18\x00\x00\x00\x01\x00\x01t\x00\x01p\x00\x01u\x00\x01p",
         b"\x32\x12\x00\x03a/b\x00\x01\x07\x26\x00\x01k\x00\x01vabc",
         b"\x82\x16\x00\x01\x02\x0b\x01\x00\x0c$share/g/a/+\x01\x00\x01#",
@@ -323,7 +323,7 @@ mod tests {
     /// Generates valid packets with up to three bytes changed.
     fn mutated_packets() -> impl Strategy<Value = Vec<u8>> {
         let changes = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4);
-        (prop::sample::select(&SAMPLES[..]), changes).prop_map(|(sample, changes)| {
+        (prop::sample::select(&VALID_PACKETS[..]), changes).prop_map(|(sample, changes)| {
             let mut wire = sample.to_vec();
             for (at, byte) in changes {
                 *at.get_mut(&mut wire) = byte;

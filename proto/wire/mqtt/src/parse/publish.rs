@@ -21,7 +21,7 @@ pub(super) fn check_flags(first: u8) -> Result<(), ProtocolError> {
 #[inline]
 pub(super) fn publish(first: u8, body: &[u8], version: Version) -> Result<Publish<'_>, ProtocolError> {
     let mut reader = Reader::new(body);
-    let topic = topic::name(reader.binary()?)?;
+    let topic = topic::validate_name(reader.binary()?)?;
     let qos = QoS::from_bits(first >> 1 & 0b11).unwrap_or_default();
     let id = match qos {
         QoS::AtMostOnce => 0,

@@ -1,10 +1,11 @@
 //! Parses SUBSCRIBE and UNSUBSCRIBE.
 
-use crate::property::{AllowedProperties, Field, id, ignore, properties};
+use crate::property::{AllowedProperties, Field, id, ignore_property, properties};
 use crate::read::Reader;
 use crate::topic::check_filter;
 use crate::{
-    Filter, Properties, ProtocolError, QoS, RetainHandling, Subscribe, Unsubscribe, Version, shared,
+    Filter, Properties, ProtocolError, QoS, RetainHandling, Subscribe, Unsubscribe, Version,
+    split_shared_filter,
 };
 
 const NO_FILTER: ProtocolError = ProtocolError::protocol("at least one topic filter is required");
@@ -37,9 +38,9 @@ pub(super) fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subs
         return Err(NO_FILTER);
     }
     while !reader.is_empty() {
-        let filter = filter(&mut reader, version)?;
+        let filter = read_filter(&mut reader, version)?;
         check_filter(filter.filter)?;
-        if filter.no_local && shared(filter.filter).is_some() {
+        if filter.no_local && split_shared_filter(filter.filter).is_some() {
             return Err(ProtocolError::protocol(
                 "No Local is not allowed on a shared subscription",
             ));
@@ -48,7 +49,7 @@ pub(super) fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subs
     Ok(Subscribe {
         id,
         subscription_id,
-        user,
+        user_properties: user,
         filters,
     })
 }
@@ -61,7 +62,7 @@ pub(super) fn unsubscribe(
 
     let id = packet_id(&mut reader)?;
     let user = match version {
-        Version::V5 => properties(&mut reader, ALLOWED, ignore)?,
+        Version::V5 => properties(&mut reader, ALLOWED, ignore_property)?,
         _ => Properties::default(),
     };
     let filters = reader.rest();
@@ -71,11 +72,15 @@ pub(super) fn unsubscribe(
     while !reader.is_empty() {
         check_filter(reader.text()?)?;
     }
-    Ok(Unsubscribe { id, user, filters })
+    Ok(Unsubscribe {
+        id,
+        user_properties: user,
+        filters,
+    })
 }
 
 /// Reads a filter and its subscription options. In 3.x the only option is the QoS.
-fn filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Filter<'a>, ProtocolError> {
+fn read_filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Filter<'a>, ProtocolError> {
     let filter = reader.text()?;
     let options = reader.u8()?;
     let reserved = if version == Version::V5 {
@@ -110,7 +115,7 @@ impl<'a> Subscribe<'a> {
         let mut reader = Reader::new(self.filters);
         // The filters were validated during parsing. They are read as 5.0 for all versions, because the option bits that 3.x
         // lacks are 0, which gives the 3.x behavior.
-        std::iter::from_fn(move || filter(&mut reader, Version::V5).ok())
+        std::iter::from_fn(move || read_filter(&mut reader, Version::V5).ok())
     }
 }
 

@@ -68,7 +68,7 @@ pub fn connect(connect: &Connect<'_>) -> v5::Connect {
             topic_alias_max: (connect.topic_alias_maximum > 0).then_some(connect.topic_alias_maximum),
             request_response_info: connect.request_response_information.then_some(true),
             request_problem_info: (!connect.request_problem_information).then_some(false),
-            user_properties: properties(&connect.user).user_properties,
+            user_properties: properties(&connect.user_properties).user_properties,
             auth_method: connect.authentication_method.map(Arc::from),
             auth_data: connect.authentication_data.map(Bytes::copy_from_slice),
         },
@@ -133,7 +133,7 @@ pub fn subscribe(subscribe: &Subscribe<'_>) -> v5::Subscribe {
         pid: Pid::try_from(subscribe.id).unwrap(),
         properties: v5::SubscribeProperties {
             subscription_id: id.map(|id| v5::VarByteInt::try_from(id).unwrap()),
-            user_properties: properties(&subscribe.user).user_properties,
+            user_properties: properties(&subscribe.user_properties).user_properties,
         },
         topics: subscribe
             .filters()
@@ -155,7 +155,7 @@ pub fn unsubscribe(unsubscribe: &Unsubscribe<'_>) -> v5::Unsubscribe {
         .filters()
         .map(|filter| TopicFilter::try_from(filter).unwrap());
     let mut theirs = v5::Unsubscribe::new(Pid::try_from(unsubscribe.id).unwrap(), filters.collect());
-    theirs.properties.user_properties = properties(&unsubscribe.user).user_properties;
+    theirs.properties.user_properties = properties(&unsubscribe.user_properties).user_properties;
     theirs
 }
 

@@ -16,10 +16,10 @@ fuzz_target!(|data: &str| {
         Ok(selector.matches(|name| (name != "none").then_some(value)))
     };
     match selects(text) {
-        Ok(has_selectors) => {
+        Ok(is_selected) => {
             // A selector and its negation never both match. The negation may exceed the nesting limit.
             let is_opposite_selected = selects(&format!("NOT ({text})")).unwrap_or(false);
-            assert!(!(has_selectors && is_opposite_selected));
+            assert!(!(is_selected && is_opposite_selected));
         }
         Err::<_, wire_stomp::selector::SelectorError>(error) => {
             assert!((1..=text.chars().count() + 1).contains(&error.position));

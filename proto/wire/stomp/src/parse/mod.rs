@@ -67,7 +67,7 @@ impl Parser {
     }
 
     /// Switches to the negotiated version and new limits once the CONNECT is accepted.
-    pub fn connected(&mut self, version: Version, limits: Limits) {
+    pub fn on_connected(&mut self, version: Version, limits: Limits) {
         self.version = Some(version);
         self.limits = limits;
     }
@@ -100,8 +100,8 @@ impl Parser {
         let Some(frame_bytes) = data.get(..total) else {
             return Ok(Parsed::Incomplete { total });
         };
-        let frame =
-            std::mem::replace(&mut self.partial, PartialFrame::EMPTY).frame(frame_bytes, self.version)?;
+        let frame = std::mem::replace(&mut self.partial, PartialFrame::EMPTY)
+            .into_frame(frame_bytes, self.version)?;
         Ok(Parsed::Frame(frame, total))
     }
 
@@ -111,14 +111,14 @@ impl Parser {
             let from = self.partial.scanned;
             let end = memchr::memchr2(b'\n', 0, &data[from..]).map(|at| from + at);
             let line = &data[self.partial.line_start..end.unwrap_or(data.len())];
-            self.check_len(line)?;
+            self.check_line_len(line)?;
             let Some(end) = end else {
                 self.partial.scanned = data.len();
                 return Ok(data.len() + 1);
             };
             if data[end] == 0 {
                 if self.partial.headers_start == 0 {
-                    self.command(line)?;
+                    self.parse_command(line)?;
                 }
                 return Err(ProtocolError::NoEmptyLine);
             }
@@ -133,7 +133,7 @@ impl Parser {
         Ok(partial.scanned + 1)
     }
 
-    fn check_len(&self, line: &[u8]) -> Result<(), ProtocolError> {
+    fn check_line_len(&self, line: &[u8]) -> Result<(), ProtocolError> {
         if self.partial.headers_start == 0 && line.len() > MAX_COMMAND_BYTES {
             return Err(unknown_command(&line[..MAX_COMMAND_BYTES]));
         }
@@ -148,20 +148,20 @@ impl Parser {
     /// Processes a complete line; `next` is the start of the following line.
     fn process_line(&mut self, line: &[u8], next: usize) -> Result<(), ProtocolError> {
         if self.partial.headers_start == 0 {
-            self.partial.command = self.command(line)?;
+            self.partial.command = self.parse_command(line)?;
             self.partial.headers_start = next;
         } else if line.is_empty() {
             self.partial.headers_end = self.partial.line_start;
             self.partial.body_start = next;
         } else {
-            self.header(line)?;
+            self.process_header_line(line)?;
         }
         self.partial.line_start = next;
         self.partial.scanned = next;
         Ok(())
     }
 
-    fn command(&self, name: &[u8]) -> Result<Command, ProtocolError> {
+    fn parse_command(&self, name: &[u8]) -> Result<Command, ProtocolError> {
         let command = Command::from_name(name).ok_or_else(|| unknown_command(name))?;
         match (command.is_connect(), self.version) {
             (false, None) => Err(ProtocolError::NotConnected(command)),
@@ -170,7 +170,7 @@ impl Parser {
         }
     }
 
-    fn header(&mut self, line: &[u8]) -> Result<(), ProtocolError> {
+    fn process_header_line(&mut self, line: &[u8]) -> Result<(), ProtocolError> {
         let max = self.limits.max_headers;
         if self.partial.header_count == max {
             return Err(ProtocolError::TooManyHeaders { max });
@@ -228,7 +228,7 @@ impl PartialFrame {
     };
 
     /// Builds the frame; `data` must be exactly the complete frame.
-    fn frame(self, data: &[u8], version: Option<Version>) -> Result<Frame<'_>, ProtocolError> {
+    fn into_frame(self, data: &[u8], version: Option<Version>) -> Result<Frame<'_>, ProtocolError> {
         let (body, end) = data[self.body_start..].split_at(data.len() - 1 - self.body_start);
         if end != [0] {
             return Err(ProtocolError::NoNul {
@@ -236,11 +236,11 @@ impl PartialFrame {
             });
         }
         // Each line was already validated as UTF-8.
-        let header_count =
+        let header_text =
             std::str::from_utf8(&data[self.headers_start..self.headers_end]).unwrap_or_default();
         Ok(Frame {
             command: self.command,
-            headers: Headers::new(header_count, version),
+            headers: Headers::new(header_text, version),
             body,
         })
     }

@@ -16,7 +16,7 @@ const LIMITS: Limits = Limits {
 fn parser(version: Option<Version>) -> Parser {
     let mut parser = Parser::new(LIMITS);
     if let Some(version) = version {
-        parser.connected(version, LIMITS);
+        parser.on_connected(version, LIMITS);
     }
     parser
 }
@@ -49,8 +49,8 @@ fn a_connect_of_each_version() {
     assert_eq!(
         frame.heart_beat(),
         Ok(HeartBeat {
-            sends_ms: 10,
-            wants_ms: 20
+            send_interval_ms: 10,
+            receive_interval_ms: 20
         })
     );
     assert_eq!(frame.receipt(), None);
@@ -301,7 +301,7 @@ fn parse_all(wire: &[u8], version: Option<Version>, read_sizes: &[usize]) -> Vec
             Ok(Parsed::Frame(frame, len)) => {
                 events.push(format!("{frame:?}"));
                 if frame.command.is_connect() {
-                    parser.connected(frame.version().unwrap_or(Version::V1_2), LIMITS);
+                    parser.on_connected(frame.version().unwrap_or(Version::V1_2), LIMITS);
                 }
                 start += len;
             }
@@ -320,7 +320,7 @@ fn parse_all(wire: &[u8], version: Option<Version>, read_sizes: &[usize]) -> Vec
     }
 }
 
-const PIECES: [&str; 22] = [
+const FRAME_FRAGMENTS: [&str; 22] = [
     "CONNECT\naccept-version:1.1\n\n\0",
     "SEND\n",
     "SUBSCRIBE\r\n",
@@ -348,7 +348,7 @@ const PIECES: [&str; 22] = [
 proptest! {
     #[test]
     fn cuts_change_nothing(
-        pieces in vec(prop::sample::select(&PIECES[..]), 0..12),
+        pieces in vec(prop::sample::select(&FRAME_FRAGMENTS[..]), 0..12),
         noise in vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
         version in prop::sample::select(&[None, Some(Version::V1_0), Some(Version::V1_1), Some(Version::V1_2)][..]),
         cuts in vec(1..20_usize, 1..5),
@@ -377,7 +377,7 @@ proptest! {
         wire.extend_from_slice(encode::END);
         let large = Limits { max_frame_bytes: 1000, max_headers: 10, ..LIMITS };
         let mut parser = Parser::new(large);
-        parser.connected(version, large);
+        parser.on_connected(version, large);
         let Ok(Parsed::Frame(frame, len)) = parser.parse(&wire) else { panic!() };
         prop_assert_eq!((frame.body, len), (&body[..], wire.len()));
         let read: Vec<_> = headers(&frame).split_off(2);

@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
         depth: 0,
         scans: 0,
     };
-    let condition = parser.condition(Parser::or_expression)?;
+    let condition = parser.expect_condition(Parser::or_expression)?;
     match parser.token {
         Token::End => Ok(condition),
         _ => Err(parser.expected("an operator or end of input")),
@@ -108,28 +108,28 @@ impl<'a> Parser<'a> {
         Err(self.lexer.error(start, format!("expected a {name}")))
     }
 
-    fn condition(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
+    fn expect_condition(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
         let start = self.start;
         let expression = part(self)?;
         self.check_type(expression, Kind::Condition, start)
     }
 
-    fn number(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
+    fn expect_number(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
         let start = self.start;
         let expression = part(self)?;
         self.check_type(expression, Kind::Number, start)
     }
 
     fn or_expression(&mut self) -> Result<Expression> {
-        self.list("OR", Self::and_expression, Expression::Or)
+        self.operand_list("OR", Self::and_expression, Expression::Or)
     }
 
     fn and_expression(&mut self) -> Result<Expression> {
-        self.list("AND", Self::not, Expression::And)
+        self.operand_list("AND", Self::not_expression, Expression::And)
     }
 
     /// Parses one or more operands separated by `keyword`, and joins several with `combine`.
-    fn list(
+    fn operand_list(
         &mut self,
         keyword: &str,
         part: fn(&mut Self) -> Result<Expression>,
@@ -142,16 +142,16 @@ impl<'a> Parser<'a> {
         }
         let mut parts = vec![self.check_type(first, Kind::Condition, start)?];
         while self.take(keyword)? {
-            parts.push(self.condition(part)?);
+            parts.push(self.expect_condition(part)?);
         }
         Ok(combine(parts))
     }
 
-    fn not(&mut self) -> Result<Expression> {
+    fn not_expression(&mut self) -> Result<Expression> {
         if !self.take("NOT")? {
             return self.comparison();
         }
-        let condition = self.nested(|parser| parser.condition(Self::not))?;
+        let condition = self.nested(|parser| parser.expect_condition(Self::not_expression))?;
         Ok(Expression::Not(condition.into()))
     }
 
@@ -161,17 +161,17 @@ impl<'a> Parser<'a> {
         if self.take("IS")? {
             let is_not_null = self.take("NOT")?;
             self.require("NULL")?;
-            let is_null = Expression::IsNull(self.name(left, start, "IS")?);
+            let is_null = Expression::IsNull(self.require_header_name(left, start, "IS")?);
             return Ok(negate_if(is_not_null, is_null));
         }
         let is_negated = self.take("NOT")?;
         let condition = if self.take("BETWEEN")? {
             self.between(left, start)?
         } else if self.take("IN")? {
-            let name = self.name(left, start, "IN")?;
-            Expression::In(name, self.literals()?)
+            let name = self.require_header_name(left, start, "IN")?;
+            Expression::In(name, self.literal_list()?)
         } else if self.take("LIKE")? {
-            let name = self.name(left, start, "LIKE")?;
+            let name = self.require_header_name(left, start, "LIKE")?;
             Expression::Like(name, self.pattern()?)
         } else if is_negated {
             return Err(self.expected("BETWEEN, IN or LIKE"));
@@ -182,7 +182,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Requires the left operand of `operator` to be a header, and returns its name.
-    fn name(&self, left: Expression, start: usize, operator: &str) -> Result<String> {
+    fn require_header_name(&self, left: Expression, start: usize, operator: &str) -> Result<String> {
         match left {
             Expression::Header(name) => Ok(name),
             _ => Err(self
@@ -193,16 +193,16 @@ impl<'a> Parser<'a> {
 
     fn between(&mut self, value: Expression, start: usize) -> Result<Expression> {
         let value = self.check_type(value, Kind::Number, start)?;
-        let low = self.number(Self::sum)?;
+        let low = self.expect_number(Self::sum)?;
         self.require("AND")?;
-        let high = self.number(Self::sum)?;
+        let high = self.expect_number(Self::sum)?;
         Ok(Expression::And(vec![
             Expression::Compare([value.clone(), low].into(), Operator::GreaterOrEqual),
             Expression::Compare([value, high].into(), Operator::LessOrEqual),
         ]))
     }
 
-    fn literals(&mut self) -> Result<Vec<Expression>> {
+    fn literal_list(&mut self) -> Result<Vec<Expression>> {
         let mut items = Vec::new();
         self.require("(")?;
         loop {
@@ -226,11 +226,11 @@ impl<'a> Parser<'a> {
 
     fn pattern(&mut self) -> Result<Pattern> {
         let start = self.start;
-        let pattern = self.text("a pattern in single quotes")?;
+        let pattern = self.take_string_literal("a pattern in single quotes")?;
         let mut escape = None;
         if self.take("ESCAPE")? {
             let start = self.start;
-            let text = self.text("a character in single quotes")?;
+            let text = self.take_string_literal("a character in single quotes")?;
             let mut letters = text.chars();
             escape = letters.next();
             if escape.is_none() || letters.next().is_some() {
@@ -238,7 +238,7 @@ impl<'a> Parser<'a> {
             }
         }
         let pattern = Pattern::new(&pattern, escape).map_err(|what| self.lexer.error(start, what))?;
-        self.count_scans(pattern.scans(), start)?;
+        self.count_scans(pattern.max_scans(), start)?;
         Ok(pattern)
     }
 
@@ -251,7 +251,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    fn text(&mut self, what: &str) -> Result<String> {
+    fn take_string_literal(&mut self, what: &str) -> Result<String> {
         let Token::Text(text) = &mut self.token else {
             return Err(self.expected(what));
         };
@@ -311,7 +311,7 @@ impl<'a> Parser<'a> {
         let mut others = Vec::new();
         while let Some((symbol, operator)) = operators.iter().find(|(symbol, _)| self.is_next(symbol)) {
             self.take(symbol)?;
-            others.push((*operator, self.number(part)?));
+            others.push((*operator, self.expect_number(part)?));
         }
         if others.is_empty() {
             return Ok(first);
@@ -327,9 +327,9 @@ impl<'a> Parser<'a> {
         }
         self.advance()?;
         if let Token::Number(digits) = self.token {
-            return self.literal(&format!("{}{digits}", if is_negative { "-" } else { "" }));
+            return self.number_literal(&format!("{}{digits}", if is_negative { "-" } else { "" }));
         }
-        let number = self.nested(|parser| parser.number(Self::unary))?;
+        let number = self.nested(|parser| parser.expect_number(Self::unary))?;
         let sign = if is_negative { -1 } else { 1 };
         Ok(Expression::Arithmetic(
             Expression::Integer(sign).into(),
@@ -338,7 +338,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes a number token; `digits` is its text, including any sign.
-    fn literal(&mut self, digits: &str) -> Result<Expression> {
+    fn number_literal(&mut self, digits: &str) -> Result<Expression> {
         // Java's suffix for long integers.
         let plain = digits.strip_suffix(['l', 'L']).unwrap_or(digits);
         let literal = match number(plain) {
@@ -352,7 +352,7 @@ impl<'a> Parser<'a> {
 
     fn primary(&mut self) -> Result<Expression> {
         if let Token::Number(digits) = self.token {
-            return self.literal(digits);
+            return self.number_literal(digits);
         }
         if self.take("(")? {
             let inner = self.nested(Self::or_expression)?;

@@ -7,7 +7,7 @@ pub(super) struct Pattern(Vec<Segment>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Segment {
     /// The segment's characters; `None` stands for `_`.
-    letters: Vec<Option<char>>,
+    chars: Vec<Option<char>>,
     /// The segment as a string if it has no `_`, which allows a linear-time search.
     literal: Option<String>,
 }
@@ -37,11 +37,11 @@ impl Pattern {
 
     /// Upper bound on the number of full scans of the text that a match needs. The first and last segments are anchored and need
     /// no search.
-    pub(super) fn scans(&self) -> usize {
+    pub(super) fn max_scans(&self) -> usize {
         let [_, middle @ .., _] = &self.0[..] else {
             return 0;
         };
-        let scans = |segment: &Segment| segment.literal.as_ref().map_or(segment.letters.len(), |_| 1);
+        let scans = |segment: &Segment| segment.literal.as_ref().map_or(segment.chars.len(), |_| 1);
         middle.iter().map(scans).max().unwrap_or(0)
     }
 
@@ -52,7 +52,7 @@ impl Pattern {
         let rest = first
             .strip_prefix_of(text)
             .and_then(|rest| middle.iter().try_fold(rest, |rest, segment| segment.find(rest)));
-        rest.is_some_and(|rest| matches_prefix(last.letters.iter().rev(), rest.chars().rev()))
+        rest.is_some_and(|rest| matches_prefix(last.chars.iter().rev(), rest.chars().rev()))
     }
 }
 
@@ -60,14 +60,14 @@ impl Segment {
     fn new(letters: Vec<Option<char>>) -> Self {
         Self {
             literal: letters.iter().copied().collect(),
-            letters,
+            chars: letters,
         }
     }
 
     /// Returns the rest of `text` if it starts with this segment.
     fn strip_prefix_of<'t>(&self, text: &'t str) -> Option<&'t str> {
         let mut rest = text.chars();
-        matches_prefix(self.letters.iter(), &mut rest).then_some(rest.as_str())
+        matches_prefix(self.chars.iter(), &mut rest).then_some(rest.as_str())
     }
 
     /// Returns the rest of `text` after the first match of this segment.
@@ -125,12 +125,14 @@ mod tests {
     }
 
     /// Reference matcher: `%` matches either nothing, or one character followed by `%`.
-    fn naive(text: &[char], pattern: &[char]) -> bool {
+    fn reference_matches(text: &[char], pattern: &[char]) -> bool {
         match (pattern, text) {
             ([], []) => true,
-            (['%', rest @ ..], _) => naive(text, rest) || (!text.is_empty() && naive(&text[1..], pattern)),
-            (['_', pattern @ ..], [_, text @ ..]) => naive(text, pattern),
-            ([a, pattern @ ..], [b, text @ ..]) => a == b && naive(text, pattern),
+            (['%', rest @ ..], _) => {
+                reference_matches(text, rest) || (!text.is_empty() && reference_matches(&text[1..], pattern))
+            }
+            (['_', pattern @ ..], [_, text @ ..]) => reference_matches(text, pattern),
+            ([a, pattern @ ..], [b, text @ ..]) => a == b && reference_matches(text, pattern),
             _ => false,
         }
     }
@@ -139,7 +141,7 @@ mod tests {
         #[test]
         fn agrees_with_the_definition(text in "[ab]{0,8}", pattern in "[ab%_]{0,8}") {
             let letters = |text: &str| text.chars().collect::<Vec<_>>();
-            prop_assert_eq!(like(&text, &pattern), naive(&letters(&text), &letters(&pattern)));
+            prop_assert_eq!(like(&text, &pattern), reference_matches(&letters(&text), &letters(&pattern)));
         }
     }
 }

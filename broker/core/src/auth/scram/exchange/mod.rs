@@ -71,7 +71,7 @@ impl ClientFirst {
         let nonce =
             nonce.filter(|nonce| !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic()));
         Ok(Self {
-            user: unescaped(name)?,
+            user: unescape_name(name)?,
             header: format!("{binding},{authzid},"),
             nonce: nonce.ok_or(ScramError::Malformed("no nonce"))?.to_owned(),
             bare: bare.to_owned(),
@@ -141,7 +141,7 @@ fn text_of(message: &[u8]) -> Result<&str, ScramError> {
 }
 
 /// Decodes a SCRAM user name, in which `,` and `=` are escaped as `=2C` and `=3D`.
-fn unescaped(name: &str) -> Result<String, ScramError> {
+fn unescape_name(name: &str) -> Result<String, ScramError> {
     let mut parts = name.split('=');
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -6,13 +6,13 @@
 
 use std::collections::HashMap;
 
-use super::tracker::{ABSENT, Change, Local, MAX_TOPICS, Progress, RetainedTracker};
+use super::tracker::{ABSENT_DIGEST, Change, LocalRetained, MAX_TOPICS, Progress, RetainedTracker};
 use crate::topics::{FlowDirection, matches};
 use crate::wire::digest;
 
 /// The classification of an incoming retained message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Observed {
+pub(crate) enum RetainedKind {
     Live,
     /// The peer's stored retained value, which replaces the local one.
     Current,
@@ -36,24 +36,24 @@ pub(super) enum Phase {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Arrival {
     /// The packet has the snapshot's subscription identifier.
-    pub(crate) is_marked: bool,
+    pub(crate) has_snapshot_id: bool,
     /// The packet may be a live QoS 1 or 2 message.
-    pub(crate) needs_proof: bool,
+    pub(crate) may_be_live: bool,
 }
 
 #[derive(Debug)]
-struct Request {
+struct RetainedRequest {
     filter: String,
     /// The peer's in-flight window was not full at the SUBSCRIBE, so no live message was queued ahead of the retained ones.
     had_capacity: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Snapshot {
-    pub(super) topics: HashMap<String, Expected>,
-    requests: Vec<Request>,
+pub(super) struct RetainedSnapshot {
+    pub(super) topics: HashMap<String, TopicComparison>,
+    requests: Vec<RetainedRequest>,
     /// Number of `requests` that were sent before the last SUBSCRIBE packet.
-    earlier: usize,
+    earlier_requests: usize,
     pub(super) phase: Phase,
     /// At least one of the peer's retained values equals the local one, so the peer has not lost its retained state.
     pub(super) has_match: bool,
@@ -64,10 +64,10 @@ pub(super) struct Snapshot {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Expected {
-    pub(super) local: Local,
+pub(super) struct TopicComparison {
+    pub(super) local: LocalRetained,
     /// The same remote topic is bridged in both directions.
-    is_shared: bool,
+    is_bidirectional: bool,
     /// If the value has changed locally, the digest of the peer's previous value.
     superseded: Option<u64>,
     /// The last value that the peer is known to have had. It need not be delivered to local subscribers again.
@@ -79,38 +79,41 @@ pub(super) struct Expected {
     pub(super) is_stored: bool,
 }
 
-impl Expected {
+impl TopicComparison {
     /// Whether the peer has not returned a retained value that this broker has, although no local change explains that.
     pub(super) fn is_missing(&self) -> bool {
-        !self.is_seen && self.local.digest != ABSENT && self.superseded.is_none()
+        !self.is_seen && self.local.digest != ABSENT_DIGEST && self.superseded.is_none()
     }
 
     /// Whether the local retained value is kept when the peer sends one with this `digest`. `is_copy` means that the peer sent
     /// its stored value rather than a live message.
-    fn prevails(&self, digest: u64, is_copy: bool) -> bool {
+    fn local_value_wins(&self, digest: u64, is_copy: bool) -> bool {
         digest == self.local.digest || self.superseded == Some(digest) || (self.wins_conflict && is_copy)
     }
 }
 
-impl Snapshot {
+impl RetainedSnapshot {
     pub(super) fn is_requested(&self) -> bool {
         !self.requests.is_empty()
     }
 
     /// The number of topics that the peer has sent.
-    pub(super) fn seen(&self) -> usize {
+    pub(super) fn seen_count(&self) -> usize {
         self.topics.values().filter(|expected| expected.is_seen).count()
     }
 
     /// The last values that the peer is known to have had on two-way topics.
     pub(super) fn into_shared_values(self) -> HashMap<String, u64> {
-        let shared = self.topics.into_iter().filter(|(_, expected)| expected.is_shared);
+        let shared = self
+            .topics
+            .into_iter()
+            .filter(|(_, expected)| expected.is_bidirectional);
         shared
             .map(|(topic, expected)| (topic, expected.superseded.unwrap_or(expected.local.digest)))
             .collect()
     }
 
-    fn entry(&mut self, topic: &str) -> Option<&mut Expected> {
+    fn entry(&mut self, topic: &str) -> Option<&mut TopicComparison> {
         if self.topics.len() < MAX_TOPICS {
             return Some(self.topics.entry(topic.to_owned()).or_default());
         }
@@ -125,7 +128,8 @@ impl Snapshot {
             direction == FlowDirection::Out,
         );
         if direction == FlowDirection::In {
-            (expected.local.digest, expected.is_seen, expected.is_stored) = (digest, true, digest != ABSENT);
+            (expected.local.digest, expected.is_seen, expected.is_stored) =
+                (digest, true, digest != ABSENT_DIGEST);
         }
         if phase == Phase::Lingering {
             expected.copies = usize::MAX;
@@ -135,7 +139,12 @@ impl Snapshot {
 
 impl RetainedTracker {
     /// Records a topic's local retained value, for comparison with the one that the peer is about to be asked for.
-    pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) -> &mut Expected {
+    pub(super) fn expect_topic(
+        &mut self,
+        topic: &str,
+        mut local: LocalRetained,
+        is_shared: bool,
+    ) -> &mut TopicComparison {
         let has_changed = is_shared && self.has_changed(topic, local);
         let change = self.changes.get(topic);
         if let Some(change) =
@@ -148,17 +157,17 @@ impl RetainedTracker {
             .filter(|change| change.progress == Progress::Confirmed)
             .map(|change| change.digest);
         let before = confirmed.or_else(|| self.rows.get(topic).map(|row| row.digest));
-        let expected = Expected {
+        let expected = TopicComparison {
             local,
-            is_shared,
-            superseded: has_changed.then(|| before.unwrap_or(ABSENT)),
-            at_peer: change.and_then(Change::at_peer).or(before),
+            is_bidirectional: is_shared,
+            superseded: has_changed.then(|| before.unwrap_or(ABSENT_DIGEST)),
+            at_peer: change.and_then(Change::digest_at_peer).or(before),
             // The local value may be absent only because it expired, so an absence wins a conflict only if the bridge recorded
             // an outbound change.
             wins_conflict: has_changed
-                && (local.digest != ABSENT
+                && (local.digest != ABSENT_DIGEST
                     || change.is_some_and(|change| change.direction == FlowDirection::Out)),
-            ..Expected::default()
+            ..TopicComparison::default()
         };
         self.snapshot
             .get_or_insert_default()
@@ -170,17 +179,17 @@ impl RetainedTracker {
 
     /// Records that a SUBSCRIBE was written, followed by `ping`. `is_idle`: all of the peer's earlier messages had been
     /// acknowledged.
-    pub(crate) fn subscribing<'a>(
+    pub(crate) fn on_subscribe_sent<'a>(
         &mut self,
         filters: impl IntoIterator<Item = &'a str>,
         is_idle: bool,
         ping: u64,
     ) {
         let snapshot = self.snapshot.get_or_insert_default();
-        snapshot.earlier = snapshot.requests.len();
+        snapshot.earlier_requests = snapshot.requests.len();
         snapshot
             .requests
-            .extend(filters.into_iter().map(|filter| Request {
+            .extend(filters.into_iter().map(|filter| RetainedRequest {
                 filter: filter.to_owned(),
                 had_capacity: is_idle,
             }));
@@ -195,7 +204,7 @@ impl RetainedTracker {
                 && change.direction == FlowDirection::Out
                 && change.progress == Progress::Sent
             {
-                expected.is_stored = change.digest != ABSENT;
+                expected.is_stored = change.digest != ABSENT_DIGEST;
             }
         }
     }
@@ -207,7 +216,7 @@ impl RetainedTracker {
         if let Some(snapshot) = &mut self.snapshot
             && (snapshot.phase == Phase::Subscribing || pongs < snapshot.ping)
         {
-            for request in snapshot.requests.iter_mut().skip(snapshot.earlier) {
+            for request in snapshot.requests.iter_mut().skip(snapshot.earlier_requests) {
                 request.had_capacity = snapshot.phase != Phase::Subscribing;
             }
         }
@@ -220,7 +229,7 @@ impl RetainedTracker {
         }
     }
 
-    pub(crate) fn subscribed(&mut self) {
+    pub(crate) fn on_suback(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.phase = Phase::Receiving;
         }
@@ -228,7 +237,7 @@ impl RetainedTracker {
 
     /// Returns a topic's comparison state, or `None` if a retained value has already arrived for it; the session then delivers
     /// every later one.
-    fn unseen(&mut self, topic: &str) -> Option<&mut Expected> {
+    fn unseen_topic(&mut self, topic: &str) -> Option<&mut TopicComparison> {
         self.snapshot
             .as_mut()?
             .entry(topic)
@@ -237,7 +246,7 @@ impl RetainedTracker {
 
     /// Notes a value from the snapshot connection. Returns whether it differs, and must be kept for [`Self::observe_stored`].
     pub(super) fn note_stored(&mut self, topic: &str, payload: &[u8]) -> bool {
-        let Some(expected) = self.unseen(topic) else {
+        let Some(expected) = self.unseen_topic(topic) else {
             return false;
         };
         let digest = digest(payload);
@@ -251,25 +260,26 @@ impl RetainedTracker {
     /// Records that the peer's value came from this bridge. If a local client has since written another value, the peer lost
     /// that one in a crash.
     pub(crate) fn note_own(&mut self, topic: &str) {
-        if let Some(expected) = self.unseen(topic) {
-            expected.wins_conflict |=
-                expected.is_shared && !expected.local.is_from_peer && expected.local.digest != ABSENT;
+        if let Some(expected) = self.unseen_topic(topic) {
+            expected.wins_conflict |= expected.is_bidirectional
+                && !expected.local.is_from_peer
+                && expected.local.digest != ABSENT_DIGEST;
         }
     }
 
     /// Classifies a value from the snapshot connection, once the session has caught up with it.
-    pub(crate) fn observe_stored(&mut self, topic: &str, payload: &[u8]) -> Observed {
-        let Some(expected) = self.unseen(topic) else {
-            return Observed::Redundant;
+    pub(crate) fn observe_stored(&mut self, topic: &str, payload: &[u8]) -> RetainedKind {
+        let Some(expected) = self.unseen_topic(topic) else {
+            return RetainedKind::Redundant;
         };
         let digest = digest(payload);
-        let is_redundant = expected.prevails(digest, true);
+        let is_redundant = expected.local_value_wins(digest, true);
         expected.at_peer = Some(digest);
         self.record_seen(topic, digest, is_redundant);
         if is_redundant {
-            Observed::Redundant
+            RetainedKind::Redundant
         } else {
-            Observed::Current
+            RetainedKind::Current
         }
     }
 
@@ -280,38 +290,38 @@ impl RetainedTracker {
         topic: &str,
         payload: &[u8],
         arrival: Arrival,
-    ) -> Observed {
+    ) -> RetainedKind {
         let Arrival {
-            is_marked,
-            needs_proof,
+            has_snapshot_id: is_marked,
+            may_be_live: needs_proof,
         } = arrival;
-        self.peer_marks |= is_marked;
-        let lacks_mark = self.peer_marks && !is_marked;
+        self.peer_sends_subscription_ids |= is_marked;
+        let lacks_mark = self.peer_sends_subscription_ids && !is_marked;
         if let Some(stale) = self.stale_copies.get(topic) {
             if *stale == digest(payload) && !payload.is_empty() && needs_proof && !lacks_mark {
-                self.unproven += 1;
+                self.repeated_count += 1;
                 // The message must not undo a local change. If it is the newer value, the comparison that follows applies it.
-                return Observed::Conflicting;
+                return RetainedKind::Conflicting;
             }
             self.stale_copies.remove(topic);
         }
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
-            return Observed::Live;
+            return RetainedKind::Live;
         };
         let (phase, is_new_session) = (snapshot.phase, snapshot.is_new_session);
         if phase == Phase::Lingering && !snapshot.topics.contains_key(topic) {
-            return Observed::Live;
+            return RetainedKind::Live;
         }
         let (mut due, mut acknowledged, mut had_capacity) = (0, 0, true);
         for (index, request) in snapshot.requests.iter().enumerate() {
             if matches(remote_topic, &request.filter) {
                 due += 1;
-                acknowledged += usize::from(phase != Phase::Subscribing || index < snapshot.earlier);
+                acknowledged += usize::from(phase != Phase::Subscribing || index < snapshot.earlier_requests);
                 had_capacity &= request.had_capacity;
             }
         }
         let Some(expected) = snapshot.entry(topic).filter(|expected| expected.copies < due) else {
-            return Observed::Live;
+            return RetainedKind::Live;
         };
         let is_copy = is_marked || (!lacks_mark && expected.copies < acknowledged);
         let is_certain = is_marked || (is_copy && phase != Phase::Lingering);
@@ -321,20 +331,20 @@ impl RetainedTracker {
         let digest = digest(payload);
         let (is_equal, is_redundant) = (
             digest == expected.local.digest,
-            expected.prevails(digest, is_certain),
+            expected.local_value_wins(digest, is_certain),
         );
         let is_known =
             is_certain && (is_equal || [expected.superseded, expected.at_peer].contains(&Some(digest)));
         let is_repeated = is_equal && expected.superseded.is_none();
         expected.copies += usize::from(is_copy);
-        self.unproven += usize::from(is_known && !may_drop);
+        self.repeated_count += usize::from(is_known && !may_drop);
         self.record_seen(topic, digest, is_redundant);
         match (is_redundant, is_known && may_drop) {
-            (true, true) => Observed::Redundant,
-            (true, false) if is_repeated => Observed::Live,
-            (true, false) => Observed::Conflicting,
-            (false, _) if lacks_mark => Observed::Live,
-            (false, _) => Observed::Current,
+            (true, true) => RetainedKind::Redundant,
+            (true, false) if is_repeated => RetainedKind::Live,
+            (true, false) => RetainedKind::Conflicting,
+            (false, _) if lacks_mark => RetainedKind::Live,
+            (false, _) => RetainedKind::Current,
         }
     }
 
@@ -346,7 +356,7 @@ impl RetainedTracker {
         let Some(expected) = snapshot.topics.get_mut(topic) else {
             return;
         };
-        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
+        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_bidirectional);
         (expected.is_seen, expected.is_stored) = (true, true);
         snapshot.has_match |= is_equal;
         let is_recorded =
@@ -357,9 +367,9 @@ impl RetainedTracker {
         if is_redundant && !is_equal && is_shared && !self.refusals.contains_key(topic) {
             // The local value wins, so it must be sent. If it already was, the peer's value may be the later one.
             if self.is_in_transit(topic) {
-                self.contested.entry(topic.to_owned()).or_default();
+                self.crossed_topics.entry(topic.to_owned()).or_default();
             } else {
-                self.repair(topic);
+                self.schedule_resend(topic);
             }
         }
     }

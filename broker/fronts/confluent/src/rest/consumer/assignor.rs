@@ -19,7 +19,7 @@ const MAX_PARTITIONS: usize = 100_000;
 pub(super) type PartitionCounts = BTreeMap<String, u32>;
 
 /// Encodes the prefix common to subscriptions and assignments: version 1, a list, and empty user data.
-fn encode<T: Value>(items: &[T]) -> Vec<u8> {
+fn encode_versioned_list<T: Value>(items: &[T]) -> Vec<u8> {
     let mut out = vec![0, 1];
     let mut writer = Writer {
         out: &mut out,
@@ -33,7 +33,7 @@ fn encode<T: Value>(items: &[T]) -> Vec<u8> {
 
 pub(super) fn protocols(topics: &[String]) -> Vec<GroupProtocol> {
     // Append an empty list of owned partitions: librdkafka's cooperative assignor crashes on version 0, which lacks that list.
-    let metadata = Bytes::from([encode(topics), vec![0; 4]].concat());
+    let metadata = Bytes::from([encode_versioned_list(topics), vec![0; 4]].concat());
     ASSIGNORS
         .map(|name| GroupProtocol {
             name: name.into(),
@@ -125,7 +125,7 @@ pub(super) fn assign(
         .zip(shares)
         .map(|(member, share)| MemberAssignment {
             member: member.member.clone(),
-            assignment: encode(&share).into(),
+            assignment: encode_versioned_list(&share).into(),
         });
     (assignments.collect(), counts)
 }

@@ -12,17 +12,17 @@ use tokio::task::JoinSet;
 
 use super::instance::{Instance, not_found};
 use super::membership;
-use super::stored::{self, Definition, Protocol, Stored};
+use super::stored::{self, Definition, PersistedState, Protocol};
 use crate::rest::error::{Code, Error, Result};
 use crate::rest::request::Context;
 
 const MAX_INSTANCES: usize = 1000;
 
 #[derive(Default)]
-pub(crate) struct Directory(Mutex<HashMap<String, Arc<Account>>>);
+pub(crate) struct Directory(Mutex<HashMap<String, Arc<AccountInstances>>>);
 
 /// An account's instances, valid for one term as coordinator. Dropping it aborts their tasks.
-struct Account {
+struct AccountInstances {
     table: Arc<InstanceTable>,
     loaded: OnceCell<()>,
     instances: Mutex<HashMap<(String, String), Arc<Instance>>>,
@@ -30,16 +30,16 @@ struct Account {
 }
 
 /// Keeps an instance from expiring during a request.
-pub(crate) struct InUse(Arc<Instance>);
+pub(crate) struct InstanceGuard(Arc<Instance>);
 
-impl InUse {
+impl InstanceGuard {
     fn new(instance: Arc<Instance>) -> Self {
         instance.requests.send_modify(|count| *count += 1);
         Self(instance)
     }
 }
 
-impl Deref for InUse {
+impl Deref for InstanceGuard {
     type Target = Instance;
 
     fn deref(&self) -> &Instance {
@@ -47,28 +47,28 @@ impl Deref for InUse {
     }
 }
 
-impl Drop for InUse {
+impl Drop for InstanceGuard {
     fn drop(&mut self) {
         self.requests.send_modify(|count| *count -= 1);
     }
 }
 
 /// Returns the instance named in the request's path, after checking its owner.
-pub(crate) async fn find(context: &Context) -> Result<InUse> {
-    let instance = Account::open(context)
+pub(crate) async fn find(context: &Context) -> Result<InstanceGuard> {
+    let instance = AccountInstances::open(context)
         .await?
         .get(&context.path.group, &context.path.consumer)
         .ok_or_else(not_found)?;
     if instance.definition.owner.as_deref() != context.caller.principal.user() {
-        return Err(Code::FORBIDDEN.with("the consumer instance belongs to another user"));
+        return Err(Code::FORBIDDEN.with_message("the consumer instance belongs to another user"));
     }
-    let instance = InUse::new(instance);
+    let instance = InstanceGuard::new(instance);
     instance.resume().await?;
     Ok(instance)
 }
 
 pub(crate) async fn create(context: &Context, definition: Definition, protocol: Protocol) -> Result<()> {
-    let account = Account::open(context).await?;
+    let account = AccountInstances::open(context).await?;
     // Clients written for Confluent's proxy expect a restart to have deleted their instances.
     if let Some(old) = account
         .get(&definition.group, &definition.name)
@@ -77,12 +77,12 @@ pub(crate) async fn create(context: &Context, definition: Definition, protocol: 
     {
         old.delete().await?;
     }
-    let instance = InUse::new(account.add(
+    let instance = InstanceGuard::new(account.add(
         context,
         definition,
-        Stored {
+        PersistedState {
             protocol,
-            ..Stored::default()
+            ..PersistedState::default()
         },
     )?);
     let mut state = instance.lock().await?;
@@ -93,12 +93,12 @@ pub(crate) async fn create(context: &Context, definition: Definition, protocol: 
         .inspect_err(|_| instance.discard())
 }
 
-impl Account {
+impl AccountInstances {
     async fn open(context: &Context) -> Result<Arc<Self>> {
         let (topics, name) = (&context.proxy.topics, &context.caller.principal.account().name);
         let format = topics.streams().require_format_5().await.ok().flatten();
         let format = format.ok_or_else(|| {
-            Code::RETRIABLE.with("consumer instances are unavailable until all nodes are upgraded")
+            Code::RETRIABLE.with_message("consumer instances are unavailable until all nodes are upgraded")
         })?;
         let account = {
             let mut accounts = context.proxy.instances.0.lock();
@@ -147,7 +147,7 @@ impl Account {
         self: &Arc<Self>,
         context: &Context,
         definition: Definition,
-        stored: Stored,
+        stored: PersistedState,
     ) -> Result<Arc<Instance>> {
         let (key, mut instances) = (
             (definition.group.clone(), definition.name.clone()),
@@ -157,11 +157,10 @@ impl Account {
             .get(&key)
             .is_some_and(|instance| !instance.is_discarded())
         {
-            return Err(
-                Code::INSTANCE_EXISTS.with("the group already has a consumer instance with this name")
-            );
+            return Err(Code::INSTANCE_EXISTS
+                .with_message("the group already has a consumer instance with this name"));
         } else if instances.len() >= MAX_INSTANCES {
-            return Err(Code::TOO_MANY.with(format!(
+            return Err(Code::TOO_MANY_REQUESTS.with_message(format!(
                 "the account has reached its limit of {MAX_INSTANCES} consumer instances"
             )));
         }

@@ -16,7 +16,7 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::LeavingMember;
 
 use super::poll::LastPoll;
-use super::stored::{self, Definition, Partition, Source, Stored};
+use super::stored::{self, Definition, Partition, PersistedState, Source};
 use crate::rest::error::{Code, Error, Result};
 use crate::rest::request::Context;
 
@@ -41,7 +41,7 @@ pub(crate) struct Instance {
 }
 
 pub(crate) struct State {
-    pub(crate) stored: Stored,
+    pub(crate) stored: PersistedState,
     /// The assigned partitions; `None` during a rebalance.
     pub(crate) assigned: Option<BTreeSet<Partition>>,
     /// The member ID, and the generation or member epoch.
@@ -53,7 +53,7 @@ pub(crate) struct State {
 }
 
 pub(super) fn not_found() -> Error {
-    Code::INSTANCE_NOT_FOUND.with("Consumer instance not found.")
+    Code::INSTANCE_NOT_FOUND.with_message("Consumer instance not found.")
 }
 
 impl Instance {
@@ -61,7 +61,7 @@ impl Instance {
         context: &Context,
         table: Arc<InstanceTable>,
         definition: Definition,
-        stored: Stored,
+        stored: PersistedState,
     ) -> Self {
         Self {
             definition,
@@ -124,13 +124,13 @@ impl Instance {
         Ok(())
     }
 
-    pub(super) async fn save(&self, stored: &Stored) -> Result<()> {
+    pub(super) async fn save(&self, stored: &PersistedState) -> Result<()> {
         let (Definition { group, name, .. }, row) =
             (&self.definition, stored::encode(&self.definition, stored)?);
         Ok(self.table.put(&self.topics, group, name, &row).await?)
     }
 
-    pub(super) fn notify(&self) {
+    pub(super) fn notify_changed(&self) {
         self.changes.send_modify(|_| ());
     }
 
@@ -143,13 +143,12 @@ impl Instance {
             && source != Source::None
             && before.is_subscription() != source.is_subscription()
         {
-            return Err(
-                Code::ILLEGAL_STATE.with("a subscription and a manual assignment are mutually exclusive")
-            );
+            return Err(Code::ILLEGAL_STATE
+                .with_message("a subscription and a manual assignment are mutually exclusive"));
         }
         if *before != source {
             self.auto_commit(scope, &mut state).await;
-            let stored = Stored {
+            let stored = PersistedState {
                 source,
                 ..state.stored.clone()
             };
@@ -175,7 +174,7 @@ impl Instance {
                 .is_none_or(|assigned| assigned.contains(partition))
         });
         (state.assigned, state.error) = (assigned, None);
-        self.notify();
+        self.notify_changed();
     }
 
     /// Leaves the group. Uses a service principal, so that it works even if the owner was deleted.
@@ -197,7 +196,7 @@ impl Instance {
 
     pub(crate) async fn close(&self, scope: Scope<'_>) -> Result<()> {
         let mut state = self.lock_after_rebalance().await?;
-        state.confirm();
+        state.confirm_last_poll();
         self.auto_commit(scope, &mut state).await;
         drop(state);
         self.delete().await

@@ -91,7 +91,7 @@ impl Member<'_> {
     ) -> Result<Duration> {
         let (instance, definition) = (self.instance, &self.instance.definition);
         let (topics, (member, generation)) = (
-            state.stored.source.topics_with(scope, &mut self.pattern),
+            state.stored.source.topics_with_cache(scope, &mut self.pattern),
             state.membership.clone().unwrap_or_default(),
         );
         let heartbeat = HeartbeatRequest {
@@ -206,7 +206,7 @@ impl Member<'_> {
         let (instance, definition, topics) = (
             self.instance,
             &self.instance.definition,
-            state.stored.source.topics_with(scope, &mut self.pattern),
+            state.stored.source.topics_with_cache(scope, &mut self.pattern),
         );
         let epoch = state.membership.as_ref().map_or(0, |(_, epoch)| *epoch);
         if epoch == 0 {

@@ -14,5 +14,5 @@ mod stored;
 
 pub(crate) use self::assignor::decode_assignment;
 pub(crate) use self::directory::{Directory, create, find};
-pub(crate) use self::positions::{Commit, Target, partition_error};
-pub(crate) use self::stored::{Definition, Partition, Protocol, Reset, Source, compile};
+pub(crate) use self::positions::{Commit, SeekTarget, partition_error};
+pub(crate) use self::stored::{Definition, Partition, Protocol, Reset, Source, compile_topic_pattern};

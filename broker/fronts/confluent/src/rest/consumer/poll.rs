@@ -17,17 +17,17 @@ use crate::rest::error::{Code, Error, Result};
 use crate::rest::request::Context;
 
 const MAX_TIMEOUT_MS: u64 = 300_000;
-const MAX_BYTES: usize = 4 << 20;
+const MAX_POLL_BYTES: usize = 4 << 20;
 /// Replaces `MAX_POLL_BYTES` as a poll's size limit while the node's request memory is exhausted.
-const REDUCED_BYTES: usize = 32 << 10;
+const LOW_MEMORY_POLL_BYTES: usize = 32 << 10;
 /// In-memory copies of each record: as read, as text, and in the response.
-const COPIES: usize = 3;
+const COPIES_PER_RECORD: usize = 3;
 /// Delay between reads while a partition is unavailable or `fetch.min.bytes` has not been reached.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct LastPoll {
-    key: Vec<u8>,
+    idempotency_key: Vec<u8>,
     /// Each partition that the poll advanced, with its previous and new offset.
     advanced: Vec<(Partition, i64, i64)>,
     /// Rotates the partition that is read first.
@@ -45,16 +45,16 @@ impl Instance {
         let Ok(mut last) = timeout_at(deadline, self.last_poll.lock()).await else {
             return Ok(b"[]".into());
         };
-        self.begin(context, &mut last).await?;
+        self.begin_poll(context, &mut last).await?;
         let (mut changes, mut charge) = (self.changes.subscribe(), context.caller.charge());
         loop {
             let mut state = self.lock().await?;
             context.caller.refresh()?;
-            charge.set(max_bytes.min(MAX_BYTES));
+            charge.set(max_bytes.min(MAX_POLL_BYTES));
             let max_bytes = max_bytes.min(if charge.has_room() {
-                MAX_BYTES
+                MAX_POLL_BYTES
             } else {
-                REDUCED_BYTES
+                LOW_MEMORY_POLL_BYTES
             });
             let found = self
                 .read(context.scope(), &mut state, last.rotation, max_bytes)
@@ -65,10 +65,10 @@ impl Instance {
                 .map(record_bytes)
                 .sum();
             // A read exceeds its limit by up to one record per leader, whose size is known only after decompression.
-            if bytes > 2 * MAX_BYTES {
-                charge.set(COPIES * bytes);
+            if bytes > 2 * MAX_POLL_BYTES {
+                charge.set(COPIES_PER_RECORD * bytes);
                 if !charge.has_room() {
-                    return Err(Code::TOO_MANY.with(ChargeError::Exhausted));
+                    return Err(Code::TOO_MANY_REQUESTS.with_message(ChargeError::Exhausted));
                 }
             }
             let is_due = Instant::now() >= deadline;
@@ -118,13 +118,13 @@ impl Instance {
             tokio::select! {
                 () = more => {}
                 _ = changes.changed() => {}
-                changed = context.caller.changed() => changed?,
+                changed = context.caller.wait_for_reload() => changed?,
             }
         }
     }
 
     /// Starts a poll. A new poll confirms the previous one; a retry with the same idempotency key rewinds it.
-    async fn begin(&self, context: &Context, last: &mut LastPoll) -> Result<()> {
+    async fn begin_poll(&self, context: &Context, last: &mut LastPoll) -> Result<()> {
         let mut state = self.lock().await?;
         let key = context
             .headers
@@ -132,7 +132,7 @@ impl Instance {
             .map(|key| key.as_bytes().to_vec())
             .unwrap_or_default();
         let advanced = std::mem::take(&mut last.advanced);
-        if key == last.key {
+        if key == last.idempotency_key {
             for (partition, before, after) in advanced {
                 if let Some(position) = state
                     .stored
@@ -144,9 +144,9 @@ impl Instance {
                 }
             }
         } else {
-            (last.key, last.rotation) = (key, last.rotation.wrapping_add(1));
+            (last.idempotency_key, last.rotation) = (key, last.rotation.wrapping_add(1));
         }
-        state.confirm();
+        state.confirm_last_poll();
         self.auto_commit(context.scope(), &mut state).await;
         Ok(())
     }
@@ -163,11 +163,13 @@ impl Instance {
         let is_denied = |name: &String| {
             scope
                 .topic(name)
-                .is_some_and(|topic| !scope.may(&topic, mainstem_topics::Topic::may_read))
+                .is_some_and(|topic| !scope.is_permitted(&topic, mainstem_topics::Topic::may_read))
         };
         let denied = match &state.stored.source {
             Source::None => {
-                return Err(Code::ILLEGAL_STATE.with("the instance has no subscription or assignment"));
+                return Err(
+                    Code::ILLEGAL_STATE.with_message("the instance has no subscription or assignment")
+                );
             }
             Source::Topics(names) => names.iter().any(is_denied),
             Source::Partitions(partitions) => partitions.iter().any(|(name, _)| is_denied(name)),
@@ -193,7 +195,7 @@ impl Instance {
                 ErrorCode::NONE => {}
                 ErrorCode::OFFSET_OUT_OF_RANGE => {
                     found.next_offset = self
-                        .reset(scope, &cursor.topic, cursor.partition, cursor.offset)
+                        .reset_offset(scope, &cursor.topic, cursor.partition, cursor.offset)
                         .await?
                 }
                 error @ (ErrorCode::KAFKA_STORAGE_ERROR | ErrorCode::UNKNOWN_SERVER_ERROR) => {

@@ -21,7 +21,7 @@ pub(crate) struct Commit {
     pub(crate) metadata: Option<String>,
 }
 
-pub(crate) enum Target {
+pub(crate) enum SeekTarget {
     Offset(i64),
     /// A timestamp or sentinel, as accepted by [`Scope::offset`].
     Time(i64),
@@ -31,7 +31,9 @@ pub(crate) enum Target {
 /// "instance not found".
 pub(crate) fn partition_error(error: ErrorCode) -> Error {
     match error {
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Code::PARTITION_NOT_FOUND.with("unknown topic or partition"),
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
+            Code::PARTITION_NOT_FOUND.with_message("unknown topic or partition")
+        }
         error => error.into(),
     }
 }
@@ -49,7 +51,7 @@ impl State {
     }
 
     /// Records that the client has processed its last poll.
-    pub(super) fn confirm(&mut self) {
+    pub(super) fn confirm_last_poll(&mut self) {
         for position in self.stored.positions.values_mut() {
             position.unconfirmed = None;
         }
@@ -57,10 +59,10 @@ impl State {
 
     /// Returns the uncommitted positions, including those of the last poll.
     pub(crate) fn uncommitted(&self, scope: Scope<'_>) -> Vec<Commit> {
-        self.commits(scope, |position| position.offset)
+        self.pending_commits(scope, |position| position.offset)
     }
 
-    fn commits(&self, scope: Scope<'_>, offset: fn(&Position) -> i64) -> Vec<Commit> {
+    fn pending_commits(&self, scope: Scope<'_>, offset: fn(&Position) -> i64) -> Vec<Commit> {
         let commit = |partition: &Partition| {
             let position = self
                 .position(scope, partition)
@@ -76,7 +78,7 @@ impl State {
 }
 
 impl Instance {
-    pub(crate) async fn committed(
+    pub(crate) async fn fetch_committed(
         &self,
         scope: Scope<'_>,
         partitions: Vec<Partition>,
@@ -90,7 +92,7 @@ impl Instance {
             })
             .collect();
         let topics = scope
-            .committed(&self.definition.group, Some(wanted), must_be_stable)
+            .fetch_committed_offsets(&self.definition.group, Some(wanted), must_be_stable)
             .await?;
         Ok(topics
             .into_iter()
@@ -159,7 +161,7 @@ impl Instance {
     /// Commits the polls that the client has confirmed. After a failure, the next call tries again.
     pub(super) async fn auto_commit(&self, scope: Scope<'_>, state: &mut State) {
         if self.definition.auto_commit {
-            let commits = state.commits(scope, Position::confirmed);
+            let commits = state.pending_commits(scope, Position::confirmed_offset);
             if let Err(error) = self.commit(scope, state, commits).await {
                 tracing::debug!(group = ?self.definition.group, "REST auto-commit failed: {}", error.message);
             }
@@ -179,7 +181,10 @@ impl Instance {
         if missing.is_empty() {
             return Ok(());
         }
-        let (found, mut was_reset) = (Vec::from_iter(self.committed(scope, missing, true).await?), false);
+        let (found, mut was_reset) = (
+            Vec::from_iter(self.fetch_committed(scope, missing, true).await?),
+            false,
+        );
         for chunk in found.chunks(MAX_CONCURRENT_LOOKUPS) {
             let mut lookups = Vec::new();
             for (partition, found) in chunk {
@@ -238,7 +243,7 @@ impl Instance {
     }
 
     /// Returns the replacement for an out-of-range offset. An offset below the log start resets to the oldest record.
-    pub(super) async fn reset(
+    pub(super) async fn reset_offset(
         &self,
         scope: Scope<'_>,
         name: &str,
@@ -250,7 +255,7 @@ impl Instance {
             .await
             .map_err(partition_error)?;
         match self.definition.reset {
-            Reset::None => Err(Code::ILLEGAL_STATE.with(format!(
+            Reset::None => Err(Code::ILLEGAL_STATE.with_message(format!(
                 "{name}-{partition} has no valid offset, and auto.offset.reset is none"
             ))),
             Reset::Latest if offset >= first => {
@@ -261,7 +266,7 @@ impl Instance {
     }
 
     /// Moves the positions to `targets` atomically.
-    pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, Target)>) -> Result<()> {
+    pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, SeekTarget)>) -> Result<()> {
         let mut state = self.lock_after_rebalance().await?;
         self.init_positions(scope, &mut state).await?;
         let (assigned, mut stored) = (
@@ -271,17 +276,18 @@ impl Instance {
         for (key, target) in BTreeMap::from_iter(targets) {
             let (name, partition) = (&key.0, key.1);
             if !assigned.contains(&key) {
-                return Err(
-                    Code::ILLEGAL_STATE.with(format!("{name}-{partition} is not assigned to this instance"))
-                );
+                return Err(Code::ILLEGAL_STATE
+                    .with_message(format!("{name}-{partition} is not assigned to this instance")));
             }
             scope
                 .partition(scope.topic(name).as_ref(), partition, Topic::may_read)
                 .map_err(partition_error)?;
             let offset = match target {
-                Target::Offset(offset @ 0..) => offset,
-                Target::Offset(_) => return Err(Code::UNPROCESSABLE.with("offset must not be negative")),
-                Target::Time(time) => {
+                SeekTarget::Offset(offset @ 0..) => offset,
+                SeekTarget::Offset(_) => {
+                    return Err(Code::UNPROCESSABLE.with_message("offset must not be negative"));
+                }
+                SeekTarget::Time(time) => {
                     // Get the end offset first, so that a record that arrives between the two lookups is not skipped.
                     let end = scope
                         .offset(name, partition, END)
@@ -311,7 +317,7 @@ impl Instance {
         }
         self.save(&stored).await?;
         state.stored = stored;
-        self.notify();
+        self.notify_changed();
         Ok(())
     }
 }

@@ -19,14 +19,14 @@ const MAX_BODY_BYTES: usize = 16 << 20;
 /// Maximum number of distinct schema IDs per response.
 const MAX_SCHEMAS: usize = 128;
 
-pub(super) struct Rendered {
+pub(super) struct RenderedPoll {
     /// The JSON body, or the error for a single undecodable record, which `positions` then skips.
     pub(super) body: Result<Vec<u8>>,
     pub(super) positions: Vec<(Partition, i64)>,
 }
 
 #[derive(Serialize)]
-struct Output<'a> {
+struct OutputRecord<'a> {
     topic: &'a str,
     key: Option<Datum>,
     value: Option<Datum>,
@@ -72,7 +72,7 @@ pub(super) async fn render(
     format: Format,
     mut found: Vec<(Cursor, PartitionRecords)>,
     max_bytes: usize,
-) -> Result<Rendered> {
+) -> Result<RenderedPoll> {
     let mut decoder = Decoder {
         format,
         schemas: HashMap::new(),
@@ -102,7 +102,7 @@ pub(super) async fn render(
 }
 
 impl Decoder {
-    fn render(&self, found: Vec<(Cursor, PartitionRecords)>, max_bytes: usize) -> Result<Rendered> {
+    fn render(&self, found: Vec<(Cursor, PartitionRecords)>, max_bytes: usize) -> Result<RenderedPoll> {
         let (mut body, mut positions, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (Cursor { topic, partition, .. }, mut found) in found {
             for record in &found.records {
@@ -117,8 +117,8 @@ impl Decoder {
                             "value deserialization error for format {format}; skipped {topic}-{partition} at offset {offset}: {}",
                             error.message
                         );
-                        return Ok(Rendered {
-                            body: Err(Code::SERIALIZATION.with(message)),
+                        return Ok(RenderedPoll {
+                            body: Err(Code::SERIALIZATION.with_message(message)),
                             positions: vec![((topic, partition), offset + 1)],
                         });
                     }
@@ -134,7 +134,7 @@ impl Decoder {
                 body.push(if body.is_empty() { b'[' } else { b',' });
                 serde_json::to_writer(
                     &mut body,
-                    &Output {
+                    &OutputRecord {
                         topic: &topic,
                         key,
                         value,
@@ -147,7 +147,7 @@ impl Decoder {
             positions.push(((topic, partition), found.next_offset));
         }
         body.extend_from_slice(if body.is_empty() { b"[]" } else { b"]" });
-        Ok(Rendered {
+        Ok(RenderedPoll {
             body: Ok(body),
             positions,
         })
@@ -157,17 +157,17 @@ impl Decoder {
         let json = match (self.format, bytes) {
             (Format::Binary, bytes) => return Ok(bytes.map(base64)),
             (_, None | Some([])) => return Ok(None),
-            (Format::Json, Some(bytes)) => front_http_common::json(bytes)?,
+            (Format::Json, Some(bytes)) => front_http_common::parse_json(bytes)?,
             (_, Some(bytes)) => {
                 let schema = schema_id(bytes)
                     .ok()
                     .and_then(|id| self.schemas.get(&id).cloned());
-                let schema =
-                    schema.ok_or_else(|| Code::SERIALIZATION.with("the record has no schema ID"))??;
+                let schema = schema
+                    .ok_or_else(|| Code::SERIALIZATION.with_message("the record has no schema ID"))??;
                 to_raw_value(
                     &schema
                         .decode(bytes)
-                        .map_err(|error| Code::SERIALIZATION.with(error))?,
+                        .map_err(|error| Code::SERIALIZATION.with_message(error))?,
                 )?
             }
         };

@@ -76,13 +76,13 @@ pub(super) struct Position {
 }
 
 impl Position {
-    pub(super) fn confirmed(&self) -> i64 {
+    pub(super) fn confirmed_offset(&self) -> i64 {
         self.unconfirmed.unwrap_or(self.offset)
     }
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Stored {
+pub(crate) struct PersistedState {
     pub(crate) source: Source,
     pub(super) protocol: Protocol,
     pub(super) positions: BTreeMap<Partition, Position>,
@@ -98,14 +98,14 @@ enum Row {
     },
 }
 
-pub(super) fn encode(definition: &Definition, stored: &Stored) -> serde_json::Result<Vec<u8>> {
-    let Stored {
+pub(super) fn encode(definition: &Definition, stored: &PersistedState) -> serde_json::Result<Vec<u8>> {
+    let PersistedState {
         source,
         protocol,
         mut positions,
     } = stored.clone();
     for position in positions.values_mut() {
-        position.offset = position.confirmed();
+        position.offset = position.confirmed_offset();
     }
     serde_json::to_vec(&Row::V1 {
         definition: definition.clone(),
@@ -115,7 +115,7 @@ pub(super) fn encode(definition: &Definition, stored: &Stored) -> serde_json::Re
     })
 }
 
-pub(super) fn decode(row: &[u8]) -> serde_json::Result<(Definition, Stored)> {
+pub(super) fn decode(row: &[u8]) -> serde_json::Result<(Definition, PersistedState)> {
     let Row::V1 {
         definition,
         source,
@@ -124,7 +124,7 @@ pub(super) fn decode(row: &[u8]) -> serde_json::Result<(Definition, Stored)> {
     } = serde_json::from_slice(row)?;
     Ok((
         definition,
-        Stored {
+        PersistedState {
             source,
             protocol,
             positions: positions.into_iter().collect(),
@@ -148,11 +148,11 @@ impl Source {
 
     /// The subscribed topics, without those that the principal may not read.
     pub(crate) fn topics(&self, scope: Scope<'_>) -> Vec<String> {
-        self.topics_with(scope, &mut None)
+        self.topics_with_cache(scope, &mut None)
     }
 
-    pub(super) fn topics_with(&self, scope: Scope<'_>, cache: &mut PatternCache) -> Vec<String> {
-        let may_read = |topic: &Topic| scope.may(topic, Topic::may_read);
+    pub(super) fn topics_with_cache(&self, scope: Scope<'_>, cache: &mut PatternCache) -> Vec<String> {
+        let may_read = |topic: &Topic| scope.is_permitted(topic, Topic::may_read);
         match self {
             Self::Topics(names) => names
                 .iter()
@@ -161,7 +161,9 @@ impl Source {
                 .collect(),
             Self::Pattern(pattern) => {
                 cache.take_if(|cached| cached.0 != *pattern);
-                let pattern = &cache.get_or_insert_with(|| (pattern.clone(), compile(pattern))).1;
+                let pattern = &cache
+                    .get_or_insert_with(|| (pattern.clone(), compile_topic_pattern(pattern)))
+                    .1;
                 let names = scope
                     .topics()
                     .into_iter()
@@ -181,17 +183,16 @@ impl Source {
 }
 
 /// Compiles a pattern that must match a topic's entire name.
-pub(crate) fn compile(pattern: &str) -> Result<Regex> {
+pub(crate) fn compile_topic_pattern(pattern: &str) -> Result<Regex> {
     if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(
-            Code::UNPROCESSABLE.with(format!("topic_pattern is longer than {MAX_PATTERN_BYTES} bytes"))
-        );
+        return Err(Code::UNPROCESSABLE
+            .with_message(format!("topic_pattern is longer than {MAX_PATTERN_BYTES} bytes")));
     }
     let compiled = RegexBuilder::new(&format!("^(?:{pattern})$"))
         .unicode(false)
         .size_limit(MAX_COMPILED_BYTES)
         .build();
-    compiled.map_err(|error| Code::UNPROCESSABLE.with(format!("invalid topic_pattern: {error}")))
+    compiled.map_err(|error| Code::UNPROCESSABLE.with_message(format!("invalid topic_pattern: {error}")))
 }
 
 #[cfg(test)]

@@ -12,16 +12,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::ErrorCode;
 
-use crate::rest::consumer::{self, Commit, Definition, Partition, Protocol, Reset, Source, Target};
+use crate::rest::consumer::{self, Commit, Definition, Partition, Protocol, Reset, SeekTarget, Source};
 use crate::rest::error::{Code, Result};
 use crate::rest::format::Format;
-use crate::rest::request::{Context, Lenient, List, Millis, parse, segment};
+use crate::rest::request::{BoundedList, Context, Lenient, Millis, encode_path_segment, parse};
 
 const MAX_NAME_BYTES: usize = 255;
 const MAX_TOPICS: usize = 1000;
 
 #[derive(Deserialize)]
-struct Create {
+struct CreateRequest {
     id: Option<String>,
     name: Option<String>,
     format: Option<Lenient<Format>>,
@@ -38,8 +38,8 @@ struct Create {
 }
 
 pub(super) async fn create(context: Context, body: Bytes) -> Result<Json<Value>> {
-    let invalid = |message: &str| Code::INVALID_CONSUMER_CONFIG.with(message);
-    let request: Create = parse(&body).map_err(|error| {
+    let invalid = |message: &str| Code::INVALID_CONSUMER_CONFIG.with_message(message);
+    let request: CreateRequest = parse(&body).map_err(|error| {
         if error.code == Code::UNPROCESSABLE {
             invalid(&error.message)
         } else {
@@ -68,8 +68,8 @@ pub(super) async fn create(context: Context, body: Bytes) -> Result<Json<Value>>
     let base_uri = format!(
         "{}/consumers/{}/instances/{}",
         context.base_url(),
-        segment(&group),
-        segment(&name)
+        encode_path_segment(&group),
+        encode_path_segment(&name)
     );
     let response = json!({"instance_id": name, "base_uri": base_uri});
     let definition = Definition {
@@ -93,29 +93,29 @@ pub(super) async fn delete(context: Context) -> Result<StatusCode> {
 }
 
 #[derive(Deserialize)]
-struct Subscribe {
-    topics: Option<List<String, MAX_TOPICS>>,
+struct SubscribeRequest {
+    topics: Option<BoundedList<String, MAX_TOPICS>>,
     topic_pattern: Option<String>,
 }
 
 pub(super) async fn subscribe(context: Context, body: Bytes) -> Result<StatusCode> {
     let (instance, scope) = (consumer::find(&context).await?, context.scope());
-    let Subscribe {
+    let SubscribeRequest {
         topics,
         topic_pattern,
     } = parse(&body)?;
     let source = match (topics, topic_pattern) {
         (Some(_), Some(_)) => {
-            return Err(Code::ILLEGAL_STATE.with("topics and topic_pattern are mutually exclusive"));
+            return Err(Code::ILLEGAL_STATE.with_message("topics and topic_pattern are mutually exclusive"));
         }
-        (None, None) => return Err(Code::UNPROCESSABLE.with("topics or topic_pattern is required")),
+        (None, None) => return Err(Code::UNPROCESSABLE.with_message("topics or topic_pattern is required")),
         (None, Some(pattern)) => {
-            consumer::compile(&pattern)?;
+            consumer::compile_topic_pattern(&pattern)?;
             context.refresh_metadata().await;
             Source::Pattern(pattern)
         }
-        (Some(List(names)), None) if names.is_empty() => Source::None,
-        (Some(List(names)), None) => {
+        (Some(BoundedList(names)), None) if names.is_empty() => Source::None,
+        (Some(BoundedList(names)), None) => {
             for name in &names {
                 match scope
                     .open_topic(
@@ -149,15 +149,15 @@ pub(super) async fn unsubscribe(context: Context) -> Result<StatusCode> {
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn partitions(body: &[u8]) -> Result<Vec<Partition>> {
+fn parse_partitions(body: &[u8]) -> Result<Vec<Partition>> {
     #[derive(Deserialize)]
-    struct Named {
+    struct TopicPartition {
         topic: String,
         partition: Lenient<i32>,
     }
     #[derive(Deserialize)]
     struct Request {
-        partitions: List<Named>,
+        partitions: BoundedList<TopicPartition>,
     }
     Ok(parse::<Request>(body)?
         .partitions
@@ -171,13 +171,13 @@ pub(super) async fn assign(context: Context, body: Bytes) -> Result<StatusCode> 
     let (instance, scope, partitions) = (
         consumer::find(&context).await?,
         context.scope(),
-        partitions(&body)?,
+        parse_partitions(&body)?,
     );
     context.refresh_metadata().await;
     for (name, partition) in &partitions {
         let topic = scope
             .topic(name)
-            .ok_or_else(|| Code::TOPIC_NOT_FOUND.with(format!("Topic {name} not found")))?;
+            .ok_or_else(|| Code::TOPIC_NOT_FOUND.with_message(format!("Topic {name} not found")))?;
         scope
             .partition(Some(&topic), *partition, Topic::may_read)
             .map_err(consumer::partition_error)?;
@@ -221,7 +221,7 @@ struct Timestamp {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CommitRequest {
-    offsets: Option<List<Offset>>,
+    offsets: Option<BoundedList<Offset>>,
 }
 
 pub(super) async fn commit(context: Context, body: Bytes) -> Result<Json<Value>> {
@@ -233,7 +233,7 @@ pub(super) async fn commit(context: Context, body: Bytes) -> Result<Json<Value>>
             offset,
             metadata: given.metadata,
         }),
-        _ => Err(Code::UNPROCESSABLE.with("offset is out of range")),
+        _ => Err(Code::UNPROCESSABLE.with_message("offset is out of range")),
     };
     let given: Option<Vec<_>> = parse::<CommitRequest>(&body)?
         .offsets
@@ -249,7 +249,7 @@ pub(super) async fn committed(context: Context, body: Bytes) -> Result<Json<Valu
     let instance = consumer::find(&context).await?;
     let mut offsets = Vec::new();
     for ((topic, partition), found) in instance
-        .committed(context.scope(), partitions(&body)?, false)
+        .fetch_committed(context.scope(), parse_partitions(&body)?, false)
         .await?
     {
         if !found.error.is_none() {
@@ -263,23 +263,23 @@ pub(super) async fn committed(context: Context, body: Bytes) -> Result<Json<Valu
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Seek {
-    offsets: List<Offset>,
-    timestamps: List<Timestamp>,
+struct SeekRequest {
+    offsets: BoundedList<Offset>,
+    timestamps: BoundedList<Timestamp>,
 }
 
 pub(super) async fn seek(context: Context, body: Bytes) -> Result<StatusCode> {
-    let Seek { offsets, timestamps } = parse(&body)?;
+    let SeekRequest { offsets, timestamps } = parse(&body)?;
     let mut targets: Vec<_> = offsets
         .0
         .into_iter()
-        .map(|to| ((to.topic, to.partition.0), Target::Offset(to.offset.0)))
+        .map(|to| ((to.topic, to.partition.0), SeekTarget::Offset(to.offset.0)))
         .collect();
     targets.extend(
         timestamps
             .0
             .into_iter()
-            .map(|to| ((to.topic, to.partition.0), Target::Time(to.timestamp.0.0))),
+            .map(|to| ((to.topic, to.partition.0), SeekTarget::Time(to.timestamp.0.0))),
     );
     consumer::find(&context)
         .await?
@@ -289,8 +289,8 @@ pub(super) async fn seek(context: Context, body: Bytes) -> Result<StatusCode> {
 }
 
 /// Seeks partitions to their beginning or end. An empty list means all assigned partitions.
-pub(super) async fn seek_to(context: Context, body: Bytes, end: i64) -> Result<StatusCode> {
-    let (instance, mut partitions) = (consumer::find(&context).await?, partitions(&body)?);
+pub(super) async fn seek_to_boundary(context: Context, body: Bytes, end: i64) -> Result<StatusCode> {
+    let (instance, mut partitions) = (consumer::find(&context).await?, parse_partitions(&body)?);
     if partitions.is_empty() {
         partitions.extend(
             instance
@@ -303,25 +303,27 @@ pub(super) async fn seek_to(context: Context, body: Bytes, end: i64) -> Result<S
     }
     let targets = partitions
         .into_iter()
-        .map(|partition| (partition, Target::Time(end)))
+        .map(|partition| (partition, SeekTarget::Time(end)))
         .collect();
     instance.seek(context.scope(), targets).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 #[derive(Deserialize)]
-pub(super) struct Poll {
+pub(super) struct PollQuery {
     timeout: Option<i64>,
     max_bytes: Option<i64>,
 }
 
-pub(super) async fn poll(mut context: Context, Query(query): Query<Poll>) -> Result<impl IntoResponse> {
+pub(super) async fn poll(mut context: Context, Query(query): Query<PollQuery>) -> Result<impl IntoResponse> {
     let instance = consumer::find(&context).await?;
     let kind = instance.definition.format.media_type();
-    let Some(kind) =
-        negotiate(&context.headers, &[&kind]).or_else(|| negotiate(&context.headers, &super::PLAIN))
+    let Some(kind) = negotiate(&context.headers, &[&kind])
+        .or_else(|| negotiate(&context.headers, &super::PLAIN_MEDIA_TYPES))
     else {
-        return Err(Code::FORMAT_MISMATCH.with(format!("the instance's format requires Accept: {kind}")));
+        return Err(
+            Code::FORMAT_MISMATCH.with_message(format!("the instance's format requires Accept: {kind}"))
+        );
     };
     let timeout_ms = query
         .timeout

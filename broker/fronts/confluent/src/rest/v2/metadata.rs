@@ -38,7 +38,7 @@ pub(super) async fn topic(context: Context) -> Result<Json<Value>> {
     context.refresh_metadata().await;
     let topic = context.topic(Code::UNKNOWN_TOPIC).await?;
     let configs: BTreeMap<_, _> = context
-        .settings(&topic)
+        .topic_configs(&topic)
         .into_iter()
         .map(|config| (config.name, config.value))
         .collect();

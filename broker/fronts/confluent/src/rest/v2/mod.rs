@@ -23,7 +23,7 @@ use crate::rest::format::Format;
 use crate::rest::{Proxy, Router, coordinator};
 
 /// Media types that name no embedded format.
-const PLAIN: [&str; 3] = [
+const PLAIN_MEDIA_TYPES: [&str; 3] = [
     "application/vnd.kafka.v2+json",
     "application/vnd.kafka+json",
     "application/json",
@@ -43,11 +43,11 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
         .route("/positions", post(consumers::seek))
         .route(
             "/positions/beginning",
-            post(|context, body| consumers::seek_to(context, body, BEGINNING)),
+            post(|context, body| consumers::seek_to_boundary(context, body, BEGINNING)),
         )
         .route(
             "/positions/end",
-            post(|context, body| consumers::seek_to(context, body, END)),
+            post(|context, body| consumers::seek_to_boundary(context, body, END)),
         )
         // By default HEAD runs the GET handler, which would consume records and discard them.
         .route(
@@ -57,7 +57,10 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
     Router::new()
         .route("/consumers/{group}", post(consumers::create))
         .nest("/consumers/{group}/instances/{consumer}", instance)
-        .route_layer(from_fn_with_state(Arc::clone(proxy), coordinator::route))
+        .route_layer(from_fn_with_state(
+            Arc::clone(proxy),
+            coordinator::route_to_coordinator,
+        ))
         .route("/", get(Json(json!({}))).post(Json(json!({}))))
         .route("/brokers", get(metadata::brokers))
         .route("/topics", get(metadata::topics))
@@ -71,21 +74,21 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
             "/topics/{topic}/partitions/{partition}/offsets",
             get(metadata::offsets),
         )
-        .route_layer(from_fn(media_types))
+        .route_layer(from_fn(negotiate_media_types))
 }
 
-async fn media_types(request: Request, next: Next) -> Result<Response> {
+async fn negotiate_media_types(request: Request, next: Next) -> Result<Response> {
     let headers = request.headers();
     if !request.body().is_end_stream() {
         content_format(headers)?;
     }
-    let accepted = negotiate(headers, &PLAIN);
+    let accepted = negotiate(headers, &PLAIN_MEDIA_TYPES);
     if accepted.is_none()
         && !Format::V2
             .iter()
             .any(|format| negotiate(headers, &[&format.media_type()]).is_some())
     {
-        return Err(Code::NOT_ACCEPTABLE.with(format!("Accept must allow {}", PLAIN[0])));
+        return Err(Code::NOT_ACCEPTABLE.with_message(format!("Accept must allow {}", PLAIN_MEDIA_TYPES[0])));
     }
     let mut response = next.run(request).await;
     if let Some(kind) = response
@@ -93,16 +96,16 @@ async fn media_types(request: Request, next: Next) -> Result<Response> {
         .get_mut(CONTENT_TYPE)
         .filter(|kind| **kind == "application/json")
     {
-        *kind = HeaderValue::from_static(accepted.unwrap_or(PLAIN[0]));
+        *kind = HeaderValue::from_static(accepted.unwrap_or(PLAIN_MEDIA_TYPES[0]));
     }
     Ok(response)
 }
 
 fn content_format(headers: &HeaderMap) -> Result<Format> {
-    let Some(kind) = media_type(headers).filter(|kind| !PLAIN.contains(&kind.as_str())) else {
+    let Some(kind) = media_type(headers).filter(|kind| !PLAIN_MEDIA_TYPES.contains(&kind.as_str())) else {
         return Ok(Format::Binary);
     };
     Format::V2.into_iter().find(|format| format.media_type() == kind).ok_or_else(|| {
-        Code::UNSUPPORTED_MEDIA_TYPE.with("Content-Type must be application/vnd.kafka[.binary|.json|.avro|.jsonschema|.protobuf].v2+json")
+        Code::UNSUPPORTED_MEDIA_TYPE.with_message("Content-Type must be application/vnd.kafka[.binary|.json|.avro|.jsonschema|.protobuf].v2+json")
     })
 }

@@ -12,16 +12,16 @@ use serde_json::value::RawValue;
 use wire_kafka::{ErrorCode, RecordContents};
 
 use crate::rest::error::{Code, Error, Result};
-use crate::rest::format::{self, Encoder, Format, Selector};
-use crate::rest::request::{Context, Lenient, List, parse};
+use crate::rest::format::{self, Encoder, Format, SchemaSelector};
+use crate::rest::request::{BoundedList, Context, Lenient, parse};
 
 /// Estimated memory of a record in flight, besides its key and value.
-const RECORD_BYTES: usize = 512;
+const RECORD_OVERHEAD_BYTES: usize = 512;
 
 #[derive(Deserialize)]
 struct Request<'a> {
     #[serde(borrow)]
-    records: List<Record<'a>, 100_000>,
+    records: BoundedList<Record<'a>, 100_000>,
     key_schema: Option<String>,
     key_schema_id: Option<Lenient<u32>>,
     value_schema: Option<String>,
@@ -57,28 +57,32 @@ struct Outcome {
 pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Response>> {
     let format = super::content_format(&context.headers)?;
     if body.is_empty() {
-        return Err(Code::INVALID_PAYLOAD.with("the request body is empty"));
+        return Err(Code::INVALID_PAYLOAD.with_message("the request body is empty"));
     }
     let request: Request<'_> = parse(&body)?;
     let records = request.records.0;
     let keys = selector(format, true, request.key_schema_id, request.key_schema);
     let values = selector(format, false, request.value_schema_id, request.value_schema);
     if records.is_empty() {
-        return Err(Code::UNPROCESSABLE.with("records must not be empty"));
+        return Err(Code::UNPROCESSABLE.with_message("records must not be empty"));
     } else if keys.is_none() && records.iter().any(|record| record.key.is_some()) {
-        return Err(Code::KEY_SCHEMA_MISSING.with("records with keys require key_schema or key_schema_id"));
-    } else if values.is_none() && records.iter().any(|record| record.value.is_some()) {
         return Err(
-            Code::VALUE_SCHEMA_MISSING.with("records with values require value_schema or value_schema_id")
+            Code::KEY_SCHEMA_MISSING.with_message("records with keys require key_schema or key_schema_id")
         );
+    } else if values.is_none() && records.iter().any(|record| record.value.is_some()) {
+        return Err(Code::VALUE_SCHEMA_MISSING
+            .with_message("records with values require value_schema or value_schema_id"));
     }
     let mut charge = context.caller.charge();
-    charge.set(records.len() * RECORD_BYTES);
+    charge.set(records.len() * RECORD_OVERHEAD_BYTES);
     if !charge.has_room() {
-        return Err(Code::TOO_MANY.with(ChargeError::Exhausted));
+        return Err(Code::TOO_MANY_REQUESTS.with_message(ChargeError::Exhausted));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
-    let (keys, values) = (encoder(&context, keys).await?, encoder(&context, values).await?);
+    let (keys, values) = (
+        resolve_encoder(&context, keys).await?,
+        resolve_encoder(&context, values).await?,
+    );
     let mut data = Vec::with_capacity(2 * records.len());
     for record in &records {
         for (encoder, json) in [(&keys, record.key), (&values, record.value)] {
@@ -92,7 +96,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
         .enumerate()
     {
         encoded.push(datum.map_err(|error| {
-            error.code.with(format!(
+            error.code.with_message(format!(
                 "records[{}].{}: {}",
                 index / 2,
                 ["key", "value"][index % 2],
@@ -100,7 +104,8 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
             ))
         })?);
     }
-    charge.set(records.len() * RECORD_BYTES + encoded.iter().flatten().map(Bytes::len).sum::<usize>());
+    charge
+        .set(records.len() * RECORD_OVERHEAD_BYTES + encoded.iter().flatten().map(Bytes::len).sum::<usize>());
     let timestamp_ms = context.proxy.topics.now_ms();
     let mut entries = Vec::with_capacity(records.len());
     for (record, [key, value]) in records.iter().zip(encoded.as_chunks().0) {
@@ -118,11 +123,16 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
             },
         ));
     }
-    let stored = context.scope().produce(&topic, &entries).await.stored().await;
+    let stored = context
+        .scope()
+        .produce(&topic, &entries)
+        .await
+        .wait_for_commit()
+        .await;
     let [key_schema_id, value_schema_id] =
         [keys, values].map(|encoder| Some(encoder?.schema.as_ref()?.schema_id));
     Ok(Json(Response {
-        offsets: stored.into_iter().map(outcome).collect(),
+        offsets: stored.into_iter().map(record_outcome).collect(),
         key_schema_id,
         value_schema_id,
     }))
@@ -134,17 +144,20 @@ fn selector(
     is_key: bool,
     id: Option<Lenient<u32>>,
     text: Option<String>,
-) -> Option<Selector> {
-    (format.schema_format().is_none() || id.is_some() || text.is_some()).then(|| Selector {
+) -> Option<SchemaSelector> {
+    (format.schema_format().is_none() || id.is_some() || text.is_some()).then(|| SchemaSelector {
         is_key,
         format: Some(format),
         id: id.map(|id| id.0),
         text,
-        ..Selector::default()
+        ..SchemaSelector::default()
     })
 }
 
-async fn encoder(context: &Context, selector: Option<Selector>) -> Result<Option<Arc<Encoder>>> {
+async fn resolve_encoder(
+    context: &Context,
+    selector: Option<SchemaSelector>,
+) -> Result<Option<Arc<Encoder>>> {
     match selector {
         Some(selector) => selector
             .resolve(&context.registry(), &context.path.topic)
@@ -154,7 +167,7 @@ async fn encoder(context: &Context, selector: Option<Selector>) -> Result<Option
     }
 }
 
-fn outcome(stored: Result<Produced, Refused>) -> Outcome {
+fn record_outcome(stored: Result<Produced, Refused>) -> Outcome {
     match stored {
         Ok(produced) => Outcome {
             partition: Some(produced.partition),
@@ -167,7 +180,7 @@ fn outcome(stored: Result<Produced, Refused>) -> Outcome {
             let code = if may_appear || code == Code::RETRIABLE {
                 Code::RETRIABLE
             } else {
-                Code::KAFKA
+                Code::KAFKA_ERROR
             };
             Outcome {
                 error_code: Some(code),

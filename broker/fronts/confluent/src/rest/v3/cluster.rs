@@ -54,7 +54,7 @@ pub(super) async fn brokers(context: Context) -> Reply {
             let response = response.ok().and_then(Result::ok).flatten().unwrap_or_default();
             (
                 broker_id(node),
-                calls::Advertised::decode(&response),
+                calls::AdvertisedListeners::decode(&response),
                 String::from(reached_at),
             )
         });

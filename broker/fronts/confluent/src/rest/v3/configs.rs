@@ -8,9 +8,9 @@ use wire_kafka::messages::DescribedConfig;
 
 use super::resource::{Reply, Resource};
 use crate::rest::error::{Code, Result};
-use crate::rest::request::{Context, Lenient, List, parse};
+use crate::rest::request::{BoundedList, Context, Lenient, parse};
 
-const DEFAULT: &str = "DEFAULT_CONFIG";
+const DEFAULT_SOURCE: &str = "DEFAULT_CONFIG";
 
 #[derive(Deserialize)]
 pub(super) struct Setting {
@@ -37,24 +37,24 @@ impl Setting {
     }
 }
 
-fn source(number: i8) -> &'static str {
+fn source_name(number: i8) -> &'static str {
     match number {
         1 => "DYNAMIC_TOPIC_CONFIG",
         4 => "STATIC_BROKER_CONFIG",
-        _ => DEFAULT,
+        _ => DEFAULT_SOURCE,
     }
 }
 
 fn describe(topic: &Resource, config: DescribedConfig) -> Value {
     let synonyms = config.synonyms.iter().map(
-        |synonym| json!({"name": synonym.name, "value": synonym.value, "source": source(synonym.source)}),
+        |synonym| json!({"name": synonym.name, "value": synonym.value, "source": source_name(synonym.source)}),
     );
     let fields = json!({
         "value": config.value,
-        "is_default": source(config.source) == DEFAULT,
+        "is_default": source_name(config.source) == DEFAULT_SOURCE,
         "is_read_only": config.is_read_only,
         "is_sensitive": false,
-        "source": source(config.source),
+        "source": source_name(config.source),
         "synonyms": synonyms.collect::<Value>(),
     });
     topic
@@ -70,7 +70,7 @@ pub(super) async fn get(context: Context) -> Reply {
         _ => vec![context.topic(Code::UNKNOWN_TOPIC).await?],
     };
     let items = topics.iter().flat_map(|topic| {
-        let (resource, mut configs) = (cluster.topic(&topic.name), context.settings(topic));
+        let (resource, mut configs) = (cluster.topic(&topic.name), context.topic_configs(topic));
         configs.retain(|config| wanted.is_none_or(|wanted| *wanted == config.name));
         configs.into_iter().map(move |config| describe(&resource, config))
     });
@@ -105,7 +105,7 @@ pub(super) async fn reset(context: Context) -> Result<StatusCode> {
 pub(super) async fn alter(context: Context, body: Bytes) -> Result<StatusCode> {
     #[derive(Deserialize)]
     struct Alter {
-        data: List<Setting>,
+        data: BoundedList<Setting>,
         validate_only: Option<bool>,
     }
     let Alter { data, validate_only } = parse(&body)?;

@@ -65,7 +65,7 @@ impl Group {
         }
         let group = scope.describe_classic(name).await?;
         if group.state == "Dead" {
-            return Err(Code::NOT_FOUND.with(format!("consumer group {name} not found")));
+            return Err(Code::NOT_FOUND.with_message(format!("consumer group {name} not found")));
         }
         let members = group.members.into_iter().map(|member| {
             let mut partitions = decode_assignment(&member.assignment);
@@ -104,11 +104,11 @@ impl Group {
         self.resource.describe("KafkaConsumerGroup", fields)
     }
 
-    fn consumer(&self, member: &Member) -> Resource {
+    fn consumer_resource(&self, member: &Member) -> Resource {
         self.resource.child("consumer", "consumer_id", member.id.as_str())
     }
 
-    fn lag(&self, (topic, partition): &Partition) -> Resource {
+    fn lag_resource(&self, (topic, partition): &Partition) -> Resource {
         self.resource
             .child("lag", "topic_name", topic.as_str())
             .partition(*partition)
@@ -132,15 +132,15 @@ impl Group {
             .collect();
         let mut lags = Vec::new();
         for found in groups
-            .map_err(|error| Code::RETRIABLE.with(error))?
+            .map_err(|error| Code::RETRIABLE.with_message(error))?
             .into_iter()
             .flat_map(|group| group.partitions)
         {
             let partition = (found.topic, found.partition);
-            if is_wanted(context, &partition)
+            if matches_path(context, &partition)
                 && scope
                     .topic(&partition.0)
-                    .is_some_and(|topic| scope.may(&topic, Topic::may_read))
+                    .is_some_and(|topic| scope.is_permitted(&topic, Topic::may_read))
             {
                 let (end, lag) = found.end.zip(found.lag).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
                 lags.push(Lag {
@@ -157,7 +157,7 @@ impl Group {
     }
 }
 
-fn is_wanted(context: &Context, (topic, partition): &Partition) -> bool {
+fn matches_path(context: &Context, (topic, partition): &Partition) -> bool {
     context
         .path
         .partition
@@ -212,7 +212,7 @@ pub(super) async fn consumers(context: Context) -> Reply {
         .iter()
         .filter(|member| wanted.is_empty() || member.id == *wanted)
         .map(|member| {
-            let consumer = group.consumer(member);
+            let consumer = group.consumer_resource(member);
             let fields = json!({
                 "instance_id": member.instance,
                 "client_id": member.client,
@@ -231,16 +231,16 @@ pub(super) async fn assignments(context: Context) -> Reply {
         .members
         .iter()
         .find(|member| member.id == context.path.consumer)
-        .ok_or_else(|| Code::NOT_FOUND.with("consumer not found"))?;
-    let consumer = group.consumer(member);
+        .ok_or_else(|| Code::NOT_FOUND.with_message("consumer not found"))?;
+    let consumer = group.consumer_resource(member);
     let items = member
         .partitions
         .iter()
-        .filter(|partition| is_wanted(&context, partition))
+        .filter(|partition| matches_path(&context, partition))
         .map(|partition| {
             let fields = json!({
                 "partition": partition_link(&context, partition),
-                "lag": group.lag(partition).link(""),
+                "lag": group.lag_resource(partition).link(""),
             });
             consumer
                 .child("assignment", "topic_name", partition.0.as_str())
@@ -266,7 +266,9 @@ pub(super) async fn lags(context: Context) -> Reply {
             "log_end_offset": lag.end,
             "lag": lag.lag,
         });
-        group.lag(&lag.partition).describe("KafkaConsumerLag", fields)
+        group
+            .lag_resource(&lag.partition)
+            .describe("KafkaConsumerLag", fields)
     });
     group.resource.list(
         "/lags",
@@ -281,7 +283,7 @@ pub(super) async fn lag_summary(context: Context) -> Reply {
     let lags = group.lags(&context).await?;
     let max = lags
         .first()
-        .ok_or_else(|| Code::NOT_FOUND.with("the consumer group has no committed offsets"))?;
+        .ok_or_else(|| Code::NOT_FOUND.with_message("the consumer group has no committed offsets"))?;
     let fields = json!({
         "total_lag": lags.iter().map(|lag| lag.lag).sum::<u64>(),
         "max_lag": max.lag,
@@ -290,13 +292,13 @@ pub(super) async fn lag_summary(context: Context) -> Reply {
         "max_lag_client_id": max.member.client,
         "max_lag_topic_name": max.partition.0,
         "max_lag_partition_id": max.partition.1,
-        "max_lag_consumer": group.consumer(max.member).link(""),
+        "max_lag_consumer": group.consumer_resource(max.member).link(""),
         "max_lag_partition": partition_link(&context, &max.partition),
     });
     reply(
         &group
             .resource
-            .singleton("lag-summary")
+            .singleton_child("lag-summary")
             .describe("KafkaConsumerGroupLagSummary", fields),
     )
 }

@@ -18,7 +18,7 @@ use axum::routing::{get, post};
 use front_http_common::{media_type, negotiate};
 
 use crate::rest::error::{Code, Result};
-use crate::rest::request::{Context, detached};
+use crate::rest::request::{Context, run_detached};
 use crate::rest::{Proxy, Router, coordinator};
 
 const JSON: &str = "application/json";
@@ -40,12 +40,17 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
         .route("/{group}/lags", get(groups::lags))
         .route("/{group}/lags/{topic}/partitions/{partition}", get(groups::lags))
         .route("/{group}/lag-summary", get(groups::lag_summary))
-        .route_layer(from_fn_with_state(Arc::clone(proxy), coordinator::route));
+        .route_layer(from_fn_with_state(
+            Arc::clone(proxy),
+            coordinator::route_to_coordinator,
+        ));
     let cluster = Router::new()
         .route("/topics", get(topics::list).post(topics::create))
         .route(
             "/topics/{topic}",
-            get(topics::get).patch(topics::grow).delete(topics::delete),
+            get(topics::get)
+                .patch(topics::add_partitions)
+                .delete(topics::delete),
         )
         .route("/topics/{topic}/partitions", get(topics::partitions))
         .route("/topics/{topic}/partitions/{partition}", get(topics::partitions))
@@ -63,7 +68,7 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
             get(configs::get).put(configs::set).delete(configs::reset),
         )
         .route("/topics/{topic}/configs:alter", post(configs::alter))
-        .route_layer(from_fn_with_state(Arc::clone(proxy), administer))
+        .route_layer(from_fn_with_state(Arc::clone(proxy), run_admin_request))
         .route("/topics/{topic}/records", post(records::stream))
         .route("/topics/{topic}/records:batch", post(records::batch))
         .route("/", get(cluster::get))
@@ -73,22 +78,22 @@ pub(crate) fn router(proxy: &Arc<Proxy>) -> Router {
     Router::new()
         .route("/v3/clusters", get(cluster::list))
         .nest("/v3/clusters/{cluster}", cluster)
-        .route_layer(from_fn(media_types))
+        .route_layer(from_fn(check_media_types))
 }
 
-async fn media_types(request: Request, next: Next) -> Result<Response> {
+async fn check_media_types(request: Request, next: Next) -> Result<Response> {
     if !request.body().is_end_stream() && media_type(request.headers()).is_some_and(|kind| kind != JSON) {
-        return Err(Code::UNSUPPORTED_MEDIA_TYPE.with("Content-Type must be application/json"));
+        return Err(Code::UNSUPPORTED_MEDIA_TYPE.with_message("Content-Type must be application/json"));
     }
     negotiate(request.headers(), &[JSON])
-        .ok_or_else(|| Code::NOT_ACCEPTABLE.with("Accept must allow application/json"))?;
+        .ok_or_else(|| Code::NOT_ACCEPTABLE.with_message("Accept must allow application/json"))?;
     Ok(next.run(request).await)
 }
 
-async fn administer(context: Context, request: Request, next: Next) -> Result<Response> {
+async fn run_admin_request(context: Context, request: Request, next: Next) -> Result<Response> {
     context.refresh_metadata().await;
     match *request.method() {
         Method::GET => Ok(next.run(request).await),
-        _ => detached(next.run(request)).await,
+        _ => run_detached(next.run(request)).await,
     }
 }

@@ -8,7 +8,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use crate::rest::error::{Code, Result};
-use crate::rest::request::{Context, segment};
+use crate::rest::request::{Context, encode_path_segment};
 
 const MAX_LIST_BYTES: usize = 64 << 20;
 
@@ -34,14 +34,14 @@ impl Resource {
     pub(super) fn cluster(context: &Context) -> Self {
         let id = context.proxy.topics.cluster_id();
         Self {
-            name: format!("crn:///kafka={}", segment(&id)),
+            name: format!("crn:///kafka={}", encode_path_segment(&id)),
             ..Self::root(context).child("cluster", "cluster_id", id)
         }
     }
 
     /// Returns the child resource at `{noun}s/{id}`. `field` is the JSON field in which responses carry its ID.
     pub(super) fn child(&self, noun: &str, field: &'static str, id: impl Display + Into<Value>) -> Self {
-        let escaped = segment(&id.to_string()).to_string();
+        let escaped = encode_path_segment(&id.to_string()).to_string();
         Self {
             url: format!("{}/{noun}s/{escaped}", self.url),
             name: format!("{}/{noun}={escaped}", self.name),
@@ -49,7 +49,7 @@ impl Resource {
         }
     }
 
-    pub(super) fn singleton(self, noun: &str) -> Self {
+    pub(super) fn singleton_child(self, noun: &str) -> Self {
         Self {
             url: format!("{}/{noun}", self.url),
             name: format!("{}/{noun}", self.name),
@@ -101,7 +101,7 @@ impl Resource {
             return reply(
                 &items
                     .next()
-                    .ok_or_else(|| Code::NOT_FOUND.with(format!("{kind} not found")))?,
+                    .ok_or_else(|| Code::NOT_FOUND.with_message(format!("{kind} not found")))?,
             );
         }
         let (mut data, mut bytes) = (Vec::new(), 0);
@@ -109,7 +109,9 @@ impl Resource {
             let item = to_raw_value(&item)?;
             bytes += item.get().len();
             if bytes > MAX_LIST_BYTES {
-                return Err(Code::UNPROCESSABLE.with("the list is too large: request its items individually"));
+                return Err(
+                    Code::UNPROCESSABLE.with_message("the list is too large: request its items individually")
+                );
             }
             data.push(item);
         }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::configs::Setting;
 use super::resource::{Reply, Resource, reply};
 use crate::rest::error::{Code, Result};
-use crate::rest::request::{Context, Lenient, List, parse};
+use crate::rest::request::{BoundedList, Context, Lenient, parse};
 
 fn describe(topic: &Resource, partitions: u32, replicas: i32) -> Value {
     let fields = json!({
@@ -49,23 +49,23 @@ pub(super) async fn get(context: Context) -> Reply {
 }
 
 #[derive(Deserialize)]
-struct Create {
+struct CreateTopicRequest {
     topic_name: String,
     partitions_count: Option<Lenient<i32>>,
     replication_factor: Option<Lenient<i16>>,
     replicas_assignments: Option<Box<RawValue>>,
     #[serde(default)]
-    configs: List<Setting>,
+    configs: BoundedList<Setting>,
     validate_only: Option<bool>,
 }
 
 pub(super) async fn create(context: Context, body: Bytes) -> Result<impl IntoResponse> {
-    let request: Create = parse(&body)?;
+    let request: CreateTopicRequest = parse(&body)?;
     if request
         .replicas_assignments
         .is_some_and(|given| given.get().contains(|c: char| c.is_ascii_digit()))
     {
-        return Err(Code::KAFKA_BAD_REQUEST.with("manual replica assignment is not supported"));
+        return Err(Code::KAFKA_BAD_REQUEST.with_message("manual replica assignment is not supported"));
     }
     let spec = TopicSpec {
         name: &request.topic_name,
@@ -94,16 +94,16 @@ pub(super) async fn create(context: Context, body: Bytes) -> Result<impl IntoRes
     ))
 }
 
-pub(super) async fn grow(context: Context, body: Bytes) -> Reply {
+pub(super) async fn add_partitions(context: Context, body: Bytes) -> Reply {
     #[derive(Deserialize)]
-    struct Grow {
+    struct AddPartitionsRequest {
         partitions_count: Lenient<i32>,
     }
     context
         .scope()
         .grow_topic(
             &context.path.topic,
-            parse::<Grow>(&body)?.partitions_count.0,
+            parse::<AddPartitionsRequest>(&body)?.partitions_count.0,
             false,
         )
         .await?;

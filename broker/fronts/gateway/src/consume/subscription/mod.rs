@@ -11,7 +11,7 @@ use mainstem_core::auth::{Access, Principal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::Mode;
+use super::ReadMode;
 use super::response::Batch;
 use super::settle::Settlement;
 use super::source::Source;
@@ -51,7 +51,7 @@ pub(crate) enum Command {
 }
 
 pub(crate) struct Reader {
-    pub(super) mode: Mode,
+    pub(super) mode: ReadMode,
     /// Number of the last delivery that the reader has seen.
     pub(super) after: Option<u64>,
     pub(super) has_gap: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Reader {
 }
 
 #[derive(Clone)]
-pub(crate) struct Handle {
+pub(crate) struct SubscriptionHandle {
     pub(crate) token: Token,
     /// The URL path of the request that created the subscription.
     pub(crate) path: Arc<str>,
@@ -69,7 +69,7 @@ pub(crate) struct Handle {
     commands: mpsc::Sender<Box<Command>>,
 }
 
-impl Handle {
+impl SubscriptionHandle {
     /// Sends a command and waits for its reply. Returns `None` if the subscription has ended.
     pub(crate) async fn request<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Option<Result<T>> {
         let (reply, response) = oneshot::channel();
@@ -88,19 +88,19 @@ struct Subscription {
     position: Option<u64>,
     is_unsubscribed: bool,
     kept_until: Instant,
-    next_progress: Option<Instant>,
+    next_progress_ack: Option<Instant>,
     access: Arc<Access>,
     principal: Principal,
     /// The [`Access`] generation for which `principal` was last renewed.
     generation: u64,
     /// Number of unread messages that arrived under earlier permissions; `None` before the first reload.
-    unchecked: Option<usize>,
+    unchecked_messages: Option<usize>,
 }
 
 /// How long a new subscription waits for the request that created it.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Handle> {
+pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<SubscriptionHandle> {
     let (gateway, access) = (&call.gateway, &call.clients().access);
     let (token, (commands, received)) = (
         Token {
@@ -110,7 +110,7 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Han
         },
         mpsc::channel(1),
     );
-    let handle = Handle {
+    let handle = SubscriptionHandle {
         token,
         path: call.head.uri.path().into(),
         commands,
@@ -121,7 +121,7 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Han
             access.with_client_id(call.principal().clone(), &client.client_id)?,
             None,
         ),
-        Source::Stream(pull) => (call.principal().clone(), pull.position),
+        Source::Stream(pull) => (call.principal().clone(), pull.replay_position),
         _ => (call.principal().clone(), None),
     };
     let registration =
@@ -143,11 +143,11 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Han
         position,
         is_unsubscribed: false,
         kept_until,
-        next_progress: None,
+        next_progress_ack: None,
         access: Arc::clone(access),
         principal,
         generation,
-        unchecked: None,
+        unchecked_messages: None,
     };
     tokio::spawn(Box::new(subscription).run(received, registration));
     Ok(handle)
@@ -158,7 +158,7 @@ impl Subscription {
     async fn run(
         mut self: Box<Self>,
         commands: mpsc::Receiver<Box<Command>>,
-        registration: Registration<Handle>,
+        registration: Registration<SubscriptionHandle>,
     ) {
         let outcome = self.event_loop(commands).await;
         drop(registration);
@@ -184,13 +184,13 @@ impl Subscription {
         loop {
             Box::pin(self.maintain_leases()).await?;
             let is_blocked = Box::pin(self.serve()).await?;
-            self.next_progress = self
+            self.next_progress_ack = self
                 .source
                 .progress_interval()
-                .map(|interval| self.next_progress.unwrap_or(Instant::now() + interval));
+                .map(|interval| self.next_progress_ack.unwrap_or(Instant::now() + interval));
             let deadline = match &self.reader {
-                Some(reader) => (!reader.mode.is_stream).then_some(reader.deadline),
-                None if self.tracker.leased() > 0 => None,
+                Some(reader) => (!reader.mode.is_event_stream).then_some(reader.deadline),
+                None if self.tracker.lease_count() > 0 => None,
                 None if self.kept_until <= Instant::now() => return Ok(None),
                 None => Some(self.kept_until),
             };
@@ -198,7 +198,7 @@ impl Subscription {
                 deadline,
                 self.tracker.next_expiry,
                 self.tracker.history_expiry,
-                self.next_progress,
+                self.next_progress_ack,
             ]
             .into_iter()
             .flatten()
@@ -250,7 +250,9 @@ impl Subscription {
     async fn maintain_leases(&mut self) -> Result<()> {
         let now = Instant::now();
         self.source.settle(&self.tracker.expire(now)).await?;
-        if let (Some(_), Source::Stream(pull)) = (self.next_progress.take_if(|at| *at <= now), &self.source) {
+        if let (Some(_), Source::Stream(pull)) =
+            (self.next_progress_ack.take_if(|at| *at <= now), &self.source)
+        {
             pull.extend_ack_wait().await?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use super::{Options, Reader, Subscription};
 use crate::consume::response::Batch;
 use crate::consume::source::{self, Source};
 use crate::consume::tracker::{Delivery, Lease};
-use crate::consume::{AckMode, Mode};
+use crate::consume::{AckMode, ReadMode};
 use crate::error::{Error, Result};
 
 /// How long a poll that has a message waits for more.
@@ -26,7 +26,7 @@ impl Subscription {
     pub(super) async fn attach(&mut self, mut reader: Reader) -> Result<Option<String>> {
         self.source.resume(reader.mode.max).await?;
         reader.deadline = Instant::now() + reader.mode.wait.max(self.options.latency);
-        let cursor = self.cursor(reader.after.unwrap_or(self.tracker.last));
+        let cursor = self.cursor(reader.after.unwrap_or(self.tracker.last_number));
         self.reader = Some(reader);
         Ok(cursor)
     }
@@ -34,7 +34,7 @@ impl Subscription {
     fn cursor(&self, number: u64) -> Option<String> {
         match self.options.is_replay {
             true => self.position.map(|position| position.to_string()),
-            false => Some(self.token.at(number).to_string()),
+            false => Some(self.token.with_number(number).to_string()),
         }
     }
 
@@ -52,7 +52,7 @@ impl Subscription {
         };
         let mode = reader.mode;
         if reader.batches.is_closed() {
-            self.stop_source().await?;
+            self.pause_or_unsubscribe().await?;
             return self.detach().await.map(|()| false);
         }
         if reader.batches.capacity() == 0 {
@@ -61,15 +61,15 @@ impl Subscription {
         let (mut missed, has_gap) = reader
             .after
             .take()
-            .map(|seen| self.tracker.after(seen))
+            .map(|seen| self.tracker.deliveries_after(seen))
             .unwrap_or_default();
         reader.has_gap |= has_gap | self.source.inbox().take_gap();
-        if missed.is_empty() && !self.is_due().await? {
+        if missed.is_empty() && !self.poll_batch_due().await? {
             return Ok(false);
         }
-        if !mode.is_stream {
+        if !mode.is_event_stream {
             missed.truncate(mode.max.into());
-            self.stop_source().await?;
+            self.pause_or_unsubscribe().await?;
         }
         let (deliveries, acks) = if missed.is_empty() {
             self.take_batch(mode)?
@@ -80,19 +80,23 @@ impl Subscription {
         let settled = self.source.settle(&acks).await;
         self.send(deliveries);
         settled?;
-        if !mode.is_stream {
+        if !mode.is_event_stream {
             self.detach().await?;
         }
-        Ok(mode.is_stream)
+        Ok(mode.is_event_stream)
     }
 
     /// Returns how many more messages the reader can accept.
-    fn reader_capacity(&self, mode: Mode) -> usize {
-        usize::from(mode.max).saturating_sub(if mode.is_stream { self.tracker.leased() } else { 0 })
+    fn reader_capacity(&self, mode: ReadMode) -> usize {
+        usize::from(mode.max).saturating_sub(if mode.is_event_stream {
+            self.tracker.lease_count()
+        } else {
+            0
+        })
     }
 
     /// Pulls more messages if the source is a stream, and decides whether to send a batch now.
-    async fn is_due(&mut self) -> Result<bool> {
+    async fn poll_batch_due(&mut self) -> Result<bool> {
         let capacity = self
             .reader
             .as_ref()
@@ -110,21 +114,21 @@ impl Subscription {
         {
             pull.request_messages(
                 capacity.saturating_sub(unread),
-                reader.mode.is_stream || unread == 0 && now < reader.deadline,
+                reader.mode.is_event_stream || unread == 0 && now < reader.deadline,
             )
             .await?;
         }
         if unread > 0 {
             reader.deadline = reader.deadline.min(now + LINGER);
         }
-        Ok(match reader.mode.is_stream {
+        Ok(match reader.mode.is_event_stream {
             true => reader.has_gap || unread.min(capacity) > 0,
             false => unread >= capacity || is_full || now >= reader.deadline,
         })
     }
 
     /// Returns the next batch, and the automatic acknowledgements for it.
-    fn take_batch(&mut self, mode: Mode) -> Result<(Vec<Delivery>, Verdicts)> {
+    fn take_batch(&mut self, mode: ReadMode) -> Result<(Vec<Delivery>, Verdicts)> {
         let (mut deliveries, mut acks, mut bytes, capacity) =
             (Vec::new(), Vec::new(), 0, self.reader_capacity(mode));
         let takes_all_live = self.is_unsubscribed && self.options.is_shared;
@@ -134,7 +138,7 @@ impl Subscription {
             if !self.is_still_permitted(&message)? {
                 continue;
             }
-            bytes += message.bytes();
+            bytes += message.size_bytes();
             if self.options.is_replay {
                 self.position = source::position(&message);
             }
@@ -154,8 +158,8 @@ impl Subscription {
         Ok((deliveries, acks))
     }
 
-    fn is_resumable(&self, mode: Mode) -> bool {
-        mode.is_stream || self.options.is_replay || !self.options.keep.is_zero()
+    fn is_resumable(&self, mode: ReadMode) -> bool {
+        mode.is_event_stream || self.options.is_replay || !self.options.keep.is_zero()
     }
 
     fn send(&mut self, deliveries: Vec<Delivery>) {
@@ -163,7 +167,11 @@ impl Subscription {
             return;
         };
         let cursor = self
-            .cursor(deliveries.last().map_or(self.tracker.last, |last| last.number))
+            .cursor(
+                deliveries
+                    .last()
+                    .map_or(self.tracker.last_number, |last| last.number),
+            )
             .filter(|_| self.is_resumable(reader.mode));
         let batch = Batch {
             token: (!self.options.is_replay).then_some(self.token),
@@ -176,7 +184,7 @@ impl Subscription {
         self.reader = Some(reader);
     }
 
-    async fn stop_source(&mut self) -> Result<()> {
+    async fn pause_or_unsubscribe(&mut self) -> Result<()> {
         self.source.pause().await?;
         if self.options.keep.is_zero() {
             self.is_unsubscribed = self.source.unsubscribe().await?;
@@ -197,7 +205,7 @@ impl Subscription {
             self.principal = self.access.renew(&self.principal)?;
             self.tracker
                 .retain(|message| permits(&self.principal, &self.options, message));
-            self.unchecked = Some(self.source.inbox().count());
+            self.unchecked_messages = Some(self.source.inbox().count());
         }
         Ok(())
     }
@@ -205,7 +213,7 @@ impl Subscription {
     /// Checks a message that may predate a reload. A forbidden stored message cannot be skipped here, so it ends the
     /// subscription and returns to the broker.
     fn is_still_permitted(&mut self, message: &Message) -> Result<bool> {
-        let Some(unchecked) = &mut self.unchecked else {
+        let Some(unchecked) = &mut self.unchecked_messages else {
             return Ok(true);
         };
         let needs_check = *unchecked > 0 || message.redelivered;

@@ -11,14 +11,14 @@ const PREFIX: &str = "$SYS/broker/";
 /// Minimum time between two updates of the averages.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The moving averages of the counters in [`LOADS`], and the time of their last update.
+/// The moving averages of the counters in [`LOAD_TOPICS`], and the time of their last update.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loads {
     at: Instant,
-    loads: [Load; LOADS.len()],
+    loads: [Load; LOAD_TOPICS.len()],
 }
 
-const LOADS: [&str; 8] = [
+const LOAD_TOPICS: [&str; 8] = [
     "messages/received",
     "messages/sent",
     "publish/received",
@@ -83,13 +83,13 @@ pub(super) async fn sample(front: &Front) -> Vec<(String, String)> {
             format!("{} seconds", front.sys.start.elapsed().as_secs()),
         ),
     ];
-    let numbers = numbers(&clients, &stored, counts, dropped);
+    let numbers = numeric_values(&clients, &stored, counts, dropped);
     all.extend(
         numbers
             .into_iter()
             .map(|(topic, number)| (topic.to_owned(), number.to_string())),
     );
-    for (name, load) in LOADS.iter().zip(&loads.loads) {
+    for (name, load) in LOAD_TOPICS.iter().zip(&loads.loads) {
         for (average, (_, span)) in load.per_minute.iter().zip(WINDOWS) {
             all.push((format!("load/{name}/{span}"), format!("{average:.2}")));
         }
@@ -100,13 +100,13 @@ pub(super) async fn sample(front: &Front) -> Vec<(String, String)> {
         .collect()
 }
 
-fn numbers(
+fn numeric_values(
     clients: &ClientTotals,
     stored: &StoredTotals,
     counts: &Counts,
     dropped: u64,
 ) -> Vec<(&'static str, u64)> {
-    let (traffic, connected) = (&clients.traffic, clients.connected());
+    let (traffic, connected) = (&clients.traffic, clients.connected_count());
     let max_clients = counts
         .peak_clients
         .fetch_max(connected, Ordering::Relaxed)

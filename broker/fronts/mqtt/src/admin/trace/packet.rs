@@ -102,7 +102,7 @@ pub(super) fn describe(head: &[u8], bytes: usize, version: Version, with_payload
         ..PacketInfo::default()
     };
     let mut reader = Reader(head.get(1..).unwrap_or_default());
-    if reader.length().is_some() {
+    if reader.variable_int().is_some() {
         let missing = bytes - head.len().min(bytes);
         // A truncated packet keeps the fields decoded so far.
         let _ = info.read(first, reader, (version, missing), with_payload);

@@ -25,7 +25,7 @@ impl<'a> Reader<'a> {
         self.take(2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
-    pub(super) fn length(&mut self) -> Option<usize> {
+    pub(super) fn variable_int(&mut self) -> Option<usize> {
         let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let byte = self.u8()?;
@@ -50,7 +50,7 @@ impl<'a> Reader<'a> {
 
     /// Consumes the property block and returns a reader for it.
     pub(super) fn properties(&mut self) -> Option<Self> {
-        let length = self.length()?;
+        let length = self.variable_int()?;
         self.take(length.min(self.0.len())).map(Self)
     }
 
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
                 0x13 | 0x21..=0x23 => self.take(2)?,
                 0x02 | 0x11 | 0x18 | 0x27 => self.take(4)?,
                 0x0b => {
-                    self.length()?;
+                    self.variable_int()?;
                     b""
                 }
                 0x26 => {

@@ -33,17 +33,17 @@ const MAX_ALIASES: usize = 1_024;
 #[derive(Default)]
 pub(crate) struct Traces {
     /// Time of the last renewal, by the listener's subject.
-    open: Mutex<HashMap<Box<[u8]>, Instant>>,
+    renewed_at: Mutex<HashMap<Box<[u8]>, Instant>>,
     next_id: AtomicU64,
 }
 
 impl Traces {
-    fn open(&self) -> MutexGuard<'_, HashMap<Box<[u8]>, Instant>> {
-        self.open.lock()
+    fn renewed_at(&self) -> MutexGuard<'_, HashMap<Box<[u8]>, Instant>> {
+        self.renewed_at.lock()
     }
 
-    fn is_renewed(&self, to: &[u8]) -> bool {
-        self.open()
+    fn is_within_renewal_timeout(&self, to: &[u8]) -> bool {
+        self.renewed_at()
             .get(to)
             .is_some_and(|renewed_at| renewed_at.elapsed() < RENEWAL_TIMEOUT)
     }
@@ -53,7 +53,7 @@ impl Traces {
         let mut subject = Vec::new();
         let topic = packet.topic.as_deref().unwrap_or_default();
         address::to_subject(topic.as_bytes(), &mut subject);
-        self.open().contains_key(&*subject)
+        self.renewed_at().contains_key(&*subject)
     }
 }
 
@@ -69,7 +69,7 @@ struct Event<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<&'a str>,
     #[serde(flatten)]
-    said: Option<PacketInfo>,
+    packet: Option<PacketInfo>,
     /// Number of events dropped before this one because the queue was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_out: Option<u64>,
@@ -86,15 +86,15 @@ pub(crate) async fn begin(
     request: TraceRequest,
 ) -> Result<bool, &'static str> {
     {
-        let mut open = traces.open();
-        if let Some(renewed_at) = open.get_mut(&request.to.1) {
+        let mut open = traces.renewed_at();
+        if let Some(renewed_at) = open.get_mut(&request.destination.1) {
             *renewed_at = Instant::now();
             return Ok(false);
         }
         if open.len() >= MAX_TRACES {
             return Err("too many concurrent traces");
         }
-        open.insert(request.to.1.clone(), Instant::now());
+        open.insert(request.destination.1.clone(), Instant::now());
     }
     let (sender, captured) = mpsc::channel(MAX_QUEUED_EVENTS);
     let trace = Arc::new(ClientTrace {
@@ -118,7 +118,7 @@ pub(crate) async fn begin(
         tokio::select! {
             biased;
             _ = reloads.changed() => {}
-            () = send(&traces, (&node, &name), &trace, captured, &request.to) => {}
+            () = send(&traces, (&node, &name), &trace, captured, &request.destination) => {}
         }
         let id = trace.id;
         node.query_workers(move |_| {
@@ -127,7 +127,7 @@ pub(crate) async fn begin(
             }
         })
         .await;
-        traces.open().remove(&request.to.1);
+        traces.renewed_at().remove(&request.destination.1);
     });
     Ok(true)
 }
@@ -141,12 +141,12 @@ async fn send(
     (account, to): &(Arc<Account>, Box<[u8]>),
 ) {
     let mut topics: HashMap<(u64, bool, u16), String> = HashMap::new();
-    while traces.is_renewed(to) && account.has_interest(to) {
+    while traces.is_within_renewal_timeout(to) && account.has_interest(to) {
         let Ok(Some(captured)) = tokio::time::timeout(POLL_INTERVAL, captured.recv()).await else {
             continue;
         };
-        let mut event = event(name, &captured, trace);
-        if let Some(packet) = &mut event.said {
+        let mut event = build_event(name, &captured, trace);
+        if let Some(packet) = &mut event.packet {
             resolve_alias(&mut topics, (captured.conn, event.direction == "in"), packet);
             if traces.is_trace_event(packet) {
                 let before = event.left_out.unwrap_or_default();
@@ -158,13 +158,13 @@ async fn send(
         let text = serde_json::to_vec(&event).unwrap_or_default();
         let mut injection = Injection::new(account);
         injection.push(to, to, b"", b"", &text);
-        if node.inject(injection).full {
+        if node.inject(injection).is_queue_full {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 }
 
-fn event<'a>(name: &'a str, captured: &'a CapturedEvent, trace: &ClientTrace) -> Event<'a> {
+fn build_event<'a>(name: &'a str, captured: &'a CapturedEvent, trace: &ClientTrace) -> Event<'a> {
     let dropped = trace.dropped.swap(0, Ordering::Relaxed);
     let (direction, closed, packet) = match &captured.kind {
         CapturedKind::Closed(reason) => ("", Some(&**reason), None),
@@ -186,7 +186,7 @@ fn event<'a>(name: &'a str, captured: &'a CapturedEvent, trace: &ClientTrace) ->
         connection: captured.conn,
         direction,
         closed,
-        said: packet,
+        packet,
         left_out: Some(dropped).filter(|dropped| *dropped > 0),
     }
 }

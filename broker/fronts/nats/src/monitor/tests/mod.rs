@@ -17,7 +17,7 @@ use super::snapshot::*;
 use super::*;
 use recording::{Recording, recording};
 
-fn check<T: Serialize>(recording: &Recording, ours: &T) {
+fn assert_matches_recording<T: Serialize>(recording: &Recording, ours: &T) {
     let ours = serde_json::to_string_pretty(ours).unwrap();
     for (line, (expected, ours)) in recording.text.lines().zip(ours.lines()).enumerate() {
         assert_eq!(ours, expected, "line {} of {}", line + 1, recording.name);
@@ -28,7 +28,7 @@ fn check<T: Serialize>(recording: &Recording, ours: &T) {
 fn check_connz(name: &'static str, query: &str) {
     let recording = recording(name);
     let options = ConnzOptions::parse(&Query::parse(query)).unwrap();
-    check(
+    assert_matches_recording(
         &recording,
         &connz(
             &recording.server_id(),
@@ -40,20 +40,20 @@ fn check_connz(name: &'static str, query: &str) {
 }
 
 #[test]
-fn open_connections() {
+fn connz_matches_the_recordings_of_open_connections() {
     check_connz("connz_auth_detail", "auth=1&subs=detail");
     check_connz("connz_auth_subs", "auth=1&subs=1");
     check_connz("connz_raw", "auth=1&subs=detail");
 }
 
 #[test]
-fn closed_connections() {
+fn connz_matches_the_recordings_of_closed_connections() {
     check_connz("connz_closed", "state=closed&auth=1&subs=detail&sort=stop");
     check_connz("connz_any", "state=any&sort=cid");
 }
 
 #[test]
-fn one_page_of_connections() {
+fn connz_applies_offset_and_limit() {
     let recording = recording("connz_page");
     let options = ConnzOptions::parse(&Query::parse("offset=1&limit=1")).unwrap();
     let mut connections = recording.connections();
@@ -64,7 +64,7 @@ fn one_page_of_connections() {
             ..connections[0].clone()
         },
     );
-    check(
+    assert_matches_recording(
         &recording,
         &connz(&recording.server_id(), recording.now(), connections, &options),
     );
@@ -75,7 +75,7 @@ fn unknown_cid_lists_no_connections() {
     let recording = recording("connz_cid0");
     let options = ConnzOptions::parse(&Query::parse("cid=999")).unwrap();
     let others = super::tests::recording("connz_auth_detail").connections();
-    check(
+    assert_matches_recording(
         &recording,
         &connz(&recording.server_id(), recording.now(), others, &options),
     );
@@ -197,10 +197,10 @@ fn subscriptions() {
             &options,
         );
         if options.subscriptions {
-            check(&recording, &ours);
+            assert_matches_recording(&recording, &ours);
         } else {
             let unlisted = subsz(&recording.server_id(), recording.now(), &accounts, None, &options);
-            check(&recording, &unlisted);
+            assert_matches_recording(&recording, &unlisted);
         }
     }
 }
@@ -245,20 +245,20 @@ fn a_test_subject_must_be_literal() {
 fn accounts() {
     let names = recording("accountz");
     let server = names.server();
-    check(
+    assert_matches_recording(
         &names,
         &accountz(&server, names.now(), &names.accounts_by_name(), None).unwrap(),
     );
 
     // Service imports from the system account are not supported.
-    let one = recording("accountz_a").without("    \"imports\": [", "    ],");
+    let one = recording("accountz_a").without_section("    \"imports\": [", "    ],");
     let detail = &one.value["account_detail"];
     let account = AccountSnapshot {
         updated: recording::time(&detail["update_time"]),
         connections: 2,
         ..recording::account("A", one.interest(&detail["sublist_stats"]))
     };
-    check(
+    assert_matches_recording(
         &one,
         &accountz(&server, one.now(), &[account], Some("A")).unwrap(),
     );
@@ -268,14 +268,14 @@ fn accounts() {
 }
 
 #[test]
-fn traffic_of_accounts() {
+fn accstatz_matches_the_recordings() {
     let all = recording("accstatz_unused");
-    check(
+    assert_matches_recording(
         &all,
         &accstatz(&all.server_id(), all.now(), &all.account_traffic(), true),
     );
     let used = recording("accstatz");
-    check(
+    assert_matches_recording(
         &used,
         &accstatz(&used.server_id(), used.now(), &all.account_traffic(), false),
     );
@@ -285,8 +285,8 @@ fn traffic_of_accounts() {
 fn varz_matches_the_recordings() {
     for name in ["varz", "varz_rich"] {
         // Feature flags are internal to nats-server.
-        let recording = recording(name).without("  \"feature_flags\": {", "  },");
-        check(&recording, &varz(&recording.server(), &recording.requests()));
+        let recording = recording(name).without_section("  \"feature_flags\": {", "  },");
+        assert_matches_recording(&recording, &varz(&recording.server(), &recording.requests()));
     }
 }
 
@@ -294,7 +294,7 @@ fn varz_matches_the_recordings() {
 fn routez_matches_the_recording() {
     // Per-account routes are not supported.
     let recording = recording("routez").without_line(r#"      "account": "$SYS","#);
-    check(&recording, &routez(&recording.server()));
+    assert_matches_recording(&recording, &routez(&recording.server()));
 }
 
 #[test]

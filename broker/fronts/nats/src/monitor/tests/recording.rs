@@ -54,7 +54,7 @@ pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().into()
 }
 
-fn some_text(value: &Value) -> Option<String> {
+fn optional_text(value: &Value) -> Option<String> {
     value.as_str().map(Into::into)
 }
 
@@ -137,7 +137,7 @@ pub(super) fn account(name: &str, interest: InterestSnapshot) -> AccountSnapshot
 
 impl Recording {
     /// Removes the lines from `first` through the next line equal to `last`.
-    pub(super) fn without(mut self, first: &str, last: &str) -> Self {
+    pub(super) fn without_section(mut self, first: &str, last: &str) -> Self {
         let mut skipping = false;
         let kept = self.text.lines().filter(|line| {
             skipping |= *line == first;
@@ -175,7 +175,7 @@ impl Recording {
 
     fn connection(&self, value: &Value) -> ConnSnapshot {
         let closed = !value["stop"].is_null();
-        let account = some_text(&value["account"]).or_else(|| some_text(&value["name_tag"]));
+        let account = optional_text(&value["account"]).or_else(|| optional_text(&value["name_tag"]));
         let mut subscriptions = self.subscriptions(&value["subscriptions_list_detail"]);
         subscriptions.extend(
             texts(&value["subscriptions_list"])
@@ -210,13 +210,13 @@ impl Recording {
             name: text(&value["name"]),
             lang: text(&value["lang"]),
             version: text(&value["version"]),
-            tls: some_text(&value["tls_version"]).map(|version| TlsSnapshot {
+            tls: optional_text(&value["tls_version"]).map(|version| TlsSnapshot {
                 version,
                 cipher_suite: text(&value["tls_cipher_suite"]),
                 handshake_first: false,
                 peer_certificates: Vec::new(),
             }),
-            authorized_user: some_text(&value["authorized_user"]),
+            authorized_user: optional_text(&value["authorized_user"]),
             account,
             mqtt_client: None,
         }
@@ -226,7 +226,7 @@ impl Recording {
         let read = |value: &Value| SubSnapshot {
             account: text(&value["account"]),
             subject: text(&value["subject"]),
-            queue: some_text(&value["qgroup"]),
+            queue: optional_text(&value["qgroup"]),
             sid: text(&value["sid"]),
             messages: number(&value["msgs"]),
             max: value["max"].as_u64(),
@@ -354,7 +354,7 @@ impl Recording {
                 .flatten()
                 .map(|(k, v)| (k.clone(), text(v)))
                 .collect(),
-            system_account: some_text(&value["system_account"]),
+            system_account: optional_text(&value["system_account"]),
             tls_cert_not_after: value["tls_cert_not_after"]
                 .as_str()
                 .map(|_| time(&value["tls_cert_not_after"])),
@@ -420,8 +420,8 @@ impl Recording {
                 same_origin: websocket["same_origin"] == true,
                 allowed_origins: texts(&websocket["allowed_origins"]),
                 handshake_timeout_ms: millis(&websocket["handshake_timeout"]),
-                advertise: some_text(&websocket["advertise"]),
-                no_auth_user: some_text(&websocket["no_auth_user"]),
+                advertise: optional_text(&websocket["advertise"]),
+                no_auth_user: optional_text(&websocket["no_auth_user"]),
                 ..WebsocketConfig::default()
             }),
             ..NatsConfig::default()

@@ -225,7 +225,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::import::{escaped, permits};
+    use crate::import::{convert_text, permits};
 
     fn translate(text: &str, user: Option<&str>) -> (Permissions, usize) {
         let (mut acl, mut warnings) = (Acl::default(), BTreeSet::new());
@@ -310,7 +310,7 @@ mod tests {
         #[test]
         fn permissions_match_the_same_topics(allow in FILTER, deny in FILTER, topic in r"((a|a\.a|\*|)/){0,2}(a|>)") {
             let (rights, _) = translate(&format!("topic read {allow}\ntopic deny {deny}"), None);
-            let subject = escaped(&topic, address::to_subject);
+            let subject = convert_text(&topic, address::to_subject);
             prop_assert_eq!(permits(&rights.subscribe, &subject), mqtt_matches(&allow, &topic) && !mqtt_matches(&deny, &topic));
             prop_assert!(!permits(&rights.publish, &subject));
         }

@@ -12,7 +12,7 @@ use super::{is_word, permissions_yaml, quoted};
 
 /// The names of all generated roles start with this.
 pub const ROLE_PREFIX: &str = "mosquitto-";
-const ANONYMOUS: &str = "mosquitto-anonymous";
+const ANONYMOUS_USER: &str = "mosquitto-anonymous";
 /// The ACL equivalent to mosquitto's behavior without an ACL file.
 const DEFAULT_ACL: Source<'static> = Source {
     path: "default ACL",
@@ -111,7 +111,7 @@ impl<'a> Import<'a> {
             yaml += &format!("    - name: {name}\n{permissions}");
         }
         if let Some(permissions) = &self.anonymous {
-            yaml += &format!("  no_auth_user: {ANONYMOUS}\n  users:\n    - name: {ANONYMOUS}\n");
+            yaml += &format!("  no_auth_user: {ANONYMOUS_USER}\n  users:\n    - name: {ANONYMOUS_USER}\n");
             yaml += "      certificate: true    # it has no password\n";
             yaml += "      allowed_connection_types: [MQTT, MQTT_WS]\n";
             yaml += permissions;
@@ -123,7 +123,7 @@ impl<'a> Import<'a> {
 fn parse_user(line: &str) -> Result<(&str, &str), String> {
     let (name, hash) = line.split_once(':').ok_or("expected NAME:HASH")?;
     let (name, hash) = (name.trim_ascii(), hash.trim_ascii());
-    if !is_word(name) || name == ANONYMOUS {
+    if !is_word(name) || name == ANONYMOUS_USER {
         return Err(format!(
             "user name {name:?} is empty, reserved or contains whitespace"
         ));

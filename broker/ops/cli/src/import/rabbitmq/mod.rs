@@ -32,7 +32,7 @@ pub(crate) fn vhost_of(item: &Value) -> &str {
     item["vhost"].as_str().unwrap_or(DEFAULT_VHOST)
 }
 
-fn text<'a>(item: &'a Value, field: &str) -> &'a str {
+fn str_field<'a>(item: &'a Value, field: &str) -> &'a str {
     item[field].as_str().unwrap_or_default()
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn auth_yaml(
     let entries = entries_by_user(definitions, accounts, warnings);
     let users: BTreeMap<&str, &Value> = items(definitions, "users")
         .iter()
-        .map(|user| (text(user, "name"), user))
+        .map(|user| (str_field(user, "name"), user))
         .collect();
     for name in users.keys().filter(|name| !entries.contains_key(**name)) {
         warnings.push(format!(
@@ -132,7 +132,7 @@ fn entries_by_user<'a>(
     let mut users: BTreeMap<&str, Vec<(&str, &Value)>> = BTreeMap::new();
     for entry in items(definitions, "permissions") {
         if let Some(&account) = usable.get(vhost_of(entry)) {
-            let entries = users.entry(text(entry, "user")).or_default();
+            let entries = users.entry(str_field(entry, "user")).or_default();
             // As in RabbitMQ, the last entry wins.
             entries.retain(|(other, _)| *other != account);
             entries.push((account, entry));
@@ -143,8 +143,8 @@ fn entries_by_user<'a>(
 
 /// Converts the user's password hash to a YAML value, or returns why it cannot be imported.
 fn password(user: &Value) -> Result<String, String> {
-    let hash = text(user, "password_hash");
-    let algorithm = text(user, "hashing_algorithm");
+    let hash = str_field(user, "password_hash");
+    let algorithm = str_field(user, "hashing_algorithm");
     // Where the file names no algorithm, the length of the base64 text identifies it.
     let scheme = match (
         algorithm.trim_start_matches("rabbit_password_hashing_"),
@@ -165,7 +165,7 @@ fn password(user: &Value) -> Result<String, String> {
 fn has_tag(user: &Value, wanted: &str) -> bool {
     let listed = items(user, "tags").iter().filter_map(Value::as_str);
     listed
-        .chain(text(user, "tags").split(','))
+        .chain(str_field(user, "tags").split(','))
         .any(|tag| tag.trim() == wanted)
 }
 

@@ -8,7 +8,7 @@ const MAX_PATTERN_BYTES: usize = 16 << 10;
 const MAX_ALTERNATIVES: usize = 256;
 const MAX_CLASS_BYTES: usize = 16;
 /// Syntax that both PCRE and the regex crate accept, with different meanings.
-const AMBIGUOUS: [&str; 8] = ["*+", "++", "?+", "}+", "&&", "~~", r"\<", r"\>"];
+const AMBIGUOUS_SYNTAX: [&str; 8] = ["*+", "++", "?+", "}+", "&&", "~~", r"\<", r"\>"];
 
 /// A parsed permission regex. The default value matches nothing.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Pattern {
         if text.is_empty() {
             return Some(pattern);
         }
-        if text.len() > MAX_PATTERN_BYTES || AMBIGUOUS.iter().any(|syntax| text.contains(syntax)) {
+        if text.len() > MAX_PATTERN_BYTES || AMBIGUOUS_SYNTAX.iter().any(|syntax| text.contains(syntax)) {
             return None;
         }
         pattern.regex = Some(RegexBuilder::new(text).unicode(false).build().ok()?);
@@ -87,23 +87,23 @@ impl Pattern {
             HirKind::Literal(literal) => vec![literal.0.iter().copied().map(Piece::Byte).collect()],
             HirKind::Look(Look::Start) => vec![vec![Piece::Start]],
             HirKind::Look(Look::End) => vec![vec![Piece::End]],
-            HirKind::Look(_) => self.partial(Vec::new()),
+            HirKind::Look(_) => self.mark_partial(Vec::new()),
             // An unescaped dot is usually meant literally, so keep only that match.
-            HirKind::Class(_) if is_dot(hir) => self.partial(vec![vec![Piece::Byte(b'.')]]),
+            HirKind::Class(_) if is_dot(hir) => self.mark_partial(vec![vec![Piece::Byte(b'.')]]),
             HirKind::Class(class) => match bytes_of(class) {
                 Some(bytes) => bytes.into_iter().map(|byte| vec![Piece::Byte(byte)]).collect(),
-                None => self.partial(Vec::new()),
+                None => self.mark_partial(Vec::new()),
             },
             HirKind::Capture(group) => self.expand(&group.sub),
             HirKind::Repetition(repeat) => match (repeat.min, repeat.max) {
                 (0 | 1, None) if is_dot(&repeat.sub) => vec![vec![Piece::Any]],
                 (0, Some(1)) => [vec![Vec::new()], self.expand(&repeat.sub)].concat(),
-                (0, _) => self.partial(vec![Vec::new()]),
-                _ => self.partial(Vec::new()),
+                (0, _) => self.mark_partial(vec![Vec::new()]),
+                _ => self.mark_partial(Vec::new()),
             },
             HirKind::Alternation(branches) => branches.iter().fold(Vec::new(), |all, branch| {
                 let more = self.expand(branch);
-                self.bounded(all.into_iter().chain(more))
+                self.limit_alternatives(all.into_iter().chain(more))
             }),
             HirKind::Concat(parts) => parts
                 .iter()
@@ -112,17 +112,17 @@ impl Pattern {
                     let joined = heads
                         .iter()
                         .flat_map(|head| tails.iter().map(move |tail| [&head[..], &tail[..]].concat()));
-                    self.bounded(joined)
+                    self.limit_alternatives(joined)
                 }),
         }
     }
 
-    fn partial(&mut self, subset: Vec<Vec<Piece>>) -> Vec<Vec<Piece>> {
+    fn mark_partial(&mut self, subset: Vec<Vec<Piece>>) -> Vec<Vec<Piece>> {
         self.is_partial = true;
         subset
     }
 
-    fn bounded(&mut self, mut alternatives: impl Iterator<Item = Vec<Piece>>) -> Vec<Vec<Piece>> {
+    fn limit_alternatives(&mut self, mut alternatives: impl Iterator<Item = Vec<Piece>>) -> Vec<Vec<Piece>> {
         let kept = alternatives.by_ref().take(MAX_ALTERNATIVES).collect();
         self.is_partial |= alternatives.next().is_some();
         kept

@@ -8,15 +8,15 @@ use mainstem_queues::{subject_of, subject_of_exchange};
 use serde_json::Value;
 
 use super::pattern::Pattern;
-use super::{items, text, vhost_of};
-use crate::import::{ALL_EXCHANGES, ALL_QUEUES, API_SUBJECTS, escaped, is_word};
+use super::{items, str_field, vhost_of};
+use crate::import::{ALL_EXCHANGES, ALL_QUEUES, API_SUBJECTS, convert_text, is_word};
 
 /// The default exchange, as RabbitMQ's permissions name it.
-const DEFAULT: &str = "amq.default";
-const TOPIC: &str = "amq.topic";
-const PREDECLARED: [&str; 6] = [
-    DEFAULT,
-    TOPIC,
+const DEFAULT_EXCHANGE: &str = "amq.default";
+const TOPIC_EXCHANGE: &str = "amq.topic";
+const PREDECLARED_EXCHANGES: [&str; 6] = [
+    DEFAULT_EXCHANGE,
+    TOPIC_EXCHANGE,
     "amq.direct",
     "amq.fanout",
     "amq.headers",
@@ -47,19 +47,19 @@ impl<'a> Translator<'a> {
     pub(super) fn translate(mut self, is_administrator: bool) -> Option<Permissions> {
         let entry = self.entry;
         let [configure, write, read] =
-            ["configure", "write", "read"].map(|right| self.pattern(right, text(entry, right)));
+            ["configure", "write", "read"].map(|right| self.parse_pattern(right, str_field(entry, right)));
         let has_everything = configure.matches_all() && write.matches_all() && read.matches_all();
         if is_administrator && has_everything && self.topic_permissions().is_empty() {
             return None;
         }
-        let configure = self.resources("configure", &configure);
-        let subscribe = self.messages("read", &read);
-        let mut publish = self.messages("write", &write);
+        let configure = self.resource_grant("configure", &configure);
+        let subscribe = self.message_grant("read", &read);
+        let mut publish = self.message_grant("write", &write);
 
         // RabbitMQ checks `amq.default` to publish to a queue, and the queue's name to bind it. Here the queue's subject
         // allows both, and its `.bind` subject only the latter.
         let can_bind = !subscribe.exchanges.is_empty() || !subscribe.topics.is_empty();
-        if !write.matches(DEFAULT) {
+        if !write.matches(DEFAULT_EXCHANGE) {
             let bindable = publish.queues.iter().filter(|_| can_bind);
             publish.queues = bindable.map(|queue| format!("{queue}.bind")).collect();
             publish.deny.push(DIRECT_REPLIES.to_owned());
@@ -77,12 +77,12 @@ impl<'a> Translator<'a> {
     }
 
     fn warn(&mut self, message: &str) {
-        let (user, vhost) = (text(self.entry, "user"), vhost_of(self.entry));
+        let (user, vhost) = (str_field(self.entry, "user"), vhost_of(self.entry));
         self.warnings
             .push(format!("user {user:?} in {vhost:?}: {message}"));
     }
 
-    fn pattern(&mut self, right: &str, regex: &str) -> Pattern {
+    fn parse_pattern(&mut self, right: &str, regex: &str) -> Pattern {
         Pattern::parse(regex).unwrap_or_else(|| {
             self.warn(&format!(
                 "{right} {regex:?} uses unsupported syntax and grants nothing"
@@ -91,7 +91,7 @@ impl<'a> Translator<'a> {
         })
     }
 
-    fn in_vhost(&self, kind: &str) -> Vec<&'a Value> {
+    fn items_in_vhost(&self, kind: &str) -> Vec<&'a Value> {
         items(self.definitions, kind)
             .iter()
             .filter(|item| vhost_of(item) == vhost_of(self.entry))
@@ -99,14 +99,14 @@ impl<'a> Translator<'a> {
     }
 
     fn topic_permissions(&self) -> Vec<&'a Value> {
-        let mut all = self.in_vhost("topic_permissions");
+        let mut all = self.items_in_vhost("topic_permissions");
         all.retain(|item| item["user"] == self.entry["user"]);
         all
     }
 
     /// Translates a pattern into queue and exchange subjects. A name is a single subject token, so a pattern that matches only
     /// some names is expanded into a list.
-    fn resources(&mut self, right: &str, pattern: &Pattern) -> Grant {
+    fn resource_grant(&mut self, right: &str, pattern: &Pattern) -> Grant {
         let mut grant = Grant::default();
         if pattern.matches_all() {
             grant.queues.insert(ALL_QUEUES.to_owned());
@@ -114,26 +114,26 @@ impl<'a> Translator<'a> {
             return grant;
         }
         if pattern.is_partial || !pattern.prefixes.is_empty() {
-            let regex = text(self.entry, right);
+            let regex = str_field(self.entry, right);
             self.warn(&format!(
                 "{right} {regex:?} is narrowed to the matching queues and exchanges in the file"
             ));
         }
         let names = |kind: &str| -> BTreeSet<&str> {
-            self.in_vhost(kind)
+            self.items_in_vhost(kind)
                 .into_iter()
-                .map(|item| text(item, "name"))
+                .map(|item| str_field(item, "name"))
                 .collect()
         };
         let (mut queues, mut exchanges) = (names("queues"), names("exchanges"));
-        exchanges.extend(PREDECLARED);
+        exchanges.extend(PREDECLARED_EXCHANGES);
         for name in pattern.names.iter().map(String::as_str) {
             if !queues.contains(name) && !exchanges.contains(name) {
                 queues.insert(name);
                 exchanges.insert(name);
             }
         }
-        exchanges.retain(|name| ![DEFAULT, TOPIC].contains(name));
+        exchanges.retain(|name| ![DEFAULT_EXCHANGE, TOPIC_EXCHANGE].contains(name));
         let matches = |name: &&str| !name.is_empty() && pattern.matches(name);
         grant.queues = queues.into_iter().filter(matches).map(subject_of).collect();
         grant.exchanges = exchanges
@@ -145,23 +145,23 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates the `read` or `write` permission, restricted by the user's topic permissions.
-    fn messages(&mut self, right: &str, pattern: &Pattern) -> Grant {
-        let mut grant = self.resources(right, pattern);
-        if pattern.matches(TOPIC) {
+    fn message_grant(&mut self, right: &str, pattern: &Pattern) -> Grant {
+        let mut grant = self.resource_grant(right, pattern);
+        if pattern.matches(TOPIC_EXCHANGE) {
             grant.topics.insert(ALL_TOPICS.to_owned());
         }
         for permission in self.topic_permissions() {
-            let (exchange, regex) = (text(permission, "exchange"), text(permission, right));
+            let (exchange, regex) = (str_field(permission, "exchange"), str_field(permission, right));
             let expanded = regex
-                .replace("{username}", &regex::escape(text(self.entry, "user")))
+                .replace("{username}", &regex::escape(str_field(self.entry, "user")))
                 .replace("{vhost}", &regex::escape(vhost_of(self.entry)))
                 // NUL is a placeholder for the client ID until the routing keys are converted to subjects.
                 .replace("{client_id}", r"\x00");
-            let keys = self.pattern(&format!("topic {right}"), &expanded);
+            let keys = self.parse_pattern(&format!("topic {right}"), &expanded);
             if exchange.is_empty() || !pattern.matches(exchange) || keys.matches_all() {
                 continue;
             }
-            if exchange == TOPIC {
+            if exchange == TOPIC_EXCHANGE {
                 let (topics, is_exact) = topics_of(&keys);
                 if !is_exact {
                     self.warn(&format!("topic {right} {regex:?} is narrowed to {topics:?}"));
@@ -219,11 +219,11 @@ impl<'a> Translator<'a> {
     /// Returns subject filters for all topics whose first word also starts a binding key of `amq.topic`.
     fn bound_topics(&self) -> BTreeSet<String> {
         let bindings = self
-            .in_vhost("bindings")
+            .items_in_vhost("bindings")
             .into_iter()
-            .filter(|binding| binding["source"] == TOPIC);
+            .filter(|binding| binding["source"] == TOPIC_EXCHANGE);
         bindings
-            .filter_map(|binding| text(binding, "routing_key").split('.').next())
+            .filter_map(|binding| str_field(binding, "routing_key").split('.').next())
             .filter(|word| !["*", "#"].contains(word))
             .filter_map(subject_of_key)
             .flat_map(|word| [format!("{word}.>"), word])
@@ -251,7 +251,7 @@ fn topics_of(keys: &Pattern) -> (BTreeSet<String>, bool) {
 /// placeholder character (`*`, `#`, `%`).
 fn subject_of_key(key: &str) -> Option<String> {
     let is_special = key.starts_with(['$', '\0']) || key.contains(['%', '*', '#']);
-    (!is_special).then(|| escaped(key, address::dotted_to_subject).replace('\0', "%c"))
+    (!is_special).then(|| convert_text(key, address::dotted_to_subject).replace('\0', "%c"))
 }
 
 #[cfg(test)]
@@ -269,7 +269,7 @@ mod tests {
         let definitions = json!({
             "queues": [{"name": "app.jobs"}, {"name": "pay"}, {"name": "app.other", "vhost": "other"}],
             "exchanges": [{"name": "app.events"}],
-            "bindings": [{"source": TOPIC, "routing_key": "news.#"}, {"source": TOPIC, "routing_key": "#"}],
+            "bindings": [{"source": TOPIC_EXCHANGE, "routing_key": "news.#"}, {"source": TOPIC_EXCHANGE, "routing_key": "#"}],
             "topic_permissions": topics.collect::<Vec<_>>(),
         });
         let entry = json!({"user": "u", "configure": configure, "write": write, "read": read});
@@ -327,7 +327,10 @@ mod tests {
     #[test]
     fn topic_permissions_restrict_their_exchange() {
         let topics = [
-            (TOPIC, r"^({username}\.{client_id}\.|\$JS\.|{client_id}\.)"),
+            (
+                TOPIC_EXCHANGE,
+                r"^({username}\.{client_id}\.|\$JS\.|{client_id}\.)",
+            ),
             ("app.events", "^a"),
         ];
         let (rights, warnings) = translate([".*"; 3], &topics);

@@ -10,10 +10,10 @@ use mainstem_core::account::Account;
 use mainstem_core::{Subscription, address};
 
 use super::graph::{Link, node_id};
-use super::observe::{MAX_LISTED, Observation, Observe};
+use super::observe::{MAX_LISTED, Observation, ObserveFlow};
 use crate::Service;
+use crate::data::lossy_text;
 use crate::data::model::{FlowKind, FlowNode};
-use crate::data::text;
 use crate::model::{Protocol, U64};
 
 /// Time budget for counting session backlogs. Counting can be slow, so later sessions may get no lag value.
@@ -33,14 +33,14 @@ impl Subscriber {
         Self {
             conn: subscription.conn().id(),
             id: subscription.id().escape_ascii().to_string(),
-            filter: text(subscription.filter()),
-            group: subscription.queue().map(text),
+            filter: lossy_text(subscription.filter()),
+            group: subscription.queue().map(lossy_text),
             delivered: subscription.delivered(),
         }
     }
 }
 
-pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: &Observe) -> Observation {
+pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: &ObserveFlow) -> Observation {
     let mut found = Observation::default();
     for subject in &request.subjects {
         add_bridges(service, account, subject, &mut found);
@@ -53,7 +53,11 @@ pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: 
     for (_, node) in &mut found.connected {
         node.node = (node.kind != FlowKind::SharedSubscription).then(|| service.node_name.clone());
         if node.kind == FlowKind::Session && Instant::now() < deadline {
-            node.lag = service.mqtt.waiting(&account.name, &node.name).await.map(U64);
+            node.lag = service
+                .mqtt
+                .count_unacked(&account.name, &node.name)
+                .await
+                .map(U64);
         }
     }
     found
@@ -68,7 +72,7 @@ fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut 
     else {
         return;
     };
-    for bridge in bridges.outbound(&account.name, &text(&topic)) {
+    for bridge in bridges.outbound(&account.name, &lossy_text(&topic)) {
         let node = FlowNode {
             kind: FlowKind::Bridge,
             protocol: Some(Protocol::Mqtt),
@@ -103,8 +107,11 @@ async fn add_subscribers(service: &Service, account: &Account, subject: &str, fo
     });
     let mut subscribers: Vec<_> = by_worker.await.into_iter().flatten().collect();
     subscribers.sort_unstable();
-    let (subscribers, mut clients) = (found.limit(subscribers, "subscribers", subject), HashMap::new());
-    for (protocol, source) in &service.sources {
+    let (subscribers, mut clients) = (
+        found.truncate_with_warning(subscribers, "subscribers", subject),
+        HashMap::new(),
+    );
+    for (protocol, source) in &service.connection_sources {
         let (protocol, conns) = (
             *protocol,
             subscribers.iter().map(|subscriber| subscriber.conn).collect(),
@@ -131,12 +138,12 @@ async fn add_subscribers(service: &Service, account: &Account, subject: &str, fo
             .cloned()
             .unwrap_or_else(|| FlowNode::new(FlowKind::Subscriber, "", "HTTP gateway or fixture"));
         let protocol = *node.protocol.get_or_insert(Protocol::Nats);
-        if protocol != Protocol::Nats && skips_system(&filter, subject) {
+        if protocol != Protocol::Nats && skips_dollar_subject(&filter, subject) {
             continue;
         }
         if node.kind == FlowKind::Subscriber {
             (node.id, node.total) = (
-                node_id(node.kind, &format!("{}/{conn}/{id}", service.process)),
+                node_id(node.kind, &format!("{}/{conn}/{id}", service.process_id)),
                 Some(U64(delivered)),
             );
         }
@@ -158,11 +165,12 @@ async fn add_queue_consumers(
     found: &mut Observation,
 ) {
     let mut by_queue = BTreeMap::<String, Vec<FlowNode>>::new();
-    for (protocol, source) in &service.sources {
+    for (protocol, source) in &service.connection_sources {
         if !matches!(protocol, Protocol::Amqp | Protocol::Stomp) {
             continue;
         }
-        let (protocol, account, queues, process) = (*protocol, account.id, queues.clone(), service.process);
+        let (protocol, account, queues, process) =
+            (*protocol, account.id, queues.clone(), service.process_id);
         let consumers = source.collect(&service.node, None, move |client| {
             let mut subscriptions =
                 (client.principal.account().id == account).then(|| (client.subscriptions)(usize::MAX))?;
@@ -185,7 +193,7 @@ async fn add_queue_consumers(
         }
     }
     for (queue, consumers) in by_queue {
-        for node in found.limit(consumers, "consumers", &queue) {
+        for node in found.truncate_with_warning(consumers, "consumers", &queue) {
             found
                 .connected
                 .push((Link::new(&node_id(FlowKind::Queue, &queue), None), node));
@@ -218,6 +226,6 @@ pub(super) fn shared_subscription(group: &str, filter: &str, protocol: Protocol)
 }
 
 /// Whether `filter` skips `subject` outside NATS, where a leading wildcard does not match a `$` subject.
-pub(super) fn skips_system(filter: &str, subject: &str) -> bool {
+pub(super) fn skips_dollar_subject(filter: &str, subject: &str) -> bool {
     subject.starts_with('$') && !filter.starts_with('$')
 }

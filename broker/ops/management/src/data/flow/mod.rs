@@ -14,8 +14,8 @@ use futures_util::future::join_all;
 use mainstem_core::auth::Actor;
 
 use self::graph::{Graph, Link};
-pub(crate) use self::observe::Observe;
-use self::observe::{GroupOffsets, Measure, Observation};
+pub(crate) use self::observe::ObserveFlow;
+use self::observe::{GroupOffsets, Observation, StreamCounters};
 use self::trace::Trace;
 use super::model::{Flow, FlowKind, FlowNode, FlowQuery};
 use crate::model::{Protocol, U64};
@@ -88,7 +88,8 @@ fn add_observations(
         .for_each(|observation| all.extend(observation));
     for (id, streams) in partitions {
         // Report totals only if every partition was measured: a partial sum would show up as a jump in the rate.
-        let measures: Option<Vec<&Measure>> = streams.iter().map(|stream| all.measures.get(stream)).collect();
+        let measures: Option<Vec<&StreamCounters>> =
+            streams.iter().map(|stream| all.measures.get(stream)).collect();
         let (Some(node), Some(measures)) = (graph.node(id), measures) else {
             continue;
         };

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::clients::{self, shared_subscription};
 use super::graph::{Link, node_id};
 use crate::calls::NodeCall;
+use crate::data::lossy_text;
 use crate::data::model::{FlowKind, FlowNode};
-use crate::data::text;
 use crate::model::{Protocol, U64};
 use crate::{Result, Service, Store};
 
@@ -29,7 +29,7 @@ pub(super) const MAX_LISTED: usize = 100;
 const PART_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub(crate) struct Observe {
+pub(crate) struct ObserveFlow {
     pub(super) account: String,
     pub(super) exchange: Option<String>,
     pub(super) subjects: BTreeSet<String>,
@@ -48,7 +48,7 @@ pub(super) struct StreamTarget {
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Observation {
-    pub(super) measures: HashMap<u64, Measure>,
+    pub(super) measures: HashMap<u64, StreamCounters>,
     pub(super) exchanges: Vec<(String, u64)>,
     pub(super) groups: Vec<GroupOffsets>,
     /// Currently connected receivers. They take precedence over `stored` entries for the same receivers.
@@ -58,7 +58,7 @@ pub(crate) struct Observation {
 }
 
 #[derive(Deserialize, Serialize)]
-pub(super) struct Measure {
+pub(super) struct StreamCounters {
     pub(super) leader: String,
     pub(super) total: u64,
     pub(super) stored: u64,
@@ -85,7 +85,7 @@ impl Observation {
     }
 
     /// Truncates `items` to [`MAX_LISTED`], with a warning if any are dropped.
-    pub(super) fn limit<T>(&mut self, mut items: Vec<T>, noun: &str, owner: &str) -> Vec<T> {
+    pub(super) fn truncate_with_warning<T>(&mut self, mut items: Vec<T>, noun: &str, owner: &str) -> Vec<T> {
         if items.len() > MAX_LISTED {
             items.truncate(MAX_LISTED);
             self.warnings
@@ -95,7 +95,7 @@ impl Observation {
     }
 }
 
-impl NodeCall for Observe {
+impl NodeCall for ObserveFlow {
     const NAME: &'static str = "flow.observe";
     type Reply = Observation;
 
@@ -118,15 +118,18 @@ impl NodeCall for Observe {
             clients::observe(service, &account, &self).map(Ok).boxed(),
         )];
         if let Ok(store) = &store {
-            parts.push(("streams", self.streams(store, &service.node_name).boxed()));
-            parts.push(("consumer groups", self.groups(store).boxed()));
+            parts.push(("streams", self.observe_streams(store, &service.node_name).boxed()));
+            parts.push(("consumer groups", self.observe_groups(store).boxed()));
             if store
                 .streams
                 .leader_location_by_name(&self.account, MESSAGE_STREAM)
                 == Some(LeaderLocation::Local)
             {
-                parts.push(("MQTT sessions", self.sessions(service, &account).boxed()));
-                parts.push(("shared subscriptions", self.shared_subscriptions(store).boxed()));
+                parts.push(("MQTT sessions", self.observe_sessions(service, &account).boxed()));
+                parts.push((
+                    "shared subscriptions",
+                    self.observe_shared_subscriptions(store).boxed(),
+                ));
             }
         }
         let (names, parts): (Vec<_>, Vec<_>) = parts
@@ -146,8 +149,8 @@ impl NodeCall for Observe {
     }
 }
 
-impl Observe {
-    async fn streams(&self, store: &Store, leader: &str) -> Result<Observation> {
+impl ObserveFlow {
+    async fn observe_streams(&self, store: &Store, leader: &str) -> Result<Observation> {
         let (streams, mut found) = (&store.streams, Observation::default());
         let is_led = |stream: &StreamRef| streams.leader_location(stream) == LeaderLocation::Local;
         for (id, target) in &self.streams {
@@ -160,7 +163,7 @@ impl Observe {
             let is_queue = mainstem_queues::is_queue(&stream) && !store.queues.is_stream_queue(&stream);
             found.measures.insert(
                 *id,
-                Measure {
+                StreamCounters {
                     leader: leader.to_owned(),
                     total: ends.last_seq,
                     stored: ends.msgs,
@@ -182,7 +185,7 @@ impl Observe {
                         .iter()
                         .any(|subject| filters.matches(subject.as_bytes()))
             });
-            for info in found.limit(consumers, "consumers", stream.name()) {
+            for info in found.truncate_with_warning(consumers, "consumers", stream.name()) {
                 let filter = info.config.filters().find(|filter| {
                     target
                         .subjects
@@ -212,14 +215,14 @@ impl Observe {
         Ok(found)
     }
 
-    async fn groups(&self, store: &Store) -> Result<Observation> {
+    async fn observe_groups(&self, store: &Store) -> Result<Observation> {
         let mut found = Observation::default();
         if self.topics.is_empty() {
             return Ok(found);
         }
-        let groups = lag::committed(&store.topics, &self.account, None).await?;
+        let groups = lag::committed_groups(&store.topics, &self.account, None).await?;
         for (topic, parent) in &self.topics {
-            let subscribed = lag::subscribed(&store.topics, &self.account, topic);
+            let subscribed = lag::subscribed_groups(&store.topics, &self.account, topic);
             let reading = groups.iter().filter_map(|group| {
                 let partitions = group
                     .partitions
@@ -243,13 +246,13 @@ impl Observe {
                     offsets,
                 })
             });
-            let listed = found.limit(reading.collect(), "consumer groups", topic);
+            let listed = found.truncate_with_warning(reading.collect(), "consumer groups", topic);
             found.groups.extend(listed);
         }
         Ok(found)
     }
 
-    async fn sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
+    async fn observe_sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
         let (mut found, count_until) = (
             Observation::default(),
             Instant::now() + clients::BACKLOG_COUNT_BUDGET,
@@ -263,7 +266,7 @@ impl Observe {
                 count_until,
             )
             .await?;
-            for session in found.limit(sessions, "MQTT sessions", subject) {
+            for session in found.truncate_with_warning(sessions, "MQTT sessions", subject) {
                 let node = FlowNode {
                     protocol: Some(Protocol::Mqtt),
                     detail: session.is_offline.then(|| "offline".into()),
@@ -279,7 +282,7 @@ impl Observe {
         Ok(found)
     }
 
-    async fn shared_subscriptions(&self, store: &Store) -> Result<Observation> {
+    async fn observe_shared_subscriptions(&self, store: &Store) -> Result<Observation> {
         let mut found = Observation::default();
         let consumers = store
             .streams
@@ -293,7 +296,8 @@ impl Observe {
                     .filters()
                     .filter_map(|filter| filter.strip_prefix(MESSAGE_PREFIX));
                 let filter = filters.find(|filter| {
-                    matches(subject.as_bytes(), filter.as_bytes()) && !clients::skips_system(filter, subject)
+                    matches(subject.as_bytes(), filter.as_bytes())
+                        && !clients::skips_dollar_subject(filter, subject)
                 })?;
                 let mut group = Vec::new();
                 address::to_token(
@@ -311,10 +315,13 @@ impl Observe {
                 );
                 Some((
                     link,
-                    with_progress(shared_subscription(&text(&group), filter, Protocol::Mqtt), info),
+                    with_progress(
+                        shared_subscription(&lossy_text(&group), filter, Protocol::Mqtt),
+                        info,
+                    ),
                 ))
             });
-            let listed = found.limit(matching.collect(), "shared subscriptions", subject);
+            let listed = found.truncate_with_warning(matching.collect(), "shared subscriptions", subject);
             found.stored.extend(listed);
         }
         Ok(found)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_core::{address, subject};
 use mainstem_queues::{
-    QueueDeclaration, is_queue, name_of, permissions, stream_of, subject_of_exchange, topics,
+    QueueDeclaration, is_queue, name_of, permissions, stream_name_of, subject_of_exchange, topics,
 };
 use mainstem_routing::sources::SourcedCopy;
 use mainstem_routing::{Message, Routes};
@@ -16,12 +16,12 @@ use mainstem_streams::command::StreamId;
 use mainstem_topics::Topic;
 use wire_amqp::{Properties, Table};
 
-use super::Observe;
+use super::ObserveFlow;
 use super::graph::{Graph, Link};
 use super::observe::StreamTarget;
 use crate::data::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
-use crate::data::publish::route;
-use crate::data::{authorize, require, text};
+use crate::data::publish::exchange_and_key;
+use crate::data::{authorize, lossy_text, require};
 use crate::model::Protocol;
 use crate::{Kind, Result, Service, Store};
 
@@ -52,7 +52,7 @@ impl Step {
     fn store(link: Link, stream: StreamRef, subject: Vec<u8>, headers: Bytes) -> Self {
         Self {
             link,
-            subject: stream.transformed(&subject).unwrap_or(subject),
+            subject: stream.transformed_subject(&subject).unwrap_or(subject),
             headers,
             hop: Hop::Store(stream),
         }
@@ -69,7 +69,7 @@ pub(super) struct Trace<'a> {
     /// the subject.
     entry_topic: Option<String>,
     pub(super) graph: Graph,
-    pub(super) request: Observe,
+    pub(super) request: ObserveFlow,
     /// The stream IDs of each durable destination, in the order of its partitions.
     pub(super) partitions: HashMap<String, Vec<u64>>,
     pub(super) copies: Vec<SourcedCopy>,
@@ -91,9 +91,9 @@ impl<'a> Trace<'a> {
             published: HashSet::new(),
             entry_topic: None,
             graph: Graph::default(),
-            request: Observe {
+            request: ObserveFlow {
                 account: account.clone(),
-                ..Observe::default()
+                ..ObserveFlow::default()
             },
             partitions: HashMap::new(),
             copies: Vec::new(),
@@ -125,7 +125,7 @@ impl<'a> Trace<'a> {
 
     async fn enter(&mut self, service: &Service, query: &FlowQuery) -> Result<()> {
         let (name, key) = (&query.name, query.key.as_deref().filter(|key| !key.is_empty()));
-        let fields = front_http_common::json(query.headers.as_deref().unwrap_or("{}").as_bytes())
+        let fields = front_http_common::parse_json(query.headers.as_deref().unwrap_or("{}").as_bytes())
             .map_err(|_| Kind::Invalid.with("headers must be a JSON object"))?;
         let (table, mut encoded) = (front_clients::amqp::table(&fields)?, Vec::new());
         let properties = Properties {
@@ -141,7 +141,7 @@ impl<'a> Trace<'a> {
             AddressKind::Mqtt => address::to_subject(name.as_bytes(), &mut subject),
             AddressKind::Topic => return self.enter_topic(name, key, headers).await,
             AddressKind::Exchange | AddressKind::Queue => {
-                return match route(query.kind, name, key) {
+                return match exchange_and_key(query.kind, name, key) {
                     ("", queue) => self.enter_queue(service, queue, headers).await,
                     (exchange, key) => self.enter_exchange(exchange, key, &properties, headers).await,
                 };
@@ -194,7 +194,7 @@ impl<'a> Trace<'a> {
             .queues
             .check_subscription(self.principal, &QueueDeclaration::named(name))?;
         let queue = service
-            .find_stream(self.principal, &stream_of(name), ("queue", name))
+            .find_stream(self.principal, &stream_name_of(name), ("queue", name))
             .await?;
         self.steps.push_back(Step::store(
             Link::default(),
@@ -240,7 +240,7 @@ impl<'a> Trace<'a> {
                 properties,
             },
             |queue| {
-                if let Ok(stream) = store.streams.find(account, &stream_of(queue)) {
+                if let Ok(stream) = store.streams.find(account, &stream_name_of(queue)) {
                     self.steps.push_back(Step::store(
                         link.clone(),
                         stream,
@@ -265,7 +265,7 @@ impl<'a> Trace<'a> {
     }
 
     fn publish(&mut self, step: &Step, from_exchange: bool, forwarder: Option<StreamId>) -> Option<()> {
-        let name = text(&step.subject);
+        let name = lossy_text(&step.subject);
         self.proceed_if(self.principal.may_receive(&step.subject), HIDDEN_WARNING)?;
         self.proceed_if(
             self.request.subjects.len() < MAX_SUBJECTS,
@@ -292,7 +292,7 @@ impl<'a> Trace<'a> {
         }
         for target in targets {
             let label = match self.store.topics.scope(self.principal).topic_of(&target.stream) {
-                Some((topic, partition)) if topic.is_own() => {
+                Some((topic, partition)) if topic.is_created_as_topic() => {
                     Some(format!("mainstem.from, partition {partition}"))
                 }
                 _ if target.subject != step.subject => Some(topics::EXCHANGE.to_owned()),
@@ -316,7 +316,7 @@ impl<'a> Trace<'a> {
             .scope(self.principal)
             .topic_of(stream)
             .map(|(topic, _)| topic)
-            .filter(|topic| topic.is_own() || topic.may_read(self.principal));
+            .filter(|topic| topic.is_created_as_topic() || topic.may_read(self.principal));
         let (node, is_readable) = self.describe(stream, topic.as_ref(), subject);
         self.proceed_if(is_readable, HIDDEN_WARNING)?;
         let id = self.graph.add(step.link.clone(), node)?;
@@ -325,7 +325,7 @@ impl<'a> Trace<'a> {
             .streams
             .get_mut(&stream.id().0)?
             .subjects
-            .insert(text(subject))
+            .insert(lossy_text(subject))
             .then_some(())?;
 
         for copy in store.sources.copies(stream, subject) {
@@ -399,7 +399,7 @@ impl<'a> Trace<'a> {
                     .is_ok(),
             );
         }
-        if let Some(topic) = topic.filter(|topic| topic.is_own()) {
+        if let Some(topic) = topic.filter(|topic| topic.is_created_as_topic()) {
             let detail = (topic.partitions > 1).then(|| format!("{} partitions", topic.partitions));
             return (
                 node(FlowKind::Topic, Protocol::Kafka, &topic.name, detail),
@@ -412,8 +412,8 @@ impl<'a> Trace<'a> {
             .map_or((FlowKind::Stream, &**stream.name()), |bucket| {
                 (FlowKind::Bucket, bucket)
             });
-        let renamed =
-            (!self.request.subjects.contains(&text(subject))).then(|| format!("stored as {}", text(subject)));
+        let renamed = (!self.request.subjects.contains(&lossy_text(subject)))
+            .then(|| format!("stored as {}", lossy_text(subject)));
         (
             node(kind, Protocol::Nats, name, renamed),
             self.principal.may_receive(subject),

@@ -22,7 +22,7 @@ use self::assignor::Assignor;
 use self::member::Member;
 pub(crate) use self::member::{MAX_PATTERN_BYTES, Subscription, text_bytes};
 use super::group::Caller;
-use super::{MAX_MEMBERS, OVERHEAD_BYTES};
+use super::{ENTRY_OVERHEAD_BYTES, MAX_MEMBERS};
 use crate::error::Refused;
 use crate::topic::TopicId;
 
@@ -55,7 +55,7 @@ pub(crate) struct AssignedGroup {
     is_stale: bool,
     members: BTreeMap<String, Member>,
     /// Partitions that are assigned, or whose revocation is not yet acknowledged.
-    held: Partitions,
+    owned_partitions: Partitions,
     /// The time of the last check for expired members.
     last_expiry_check: Option<Instant>,
     /// The group has changes that must be stored.
@@ -75,7 +75,7 @@ impl AssignedGroup {
     pub(crate) fn bytes(&self) -> usize {
         self.members
             .iter()
-            .map(|(id, member)| OVERHEAD_BYTES + id.len() + member.bytes())
+            .map(|(id, member)| ENTRY_OVERHEAD_BYTES + id.len() + member.bytes())
             .sum()
     }
 
@@ -98,14 +98,14 @@ impl AssignedGroup {
             .any(|member| member.topics.contains_key(topic))
     }
 
-    pub(crate) fn stored(&self) -> Stored {
+    pub(crate) fn to_stored(&self) -> Stored {
         Stored {
             epoch: self.epoch,
             is_stale: self.is_stale,
             members: self
                 .members
                 .iter()
-                .map(|(id, member)| member.stored(id))
+                .map(|(id, member)| member.to_stored(id))
                 .collect(),
         }
     }
@@ -120,7 +120,7 @@ impl AssignedGroup {
         for member in stored.members {
             group.members.insert(
                 member.id.clone(),
-                Member::restore(member, now, session, &mut group.held)?,
+                Member::restore(member, now, session, &mut group.owned_partitions)?,
             );
         }
         Some(group)
@@ -138,20 +138,23 @@ impl AssignedGroup {
         let Some(member) = self.members.get_mut(&request.member) else {
             return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "unknown member: rejoin the group");
         };
-        let before = member.stored("");
+        let before = member.to_stored("");
         let mut response = ConsumerGroupHeartbeatResponse {
             member: Some(request.member.clone()),
             epoch: request.epoch,
             ..ConsumerGroupHeartbeatResponse::default()
         };
         match request.epoch {
-            STATIC_LEAVE_EPOCH if member.instance.is_some() => member.leave_temporarily(&mut self.held),
+            STATIC_LEAVE_EPOCH if member.instance.is_some() => {
+                member.leave_temporarily(&mut self.owned_partitions)
+            }
             STATIC_LEAVE_EPOCH | LEAVE_EPOCH => self.remove(&request.member),
             _ => {
                 self.is_stale |= member.apply_heartbeat(&request, context)?;
                 self.assign();
                 if let Some(member) = self.members.get_mut(&request.member) {
-                    response.assignment = member.reconcile(&request, self.epoch, &mut self.held, context.now);
+                    response.assignment =
+                        member.reconcile(&request, self.epoch, &mut self.owned_partitions, context.now);
                     let interval = if member.is_reconciled(self.epoch) {
                         HEARTBEAT_INTERVAL
                     } else {
@@ -165,7 +168,7 @@ impl AssignedGroup {
         self.is_changed |= self
             .members
             .get(&request.member)
-            .is_some_and(|member| member.stored("") != before);
+            .is_some_and(|member| member.to_stored("") != before);
         Ok(response)
     }
 
@@ -195,7 +198,7 @@ impl AssignedGroup {
             None => request.member.clone(),
         };
         match self.members.remove(&before) {
-            Some(before) => self.is_stale |= new.take_over(before, &mut self.held),
+            Some(before) => self.is_stale |= new.take_over(before, &mut self.owned_partitions),
             None if self.members.len() >= MAX_MEMBERS => {
                 return refuse(
                     ErrorCode::GROUP_MAX_SIZE_REACHED,
@@ -212,7 +215,7 @@ impl AssignedGroup {
 
     fn remove(&mut self, id: &str) {
         if let Some(member) = self.members.remove(id) {
-            member.release_all(&mut self.held);
+            member.release_all(&mut self.owned_partitions);
             self.is_changed = true;
             self.is_stale = true;
         }

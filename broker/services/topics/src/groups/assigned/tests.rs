@@ -56,7 +56,7 @@ fn stabilize(group: &mut AssignedGroup, all: &mut [Consumer], now: Instant) {
     assert_eq!(group.state(), "Stable");
 }
 
-fn pair(change: impl Fn(&mut Beat)) -> (AssignedGroup, Vec<Consumer>, Instant) {
+fn stable_two_member_group(change: impl Fn(&mut Beat)) -> (AssignedGroup, Vec<Consumer>, Instant) {
     let (mut group, now) = (AssignedGroup::default(), Instant::now());
     let mut all = vec![Consumer::new("a", &["12"]), Consumer::new("b", &["12"])];
     all.iter_mut().for_each(|one| change(&mut one.0));
@@ -66,7 +66,7 @@ fn pair(change: impl Fn(&mut Beat)) -> (AssignedGroup, Vec<Consumer>, Instant) {
 
 #[test]
 fn new_member_causes_minimal_moves() {
-    let (mut group, mut all, now) = pair(|_| ());
+    let (mut group, mut all, now) = stable_two_member_group(|_| ());
     let before = all.clone();
     all.push(Consumer::new("c", &["12"]));
     stabilize(&mut group, &mut all, now);
@@ -88,7 +88,7 @@ fn new_member_causes_minimal_moves() {
 
 #[test]
 fn range_assignor_gives_contiguous_partitions() {
-    let (_, all, _) = pair(|request| request.assignor = Some("range".to_owned()));
+    let (_, all, _) = stable_two_member_group(|request| request.assignor = Some("range".to_owned()));
     assert_eq!(
         all[1].owned(),
         (6..12).map(|number| (12, number)).collect::<Vec<_>>()
@@ -97,7 +97,8 @@ fn range_assignor_gives_contiguous_partitions() {
 
 #[test]
 fn static_member_regains_its_assignment() {
-    let (mut group, mut all, now) = pair(|request| request.instance = Some(request.member.clone()));
+    let (mut group, mut all, now) =
+        stable_two_member_group(|request| request.instance = Some(request.member.clone()));
     let (had, epoch) = (all[0].owned(), group.epoch);
     let mut again = Consumer::new("z", &["12"]);
     again.0.instance = Some("a".to_owned());
@@ -114,7 +115,7 @@ fn static_member_regains_its_assignment() {
 
 #[test]
 fn members_expire_on_session_or_revocation_timeout() {
-    let (mut group, mut all, now) = pair(|_| ());
+    let (mut group, mut all, now) = stable_two_member_group(|_| ());
     for later in [SESSION / 2, SESSION] {
         all[0].heartbeat(&mut group, now + later).unwrap();
     }
@@ -128,7 +129,7 @@ fn members_expire_on_session_or_revocation_timeout() {
 
 #[test]
 fn refused_join_leaves_the_group_unchanged() {
-    let (mut group, _, now) = pair(|_| ());
+    let (mut group, _, now) = stable_two_member_group(|_| ());
     let mut refused = |change: fn(&mut Beat)| {
         let mut new = Consumer::new("c", &["12"]);
         change(&mut new.0);
@@ -156,7 +157,7 @@ proptest! {
         let wishes: [&[&str]; 3] = [&["3"], &["7"], &["3", "7"]];
         let (mut group, now) = (AssignedGroup::default(), Instant::now());
         let mut all = ["a", "b", "c", "d"].map(|member| Consumer::new(member, wishes[2]));
-        let mut stored = group.stored();
+        let mut stored = group.to_stored();
         for (who, what) in steps {
             let one = &mut all[who];
             match what {
@@ -172,9 +173,9 @@ proptest! {
                 _ => one.heartbeat(&mut group, now).unwrap(),
             }
             if std::mem::take(&mut group.is_changed) {
-                stored = group.stored();
+                stored = group.to_stored();
             }
-            prop_assert_eq!(&group.stored(), &stored);
+            prop_assert_eq!(&group.to_stored(), &stored);
             let owned: Vec<_> = all.iter().flat_map(Consumer::owned).collect();
             prop_assert_eq!(owned.len(), owned.iter().collect::<BTreeSet<_>>().len());
         }

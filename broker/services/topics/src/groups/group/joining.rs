@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGroupResponse};
 
-use super::{Caller, Group, Member, MemberRef, Responder, State, sync_error, topics};
+use super::{Caller, Group, Member, MemberRef, Responder, State, subscribed_topics, sync_error};
 use crate::groups::MAX_MEMBERS;
 
 /// Delay before an empty group's first rebalance, because several members usually start together.
@@ -56,15 +56,15 @@ impl Group {
         let id = match (&*request.member, request.instance.as_deref()) {
             ("", None) if client.requires_member_id => {
                 // Assign the ID first, so that a client that times out and retries is not counted twice.
-                let id = new_id(&client);
+                let id = new_member_id(&client);
                 self.pending_members.insert(id.clone(), now + session);
                 return Err((ErrorCode::MEMBER_ID_REQUIRED, id));
             }
             ("", instance) => {
-                let id = new_id(&client);
-                replaced = instance.and_then(|instance| self.id_of(instance));
+                let id = new_member_id(&client);
+                replaced = instance.and_then(|instance| self.static_member_id(instance));
                 if let Some(before) = &replaced {
-                    self.replace(before, &id);
+                    self.replace_member_id(before, &id);
                 }
                 id
             }
@@ -90,8 +90,8 @@ impl Group {
             protocols: request.protocols,
             assignment: assignment.unwrap_or_default(),
             last_seen: now,
-            joining: responder.take(),
-            syncing: None,
+            join_responder: responder.take(),
+            sync_responder: None,
         };
         self.members.insert(id.clone(), member);
         if let Some(before) = returned.filter(|_| self.select_protocol() == self.protocol) {
@@ -127,7 +127,8 @@ impl Group {
             .iter()
             .find(|protocol| protocol.name == self.protocol)
             .map(|protocol| &protocol.metadata);
-        request.protocol_type != "consumer" || before.and_then(topics) == now.and_then(topics)
+        request.protocol_type != "consumer"
+            || before.and_then(subscribed_topics) == now.and_then(subscribed_topics)
     }
 
     fn join_error(&self, request: &JoinGroupRequest) -> Option<ErrorCode> {
@@ -154,7 +155,7 @@ impl Group {
     }
 
     /// The member ID of a static member.
-    pub(super) fn id_of(&self, instance: &str) -> Option<String> {
+    pub(super) fn static_member_id(&self, instance: &str) -> Option<String> {
         let mut members = self.members.iter();
         let is_match = |member: &Member| member.instance.as_deref() == Some(instance);
         members
@@ -163,7 +164,7 @@ impl Group {
     }
 
     /// Moves a static member to a new member ID, and fences the old one.
-    fn replace(&mut self, before: &str, id: &str) {
+    fn replace_member_id(&mut self, before: &str, id: &str) {
         if let Some(mut member) = self.members.remove(before) {
             member.fail_pending(ErrorCode::FENCED_INSTANCE_ID);
             self.members.insert(id.to_owned(), member);
@@ -190,7 +191,7 @@ impl Group {
                 response.members = Vec::new();
             }
         }
-        if let Some(responder) = member.joining.take() {
+        if let Some(responder) = member.join_responder.take() {
             let _ = responder.send(response);
         }
     }
@@ -199,7 +200,7 @@ impl Group {
     pub(super) fn start_rebalance(&mut self, now: Instant) {
         if self.state != State::Joining {
             for member in self.members.values_mut() {
-                if let Some(responder) = member.syncing.take() {
+                if let Some(responder) = member.sync_responder.take() {
                     let _ = responder.send(sync_error(ErrorCode::REBALANCE_IN_PROGRESS));
                 }
             }
@@ -226,8 +227,11 @@ impl Group {
     /// Ends the join phase if all members have joined or its deadline has passed.
     pub(super) fn try_complete_join(&mut self, now: Instant) {
         let is_due = self.deadline.is_some_and(|until| now >= until);
-        let has_all =
-            self.pending_members.is_empty() && self.members.values().all(|member| member.joining.is_some());
+        let has_all = self.pending_members.is_empty()
+            && self
+                .members
+                .values()
+                .all(|member| member.join_responder.is_some());
         if self.state == State::Joining && (is_due || (has_all && !self.in_initial_delay)) {
             self.complete_join(now);
         }
@@ -237,9 +241,11 @@ impl Group {
     fn complete_join(&mut self, now: Instant) {
         self.is_changed = true;
         self.members
-            .retain(|_, member| member.joining.is_some() || member.instance.is_some());
+            .retain(|_, member| member.join_responder.is_some() || member.instance.is_some());
         let joined = |members: &BTreeMap<String, Member>, id: &String| {
-            members.get(id).is_some_and(|member| member.joining.is_some())
+            members
+                .get(id)
+                .is_some_and(|member| member.join_responder.is_some())
         };
         if !joined(&self.members, &self.leader) {
             let ids = self.members.keys();
@@ -292,7 +298,7 @@ impl Group {
         let response = self.join_response(id);
         if let Some(member) = self.members.get_mut(id) {
             member.last_seen = now;
-            if let Some(responder) = member.joining.take() {
+            if let Some(responder) = member.join_responder.take() {
                 let _ = responder.send(response);
             }
         }
@@ -326,6 +332,6 @@ impl Group {
     }
 }
 
-fn new_id(client: &Caller) -> String {
+fn new_member_id(client: &Caller) -> String {
     format!("{}-{:016x}", client.client_id, rand::random::<u64>())
 }

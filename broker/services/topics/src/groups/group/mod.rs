@@ -19,7 +19,7 @@ use wire_kafka::messages::{
 };
 use wire_kafka::{ErrorCode, Reader, Value as _};
 
-use super::OVERHEAD_BYTES;
+use super::ENTRY_OVERHEAD_BYTES;
 
 /// Minimum interval between checks for expired members.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -76,8 +76,8 @@ struct Member {
     protocols: Vec<GroupProtocol>,
     assignment: Bytes,
     last_seen: Instant,
-    joining: Option<Responder<JoinGroupResponse>>,
-    syncing: Option<Responder<SyncGroupResponse>>,
+    join_responder: Option<Responder<JoinGroupResponse>>,
+    sync_responder: Option<Responder<SyncGroupResponse>>,
 }
 
 /// The client that sent a request.
@@ -123,7 +123,7 @@ impl Group {
             .members
             .keys()
             .chain(self.pending_members.keys())
-            .map(|id| OVERHEAD_BYTES + id.len());
+            .map(|id| ENTRY_OVERHEAD_BYTES + id.len());
         self.protocol_type.len() + ids.chain(self.members.values().map(member)).sum::<usize>()
     }
 
@@ -159,7 +159,7 @@ impl Group {
         match self.state {
             State::Syncing => {
                 if let Some(member) = self.members.get_mut(&request.member) {
-                    member.syncing = Some(responder);
+                    member.sync_responder = Some(responder);
                 }
                 if self.leader == request.member {
                     self.assign(request.assignments, now);
@@ -190,7 +190,7 @@ impl Group {
         for id in ids {
             let response = self.sync_response(&id);
             if let Some(member) = self.members.get_mut(&id)
-                && let Some(responder) = member.syncing.take()
+                && let Some(responder) = member.sync_responder.take()
             {
                 member.last_seen = now;
                 let _ = responder.send(response);
@@ -246,7 +246,9 @@ impl Group {
     pub(crate) fn leave(&mut self, member_ref: MemberRef<'_>, now: Instant) -> Result<(), ErrorCode> {
         self.expire_members(now);
         let id = match (member_ref.member, member_ref.instance) {
-            ("", Some(instance)) => self.id_of(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?,
+            ("", Some(instance)) => self
+                .static_member_id(instance)
+                .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?,
             (member, _) if self.pending_members.remove(member).is_some() => member.to_owned(),
             (member, _) => {
                 self.check_member(member_ref)?;
@@ -276,7 +278,9 @@ impl Group {
     /// Checks that the member exists and is not fenced.
     fn check_member(&self, member_ref: MemberRef<'_>) -> Result<(), ErrorCode> {
         if let Some(instance) = member_ref.instance {
-            let id = self.id_of(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            let id = self
+                .static_member_id(instance)
+                .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             if id != member_ref.member {
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
@@ -315,13 +319,13 @@ impl Group {
         self.last_expiry_check = Some(now);
         self.pending_members.retain(|_, deadline| now < *deadline);
         let is_expired = |member: &Member| {
-            let waits = member.joining.is_some() || member.syncing.is_some();
+            let waits = member.join_responder.is_some() || member.sync_responder.is_some();
             !waits && now >= member.last_seen + member.session_timeout
         };
         let has_missed_sync = |state: State, deadline: Option<Instant>, member: &Member| {
             state == State::Syncing
                 && deadline.is_some_and(|deadline| now >= deadline)
-                && member.syncing.is_none()
+                && member.sync_responder.is_none()
         };
         let (state, deadline) = (self.state, self.deadline);
         let expired = self.members.iter();
@@ -339,7 +343,7 @@ impl Group {
         let mut all = self
             .members
             .values()
-            .map(|member| member.metadata(&self.protocol).and_then(topics));
+            .map(|member| member.metadata(&self.protocol).and_then(subscribed_topics));
         all.any(|topics| topics.is_none_or(|topics| topics.iter().any(|name| name == topic)))
     }
 
@@ -378,7 +382,7 @@ impl Member {
 
     /// Fails the member's pending join and sync requests.
     fn fail_pending(&mut self, error: ErrorCode) {
-        if let Some(responder) = self.joining.take() {
+        if let Some(responder) = self.join_responder.take() {
             let _ = responder.send(JoinGroupResponse {
                 error,
                 generation: -1,
@@ -386,14 +390,14 @@ impl Member {
                 ..JoinGroupResponse::default()
             });
         }
-        if let Some(responder) = self.syncing.take() {
+        if let Some(responder) = self.sync_responder.take() {
             let _ = responder.send(sync_error(error));
         }
     }
 }
 
 /// The sorted topics of an encoded consumer subscription, which follow its two version bytes.
-fn topics(subscription: &Bytes) -> Option<Vec<String>> {
+fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
     let mut topics = Vec::<String>::read(&mut Reader::new(subscription.get(2..)?, 0, false)).ok()?;
     topics.sort_unstable();
     Some(topics)

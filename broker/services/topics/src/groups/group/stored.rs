@@ -10,7 +10,7 @@ use super::{Caller, Group, Member, State};
 impl Group {
     /// Converts the group to its stored form. New members of an unfinished rebalance are left out: they own nothing, and may not
     /// even know their IDs.
-    pub(crate) fn stored(&self) -> ClassicGroup {
+    pub(crate) fn to_stored(&self) -> ClassicGroup {
         let is_stable = self.state == State::Stable;
         let protocol = |GroupProtocol { name, metadata }| MemberProtocol { name, metadata };
         let members = self
@@ -56,8 +56,8 @@ impl Group {
                 protocols: stored.protocols.into_iter().map(protocol).collect(),
                 assignment: stored.assignment,
                 last_seen: now,
-                joining: None,
-                syncing: None,
+                join_responder: None,
+                sync_responder: None,
             };
             (stored.id, member)
         });

@@ -358,13 +358,13 @@ fn incompatible_protocol_and_unknown_member_are_refused() {
 fn a_restored_group_accepts_commits_and_resumes_its_rebalance() {
     let mut fixture = Fixture::new();
     let (one, two) = fixture.stable_pair();
-    let stored = fixture.group.stored();
+    let stored = fixture.group.to_stored();
     fixture.group = Group::restore(stored.clone(), fixture.now);
-    assert_eq!(fixture.group.stored(), stored);
+    assert_eq!(fixture.group.to_stored(), stored);
     assert_eq!(fixture.sync(&two, &[]).try_recv().unwrap().assignment, "y");
 
     drop(fixture.join(&mut TestMember::default(), &["a"]));
-    fixture.group = Group::restore(fixture.group.stored(), fixture.now);
+    fixture.group = Group::restore(fixture.group.to_stored(), fixture.now);
     assert_eq!(fixture.group.may_commit(one.member_ref(), 1, fixture.now), Ok(()));
     assert_eq!(
         (fixture.heartbeat(&two), fixture.group.len()),

@@ -12,7 +12,7 @@ use crate::meta::StreamRecord;
 impl Streams {
     /// Returns the streams that fill up, directly or through others, while `stream` refuses republished or mirrored copies. A
     /// copy from `stream` to one of them closes a [cycle](crate::command::Cycle). This scans all streams of the account.
-    pub fn upstream(&self, stream: &StreamRef) -> Vec<StreamId> {
+    pub fn upstream_streams(&self, stream: &StreamRef) -> Vec<StreamId> {
         let may_wait = |record: &&Arc<StreamRecord>| {
             record.config.republish.is_some() || record.config.retention != Retention::Limits
         };

@@ -15,11 +15,11 @@ use crate::keys::outbox::OutboxRow;
 use crate::machine::View;
 use crate::metadata::reconcile::into_result;
 use crate::types::StoredMessage;
-use crate::unpack::{EntryRecord, Unpacked, find};
+use crate::unpack::{EntryRecord, Unpacked, find_record};
 use crate::{Streams, from_storage};
 
 /// A committed message that is to be republished.
-pub struct Outgoing {
+pub struct OutboxMessage {
     /// The stored message. Its `last_seq` is the sequence of the previous message on its subject.
     pub message: StoredMessage,
     pub origin: Origin,
@@ -27,7 +27,7 @@ pub struct Outgoing {
     pub headers_only: bool,
 }
 
-impl Outgoing {
+impl OutboxMessage {
     fn new(row: &OutboxRow<'_>, (seq, last_seq): (u64, u64), frame: &Bytes, native: &Native<'_>) -> Self {
         Self {
             message: StoredMessage {
@@ -52,7 +52,11 @@ impl Streams {
     /// # Errors
     /// The stream was deleted or has left this replica.
     #[crate::boxed]
-    pub async fn read_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(Vec<Outgoing>, u64), Error> {
+    pub async fn read_outbox(
+        &self,
+        stream: &StreamRef,
+        seq: u64,
+    ) -> Result<(Vec<OutboxMessage>, u64), Error> {
         let (id, mut seen) = (stream.id(), None);
         let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
@@ -80,7 +84,7 @@ impl Streams {
         &self,
         rows: Vec<(u64, Bytes)>,
         mut through: u64,
-    ) -> Result<(Vec<Outgoing>, u64), Error> {
+    ) -> Result<(Vec<OutboxMessage>, u64), Error> {
         let mut messages = Vec::with_capacity(rows.len());
         for (seq, value) in rows {
             if let Ok(
@@ -90,7 +94,7 @@ impl Streams {
                 },
             ) = OutboxRow::decode(&value)
             {
-                messages.push(Outgoing::new(&row, (seq, row.previous_seq), &value, &native));
+                messages.push(OutboxMessage::new(&row, (seq, row.previous_seq), &value, &native));
                 through = seq;
                 continue;
             }
@@ -114,7 +118,7 @@ impl Streams {
     pub async fn trim_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(), Error> {
         let stream = stream.id();
         into_result(
-            self.command(stream, &Command::Republished { stream, seq })
+            self.propose_to_stream(stream, &Command::Republished { stream, seq })
                 .await?,
         )
     }
@@ -127,7 +131,7 @@ fn unpack(
     value: &[u8],
     last_seq: u64,
     after: u64,
-) -> Option<(Vec<Outgoing>, u64)> {
+) -> Option<(Vec<OutboxMessage>, u64)> {
     let row = OutboxRow::decode(value).ok()?;
     let Record::Batch(batch) = row.record else {
         return None;
@@ -137,9 +141,14 @@ fn unpack(
     let (unpacked, mut messages) = (Unpacked::new(events, &batch, part), Vec::new());
     while let Some(ordinal) = unpacked.ordinal(part) {
         let seq = before + u64::from(part) + 1;
-        if let Ok(EntryRecord::Message(native)) = find(&unpacked.entry, ordinal as usize) {
+        if let Ok(EntryRecord::Message(native)) = find_record(&unpacked.entry, ordinal as usize) {
             let previous_seq = if part == 0 { row.previous_seq } else { seq - 1 };
-            messages.push(Outgoing::new(&row, (seq, previous_seq), &unpacked.entry, &native));
+            messages.push(OutboxMessage::new(
+                &row,
+                (seq, previous_seq),
+                &unpacked.entry,
+                &native,
+            ));
         }
         part += 1;
     }

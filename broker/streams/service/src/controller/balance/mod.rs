@@ -37,25 +37,25 @@ pub(crate) struct Rebalancer<'a> {
     pub(crate) reports: &'a BTreeMap<u32, LeaderReport>,
     pub(crate) connected: &'a BTreeSet<u64>,
     /// Groups that hold streams.
-    pub(crate) used: &'a BTreeSet<u32>,
+    pub(crate) used_groups: &'a BTreeSet<u32>,
 }
 
 impl Rebalancer<'_> {
     /// Plans the urgent changes, for all groups at once: drops permanently removed members, and adds replacements where nodes
     /// are available.
-    pub(crate) fn repairs(&self) -> Vec<GroupChange> {
-        let mut loads = self.loads();
+    pub(crate) fn plan_repairs(&self) -> Vec<GroupChange> {
+        let mut loads = self.replica_counts();
         let groups = self.members.groups();
         groups
             .filter_map(|group| {
-                let change = self.repair(group, &loads)?;
+                let change = self.plan_repair(group, &loads)?;
                 add_load(&mut loads, group, &change);
                 Some(change)
             })
             .collect()
     }
 
-    fn repair(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
+    fn plan_repair(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
         let (mut to, removed): (BTreeSet<u64>, BTreeSet<u64>) =
             group.members.iter().partition(|id| self.members.is_member(**id));
         if removed.is_empty() && to.len() >= group.replicas {
@@ -68,13 +68,13 @@ impl Rebalancer<'_> {
             let left = voters.into_iter().flatten();
             to.extend(left.filter(|id| self.members.is_member(**id)));
             if to.is_empty() {
-                let is_empty = !self.used.contains(&group.id);
+                let is_empty = !self.used_groups.contains(&group.id);
                 return is_empty.then_some(GroupChange::Remove { group: group.id });
             }
         }
         while to.len() < group.replicas {
             let leaving = removed.iter().next().copied();
-            let Some(next) = self.substitute(&to, group.replicas, leaving, loads) else {
+            let Some(next) = self.pick_substitute(&to, group.replicas, leaving, loads) else {
                 break;
             };
             to.insert(next);
@@ -87,17 +87,17 @@ impl Rebalancer<'_> {
         if self.moving_count() >= MAX_CONCURRENT_REASSIGNMENTS {
             return None;
         }
-        let loads = self.loads();
+        let loads = self.replica_counts();
         let groups = self.members.groups();
         groups.filter(|group| self.is_settled(group)).find_map(|group| {
             let is_departing = |id: &&u64| self.members.is_member(**id) && !self.members.is_active(**id);
             let leaving = *group.members.iter().find(is_departing)?;
-            self.depart(group, leaving, self.members.state(leaving), &loads)
+            self.plan_departure(group, leaving, self.members.state(leaving), &loads)
         })
     }
 
     /// Plans how a group gets off node `leaving`, which is in `state`. Returns `None` if it cannot now.
-    fn depart(
+    fn plan_departure(
         &self,
         group: &GroupRecord,
         leaving: u64,
@@ -105,12 +105,12 @@ impl Rebalancer<'_> {
         loads: &BTreeMap<u64, usize>,
     ) -> Option<GroupChange> {
         let is_single = group.members.len() == 1;
-        let is_used = self.used.contains(&group.id);
+        let is_used = self.used_groups.contains(&group.id);
         if is_single && !is_used {
             return Some(GroupChange::Remove { group: group.id });
         }
         let mut to = group.members.clone();
-        match self.substitute(&group.members, group.replicas, Some(leaving), loads) {
+        match self.pick_substitute(&group.members, group.replicas, Some(leaving), loads) {
             Some(next) => drop(to.insert(next)),
             // Fewer replicas are better than one on a node that is about to be shut down.
             None if !is_single && state == NodeState::Leaving => {}
@@ -124,11 +124,11 @@ impl Rebalancer<'_> {
 
     /// Returns the groups that could not leave `node` if it were in `state`: no other node can take them, or the assigned one is
     /// unreachable.
-    pub(crate) fn stuck_on(&self, node: u64, state: NodeState) -> BTreeSet<u32> {
-        let loads = self.loads();
+    pub(crate) fn groups_stuck_on(&self, node: u64, state: NodeState) -> BTreeSet<u32> {
+        let loads = self.replica_counts();
         let is_stuck = |group: &&Arc<GroupRecord>| {
             if group.members.contains(&node) {
-                return self.depart(group, node, state, &loads).is_none();
+                return self.plan_departure(group, node, state, &loads).is_none();
             }
             let Some(report) = self.reports.get(&group.id) else {
                 return false;
@@ -146,7 +146,7 @@ impl Rebalancer<'_> {
         if self.moving_count() > 0 {
             return None;
         }
-        let loads = self.loads();
+        let loads = self.replica_counts();
         let eligible = || {
             let eligible = self.members.active().map(|node| node.id);
             eligible.filter(|id| self.connected.contains(id))
@@ -178,8 +178,13 @@ impl Rebalancer<'_> {
     }
 
     /// Plans to replace node `leaving` in a group. Returns `None` if no other node is in a suitable zone.
-    pub(crate) fn remap(&self, group: &GroupRecord, leaving: u64) -> Option<GroupChange> {
-        let next = self.substitute(&group.members, group.replicas, Some(leaving), &self.loads())?;
+    pub(crate) fn plan_replacement(&self, group: &GroupRecord, leaving: u64) -> Option<GroupChange> {
+        let next = self.pick_substitute(
+            &group.members,
+            group.replicas,
+            Some(leaving),
+            &self.replica_counts(),
+        )?;
         let to = with_replaced(group, leaving, next);
         self.keeps_spread(group, leaving, next)
             .then_some(GroupChange::Members { group: group.id, to })
@@ -213,7 +218,7 @@ impl Rebalancer<'_> {
 
     /// Picks the node for a new replica. It prefers a zone that does not yet hold its share of the group, then the node most
     /// similar to the leaving one (by name and address, then by tags), then the least loaded.
-    fn substitute(
+    fn pick_substitute(
         &self,
         members: &BTreeSet<u64>,
         replicas: usize,
@@ -244,9 +249,9 @@ impl Rebalancer<'_> {
     }
 
     /// Counts each node's replicas. Single-replica groups count only if they hold streams, since every node has some.
-    fn loads(&self) -> BTreeMap<u64, usize> {
+    fn replica_counts(&self) -> BTreeMap<u64, usize> {
         let mut loads = BTreeMap::new();
-        let counted = |group: &&Arc<GroupRecord>| group.replicas > 1 || self.used.contains(&group.id);
+        let counted = |group: &&Arc<GroupRecord>| group.replicas > 1 || self.used_groups.contains(&group.id);
         for group in self.members.groups().filter(counted) {
             for id in &group.members {
                 *loads.entry(*id).or_default() += 1;

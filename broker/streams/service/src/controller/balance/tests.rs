@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     fn create_missing_groups(&mut self) {
-        for plan::PlannedGroup { durability, members } in plan::missing(&self.members, 2) {
+        for plan::PlannedGroup { durability, members } in plan::missing_groups(&self.members, 2) {
             let id = self.members.next_group();
             self.members.put_group(GroupRecord::new(id, durability, members));
         }
@@ -73,7 +73,7 @@ impl Cluster {
             members: &self.members,
             reports: &self.reports,
             connected: &self.connected,
-            used: &self.used,
+            used_groups: &self.used,
         }
     }
 
@@ -100,7 +100,7 @@ impl Cluster {
     fn run(&mut self, balances: bool) -> usize {
         let mut changes = 0;
         loop {
-            let mut next = self.rebalancer().repairs();
+            let mut next = self.rebalancer().plan_repairs();
             next.extend(self.rebalancer().next_departure().filter(|_| next.is_empty()));
             if next.is_empty() {
                 next = self
@@ -167,7 +167,7 @@ fn three_node_cluster_allows_leaving_but_not_draining() {
 
 #[test]
 fn stuck_groups_are_reported_before_a_drain() {
-    let stuck = |cluster: &Cluster, state| cluster.rebalancer().stuck_on(2, state).len();
+    let stuck = |cluster: &Cluster, state| cluster.rebalancer().groups_stuck_on(2, state).len();
     let mut cluster = Cluster::new(3);
     let shared = cluster.members.groups().filter(|group| group.replicas == 3);
     assert_eq!(stuck(&cluster, NodeState::Draining), shared.count());
@@ -196,14 +196,14 @@ fn group_is_stuck_while_its_new_member_is_offline() {
     assert!(
         !cluster
             .rebalancer()
-            .stuck_on(2, NodeState::Draining)
+            .groups_stuck_on(2, NodeState::Draining)
             .contains(&shared)
     );
     cluster.connected.remove(&4);
     assert!(
         cluster
             .rebalancer()
-            .stuck_on(2, NodeState::Draining)
+            .groups_stuck_on(2, NodeState::Draining)
             .contains(&shared)
     );
 }
@@ -214,7 +214,7 @@ fn empty_groups_do_not_block_a_drain() {
     cluster.used.clear();
     cluster.members.set_state(2, NodeState::Draining);
     assert_eq!(
-        cluster.rebalancer().stuck_on(2, NodeState::Draining),
+        cluster.rebalancer().groups_stuck_on(2, NodeState::Draining),
         BTreeSet::new()
     );
     cluster.run(false);
@@ -268,11 +268,11 @@ fn node_rejoining_with_a_new_id_inherits_its_replicas() {
 }
 
 #[test]
-fn a_fourth_node_gets_its_share() {
+fn rebalancing_assigns_replicas_to_a_new_node() {
     let mut cluster = Cluster::new(3);
     cluster.add(4);
     cluster.run(true);
-    let loads = cluster.rebalancer().loads();
+    let loads = cluster.rebalancer().replica_counts();
     let shared = |id| {
         let groups = cluster.members.groups();
         groups
@@ -283,7 +283,7 @@ fn a_fourth_node_gets_its_share() {
 }
 
 #[test]
-fn a_memory_group_moves_like_the_others() {
+fn memory_groups_leave_a_draining_node() {
     let mut cluster = Cluster::new(2);
     cluster.members.set_state(1, NodeState::Draining);
     cluster.run(false);

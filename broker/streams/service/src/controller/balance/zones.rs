@@ -18,7 +18,7 @@ pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> 
     crowded
         .filter(|group| {
             members.can_spread_better(&group.members, &nodes)
-                || (!is_used(group.id) && members.three_are_safer(&nodes, group.replicas))
+                || (!is_used(group.id) && members.are_three_replicas_safer(&nodes, group.replicas))
         })
         .map(|group| group.id)
         .collect()
@@ -27,13 +27,15 @@ pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> 
 impl Rebalancer<'_> {
     /// Plans the next changes to [`badly_spread`] groups, those with streams first. A group with an offline member is skipped.
     pub(crate) fn zone_moves(&self, groups: &BTreeSet<u32>) -> Vec<GroupChange> {
-        let mut loads = self.loads();
-        let used_first = groups.intersection(self.used).chain(groups.difference(self.used));
+        let mut loads = self.replica_counts();
+        let used_first = groups
+            .intersection(self.used_groups)
+            .chain(groups.difference(self.used_groups));
         used_first
             .filter_map(|id| self.members.group(*id))
             .filter(|group| self.is_settled(group) && group.members.is_subset(self.connected))
             .filter_map(|group| {
-                let change = self.spread(group, &loads)?;
+                let change = self.plan_zone_move(group, &loads)?;
                 add_load(&mut loads, group, &change);
                 Some(change)
             })
@@ -41,9 +43,11 @@ impl Rebalancer<'_> {
             .collect()
     }
 
-    fn spread(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
+    fn plan_zone_move(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
         let nodes = self.members.active_by_zone();
-        if !self.used.contains(&group.id) && self.members.three_are_safer(&nodes, group.replicas) {
+        if !self.used_groups.contains(&group.id)
+            && self.members.are_three_replicas_safer(&nodes, group.replicas)
+        {
             return Some(GroupChange::Remove { group: group.id });
         }
         let excess = self.members.zone_excess(&group.members);

@@ -37,14 +37,14 @@ pub(crate) enum Malformed {
     Truncated(#[from] Truncated),
 }
 
-fn version(bytes: &mut Reader<'_>) -> Result<(), Malformed> {
+fn check_version(bytes: &mut Reader<'_>) -> Result<(), Malformed> {
     match bytes.u8()? {
         VERSION => Ok(()),
         other => Err(Malformed::Version(other)),
     }
 }
 
-fn count(bytes: &mut Reader<'_>, max: u64) -> Result<u64, Malformed> {
+fn read_count(bytes: &mut Reader<'_>, max: u64) -> Result<u64, Malformed> {
     let count = bytes.varint()?;
     match count <= max {
         true => Ok(count),
@@ -52,7 +52,7 @@ fn count(bytes: &mut Reader<'_>, max: u64) -> Result<u64, Malformed> {
     }
 }
 
-fn group(bytes: &mut Reader<'_>) -> Result<u32, Malformed> {
+fn read_group(bytes: &mut Reader<'_>) -> Result<u32, Malformed> {
     u32::try_from(bytes.varint()?).map_err(|_| Malformed::Count)
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
 
 use super::response::ResponseBody;
-use super::{MAX_COMMANDS, MAX_STREAMS, Malformed, VERSION, count, group, version};
+use super::{MAX_COMMANDS, MAX_STREAMS, Malformed, VERSION, check_version, read_count, read_group};
 use crate::command::StreamId;
 use crate::meta::NodeRecord;
 
@@ -136,15 +136,15 @@ impl PeerRequest {
 
     pub(crate) fn decode(body: &Bytes) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(body);
-        version(&mut bytes)?;
+        check_version(&mut bytes)?;
         match bytes.u8()? {
             PROPOSE => {
-                let group = group(&mut bytes)?;
+                let group = read_group(&mut bytes)?;
                 let term = bytes.varint()?;
                 let published = bytes.u8()? != 0;
                 let mut ends = Vec::new();
                 let mut end = 0_u32;
-                for _ in 0..count(&mut bytes, MAX_COMMANDS)? {
+                for _ in 0..read_count(&mut bytes, MAX_COMMANDS)? {
                     let length = u32::try_from(bytes.varint()?).map_err(|_| Malformed::Count)?;
                     end = end.checked_add(length).ok_or(Malformed::Count)?;
                     ends.push(end);
@@ -163,17 +163,17 @@ impl PeerRequest {
             }
             PROPOSE_METADATA => Ok(Self::ProposeMetadata(body.slice_ref(bytes.rest()))),
             DESCRIBE => {
-                let count = count(&mut bytes, MAX_STREAMS)?;
+                let count = read_count(&mut bytes, MAX_STREAMS)?;
                 let ids = (0..count).map(|_| bytes.varint().map(StreamId));
                 Ok(Self::Describe(ids.collect::<Result<_, _>>()?))
             }
             FRONT => Ok(Self::Front(body.slice_ref(bytes.rest()))),
             LEADER => Ok(Self::Leader {
-                group: group(&mut bytes)?,
+                group: read_group(&mut bytes)?,
             }),
             JOIN => Ok(Self::Join(NodeRecord::decode(&mut bytes)?)),
             PIN_LEADERSHIP => Ok(Self::PinLeadership {
-                group: group(&mut bytes)?,
+                group: read_group(&mut bytes)?,
             }),
             LED_GROUPS => Ok(Self::LedGroups),
             LIST_CAPTURES => Ok(Self::ListCaptures {
@@ -183,7 +183,7 @@ impl PeerRequest {
             }),
             CONFIRM_STREAMS => Ok(Self::ConfirmStreams(ResponseBody::read(&mut bytes)?)),
             IS_MEMBER => Ok(Self::IsMember {
-                group: group(&mut bytes)?,
+                group: read_group(&mut bytes)?,
             }),
             other => Err(Malformed::Kind(other)),
         }

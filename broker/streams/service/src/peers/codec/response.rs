@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
 
-use super::{MAX_COMMANDS, MAX_STREAMS, Malformed, VERSION, count, group, version};
+use super::{MAX_COMMANDS, MAX_STREAMS, Malformed, VERSION, check_version, read_count, read_group};
 use crate::command::{Outcome, StreamId};
 use crate::config::{MAX_SUBJECTS, StreamConfig};
 use crate::error::Error;
@@ -55,7 +55,7 @@ pub(crate) fn encode_response<T: ResponseBody>(response: &PeerResponse<T>) -> By
 
 pub(crate) fn decode_response<T: ResponseBody>(bytes: &[u8]) -> Result<PeerResponse<T>, Malformed> {
     let mut bytes = Reader::new(bytes);
-    version(&mut bytes)?;
+    check_version(&mut bytes)?;
     Ok(match bytes.u8()? {
         0 => PeerResponse::Done(T::read(&mut bytes)?),
         1 => PeerResponse::Refused(get_error(&mut bytes)?),
@@ -92,7 +92,7 @@ impl ResponseBody for Vec<Outcome> {
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let count = count(bytes, MAX_COMMANDS)?;
+        let count = read_count(bytes, MAX_COMMANDS)?;
         let one = |bytes: &mut Reader<'_>| {
             Ok(match bytes.u8()? {
                 0 => Outcome::Stored { seq: bytes.varint()? },
@@ -133,7 +133,7 @@ impl ResponseBody for Vec<StreamId> {
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let count = count(bytes, MAX_COMMANDS)?;
+        let count = read_count(bytes, MAX_COMMANDS)?;
         let ids = (0..count).map(|_| bytes.varint().map(StreamId));
         Ok(ids.collect::<Result<_, _>>()?)
     }
@@ -156,19 +156,19 @@ impl ResponseBody for Vec<LeaderReport> {
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
         fn nodes(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, Malformed> {
-            let count = count(bytes, MAX_NODES)?;
+            let count = read_count(bytes, MAX_NODES)?;
             Ok((0..count).map(|_| bytes.varint()).collect::<Result<_, _>>()?)
         }
         let one = |bytes: &mut Reader<'_>| {
             Ok(LeaderReport {
-                group: group(bytes)?,
+                group: read_group(bytes)?,
                 term: 0,
                 is_settled: bytes.u8()? != 0,
                 voters: nodes(bytes)?,
                 learners: nodes(bytes)?,
             })
         };
-        let count = count(bytes, MAX_GROUPS)?;
+        let count = read_count(bytes, MAX_GROUPS)?;
         let mut all: Self = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
         for report in &mut all {
             report.term = bytes.varint().unwrap_or_default();
@@ -201,13 +201,13 @@ impl ResponseBody for CapturePage {
                 stream: StreamId(bytes.varint()?),
                 account: text(bytes)?,
                 subjects: {
-                    let count = count(bytes, MAX_SUBJECTS as u64)?;
+                    let count = read_count(bytes, MAX_SUBJECTS as u64)?;
                     (0..count).map(|_| text(bytes)).collect::<Result<_, _>>()?
                 },
             })
         };
         let version = bytes.varint()?;
-        let count = count(bytes, MAX_STREAMS)?;
+        let count = read_count(bytes, MAX_STREAMS)?;
         let streams = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
         Ok(Self { version, streams })
     }
@@ -283,7 +283,7 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
             };
             Ok((id, info))
         };
-        let count = count(bytes, MAX_STREAMS)?;
+        let count = read_count(bytes, MAX_STREAMS)?;
         (0..count).map(|_| one(bytes)).collect()
     }
 }

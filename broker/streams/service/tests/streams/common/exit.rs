@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 /// Names of the threads that use a store.
-const THREADS: [&str; 5] = ["cleaner", "reader", "state-flush", "log-writer", "log-keeper"];
+const STORE_THREAD_NAMES: [&str; 5] = ["cleaner", "reader", "state-flush", "log-writer", "log-keeper"];
 
 /// Registers the exit handler. Call it after a store is open: handlers run in reverse order, so it then runs before RocksDB's
 /// destructors.
@@ -32,5 +32,5 @@ extern "C" fn await_threads() {
 fn is_store_thread_running() -> bool {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let mut names = threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
-    names.any(|name| THREADS.contains(&name.trim_end()))
+    names.any(|name| STORE_THREAD_NAMES.contains(&name.trim_end()))
 }

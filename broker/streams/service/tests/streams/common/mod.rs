@@ -19,10 +19,10 @@ use mainstem_storage::{LogStore, StateStore, Storage, StorageError};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use mainstem_streams::{
-    Ack, AckKind, Action, Advisory, Cause, Clock, ClusterSetup, ConsumerInfo, ConsumerInput, ConsumerRef,
-    DeadLetters, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options, PublishBatch, Published,
-    PullRequest, QueuePolicy, ServiceParts, Sleep, Status, Stored, StreamEvents, StreamInfo, StreamRef,
-    Streams, Target,
+    Ack, AckKind, Action, Advisory, Clock, ClusterSetup, ConsumerInfo, ConsumerInput, ConsumerRef,
+    DeadLetterCause, DeadLetters, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options,
+    PublishBatch, Published, PullRequest, QueuePolicy, ServiceParts, Sleep, Status, Stored, StreamEvents,
+    StreamInfo, StreamRef, Streams, Target,
 };
 use parking_lot::Mutex;
 
@@ -58,9 +58,9 @@ struct Recorded {
     confirmed: Vec<String>,
     forwarded: Vec<(String, ConsumerInput)>,
     advisories: Vec<Advisory>,
-    captures: HashMap<String, Vec<String>>,
+    subjects_by_stream: HashMap<String, Vec<String>>,
     unsubscribed: HashSet<String>,
-    letters: Vec<(u64, Cause)>,
+    dead_letters: Vec<(u64, DeadLetterCause)>,
     dead_count: u64,
     /// Whether to leave dead letters unsettled, so that the queue retries them.
     refuses_letters: bool,
@@ -148,19 +148,19 @@ impl Recorder {
         self.state.lock().deliveries.is_empty()
     }
 
-    pub fn captured(&self, stream: &str) -> Option<Vec<String>> {
-        self.state.lock().captures.get(stream).cloned()
+    pub fn captured_subjects(&self, stream: &str) -> Option<Vec<String>> {
+        self.state.lock().subjects_by_stream.get(stream).cloned()
     }
 
     /// Takes the dead letters recorded so far, settled or not.
-    pub fn letters(&self) -> Vec<(u64, Cause)> {
-        std::mem::take(&mut self.state.lock().letters)
+    pub fn take_dead_letters(&self) -> Vec<(u64, DeadLetterCause)> {
+        std::mem::take(&mut self.state.lock().dead_letters)
     }
 
     /// Waits for at least one dead letter, and takes all of them.
-    pub async fn wait_for_letters(&self) -> Vec<(u64, Cause)> {
+    pub async fn wait_for_dead_letters(&self) -> Vec<(u64, DeadLetterCause)> {
         self.wait("dead letters", |state| {
-            (!state.letters.is_empty()).then(|| std::mem::take(&mut state.letters))
+            (!state.dead_letters.is_empty()).then(|| std::mem::take(&mut state.dead_letters))
         })
         .await
     }
@@ -171,7 +171,7 @@ impl Recorder {
     }
 
     /// Sets whether dead letters are left unsettled.
-    pub fn refuse_letters(&self, refuses: bool) {
+    pub fn refuse_dead_letters(&self, refuses: bool) {
         self.change(|state| state.refuses_letters = refuses);
     }
 
@@ -208,7 +208,7 @@ impl StreamEvents for Recorder {
         DeliveryCapacity::Available
     }
 
-    fn status(&self, to: &Target, _consumer: &ConsumerRef, status: &Status) {
+    fn send_status(&self, to: &Target, _consumer: &ConsumerRef, status: &Status) {
         self.change(|state| state.statuses.push((text(&to.subject), status.clone())));
     }
 
@@ -220,7 +220,12 @@ impl StreamEvents for Recorder {
         !self.state.lock().unsubscribed.contains(&text(subject))
     }
 
-    fn published(&self, front: FrontId, _account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    fn on_published(
+        &self,
+        front: FrontId,
+        _account: &str,
+        outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    ) {
         self.change(|state| {
             for outcome in outcomes {
                 let number = outcome.ticket.try_into().map(u64::from_le_bytes).unwrap();
@@ -233,7 +238,7 @@ impl StreamEvents for Recorder {
         });
     }
 
-    fn confirmed(&self, _account: &str, reply: Bytes) {
+    fn on_ack_committed(&self, _account: &str, reply: Bytes) {
         self.change(|state| state.confirmed.push(text(&reply)));
     }
 
@@ -246,7 +251,9 @@ impl StreamEvents for Recorder {
         let new = config.map_or(&[][..], |config| &config.subjects);
         self.change(|state| {
             let subjects = new.iter().map(ToString::to_string).collect();
-            state.captures.insert(stream.name().to_string(), subjects);
+            state
+                .subjects_by_stream
+                .insert(stream.name().to_string(), subjects);
         });
     }
 
@@ -267,7 +274,7 @@ impl StreamEvents for Recorder {
         urgent.map_or_else(Vec::new, |urgent| urgent.split(' ').map(Into::into).collect())
     }
 
-    fn on_dead_messages(&self, _queue: &ConsumerRef, _cause: Cause, count: u64) {
+    fn on_dead_messages(&self, _queue: &ConsumerRef, _cause: DeadLetterCause, count: u64) {
         self.change(|state| state.dead_count += count);
     }
 
@@ -278,14 +285,14 @@ impl StreamEvents for Recorder {
             .map(|letter| (letter.seq, letter.cause))
             .collect();
         self.change(|state| {
-            state.letters.extend(&seqs);
+            state.dead_letters.extend(&seqs);
             if !state.refuses_letters {
                 seqs.iter().for_each(|(seq, _)| letters.settle(*seq));
             }
         });
     }
 
-    fn advisory(&self, _account: &str, advisory: Advisory) {
+    fn publish_advisory(&self, _account: &str, advisory: Advisory) {
         self.change(|state| state.advisories.push(advisory));
     }
 
@@ -311,10 +318,10 @@ impl StreamEvents for Recorder {
 
 /// A clock that advances only when told to.
 pub struct ManualClock {
-    state: Arc<Mutex<Time>>,
+    state: Arc<Mutex<ClockState>>,
 }
 
-struct Time {
+struct ClockState {
     steady_ns: u64,
     sleepers: Vec<(u64, Waker)>,
 }
@@ -323,7 +330,7 @@ const EPOCH_NS: u64 = 1_700_000_000_000_000_000;
 
 impl ManualClock {
     fn new() -> Arc<Self> {
-        let time = Time {
+        let time = ClockState {
             steady_ns: 1,
             sleepers: Vec::new(),
         };
@@ -555,11 +562,11 @@ impl Harness {
         Self::open(dir, options, clock, segment_bytes, None).await
     }
 
-    pub async fn stream(&self, name: &str, change: impl FnOnce(&mut StreamConfig)) -> StreamInfo {
-        self.try_stream(name, change).await.unwrap()
+    pub async fn create_stream(&self, name: &str, change: impl FnOnce(&mut StreamConfig)) -> StreamInfo {
+        self.try_create_stream(name, change).await.unwrap()
     }
 
-    pub async fn try_stream(
+    pub async fn try_create_stream(
         &self,
         name: &str,
         change: impl FnOnce(&mut StreamConfig),
@@ -573,18 +580,20 @@ impl Harness {
         self.streams.create_stream(ACCOUNT, config, false).await
     }
 
-    pub async fn consumer(
+    pub async fn create_consumer(
         &self,
-        stream: &str,
+        create_stream: &str,
         name: &str,
         change: impl FnOnce(&mut ConsumerConfig),
     ) -> ConsumerInfo {
-        self.try_consumer(stream, name, change).await.unwrap()
+        self.try_create_consumer(create_stream, name, change)
+            .await
+            .unwrap()
     }
 
-    pub async fn try_consumer(
+    pub async fn try_create_consumer(
         &self,
-        stream: &str,
+        create_stream: &str,
         name: &str,
         change: impl FnOnce(&mut ConsumerConfig),
     ) -> Result<ConsumerInfo, Error> {
@@ -596,37 +605,37 @@ impl Harness {
         };
         change(&mut config);
         self.streams
-            .create_consumer(ACCOUNT, stream, config, Action::CreateOrUpdate, false)
+            .create_consumer(ACCOUNT, create_stream, config, Action::CreateOrUpdate, false)
             .await
     }
 
     /// Publishes a message and waits for its outcome.
-    pub async fn publish(&self, stream: &str, subject: &str, payload: &str) -> Result<Stored, Error> {
-        self.publish_if(stream, subject, payload, Conditions::default())
+    pub async fn publish(&self, create_stream: &str, subject: &str, payload: &str) -> Result<Stored, Error> {
+        self.publish_if(create_stream, subject, payload, Conditions::default())
             .await
     }
 
     pub async fn publish_if(
         &self,
-        stream: &str,
+        create_stream: &str,
         subject: &str,
         payload: &str,
         conditions: Conditions<'_>,
     ) -> Result<Stored, Error> {
-        let number = self.send(stream, subject, payload, conditions);
+        let number = self.send(create_stream, subject, payload, conditions);
         self.recorder.outcome(number).await
     }
 
     /// Publishes without waiting, and returns the ticket number.
-    pub fn send(&self, stream: &str, subject: &str, payload: &str, conditions: Conditions<'_>) -> u64 {
-        self.send_from(FrontId::NATS, stream, subject, payload, conditions)
+    pub fn send(&self, create_stream: &str, subject: &str, payload: &str, conditions: Conditions<'_>) -> u64 {
+        self.send_from(FrontId::NATS, create_stream, subject, payload, conditions)
     }
 
     /// Like [`send`](Self::send), from the given frontend.
     pub fn send_from(
         &self,
         front: FrontId,
-        stream: &str,
+        create_stream: &str,
         subject: &str,
         payload: &str,
         conditions: Conditions<'_>,
@@ -638,11 +647,11 @@ impl Harness {
             origin: Origin::NATS,
             properties: b"",
         });
-        self.send_record(front, stream, record, conditions)
+        self.send_record(front, create_stream, record, conditions)
     }
 
     /// Stores words as one batch record, and returns the sequence of the last.
-    pub async fn publish_batch(&self, stream: &str, subject: &str, words: &str) -> u64 {
+    pub async fn publish_batch(&self, create_stream: &str, subject: &str, words: &str) -> u64 {
         let record = Record::Batch(Batch {
             origin: Origin::KAFKA,
             messages: words.split(' ').count() as u32,
@@ -650,47 +659,49 @@ impl Harness {
             properties: b"",
             data: words.as_bytes(),
         });
-        let number = self.send_record(FrontId::KAFKA, stream, record, Conditions::default());
+        let number = self.send_record(FrontId::KAFKA, create_stream, record, Conditions::default());
         self.recorder.outcome(number).await.unwrap().seq
     }
 
     fn send_record(
         &self,
         front: FrontId,
-        stream: &str,
+        create_stream: &str,
         record: Record<'_>,
         conditions: Conditions<'_>,
     ) -> u64 {
-        let stream = self.streams.find(ACCOUNT, stream).unwrap();
+        let create_stream = self.streams.find(ACCOUNT, create_stream).unwrap();
         let number = self
             .next_ticket
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let message = Publish { conditions, record };
         let mut batch = PublishBatch::for_front(front);
-        let mut publishing = batch.to(&stream, 1, 0).unwrap();
+        let mut publishing = batch.to(&create_stream, 1, 0).unwrap();
         publishing.push(&message, &number.to_le_bytes());
         batch.send();
         number
     }
 
     /// Publishes `count` messages with their numbers as payload, and waits for all.
-    pub async fn fill(&self, stream: &str, subject: &str, count: u64) {
+    pub async fn fill(&self, create_stream: &str, subject: &str, count: u64) {
         let numbers: Vec<u64> = (1..=count)
-            .map(|number| self.send(stream, subject, &number.to_string(), Conditions::default()))
+            .map(|number| self.send(create_stream, subject, &number.to_string(), Conditions::default()))
             .collect();
         for number in numbers {
             self.recorder.outcome(number).await.unwrap();
         }
     }
 
-    pub fn pull(&self, stream: &str, consumer: &str, reply: &str, batch: u64) {
-        self.pull_with(stream, consumer, reply, |request| request.batch = batch);
+    pub fn pull(&self, create_stream: &str, create_consumer: &str, reply: &str, batch: u64) {
+        self.pull_with(create_stream, create_consumer, reply, |request| {
+            request.batch = batch
+        });
     }
 
     pub fn pull_with(
         &self,
-        stream: &str,
-        consumer: &str,
+        create_stream: &str,
+        create_consumer: &str,
         reply: &str,
         change: impl FnOnce(&mut PullRequest),
     ) {
@@ -700,24 +711,32 @@ impl Harness {
             ..PullRequest::default()
         };
         change(&mut request);
-        self.streams.pull(ACCOUNT, stream, consumer, request).unwrap();
+        self.streams
+            .pull(ACCOUNT, create_stream, create_consumer, request)
+            .unwrap();
     }
 
-    pub fn ack(&self, stream: &str, consumer: &str, delivery: &Delivered, kind: AckKind) {
-        self.ack_with(stream, consumer, delivery, kind, None);
+    pub fn ack(&self, create_stream: &str, create_consumer: &str, delivery: &Delivered, kind: AckKind) {
+        self.ack_with(create_stream, create_consumer, delivery, kind, None);
     }
 
     /// Acknowledges a message, and waits for the commit.
-    pub async fn ack_sync(&self, stream: &str, consumer: &str, delivery: &Delivered) {
+    pub async fn ack_sync(&self, create_stream: &str, create_consumer: &str, delivery: &Delivered) {
         let reply = format!("ack.{}", delivery.seq);
-        self.ack_with(stream, consumer, delivery, AckKind::Ack, Some(&reply));
+        self.ack_with(
+            create_stream,
+            create_consumer,
+            delivery,
+            AckKind::Ack,
+            Some(&reply),
+        );
         assert_eq!(self.recorder.confirmation().await, reply);
     }
 
     pub fn ack_with(
         &self,
-        stream: &str,
-        consumer: &str,
+        create_stream: &str,
+        create_consumer: &str,
         delivery: &Delivered,
         kind: AckKind,
         reply: Option<&str>,
@@ -730,18 +749,23 @@ impl Harness {
             reply: reply.map(|reply| Bytes::copy_from_slice(reply.as_bytes())),
             requester: Bytes::new(),
         };
-        self.streams.ack(ACCOUNT, stream, consumer, ack).unwrap();
+        self.streams
+            .ack(ACCOUNT, create_stream, create_consumer, ack)
+            .unwrap();
     }
 
-    pub async fn info(&self, stream: &str) -> StreamInfo {
+    pub async fn info(&self, create_stream: &str) -> StreamInfo {
         self.streams
-            .stream_info(ACCOUNT, stream, &InfoOptions::default())
+            .stream_info(ACCOUNT, create_stream, &InfoOptions::default())
             .await
             .unwrap()
     }
 
-    pub async fn consumer_info(&self, stream: &str, name: &str) -> ConsumerInfo {
-        self.streams.consumer_info(ACCOUNT, stream, name).await.unwrap()
+    pub async fn consumer_info(&self, create_stream: &str, name: &str) -> ConsumerInfo {
+        self.streams
+            .consumer_info(ACCOUNT, create_stream, name)
+            .await
+            .unwrap()
     }
 
     /// Polls until a condition holds.

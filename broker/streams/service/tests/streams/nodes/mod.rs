@@ -139,7 +139,7 @@ pub async fn three_nodes() -> (ClusterLayout, Vec<Node>) {
     }
     for node in &nodes {
         until("each group is led by the one whose turn it is", async || {
-            is_settled(&node.streams().groups())
+            have_preferred_leaders(&node.streams().groups())
         })
         .await;
     }
@@ -148,15 +148,15 @@ pub async fn three_nodes() -> (ClusterLayout, Vec<Node>) {
 
 /// Whether all groups shared by three nodes exist and have their preferred leaders, so that leadership stays put while all are
 /// healthy.
-fn is_settled(groups: &[GroupInfo]) -> bool {
+fn have_preferred_leaders(groups: &[GroupInfo]) -> bool {
     /// Three fsynced groups, one memory group and one async group.
-    const SHARED: usize = 5;
+    const SHARED_GROUPS: usize = 5;
     let shared = groups
         .iter()
         .filter(|group| group.id != 0 && group.members.len() == 3);
     let has_preferred_leader =
         |group: &&GroupInfo| group.leader == Some(group.members[group.id as usize % 3].node);
-    shared.filter(has_preferred_leader).count() == SHARED
+    shared.filter(has_preferred_leader).count() == SHARED_GROUPS
 }
 
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -171,11 +171,11 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Creates a stream, retrying until a suitable group exists.
-pub async fn create(node: &Node, name: &str, replicas: i32) {
+pub async fn create_stream(node: &Node, name: &str, replicas: i32) {
     until("the stream is there", async || {
         let created = node
             .harness
-            .try_stream(name, |config| config.num_replicas = replicas)
+            .try_create_stream(name, |config| config.num_replicas = replicas)
             .await;
         match created {
             Ok(info) => {

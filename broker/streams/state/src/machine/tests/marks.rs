@@ -2,7 +2,7 @@
 
 use super::moving::{apply_until_done, move_to_new_machine};
 use super::*;
-use crate::command::{Cycle, Link, Share, SourceSeq};
+use crate::command::{Cycle, ForwardingLink, Share, SourceSeq};
 use crate::config::{Discard, Republish, SubjectTransform};
 use crate::error::{Error, StoreRefusal};
 
@@ -48,7 +48,7 @@ fn forward_at(harness: &mut Harness, stored_ns: u64, seqs: [u64; 2], payload: &[
         seq,
         stored_ns: if seq == 0 { 0 } else { stored_ns },
     });
-    let link = Some(Link {
+    let link = Some(ForwardingLink {
         source: StreamId(9),
         previous,
         seq,
@@ -125,7 +125,7 @@ fn a_lowered_mark_admits_messages_again() {
 }
 
 #[test]
-fn a_full_outbox_takes_passing_copies_and_drops_returning_ones() {
+fn full_outbox_accepts_messages_passing_through_a_cycle_and_drops_returning_ones() {
     let mut harness = Harness::new();
     let config = StreamConfig {
         republish: Some(Republish {
@@ -149,7 +149,7 @@ fn a_full_outbox_takes_passing_copies_and_drops_returning_ones() {
         (Cycle::Returning, 2, Outcome::Refused(Error::IN_CYCLE)),
         (Cycle::Passing, 3, Outcome::Stored { seq: 2 }),
     ] {
-        let link = Some(Link {
+        let link = Some(ForwardingLink {
             source: StreamId(9),
             previous: at(seq - 1),
             seq: at(seq),
@@ -191,7 +191,7 @@ fn each_stream_deduplicates_a_shared_message_independently() {
 }
 
 #[test]
-fn a_sequence_that_is_reused_later_is_new() {
+fn reused_source_sequence_with_a_later_timestamp_is_not_a_duplicate() {
     let harness = &mut harness();
     forward(harness, 0, 9, b"");
     assert_eq!(

@@ -312,7 +312,7 @@ impl Harness {
                     stream_seq: seq,
                     consumer_seq: progress.delivered.consumer,
                     delivered_ns: self.now_ns,
-                    count: 1,
+                    delivery_count: 1,
                 });
             }
         }
@@ -395,7 +395,7 @@ impl Harness {
                 .filter(|seq| !model.messages.contains_key(seq))
                 .collect();
             assert_eq!(stream.num_deleted(), deleted.len() as u64);
-            assert_eq!(view.deleted(id, usize::MAX).unwrap(), deleted);
+            assert_eq!(view.deleted_seqs(id, usize::MAX).unwrap(), deleted);
             let first = model.messages.first_key_value().map(|(_, message)| message.at_ns);
             assert_eq!(view.first_timestamp_ns(id).unwrap(), first);
         });
@@ -646,7 +646,7 @@ fn with_stream(stream: StreamId) -> Harness {
 }
 
 #[test]
-fn only_subjects_that_are_used_again_stay_in_ram() {
+fn checkpoint_evicts_subjects_used_only_once() {
     let stream = StreamId(0);
     let mut harness = with_stream(stream);
     let cached = |view: &mut View| view.stream(stream).unwrap().subjects.cached_count();

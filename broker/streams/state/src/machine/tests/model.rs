@@ -150,23 +150,23 @@ impl Stream {
             return Outcome::Stored { seq: self.last };
         }
         if config.discard == Discard::New
-            && let Some(refusal) = self.refusal(spec)
+            && let Some(check_capacity) = self.check_capacity(spec)
         {
-            return refused(Error::StoreFailed(refusal));
+            return refused(Error::StoreFailed(check_capacity));
         }
         for _ in 0..spec.count() {
             self.last += 1;
             self.messages.insert(self.last, message.clone());
         }
         self.enforce_subject(&spec.subject);
-        self.enforce();
+        self.enforce_limits();
         self.update_first();
         self.record_msg_id(spec, now_ns);
         self.roll_up(spec, spec.count());
         Outcome::Stored { seq: self.last }
     }
 
-    fn refusal(&self, spec: &PublishSpec) -> Option<StoreRefusal> {
+    fn check_capacity(&self, spec: &PublishSpec) -> Option<StoreRefusal> {
         let config = &self.config;
         let over = |value: u64, limit: i64| limit > 0 && value > limit as u64;
         let same = self.subject_seqs(&spec.subject);
@@ -207,7 +207,7 @@ impl Stream {
         }
     }
 
-    fn enforce(&mut self) {
+    fn enforce_limits(&mut self) {
         if self.config.discard != Discard::Old {
             return;
         }
@@ -341,7 +341,7 @@ impl Model {
                 let stream = self.streams.get_mut(stream)?;
                 let before = stream.messages.len();
                 stream.config = config.clone();
-                stream.enforce();
+                stream.enforce_limits();
                 for subject in stream
                     .messages
                     .values()

@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use super::{Harness, Step, config, step};
 use crate::command::{self, Command, Outcome, StreamId};
 use crate::error::Error;
-use crate::machine::{Commands, IdMark, MoveState, OutgoingMove, View};
+use crate::machine::{Commands, MoveState, MsgIdWatermark, OutgoingMove, View};
 
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
 /// Bytes copied per step. Small, so that a move takes many steps.
 const PIECE_BYTES: usize = 40;
@@ -29,7 +29,7 @@ impl Move {
     }
 
     /// Whether the remaining steps crash the source.
-    fn crashes(&self) -> bool {
+    fn source_will_crash(&self) -> bool {
         self.steps.as_slice().iter().any(|step| step.0 == 30)
     }
 
@@ -99,7 +99,7 @@ impl Move {
         }
     }
 
-    fn copy_ids(&mut self, mark: IdMark) {
+    fn copy_ids(&mut self, mark: MsgIdWatermark) {
         let mut from = None;
         loop {
             let outgoing = self.outgoing;
@@ -112,7 +112,7 @@ impl Move {
                 assert!(
                     self.apply_to_target(&commands)
                         .iter()
-                        .all(|outcome| *outcome == DONE)
+                        .all(|outcome| *outcome == NOTHING_REMOVED)
                 );
             }
             if from.is_none() {
@@ -130,15 +130,15 @@ impl Move {
             .with(|view| outgoing.deletions(view, since))
             .unwrap()
         {
-            assert_eq!(apply_until_done(&mut self.target, &command), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &command), NOTHING_REMOVED);
         }
         let count = |view: &mut View| view.stream(stream).map(|stream| stream.interior_deletion_count());
         self.source.machine.with(count)
     }
 
     fn freeze(&mut self) {
-        let freeze = self.outgoing.step(command::Step::Freeze);
-        assert_eq!(apply_until_done(&mut self.source, &freeze), DONE);
+        let freeze = self.outgoing.step(command::MoveStep::Freeze);
+        assert_eq!(apply_until_done(&mut self.source, &freeze), NOTHING_REMOVED);
         // Both copies now refuse changes.
         let purge = Command::Purge {
             stream: self.stream(),
@@ -151,7 +151,7 @@ impl Move {
         assert_eq!(apply_until_done(&mut self.target, &purge), refused);
     }
 
-    fn finish(&mut self, mark: IdMark, removals: Option<u64>) {
+    fn finish(&mut self, mark: MsgIdWatermark, removals: Option<u64>) {
         let (outgoing, stream) = (self.outgoing, self.stream());
         let from = self.prepare();
         self.copy(from, true);
@@ -161,8 +161,8 @@ impl Move {
                 .with(|view| view.stream(stream).map(|stream| stream.last_seq))
         };
         let up_to = last(&self.source).unwrap();
-        let skip = outgoing.step(command::Step::Skip { up_to });
-        assert_eq!(apply_until_done(&mut self.target, &skip), DONE);
+        let skip = outgoing.step(command::MoveStep::Skip { up_to });
+        assert_eq!(apply_until_done(&mut self.target, &skip), NOTHING_REMOVED);
         self.copy_ids(mark);
         self.copy_deletions(removals);
         let (writers, _) = self
@@ -176,9 +176,14 @@ impl Move {
             .with(|view| outgoing.consumers(view))
             .into_iter()
             .chain(writers)
-            .chain(self.source.machine.with(|view| outgoing.marks(view)).unwrap())
+            .chain(
+                self.source
+                    .machine
+                    .with(|view| outgoing.forwarding_steps(view))
+                    .unwrap(),
+            )
         {
-            assert_eq!(apply_until_done(&mut self.target, &command), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &command), NOTHING_REMOVED);
         }
         let verify = self
             .source
@@ -186,18 +191,18 @@ impl Move {
             .with(|view| outgoing.verify_step(view))
             .unwrap();
         self.target.reopen();
-        assert_eq!(apply_until_done(&mut self.target, &verify), DONE);
+        assert_eq!(apply_until_done(&mut self.target, &verify), NOTHING_REMOVED);
     }
 
     fn end(&mut self, moved: bool) {
         let (to, from) = match moved {
-            true => (command::Step::CutOver, command::Step::Forget),
-            false => (command::Step::Forget, command::Step::Thaw),
+            true => (command::MoveStep::CutOver, command::MoveStep::Forget),
+            false => (command::MoveStep::Forget, command::MoveStep::Thaw),
         };
         let (to, from) = (self.outgoing.step(to), self.outgoing.step(from));
         for _ in 0..2 {
-            assert_eq!(apply_until_done(&mut self.target, &to), DONE);
-            assert_eq!(apply_until_done(&mut self.source, &from), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &to), NOTHING_REMOVED);
+            assert_eq!(apply_until_done(&mut self.source, &from), NOTHING_REMOVED);
         }
         if moved {
             let stream_model = self.source.model.streams.remove(&self.outgoing.stream);
@@ -218,7 +223,7 @@ pub(super) fn apply_until_done(harness: &mut Harness, command: &Command) -> Outc
         entry.push_with(|out| command.encode(out));
         match harness.apply(entry).remove(0) {
             Outcome::Partial { .. } => {}
-            Outcome::Done { .. } => return DONE,
+            Outcome::Done { .. } => return NOTHING_REMOVED,
             outcome => return outcome,
         }
     }
@@ -240,7 +245,7 @@ pub(super) fn move_to_new_machine(source: Harness, stream: StreamId, number: u64
     };
     transfer.prepare();
     transfer.freeze();
-    transfer.finish(IdMark::default(), removals);
+    transfer.finish(MsgIdWatermark::default(), removals);
     transfer.end(true);
     transfer.target
 }
@@ -292,10 +297,12 @@ fn run(before: &[Step], during: Vec<Step>, after: &[Step], moved: &[bool]) {
         let mark = transfer
             .source
             .machine
-            .with(|view| view.id_mark(transfer.outgoing.stream));
-        transfer.copy_ids(IdMark::default());
+            .with(|view| view.msg_id_watermark(transfer.outgoing.stream));
+        transfer.copy_ids(MsgIdWatermark::default());
         // A source that crashes loses its list of recent deletions.
-        let removals = transfer.copy_deletions(None).filter(|_| !transfer.crashes());
+        let removals = transfer
+            .copy_deletions(None)
+            .filter(|_| !transfer.source_will_crash());
         transfer.interleave_step();
         let from = transfer.prepare();
         transfer.copy(from, false);
@@ -365,7 +372,7 @@ fn incomplete_copy_fails_verification() {
         .unwrap();
     let refused = apply_until_done(&mut transfer.target, &verify);
     assert_eq!(refused, Outcome::Refused(Error::BadRequest));
-    let cut_over = transfer.outgoing.step(command::Step::CutOver);
+    let cut_over = transfer.outgoing.step(command::MoveStep::CutOver);
     assert_eq!(
         apply_until_done(&mut transfer.target, &cut_over),
         Outcome::Refused(Error::Moving)
@@ -395,13 +402,13 @@ fn an_older_move_changes_nothing() {
     transfer.outgoing.move_id = 2;
     transfer.prepare();
     transfer.freeze();
-    transfer.finish(IdMark::default(), None);
+    transfer.finish(MsgIdWatermark::default(), None);
     transfer.end(true);
     let late: BTreeMap<&str, Command> = [
         ("arrive", arrival_before),
-        ("forget", older.step(command::Step::Forget)),
-        ("freeze", older.step(command::Step::Freeze)),
-        ("skip", older.step(command::Step::Skip { up_to: 1000 })),
+        ("forget", older.step(command::MoveStep::Forget)),
+        ("freeze", older.step(command::MoveStep::Freeze)),
+        ("skip", older.step(command::MoveStep::Skip { up_to: 1000 })),
     ]
     .into();
     for (step_name, command) in late {
@@ -429,14 +436,18 @@ fn wide_gap_is_preserved_by_a_move() {
         harness.machine.with(|view| {
             let stream = view.stream(StreamId(0)).unwrap();
             let (msgs, last_seq) = (stream.msgs, stream.last_seq);
-            (msgs, last_seq, view.deleted(StreamId(0), usize::MAX).unwrap())
+            (
+                msgs,
+                last_seq,
+                view.deleted_seqs(StreamId(0), usize::MAX).unwrap(),
+            )
         })
     };
     let (msgs, last_seq, before) = seen(&transfer.target);
     assert!(msgs > 0 && before.is_empty());
     for up_to in [last_seq + 1, last_seq + 1000, last_seq + 1001] {
-        let skip = transfer.outgoing.step(command::Step::Skip { up_to });
-        assert_eq!(apply_until_done(&mut transfer.target, &skip), DONE);
+        let skip = transfer.outgoing.step(command::MoveStep::Skip { up_to });
+        assert_eq!(apply_until_done(&mut transfer.target, &skip), NOTHING_REMOVED);
         let deleted: Vec<u64> = (last_seq + 1..=up_to).collect();
         assert_eq!(seen(&transfer.target), (msgs, up_to, deleted.clone()));
         transfer.target.checkpoint();

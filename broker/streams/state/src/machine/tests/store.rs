@@ -14,7 +14,7 @@ use mainstem_storage::{
 use parking_lot::Mutex;
 
 /// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
-const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+const RAFT_ENTRY_TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 
 /// Injects cache misses into cache-only reads.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(super) struct Log(Mutex<BTreeMap<u64, Bytes>>, pub(super) MissInjector);
 
 impl Log {
     pub(super) fn push(&self, index: u64, data: &Bytes) {
-        self.set(index, [data, &TRAILER[..]].concat().into());
+        self.set(index, [data, &RAFT_ENTRY_TRAILER[..]].concat().into());
     }
 
     pub(super) fn set(&self, index: u64, stored: Bytes) {
@@ -201,7 +201,7 @@ struct Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
-    fn miss(&mut self) -> Result<(), StorageError> {
+    fn inject_miss(&mut self) -> Result<(), StorageError> {
         let missed = self.misses.map_or(Ok(()), MissInjector::read);
         missed.inspect_err(|_| self.at = usize::MAX)
     }
@@ -213,26 +213,26 @@ impl Rows for Snapshot<'_> {
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<(), StorageError> {
-        self.miss()?;
+        self.inject_miss()?;
         self.at = self.rows.partition_point(|(other, _)| other.as_slice() < key);
         Ok(())
     }
 
     fn seek_back(&mut self, key: &[u8]) -> Result<(), StorageError> {
-        self.miss()?;
+        self.inject_miss()?;
         let end = self.rows.partition_point(|(other, _)| other.as_slice() <= key);
         self.at = end.checked_sub(1).unwrap_or(usize::MAX);
         Ok(())
     }
 
     fn next(&mut self) -> Result<(), StorageError> {
-        self.miss()?;
+        self.inject_miss()?;
         self.at = self.at.saturating_add(1);
         Ok(())
     }
 
     fn prev(&mut self) -> Result<(), StorageError> {
-        self.miss()?;
+        self.inject_miss()?;
         self.at = self.at.checked_sub(1).unwrap_or(usize::MAX);
         Ok(())
     }

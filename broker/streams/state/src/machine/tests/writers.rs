@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::moving::{apply_until_done, move_to_new_machine};
 use super::*;
-use crate::command::{Marker, MarkerKind, Numbering, Share, Storable, Write, Writer};
+use crate::command::{Marker, MarkerKind, ProducerSequence, Share, Storable, Write, Writer};
 use crate::error::{Error, WriterRefusal};
 
 const STREAM: StreamId = StreamId(0);
-const DONE: Outcome = Outcome::Done { removed: 0 };
+const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 const WRITER: Writer = Writer { id: 7, epoch: 1 };
 
 fn refused(reason: WriterRefusal) -> Outcome {
@@ -34,7 +34,7 @@ impl Harness {
         self.apply(entry).remove(0)
     }
 
-    fn mark(&mut self, writer: Writer, number: u64, kind: MarkerKind) -> Outcome {
+    fn apply_marker(&mut self, writer: Writer, number: u64, kind: MarkerKind) -> Outcome {
         apply_until_done(
             self,
             &Command::TransactionMarker {
@@ -57,7 +57,7 @@ fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) 
     Write {
         produced_ms: i64::from(first.wrapping_mul(7) % 11),
         leader_epoch: None,
-        numbering: Some(Numbering {
+        numbering: Some(ProducerSequence {
             writer,
             first,
             is_transactional,
@@ -110,7 +110,7 @@ fn record_stored_before_format_2_is_deduplicated() {
 fn idle_writers_expire_when_new_ones_arrive() {
     let mut harness = Harness::with_streams(1);
     harness.store(&write(WRITER, (0, 1), false));
-    harness.mark(Writer { id: 8, ..WRITER }, 1, MarkerKind::Begin);
+    harness.apply_marker(Writer { id: 8, ..WRITER }, 1, MarkerKind::Begin);
     harness.now_ns += 8 * 24 * 3_600_000_000_000;
     harness.store(&write(Writer { id: 1, ..WRITER }, (0, 1), false));
     let left = harness.machine.with(|view| view.writers(STREAM, 0, 9)).unwrap();
@@ -137,7 +137,7 @@ proptest! {
             match (what, &mut author.open) {
                 (0..7, None) => {
                     prop_assert_eq!(harness.store(&write), refused(WriterRefusal::NoTransaction));
-                    prop_assert_eq!(harness.mark(writer, author.ended + 1, MarkerKind::Begin), DONE);
+                    prop_assert_eq!(harness.apply_marker(writer, author.ended + 1, MarkerKind::Begin), NOTHING_REMOVED);
                     author.open = Some(Vec::new());
                 }
                 (0..5, Some(open)) => {
@@ -152,12 +152,12 @@ proptest! {
                     let kind = if what == 5 { MarkerKind::Commit } else { MarkerKind::Abort };
                     there.retain(|seq, _| what == 5 || !open.contains(seq));
                     (last, author.ended, author.open) = (last + 1, author.ended + 1, None);
-                    prop_assert_eq!(harness.mark(writer, author.ended, kind), DONE);
+                    prop_assert_eq!(harness.apply_marker(writer, author.ended, kind), NOTHING_REMOVED);
                 }
                 // Markers for a transaction that has already ended: a begin is fenced, and an abort has no effect.
                 (7, _) => {
-                    prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
-                    prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Abort), DONE);
+                    prop_assert_eq!(harness.apply_marker(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
+                    prop_assert_eq!(harness.apply_marker(writer, author.ended, MarkerKind::Abort), NOTHING_REMOVED);
                 }
                 (8, _) => {
                     let (from, to) = (start + who as u64, start + u64::from(count));

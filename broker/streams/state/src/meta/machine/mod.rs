@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::catalog::{Moves, StreamCatalog, StreamRecord};
 use super::command::{MetaChange, MetaCommand, MetaOutcome};
-use super::members::{FIRST_GROUP, GroupRecord, Members, NodeState};
+use super::members::{FIRST_CLUSTER_GROUP, GroupRecord, Members, NodeState};
 use super::rows;
 use crate::command::StreamId;
 use crate::error::Error;
@@ -113,7 +113,7 @@ impl State {
                     state.members.put_node(node);
                 }
                 rows::Row::Staged(staged) => state.catalog.stage(staged),
-                rows::Row::LastRestore(restore_id) => state.catalog.last_restore = restore_id,
+                rows::Row::LastRestore(restore_id) => state.catalog.last_restore_move_id = restore_id,
                 rows::Row::ActiveFormat(version) => state.members.format_version = version,
                 rows::Row::Group(group) => state.members.put_group(group),
                 rows::Row::Stream(record) => {
@@ -151,7 +151,7 @@ impl State {
                         false => Err(Error::StreamNameInUse),
                     };
                 }
-                if group >= FIRST_GROUP && self.members.group(group).is_none() {
+                if group >= FIRST_CLUSTER_GROUP && self.members.group(group).is_none() {
                     return Err(Error::NotAvailable);
                 }
                 self.catalog.check_new(&account, &config, max_streams)?;
@@ -209,7 +209,7 @@ impl State {
             MetaCommand::AddGroup(group) => {
                 // The groups of a formerly standalone node have IDs below all others.
                 let is_new = self.members.group(group.id).is_none();
-                if group.id != self.members.next_group() && !(is_new && group.id < FIRST_GROUP) {
+                if group.id != self.members.next_group() && !(is_new && group.id < FIRST_CLUSTER_GROUP) {
                     return Err(Error::NotAvailable);
                 }
                 self.put_group(group)
@@ -218,7 +218,7 @@ impl State {
                 if !self.members.is_member(node) {
                     return Err(Error::NodeGone);
                 }
-                if !start.is_same_or_after(self.members.start(node)) {
+                if !start.is_same_or_after(self.members.last_start(node)) {
                     return Err(Error::NodeRolledBack);
                 }
                 self.mark_node_dirty(node);
@@ -243,8 +243,9 @@ impl State {
                 self.put_group(to)
             }
             MetaCommand::RemoveGroup { group } => {
-                let holds =
-                    |record: &Arc<StreamRecord>| record.group == group || record.moves.to == Some(group);
+                let holds = |record: &Arc<StreamRecord>| {
+                    record.group == group || record.moves.target_group == Some(group)
+                };
                 if self.catalog.all().any(holds) || self.catalog.staged().any(|staged| holds(&staged.record))
                 {
                     return Err(Error::NotAvailable);
@@ -267,13 +268,14 @@ impl State {
 
     fn begin_move(&mut self, id: StreamId, to: u32) -> MetaOutcome {
         let before = self.catalog.get(id).ok_or(Error::StreamNotFound)?;
-        let is_possible = before.moves.to.is_none() && before.group != to && self.members.group(to).is_some();
+        let is_possible =
+            before.moves.target_group.is_none() && before.group != to && self.members.group(to).is_some();
         if !is_possible {
             return Err(Error::Moving);
         }
         let moves = Moves {
             last_move_id: before.moves.last_move_id + 1,
-            to: Some(to),
+            target_group: Some(to),
             ..before.moves
         };
         Ok(self.put_moved(&before, before.group, moves))
@@ -285,7 +287,7 @@ impl State {
             return Err(Error::Moving);
         };
         let moves = Moves {
-            to: None,
+            target_group: None,
             arrival_move_id: if moved {
                 move_id
             } else {
@@ -347,7 +349,11 @@ impl Machine for MetaMachine {
             }
         }
         for node in state.dirty.nodes.iter().filter_map(|id| state.members.node(*id)) {
-            let row = rows::encode_node(node, state.members.state(node.id), state.members.start(node.id));
+            let row = rows::encode_node(
+                node,
+                state.members.state(node.id),
+                state.members.last_start(node.id),
+            );
             batch.put(rows::node_key(self.group, node.id), row);
         }
         for &id in &state.dirty.groups {
@@ -363,8 +369,8 @@ impl Machine for MetaMachine {
                 None => batch.delete(rows::staged_key(self.group, id)),
             }
         }
-        if state.catalog.last_restore > 0 {
-            let (key, row) = rows::last_restore_row(self.group, state.catalog.last_restore);
+        if state.catalog.last_restore_move_id > 0 {
+            let (key, row) = rows::last_restore_row(self.group, state.catalog.last_restore_move_id);
             batch.put(key, row);
         }
         if state.members.format_version > 1 {

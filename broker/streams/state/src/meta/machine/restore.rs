@@ -8,7 +8,7 @@ use mainstem_record::{Reader, Writer};
 use super::State;
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::meta::members::FIRST_GROUP;
+use crate::meta::members::FIRST_CLUSTER_GROUP;
 use crate::meta::{InvalidMetadata, MetaChange, MetaOutcome, StreamRecord, rows};
 
 /// Identifies a backup or restore by the node that runs it and a random number.
@@ -19,7 +19,7 @@ pub struct OperationId {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Staged {
+pub struct StagedStream {
     pub owner: OperationId,
     /// Part of a cluster restore, which keeps stream IDs because rows of other streams refer to them.
     pub keeps_id: bool,
@@ -33,7 +33,7 @@ pub enum RestoreCommand {
         move_id: u64,
         next_id: u64,
     },
-    Stage(Staged),
+    Stage(StagedStream),
     /// Makes all streams staged under `token` visible by name. Refused unless there are exactly `count`. A negative
     /// `max_streams` is no limit.
     Publish {
@@ -51,7 +51,7 @@ const STAGE: u8 = 2;
 const PUBLISH: u8 = 3;
 const DISCARD: u8 = 4;
 
-impl Staged {
+impl StagedStream {
     pub(in crate::meta) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64(self.owner.node);
         out.put_u64(self.owner.token);
@@ -107,7 +107,7 @@ impl RestoreCommand {
                 move_id: bytes.varint()?,
                 next_id: bytes.varint()?,
             },
-            STAGE => Self::Stage(Staged::decode(bytes)?),
+            STAGE => Self::Stage(StagedStream::decode(bytes)?),
             PUBLISH => Self::Publish {
                 token: bytes.u64()?,
                 count: bytes.varint()?,
@@ -119,7 +119,7 @@ impl RestoreCommand {
     }
 }
 
-fn cancelled() -> Error {
+fn cancelled_error() -> Error {
     Error::InvalidStream("the restore was cancelled by another restore, or its node was unreachable".into())
 }
 
@@ -128,10 +128,10 @@ impl State {
         match command {
             RestoreCommand::Begin { move_id, next_id } => {
                 self.check_empty()?;
-                if move_id <= self.catalog.last_restore {
+                if move_id <= self.catalog.last_restore_move_id {
                     return Err(Error::NotAvailable);
                 }
-                (self.catalog.last_restore, self.next_id) = (move_id, self.next_id.max(next_id));
+                (self.catalog.last_restore_move_id, self.next_id) = (move_id, self.next_id.max(next_id));
                 self.unstage(|_| true);
             }
             RestoreCommand::Stage(staged) => return self.stage(staged).map(MetaChange::Stream),
@@ -140,10 +140,10 @@ impl State {
                 count,
                 max_streams,
             } => {
-                let is_own = |staged: &Staged| staged.owner.token == token;
+                let is_own = |staged: &StagedStream| staged.owner.token == token;
                 let own: Vec<_> = self.catalog.staged().filter(|staged| is_own(staged)).collect();
                 if own.len() as u64 != count {
-                    return Err(cancelled());
+                    return Err(cancelled_error());
                 }
                 for staged in own.iter().filter(|staged| !staged.keeps_id) {
                     self.catalog
@@ -171,13 +171,13 @@ impl State {
         }
     }
 
-    fn stage(&mut self, mut staged: Staged) -> Result<Arc<StreamRecord>, Error> {
-        if staged.record.group >= FIRST_GROUP && self.members.group(staged.record.group).is_none() {
+    fn stage(&mut self, mut staged: StagedStream) -> Result<Arc<StreamRecord>, Error> {
+        if staged.record.group >= FIRST_CLUSTER_GROUP && self.members.group(staged.record.group).is_none() {
             return Err(Error::NotAvailable);
         }
         let repeated = match staged.keeps_id {
-            true if staged.record.moves.arrival_move_id != self.catalog.last_restore => {
-                return Err(cancelled());
+            true if staged.record.moves.arrival_move_id != self.catalog.last_restore_move_id => {
+                return Err(cancelled_error());
             }
             true => self.catalog.get_staged(staged.record.id),
             false => self.catalog.staged().find(|other| other.owner == staged.owner),
@@ -198,7 +198,7 @@ impl State {
         Ok(record)
     }
 
-    fn unstage(&mut self, is_selected: impl Fn(&Staged) -> bool) -> Vec<Arc<StreamRecord>> {
+    fn unstage(&mut self, is_selected: impl Fn(&StagedStream) -> bool) -> Vec<Arc<StreamRecord>> {
         let selected = self.catalog.staged().filter(|staged| is_selected(staged));
         let selected: Vec<_> = selected.map(|staged| Arc::clone(&staged.record)).collect();
         for record in &selected {
@@ -230,7 +230,7 @@ mod tests {
         let moves = Moves {
             last_move_id: move_id,
             arrival_move_id: move_id,
-            to: None,
+            target_group: None,
         };
         let record = Arc::new(StreamRecord {
             id: StreamId(5),
@@ -240,7 +240,7 @@ mod tests {
             config,
             moves,
         });
-        RestoreCommand::Stage(Staged {
+        RestoreCommand::Stage(StagedStream {
             owner: OperationId {
                 node: 1,
                 token: move_id,
@@ -270,8 +270,8 @@ mod tests {
             state.catalog.check_new("B", &StreamConfig::default(), -1),
             Err(Error::NotAvailable)
         );
-        assert_eq!(apply(state, stage(1, true)), Err(cancelled()));
-        assert_eq!(apply(state, publish(1)), Err(cancelled()));
+        assert_eq!(apply(state, stage(1, true)), Err(cancelled_error()));
+        assert_eq!(apply(state, publish(1)), Err(cancelled_error()));
         apply(state, publish(2)).unwrap();
         assert_eq!(
             (state.catalog.find("A", "S").unwrap().id, state.next_id),
@@ -298,6 +298,6 @@ mod tests {
         apply(state, publish(2)).unwrap();
         assert_eq!(apply(state, publish(1)), Err(Error::StreamNameInUse));
         apply(state, RestoreCommand::Discard { token: 1 }).unwrap();
-        assert_eq!(state.catalog.load(1).streams, 1);
+        assert_eq!(state.catalog.group_totals(1).streams, 1);
     }
 }

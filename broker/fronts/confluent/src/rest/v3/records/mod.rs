@@ -16,17 +16,17 @@ use mainstem_core::budget::Charge;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use self::submit::{Pending, Receipt, submit};
+use self::submit::{PendingReceipts, Receipt, submit};
 use crate::rest::error::{Code, Error, Result};
-use crate::rest::request::{Context, Lenient, List, parse};
+use crate::rest::request::{BoundedList, Context, Lenient, parse};
 
 /// Maximum number of records submitted together.
 const MAX_RECORDS: usize = 1000;
 /// Maximum number of submitted batches per streaming request that may await their commit at once.
-const PIPELINE: usize = 4;
+const MAX_PENDING_BATCHES: usize = 4;
 
 /// Splits a request body into JSON objects.
-struct Input {
+struct RecordStreamReader {
     context: Context,
     body: Body,
     buffer: BytesMut,
@@ -36,13 +36,13 @@ struct Input {
     error: Option<Error>,
 }
 
-impl Input {
+impl RecordStreamReader {
     /// Returns the complete objects received so far; an empty list at the end of the body.
     async fn next(&mut self) -> Result<Vec<Bytes>> {
         let mut objects = Vec::new();
         loop {
             while objects.len() < MAX_RECORDS && self.error.is_none() {
-                match self.split() {
+                match self.split_next_object() {
                     Ok(Some(object)) => objects.push(object),
                     Ok(None) => break,
                     Err(error) => self.error = Some(error),
@@ -62,33 +62,39 @@ impl Input {
             {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(objects),
-                None => return Err(Code::BAD_REQUEST.with("malformed JSON: the body ends inside a record")),
+                None => {
+                    return Err(
+                        Code::BAD_REQUEST.with_message("malformed JSON: the body ends inside a record")
+                    );
+                }
             }
         }
     }
 
-    fn split(&mut self) -> Result<Option<Bytes>> {
+    fn split_next_object(&mut self) -> Result<Option<Bytes>> {
         self.buffer
             .advance(self.buffer.len() - self.buffer.trim_ascii_start().len());
         match self.buffer.first() {
             // Releases the allocation of a large record.
             None => self.buffer = BytesMut::new(),
             Some(b'{') => {}
-            Some(_) => return Err(Code::BAD_REQUEST.with("malformed JSON: expected an object")),
+            Some(_) => return Err(Code::BAD_REQUEST.with_message("malformed JSON: expected an object")),
         }
         let (length, limit) = (
             self.scanner.scan(&self.buffer)?,
             self.context.caller.config().max_body_bytes,
         );
         if length.unwrap_or(self.buffer.len()) > limit {
-            return Err(Code::TOO_LARGE.with(format!("record is too large (rest.max_body is {limit} bytes)")));
+            return Err(
+                Code::TOO_LARGE.with_message(format!("record is too large (rest.max_body is {limit} bytes)"))
+            );
         }
         Ok(length.map(|length| self.buffer.split_to(length).freeze()))
     }
 }
 
 pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResponse> {
-    let mut input = Input {
+    let mut input = RecordStreamReader {
         charge: context.caller.charge(),
         context,
         body,
@@ -99,7 +105,7 @@ pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResp
     // Reading before responding also answers `Expect: 100-continue`.
     let first = input.next().await?;
     if first.is_empty() {
-        return Err(Code::INVALID_PAYLOAD.with("the request body is empty"));
+        return Err(Code::INVALID_PAYLOAD.with_message("the request body is empty"));
     }
     let first = submit(&input.context, first).await;
     let rest = stream::unfold(Some(input), |input| async move {
@@ -107,14 +113,17 @@ pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResp
         match input.next().await {
             Ok(objects) if objects.is_empty() => None,
             Ok(objects) => Some((submit(&input.context, objects).await, Some(input))),
-            Err(error) => Some((Pending::failed(&error, 1), None)),
+            Err(error) => Some((PendingReceipts::failed(&error, 1), None)),
         }
     });
-    let lines = stream::iter([first]).chain(rest).map(lines).buffered(PIPELINE);
+    let lines = stream::iter([first])
+        .chain(rest)
+        .map(render_outcome_lines)
+        .buffered(MAX_PENDING_BATCHES);
     Ok(([(CONTENT_TYPE, super::JSON)], Body::from_stream(lines)))
 }
 
-async fn lines(pending: Pending) -> serde_json::Result<Vec<u8>> {
+async fn render_outcome_lines(pending: PendingReceipts) -> serde_json::Result<Vec<u8>> {
     #[derive(Serialize)]
     struct Success {
         error_code: u16,
@@ -141,7 +150,7 @@ async fn lines(pending: Pending) -> serde_json::Result<Vec<u8>> {
 #[derive(Deserialize)]
 struct Batch<'a> {
     #[serde(borrow)]
-    entries: List<&'a RawValue, MAX_RECORDS>,
+    entries: BoundedList<&'a RawValue, MAX_RECORDS>,
 }
 
 #[derive(Deserialize)]
@@ -150,7 +159,7 @@ struct EntryId {
 }
 
 #[derive(Serialize)]
-struct Identified<T> {
+struct EntryOutcome<T> {
     id: String,
     #[serde(flatten)]
     outcome: T,
@@ -158,8 +167,8 @@ struct Identified<T> {
 
 #[derive(Default, Serialize)]
 struct BatchResponse {
-    successes: Vec<Identified<Receipt>>,
-    failures: Vec<Identified<Error>>,
+    successes: Vec<EntryOutcome<Receipt>>,
+    failures: Vec<EntryOutcome<Error>>,
 }
 
 pub(super) async fn batch(context: Context, body: Bytes) -> Result<impl IntoResponse> {
@@ -174,9 +183,8 @@ pub(super) async fn batch(context: Context, body: Bytes) -> Result<impl IntoResp
         .filter_map(|entry| Some(parse::<EntryId>(entry).ok()?.id.0))
         .collect();
     if entries.is_empty() || ids.iter().collect::<HashSet<_>>().len() < entries.len() {
-        return Err(
-            Code::INVALID_BATCH.with("a batch needs at least one entry, and each entry a distinct id")
-        );
+        return Err(Code::INVALID_BATCH
+            .with_message("a batch needs at least one entry, and each entry a distinct id"));
     }
     let mut response = BatchResponse::default();
     for (outcome, id) in submit(&context, entries)
@@ -187,8 +195,8 @@ pub(super) async fn batch(context: Context, body: Bytes) -> Result<impl IntoResp
         .zip(ids)
     {
         match outcome {
-            Ok(outcome) => response.successes.push(Identified { id, outcome }),
-            Err(outcome) => response.failures.push(Identified { id, outcome }),
+            Ok(outcome) => response.successes.push(EntryOutcome { id, outcome }),
+            Err(outcome) => response.failures.push(EntryOutcome { id, outcome }),
         }
     }
     Ok((StatusCode::MULTI_STATUS, Json(response)))

@@ -11,8 +11,8 @@ use serde_json::value::RawValue;
 use wire_kafka::{ErrorCode, RecordContents};
 
 use crate::rest::error::{Code, Error, Result};
-use crate::rest::format::{self, Datum, Encoder, Format, Selector, Strategy};
-use crate::rest::request::{Context, Lenient, List, Millis, parse};
+use crate::rest::format::{self, Datum, Encoder, Format, SchemaSelector, SubjectNameStrategy};
+use crate::rest::request::{BoundedList, Context, Lenient, Millis, parse};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -21,11 +21,11 @@ struct Record<'a> {
     _id: Option<IgnoredAny>,
     partition_id: Option<Lenient<i32>>,
     #[serde(default)]
-    headers: List<Header>,
+    headers: BoundedList<Header>,
     #[serde(borrow)]
-    key: Option<Data<'a>>,
+    key: Option<DatumSpec<'a>>,
     #[serde(borrow)]
-    value: Option<Data<'a>>,
+    value: Option<DatumSpec<'a>>,
     timestamp: Option<Lenient<Millis>>,
 }
 
@@ -37,11 +37,11 @@ struct Header {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Data<'a> {
+struct DatumSpec<'a> {
     #[serde(rename = "type")]
     format: Option<Lenient<Format>>,
     subject: Option<String>,
-    subject_name_strategy: Option<Strategy>,
+    subject_name_strategy: Option<SubjectNameStrategy>,
     schema_id: Option<Lenient<u32>>,
     schema_version: Option<Lenient<u32>>,
     schema: Option<String>,
@@ -55,26 +55,26 @@ pub(super) struct Receipt {
     topic_name: String,
     partition_id: i32,
     offset: i64,
-    #[serde(serialize_with = "rfc_3339")]
+    #[serde(serialize_with = "serialize_rfc_3339")]
     timestamp: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<Encoded>,
+    key: Option<EncodedDatumInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Encoded>,
+    value: Option<EncodedDatumInfo>,
 }
 
 #[derive(Serialize)]
-struct Encoded {
+struct EncodedDatumInfo {
     #[serde(flatten)]
     encoder: Encoder,
     size: usize,
 }
 
-fn rfc_3339<S: Serializer>(millis: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_rfc_3339<S: Serializer>(millis: &i64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&jiff::Timestamp::from_millisecond(*millis).unwrap_or_default())
 }
 
-struct Prepared {
+struct PreparedRecord {
     partition: Option<i32>,
     timestamp_ms: i64,
     headers: Vec<(String, Option<Vec<u8>>)>,
@@ -82,21 +82,21 @@ struct Prepared {
     data: [Datum; 2],
 }
 
-pub(super) struct Pending {
+pub(super) struct PendingReceipts {
     /// One entry per record. Each `Ok` entry awaits its outcome from `producing`.
     receipts: Vec<Result<Receipt>>,
     producing: PendingProduce,
 }
 
-type Encoders = HashMap<Selector, Result<Arc<Encoder>>>;
+type Encoders = HashMap<SchemaSelector, Result<Arc<Encoder>>>;
 
-pub(super) async fn submit(context: &Context, objects: Vec<Bytes>) -> Pending {
+pub(super) async fn submit(context: &Context, objects: Vec<Bytes>) -> PendingReceipts {
     try_submit(context, &objects)
         .await
-        .unwrap_or_else(|error| Pending::failed(&error, objects.len()))
+        .unwrap_or_else(|error| PendingReceipts::failed(&error, objects.len()))
 }
 
-async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
+async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<PendingReceipts> {
     let topic = context.writable_topic(Code::UNKNOWN_TOPIC).await?;
     let (mut records, mut encoders) = (Vec::new(), Encoders::new());
     for object in objects {
@@ -108,7 +108,7 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
         .flat_map(|record| record.data.clone())
         .collect();
     let mut encoded = format::encode(data, context.caller.charge()).await?.into_iter();
-    let encode = |record: Result<Prepared>| -> Result<Prepared> {
+    let encode = |record: Result<PreparedRecord>| -> Result<PreparedRecord> {
         let mut record = record?;
         for (datum, bytes) in record.data.iter_mut().zip([encoded.next(), encoded.next()]) {
             *datum = datum
@@ -147,9 +147,9 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
         ));
     }
     let producing = context.scope().produce(&topic, &entries).await;
-    let receipt = |record: Prepared| {
+    let receipt = |record: PreparedRecord| {
         let [key, value] = record.data.map(|datum| {
-            datum.map(|(encoder, bytes)| Encoded {
+            datum.map(|(encoder, bytes)| EncodedDatumInfo {
                 encoder: Encoder::clone(&encoder),
                 size: bytes.len(),
             })
@@ -164,14 +164,14 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
             value,
         }
     };
-    Ok(Pending {
+    Ok(PendingReceipts {
         receipts: records.into_iter().map(|record| record.map(receipt)).collect(),
         producing,
     })
 }
 
-async fn prepare(context: &Context, object: &Bytes, encoders: &mut Encoders) -> Result<Prepared> {
-    let record: Record<'_> = parse(object).map_err(|error| Code::BAD_REQUEST.with(error.message))?;
+async fn prepare(context: &Context, object: &Bytes, encoders: &mut Encoders) -> Result<PreparedRecord> {
+    let record: Record<'_> = parse(object).map_err(|error| Code::BAD_REQUEST.with_message(error.message))?;
     let mut headers = Vec::new();
     for Header { name, value } in record.headers.0 {
         headers.push((name, value.as_deref().map(format::decode_base64).transpose()?));
@@ -196,7 +196,7 @@ async fn prepare(context: &Context, object: &Bytes, encoders: &mut Encoders) -> 
     let timestamp_ms = record
         .timestamp
         .map_or_else(|| context.proxy.topics.now_ms(), |time| time.0.0);
-    Ok(Prepared {
+    Ok(PreparedRecord {
         partition: record.partition_id.map(|id| id.0),
         timestamp_ms,
         headers,
@@ -204,19 +204,19 @@ async fn prepare(context: &Context, object: &Bytes, encoders: &mut Encoders) -> 
     })
 }
 
-impl Data<'_> {
-    fn selector(self, is_key: bool) -> Result<Selector> {
+impl DatumSpec<'_> {
+    fn selector(self, is_key: bool) -> Result<SchemaSelector> {
         let format = self.format.map(|format| format.0);
         let schemas = u8::from(self.schema.is_some())
             + u8::from(self.schema_id.is_some())
             + u8::from(self.schema_version.is_some());
         let subjects = u8::from(self.subject.is_some()) + u8::from(self.subject_name_strategy.is_some());
         if schemas > 1 || subjects > 1 {
-            return Err(Code::BAD_REQUEST.with("use only one of schema, schema_id and schema_version, and one of subject and subject_name_strategy"));
+            return Err(Code::BAD_REQUEST.with_message("use only one of schema, schema_id and schema_version, and one of subject and subject_name_strategy"));
         } else if schemas + subjects > 0 && format.is_some_and(|format| format.schema_format().is_none()) {
-            return Err(Code::BAD_REQUEST.with("this type cannot have a schema or subject"));
+            return Err(Code::BAD_REQUEST.with_message("this type cannot have a schema or subject"));
         }
-        Ok(Selector {
+        Ok(SchemaSelector {
             is_key,
             format,
             subject: self.subject,
@@ -228,7 +228,7 @@ impl Data<'_> {
     }
 }
 
-impl Pending {
+impl PendingReceipts {
     pub(super) fn failed(error: &Error, count: usize) -> Self {
         Self {
             receipts: (0..count).map(|_| Err(error.clone())).collect(),
@@ -237,7 +237,7 @@ impl Pending {
     }
 
     pub(super) async fn outcomes(self) -> Vec<Result<Receipt>> {
-        let mut stored = self.producing.stored().await.into_iter();
+        let mut stored = self.producing.wait_for_commit().await.into_iter();
         let complete = |receipt: Result<Receipt>| {
             let (receipt, produced) = (receipt?, stored.next().ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)??);
             Ok(Receipt {

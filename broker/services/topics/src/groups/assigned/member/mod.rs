@@ -42,7 +42,7 @@ pub(super) struct Member {
     subscription: Subscription,
     /// The topics that the subscription resolved to, and when.
     pub(super) topics: PartitionCounts,
-    resolved: Instant,
+    resolved_at: Instant,
     pub(super) epoch: i32,
     /// The epoch in its last heartbeat. It may have missed the responses since then.
     reported_epoch: i32,
@@ -101,7 +101,7 @@ impl Subscription {
     }
 }
 
-fn owned(request: &Beat) -> Option<Partitions> {
+fn reported_partitions(request: &Beat) -> Option<Partitions> {
     let topics = request.owned.as_ref()?.iter();
     Some(
         topics
@@ -110,7 +110,7 @@ fn owned(request: &Beat) -> Option<Partitions> {
     )
 }
 
-fn by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
+fn group_by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
     for &(id, partition) in partitions {
         match topics.last_mut().filter(|last| last.id == id) {
@@ -133,7 +133,7 @@ impl Member {
             assignor: None,
             subscription: Subscription::default(),
             topics: PartitionCounts::new(),
-            resolved: context.now,
+            resolved_at: context.now,
             epoch: JOIN_EPOCH,
             reported_epoch: JOIN_EPOCH,
             min_commit_epoch: JOIN_EPOCH,
@@ -190,12 +190,12 @@ impl Member {
         let mut has_changed = assignor != self.assignor;
         if changed.is_some()
             || self.subscription.pattern.is_none()
-            || context.now >= self.resolved + PATTERN_REFRESH_INTERVAL
+            || context.now >= self.resolved_at + PATTERN_REFRESH_INTERVAL
         {
             let topics = (context.resolve)(changed.as_ref().unwrap_or(&self.subscription));
             let topics = topics.map_err(|error| (error, String::new()))?;
             has_changed |= topics != self.topics;
-            (self.topics, self.resolved) = (topics, context.now);
+            (self.topics, self.resolved_at) = (topics, context.now);
         }
         if let Some(changed) = changed {
             self.subscription = changed;
@@ -216,7 +216,7 @@ impl Member {
         held: &mut Partitions,
         now: Instant,
     ) -> Option<Box<Assignment>> {
-        let (owned, previous_len) = (owned(request), self.assigned.len());
+        let (owned, previous_len) = (reported_partitions(request), self.assigned.len());
         let is_released = |(revoked, _): &mut (Partitions, _)| {
             owned.as_ref().is_some_and(|owned| owned.is_disjoint(revoked))
         };
@@ -245,7 +245,7 @@ impl Member {
             || owned.is_some_and(|owned| owned != self.assigned);
         must_send.then(|| {
             Box::new(Assignment {
-                topics: by_topic(&self.assigned),
+                topics: group_by_topic(&self.assigned),
             })
         })
     }
@@ -284,7 +284,7 @@ impl Member {
             })
         };
         let named = |partitions| NamedAssignment {
-            topics: by_topic(partitions).into_iter().filter_map(one).collect(),
+            topics: group_by_topic(partitions).into_iter().filter_map(one).collect(),
         };
         DescribedConsumer {
             member: id.to_owned(),

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mainstem_rpc::topics::{AssignedMember, PartitionCount, PartitionSet};
 
-use super::{Assignor, Beat, Caller, JOIN_EPOCH, Member, Partitions, Subscription, TopicId, by_topic};
+use super::{Assignor, Beat, Caller, JOIN_EPOCH, Member, Partitions, Subscription, TopicId, group_by_topic};
 
 fn encode(partitions: &Partitions) -> Vec<PartitionSet> {
-    by_topic(partitions)
+    group_by_topic(partitions)
         .into_iter()
         .map(|topic| PartitionSet {
             topic_id: Bytes::copy_from_slice(&topic.id),
@@ -27,7 +27,7 @@ fn decode(sets: Vec<PartitionSet>) -> Option<Partitions> {
 }
 
 impl Member {
-    pub(crate) fn stored(&self, id: &str) -> AssignedMember {
+    pub(crate) fn to_stored(&self, id: &str) -> AssignedMember {
         let topics = self.topics.iter().map(|(id, count)| PartitionCount {
             topic_id: Bytes::copy_from_slice(id),
             count: *count,
@@ -85,7 +85,7 @@ impl Member {
             assignor: stored.assignor.as_deref().and_then(Assignor::from_name),
             subscription: Subscription::default().updated_by(&subscribed).ok()??,
             topics: topics.collect::<Option<_>>()?,
-            resolved: now,
+            resolved_at: now,
             epoch: stored.epoch,
             // The member may have missed any number of responses.
             reported_epoch: JOIN_EPOCH,

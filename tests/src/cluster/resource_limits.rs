@@ -28,10 +28,10 @@ impl Cluster {
         let proxies: Vec<u16> = links.iter().map(|link| link.address.port()).collect();
         let mut cluster = Self::empty(&binaries::broker()?, routes(&proxies), "", "");
         for (port, link) in ports.into_iter().zip(&links) {
-            cluster.block = format!("advertise: \"{}\"", link.address);
+            cluster.extra_cluster_lines = format!("advertise: \"{}\"", link.address);
             cluster.add_at(port, "max_payload: 16MB")?;
         }
-        let cluster = cluster.become_ready().await?;
+        let cluster = cluster.into_ready().await?;
         test(&cluster, &links)
             .await
             .map_err(|error| cluster.attach_logs(error))
@@ -56,7 +56,7 @@ impl Cluster {
             disks.push(Mount::new(launch.dir(), mib)?);
             cluster.nodes.push(Node::new(launch.start()?, port));
         }
-        cluster = cluster.become_ready().await?;
+        cluster = cluster.into_ready().await?;
         test(&mut cluster, &disks)
             .await
             .map_err(|error| cluster.attach_logs(error))

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::Target;
 use crate::meter::Meter;
 use crate::poll::{sleep, sleep_until};
-use crate::progress::{Progress, TICK};
+use crate::progress::{PROGRESS_INTERVAL, Progress};
 use crate::report::Report;
 
 /// Waits for `time` and reports the broker resources that the idle streams use.
@@ -24,8 +24,8 @@ pub fn run(
     progress.begin("holding", None);
     let meter = Meter::start(&target.server_pids)?;
     let until = meter.started + time;
-    while Instant::now() + TICK < until {
-        sleep(TICK);
+    while Instant::now() + PROGRESS_INTERVAL < until {
+        sleep(PROGRESS_INTERVAL);
         progress.set_position(streams as u64);
     }
     sleep_until(until);

@@ -116,7 +116,7 @@ pub struct AckGap {
 }
 
 impl AckGap {
-    fn acknowledged(&self, now_ms: u64) {
+    fn record_ack(&self, now_ms: u64) {
         let last = self.last_ms.fetch_max(now_ms, Ordering::Relaxed);
         let gap = now_ms.saturating_sub(last);
         self.longest_ms.fetch_max(gap, Ordering::Relaxed);
@@ -165,8 +165,8 @@ impl RunState {
     }
 
     /// Records that a publish was acknowledged.
-    pub fn acknowledged(&self) {
-        self.gap.acknowledged(self.now_ms());
+    pub fn record_ack(&self) {
+        self.gap.record_ack(self.now_ms());
     }
 
     /// Returns the longest time without an acknowledgement since the last call.
@@ -175,16 +175,16 @@ impl RunState {
     }
 
     /// Sleeps for the reconnect delay.
-    pub async fn pause(&self) {
+    pub async fn sleep_before_retry(&self) {
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 pub async fn login(address: SocketAddr) -> Result<Api> {
-    within(LOGIN_TIMEOUT, Api::login_at(address, "")).await
+    with_timeout(LOGIN_TIMEOUT, Api::login_at(address, "")).await
 }
 
-pub async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(limit, work).await.context("too late")?
 }
 
@@ -196,7 +196,7 @@ mod tests {
     fn the_longest_gap_includes_the_ongoing_one() {
         let gap = AckGap::default();
         for now_ms in [10, 20, 500, 510] {
-            gap.acknowledged(now_ms);
+            gap.record_ack(now_ms);
         }
         assert_eq!(gap.take(600), 480);
         assert_eq!(gap.take(700), 190);

@@ -17,14 +17,14 @@ use mainstem_tests::operator::until;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-const NAME: &str = "worker";
-const BATCH: usize = 100;
+const CONSUMER_NAME: &str = "worker";
+const FETCH_BATCH_SIZE: usize = 100;
 /// Messages that are not acknowledged within this time are redelivered.
 const ACK_WAIT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub struct Worker {
+pub struct ConsumerClient {
     /// The task ends when the ack floor reaches this sequence.
     target_floor: Arc<AtomicU64>,
     task: JoinHandle<Result<Received>>,
@@ -39,15 +39,15 @@ struct Received {
     floor: u64,
 }
 
-impl Worker {
+impl ConsumerClient {
     pub async fn start(cluster: &Cluster, stream: &str) -> Result<Self> {
         let context = connect(cluster).await?;
         let consumer = until("the consumer is there", async || {
-            Ok(Some(create(&context, stream).await?))
+            Ok(Some(create_consumer(&context, stream).await?))
         })
         .await?;
         let target_floor = Arc::new(AtomicU64::new(u64::MAX));
-        let task = tokio::spawn(work(consumer.clone(), Arc::clone(&target_floor)));
+        let task = tokio::spawn(consume_until_target(consumer.clone(), Arc::clone(&target_floor)));
         Ok(Self {
             target_floor,
             task,
@@ -72,9 +72,9 @@ impl Worker {
     }
 }
 
-async fn create(context: &Context, stream: &str) -> Result<PullConsumer> {
+async fn create_consumer(context: &Context, stream: &str) -> Result<PullConsumer> {
     let config = pull::Config {
-        durable_name: Some(NAME.to_owned()),
+        durable_name: Some(CONSUMER_NAME.to_owned()),
         ack_policy: AckPolicy::Explicit,
         ack_wait: ACK_WAIT,
         ..pull::Config::default()
@@ -83,7 +83,7 @@ async fn create(context: &Context, stream: &str) -> Result<PullConsumer> {
     Ok(stream.create_consumer(config).await?)
 }
 
-async fn work(consumer: PullConsumer, target_floor: Arc<AtomicU64>) -> Result<Received> {
+async fn consume_until_target(consumer: PullConsumer, target_floor: Arc<AtomicU64>) -> Result<Received> {
     let mut received = Received::default();
     while received.floor < target_floor.load(Ordering::Relaxed) {
         // Ignore transient errors, such as a lost leader; the loop retries.
@@ -101,7 +101,7 @@ async fn work(consumer: PullConsumer, target_floor: Arc<AtomicU64>) -> Result<Re
 async fn consume_batch(consumer: &PullConsumer, received: &mut Received) -> Result<Result<()>> {
     let fetch = consumer
         .fetch()
-        .max_messages(BATCH)
+        .max_messages(FETCH_BATCH_SIZE)
         .expires(RESPONSE_TIMEOUT)
         .messages();
     let mut messages = match timeout(RESPONSE_TIMEOUT, fetch).await {

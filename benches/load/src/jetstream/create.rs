@@ -5,13 +5,18 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Limits, NAME, Stored, Work, subject};
-use crate::report::Streams;
-use crate::stored::api::Api;
+use super::{JetStreamBenchmark, Limits, STREAM_NAME, Work, stream_subject};
+use crate::jetstream::api::Api;
+use crate::report::StreamCreationStats;
 use crate::units::saturating_nanos;
 
-impl Stored {
-    pub(super) fn create_streams(&self, api: &mut Api, streams: usize, limits: Limits) -> Result<Streams> {
+impl JetStreamBenchmark {
+    pub(super) fn create_streams(
+        &self,
+        api: &mut Api,
+        streams: usize,
+        limits: Limits,
+    ) -> Result<StreamCreationStats> {
         ensure!(streams > 0, "at least one stream is required");
         let create = |at: usize, name: String, subject: String| {
             let is_limited = at + limits.unlimited < streams;
@@ -28,14 +33,14 @@ impl Stored {
             (format!("$JS.API.STREAM.CREATE.{name}"), config)
         };
         let requests = match streams {
-            1 => vec![create(0, NAME.to_owned(), self.single_stream_subject())],
+            1 => vec![create(0, STREAM_NAME.to_owned(), self.single_stream_subject())],
             _ => (0..streams)
-                .map(|at| create(at, format!("{NAME}{at}"), subject(at)))
+                .map(|at| create(at, format!("{STREAM_NAME}{at}"), stream_subject(at)))
                 .collect(),
         };
         let started = Instant::now();
         let put_off = api.request_all(&requests)?;
-        Ok(Streams {
+        Ok(StreamCreationStats {
             put_off,
             created: streams as u64,
             create_seconds: started.elapsed().as_secs_f64(),
@@ -45,15 +50,15 @@ impl Stored {
     /// The subject filter of the stream, in a single-stream run.
     fn single_stream_subject(&self) -> String {
         match self.work {
-            Work::Publish { subjects: 2.., .. } => format!("{NAME}.*"),
-            _ => NAME.to_owned(),
+            Work::Publish { subjects: 2.., .. } => format!("{STREAM_NAME}.*"),
+            _ => STREAM_NAME.to_owned(),
         }
     }
 
     pub(super) fn create_bucket(&self, api: &mut Api) -> Result<()> {
-        let name = format!("KV_{NAME}");
+        let name = format!("KV_{STREAM_NAME}");
         let config = json!({
-            "name": name, "subjects": [format!("$KV.{NAME}.>")], "storage": self.storage(),
+            "name": name, "subjects": [format!("$KV.{STREAM_NAME}.>")], "storage": self.storage(),
             "retention": "limits", "discard": "new", "max_msgs_per_subject": 1, "max_age": 0, "max_msgs": -1,
             "max_bytes": -1, "num_replicas": self.replicas, "allow_rollup_hdrs": true, "deny_delete": true,
             "allow_direct": true, "duplicate_window": 120_000_000_000_u64,

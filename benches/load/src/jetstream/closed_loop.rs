@@ -7,13 +7,13 @@ use hdrhistogram::Histogram;
 
 use crate::Target;
 use crate::counters::STALL_TIMEOUT;
+use crate::jetstream::api::check_response;
+use crate::jetstream::requester::{Requester, encode_request_prefix, random_numbers};
 use crate::meter::Meter;
 use crate::poll::Poll;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Latency, Report, histogram};
-use crate::stored::api::check_response;
-use crate::stored::requester::{Requester, head, random_numbers};
 use crate::units::saturating_nanos;
 
 /// Settings of a closed-loop run.
@@ -33,7 +33,12 @@ pub struct Subjects(Vec<Vec<u8>>);
 
 impl Subjects {
     pub fn new(subjects: impl IntoIterator<Item = String>) -> Self {
-        Self(subjects.into_iter().map(|subject| head(&subject)).collect())
+        Self(
+            subjects
+                .into_iter()
+                .map(|subject| encode_request_prefix(&subject))
+                .collect(),
+        )
     }
 
     pub fn len(&self) -> usize {
@@ -41,7 +46,7 @@ impl Subjects {
     }
 
     /// Returns the prefix for request number `turn`, round-robin.
-    pub fn head(&self, turn: usize) -> &[u8] {
+    pub fn request_prefix(&self, turn: usize) -> &[u8] {
         &self.0[turn % self.0.len()]
     }
 }
@@ -51,7 +56,7 @@ impl Subjects {
 struct RunLimit {
     /// Total requests over all connections.
     requests: u64,
-    at: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl ClosedLoop {
@@ -75,12 +80,12 @@ impl ClosedLoop {
         let meter = Meter::start(&target.server_pids)?;
         let end = RunLimit {
             requests: total.unwrap_or(u64::MAX),
-            at: match stop {
+            deadline: match stop {
                 Stop::After(time) => Some(meter.started + time),
                 Stop::AfterMessages(_) => None,
             },
         };
-        let ended = run.until(end, progress)?;
+        let ended = run.run_until(end, progress)?;
         report.published = run.completed;
         if self.outstanding == 1 {
             report.latency = Some(Latency::from_histogram(&run.latency));
@@ -94,7 +99,13 @@ impl ClosedLoop {
     /// As [`Self::measure`].
     pub fn send_exactly(&self, target: &Target, requests: u64) -> Result<()> {
         let mut run = self.connect(target)?;
-        run.until(RunLimit { requests, at: None }, &Progress::hidden())?;
+        run.run_until(
+            RunLimit {
+                requests,
+                deadline: None,
+            },
+            &Progress::hidden(),
+        )?;
         ensure!(
             run.completed == requests,
             "{} responses to {requests} requests",
@@ -139,11 +150,11 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn until(&mut self, end: RunLimit, progress: &Progress) -> Result<Instant> {
+    fn run_until(&mut self, end: RunLimit, progress: &Progress) -> Result<Instant> {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         let mut last = Instant::now();
         for index in 0..self.clients.len() {
-            self.top_up(index, end, last)?;
+            self.fill_window(index, end, last)?;
         }
         while self.completed < self.sent {
             let before = self.completed;
@@ -153,7 +164,7 @@ impl Run<'_> {
                 if ready.readable {
                     self.completed += self.clients[ready.index].read(now, &mut self.latency)?;
                 }
-                self.top_up(ready.index, end, now)?;
+                self.fill_window(ready.index, end, now)?;
             }
             if self.completed > before {
                 last = now;
@@ -167,9 +178,9 @@ impl Run<'_> {
     }
 
     /// Sends requests until the connection's window is full.
-    fn top_up(&mut self, index: usize, end: RunLimit, now: Instant) -> Result<()> {
+    fn fill_window(&mut self, index: usize, end: RunLimit, now: Instant) -> Result<()> {
         let client = &mut self.clients[index];
-        if end.at.is_none_or(|at| now < at) {
+        if end.deadline.is_none_or(|at| now < at) {
             let free_slots = (self.settings.outstanding - client.in_flight) as u64;
             let count = free_slots.min(end.requests - self.sent);
             (0..count).for_each(|_| client.queue_request(self.settings));
@@ -206,7 +217,7 @@ impl ClosedLoopClient {
         self.number += 1;
         self.in_flight += 1;
         self.requester
-            .append(settings.subjects.head(self.next_subject), self.number);
+            .append(settings.subjects.request_prefix(self.next_subject), self.number);
         self.next_subject = match settings.at_random {
             true => (self.random.next().unwrap_or_default() % settings.subjects.len() as u64) as usize,
             false => (self.next_subject + 1) % settings.subjects.len(),

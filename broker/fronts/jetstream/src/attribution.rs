@@ -19,7 +19,7 @@ use super::{headers, status};
 /// Names a user with subscribe deny rules. A node that does not know the user refuses the request. Requires format 4.
 const RESTRICTED_USER_HEADER: &str = "Mainstem-Puller";
 /// Names any user. Requires format 5.
-const USER_HEADER: &str = timed::USER;
+const USER_HEADER: &str = timed::USER_HEADER;
 
 /// The format version that all nodes support.
 pub(super) fn format_version(jetstream: &JetStream) -> u32 {
@@ -32,7 +32,7 @@ pub(super) fn format_version(jetstream: &JetStream) -> u32 {
 }
 
 /// The user who sent a request, or empty if unknown. Must be called on the publisher's worker.
-pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
+pub(super) fn requesting_user(source: Source, block: &[u8]) -> Box<str> {
     if source.node == 0
         && let Some(conn) = front_common::local_conn(source.conn)
     {
@@ -46,7 +46,12 @@ pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
 }
 
 /// The read permissions of the user who sent a request. Must be called on the publisher's worker.
-pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Source, block: &[u8]) -> Reader {
+pub(super) fn read_permissions(
+    jetstream: &JetStream,
+    account: &Arc<Account>,
+    source: Source,
+    block: &[u8],
+) -> Reader {
     if source.node == 0 && source.conn != 0 {
         let Some(conn) = front_common::local_conn(source.conn) else {
             return Reader::unknown("(disconnected)", account);
@@ -62,7 +67,7 @@ pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Sour
 
 /// The read permissions of a user who, according to the forwarding node, has deny rules.
 pub(super) fn named_reader(jetstream: &JetStream, account: &Arc<Account>, user: &str) -> Reader {
-    match jetstream.front.access.owner(user, account, None) {
+    match jetstream.front.access.owner_principal(user, account, None) {
         Some(principal) => Reader::new(&principal),
         None => Reader::unknown(user, account),
     }
@@ -109,7 +114,7 @@ impl<'a> AttributedRun<'a> {
     pub(super) fn new(source: Source, run: &Run<'a>, format_version: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
-        let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE).is_some();
+        let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE_HEADER).is_some();
         let is_request = run.subject.starts_with(b"$JS.");
         let needs_user = || match is_request {
             true => run.entries.iter().any(is_pull) || guard::records_owner(run.subject),
@@ -190,7 +195,7 @@ pub(super) fn refuse_if_denied(
     else {
         return false;
     };
-    let principal = jetstream.front.access.owner(&user, account, None);
+    let principal = jetstream.front.access.owner_principal(&user, account, None);
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let is_refused = !principal.is_some_and(|principal| guard::may_pull(&principal, target, &catalog));
     if is_refused && !entry.reply.is_empty() {
@@ -213,7 +218,7 @@ pub(super) fn authorize(
         return Some(Reader::default());
     }
     let account = jetstream.account(&to.account);
-    let principal = jetstream.front.access.owner(user, &account, None);
+    let principal = jetstream.front.access.owner_principal(user, &account, None);
     let Some(principal) = principal.filter(|principal| principal.is_restricted()) else {
         return Some(Reader::default());
     };
@@ -228,7 +233,7 @@ pub(super) fn authorize(
     }
     // If the consumer redelivers indefinitely, no read check is needed here: the core withholds a denied message, and the
     // consumer redelivers it.
-    Some(if guard::loses_withheld(stream, config) {
+    Some(if guard::can_lose_withheld_messages(stream, config) {
         Reader::new(&principal)
     } else {
         Reader::default()

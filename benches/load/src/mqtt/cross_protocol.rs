@@ -9,7 +9,7 @@ use super::Flow;
 use crate::address::Address;
 use crate::counters::{RunCounters, STALL_TIMEOUT};
 use crate::progress::Progress;
-use crate::receive::Received;
+use crate::receive::ReceiverCounts;
 use crate::report::Report;
 use crate::{Target, amqp, kafka};
 
@@ -51,7 +51,7 @@ impl CrossProtocol {
                 let report = spec
                     .bind(&mut owner, 1, "amq.topic", &format!("{prefix}.*"))
                     .and_then(|()| {
-                        let consumer = amqp::consume::Consumer::connect(address, &spec.queue(0), false)?;
+                        let consumer = amqp::consume::Consumer::connect(address, &spec.queue_name(0), false)?;
                         self.flow.measure(
                             self.title(),
                             &mut [consumer],
@@ -92,7 +92,7 @@ impl CrossProtocol {
     }
 }
 
-fn fetch_all(topic: &kafka::topic::Topic, counters: &RunCounters) -> Result<Received> {
+fn fetch_all(topic: &kafka::topic::Topic, counters: &RunCounters) -> Result<ReceiverCounts> {
     let mut client = kafka::Client::open(&topic.leaders[0])?;
     let (mut offset, mut last_at) = (0, Instant::now());
     while !counters.is_complete() && !counters.is_aborted() && last_at.elapsed() < STALL_TIMEOUT {
@@ -102,7 +102,7 @@ fn fetch_all(topic: &kafka::topic::Topic, counters: &RunCounters) -> Result<Rece
             (offset, last_at) = (next, Instant::now());
         }
     }
-    Ok(Received {
+    Ok(ReceiverCounts {
         counts: vec![offset],
         last_at,
     })

@@ -8,73 +8,75 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::nemesis::Fault;
-use crate::net::{Network, pairs};
+use crate::net::{Network, node_pairs};
 use crate::nodes::Nodes;
 
 /// Timeout for a packet on a working link.
 const PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sender ID in packets that come from the test process rather than from a node.
-const OUTSIDE: u8 = 0xFF;
+const TEST_PROCESS_ID: u8 = 0xFF;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Signs {
+pub struct Symptoms {
     /// Nodes whose port refuses connections.
-    pub gone: BTreeSet<usize>,
+    pub dead: BTreeSet<usize>,
     /// Nodes whose process is paused by SIGSTOP.
-    pub still: BTreeSet<usize>,
+    pub paused: BTreeSet<usize>,
     /// Directed links `(from, to)` that drop all packets.
     pub cut: BTreeSet<(usize, usize)>,
 }
 
-impl Signs {
-    fn gone<const N: usize>(nodes: [usize; N]) -> Signs {
-        Signs {
-            gone: nodes.into(),
-            ..Signs::default()
+impl Symptoms {
+    fn dead<const N: usize>(nodes: [usize; N]) -> Symptoms {
+        Symptoms {
+            dead: nodes.into(),
+            ..Symptoms::default()
         }
     }
 
-    fn still<const N: usize>(nodes: [usize; N]) -> Signs {
-        Signs {
-            still: nodes.into(),
-            ..Signs::default()
+    fn paused<const N: usize>(nodes: [usize; N]) -> Symptoms {
+        Symptoms {
+            paused: nodes.into(),
+            ..Symptoms::default()
         }
     }
 
-    fn cut<const N: usize>(links: [(usize, usize); N]) -> Signs {
-        Signs {
+    fn cut<const N: usize>(links: [(usize, usize); N]) -> Symptoms {
+        Symptoms {
             cut: links.into(),
-            ..Signs::default()
+            ..Symptoms::default()
         }
     }
 
     /// Returns the symptoms of `fault` when it targets n0 of three nodes.
-    fn for_first_node(fault: Fault) -> Signs {
+    fn for_first_node(fault: Fault) -> Symptoms {
         match fault {
-            Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Signs::gone([0]),
-            Fault::FlipBits | Fault::TruncateFile | Fault::DeleteFile | Fault::ClockSkew => Signs::gone([0]),
-            Fault::KillMajority => Signs::gone([0, 1]),
-            Fault::KillAll | Fault::PowerAll => Signs::gone([0, 1, 2]),
-            Fault::PauseOne | Fault::PauseLeader => Signs::still([0]),
-            Fault::PauseMajority => Signs::still([0, 1]),
-            Fault::IsolateLeader | Fault::IsolateOne => Signs::cut([(0, 1), (0, 2), (1, 0), (2, 0)]),
-            Fault::Halves => Signs::cut([(0, 2), (1, 2), (2, 0), (2, 1)]),
-            Fault::DropToLeader => Signs::cut([(1, 0), (2, 0)]),
-            Fault::DropFromLeader => Signs::cut([(0, 1), (0, 2)]),
-            Fault::OneWay => Signs::cut([(0, 1)]),
-            Fault::SlowLinks | Fault::RollingRestart => Signs::default(),
+            Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Symptoms::dead([0]),
+            Fault::FlipBits | Fault::TruncateFile | Fault::DeleteFile | Fault::ClockSkew => {
+                Symptoms::dead([0])
+            }
+            Fault::KillMajority => Symptoms::dead([0, 1]),
+            Fault::KillAll | Fault::PowerAll => Symptoms::dead([0, 1, 2]),
+            Fault::PauseOne | Fault::PauseLeader => Symptoms::paused([0]),
+            Fault::PauseMajority => Symptoms::paused([0, 1]),
+            Fault::IsolateLeader | Fault::IsolateOne => Symptoms::cut([(0, 1), (0, 2), (1, 0), (2, 0)]),
+            Fault::Halves => Symptoms::cut([(0, 2), (1, 2), (2, 0), (2, 1)]),
+            Fault::DropToLeader => Symptoms::cut([(1, 0), (2, 0)]),
+            Fault::DropFromLeader => Symptoms::cut([(0, 1), (0, 2)]),
+            Fault::OneWay => Symptoms::cut([(0, 1)]),
+            Fault::SlowLinks | Fault::RollingRestart => Symptoms::default(),
         }
     }
 
     /// Returns the symptoms of `fault` when it targets `victim` of three nodes.
-    pub fn expected(fault: Fault, victim: usize) -> Signs {
-        let (signs, node) = (Signs::for_first_node(fault), |number: usize| {
+    pub fn expected(fault: Fault, victim: usize) -> Symptoms {
+        let (signs, node) = (Symptoms::for_first_node(fault), |number: usize| {
             (number + victim) % 3
         });
         let links = signs.cut.into_iter();
-        Signs {
-            gone: signs.gone.into_iter().map(node).collect(),
-            still: signs.still.into_iter().map(node).collect(),
+        Symptoms {
+            dead: signs.dead.into_iter().map(node).collect(),
+            paused: signs.paused.into_iter().map(node).collect(),
             cut: links.map(|(from, to)| (node(from), node(to))).collect(),
         }
     }
@@ -84,7 +86,7 @@ impl Signs {
 pub struct Observer {
     /// A socket in each node's network namespace, with its address.
     sockets: Vec<(UdpSocket, SocketAddr)>,
-    outside: UdpSocket,
+    test_process_socket: UdpSocket,
 }
 
 impl Observer {
@@ -101,38 +103,38 @@ impl Observer {
         };
         Ok(Observer {
             sockets: sockets.context("sockets of nodes")?,
-            outside: UdpSocket::bind("0.0.0.0:0")?,
+            test_process_socket: UdpSocket::bind("0.0.0.0:0")?,
         })
     }
 
-    pub fn observe(&self, nodes: &Nodes) -> Result<Signs> {
-        let mut signs = Signs {
+    pub fn observe(&self, nodes: &Nodes) -> Result<Symptoms> {
+        let mut signs = Symptoms {
             cut: self.cut_links()?,
-            ..Signs::default()
+            ..Symptoms::default()
         };
         for node in 0..nodes.len() {
-            if refuses(nodes.address(node))? {
-                signs.gone.insert(node);
+            if refuses_connections(nodes.address(node))? {
+                signs.dead.insert(node);
             } else if is_stopped(nodes.pid(node))? {
-                signs.still.insert(node);
+                signs.paused.insert(node);
             }
         }
         Ok(signs)
     }
 
     fn cut_links(&self) -> Result<BTreeSet<(usize, usize)>> {
-        let mut cut: BTreeSet<_> = pairs(self.sockets.len()).collect();
-        for (from, to) in pairs(self.sockets.len()) {
+        let mut cut: BTreeSet<_> = node_pairs(self.sockets.len()).collect();
+        for (from, to) in node_pairs(self.sockets.len()) {
             self.sockets[from].0.send_to(&[from as u8], self.sockets[to].1)?;
         }
         for (to, (socket, address)) in self.sockets.iter().enumerate() {
             // End marker: once it arrives, no probe packet is still in flight.
-            self.outside.send_to(&[OUTSIDE], address)?;
+            self.test_process_socket.send_to(&[TEST_PROCESS_ID], address)?;
             let mut from = [0];
             loop {
                 socket.recv(&mut from).context("nothing arrives from outside")?;
                 match from {
-                    [OUTSIDE] => break,
+                    [TEST_PROCESS_ID] => break,
                     [from] => cut.remove(&(usize::from(from), to)),
                 };
             }
@@ -141,7 +143,7 @@ impl Observer {
     }
 }
 
-fn refuses(address: SocketAddr) -> Result<bool> {
+fn refuses_connections(address: SocketAddr) -> Result<bool> {
     match TcpStream::connect(address) {
         Ok(_) => Ok(false),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(true),

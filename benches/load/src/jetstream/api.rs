@@ -89,7 +89,7 @@ impl Api {
                         each(message.payload)
                     }
                     Err(error) if is_temporary(message) => {
-                        waiting.push_back(index(message.subject).context("unsolicited response")?);
+                        waiting.push_back(request_index(message.subject).context("unsolicited response")?);
                         refusal = Some(error);
                         Ok(())
                     }
@@ -138,7 +138,7 @@ impl Api {
 }
 
 /// Extracts the request index from a reply subject.
-fn index(inbox: &[u8]) -> Option<usize> {
+fn request_index(inbox: &[u8]) -> Option<usize> {
     let digits = inbox.rsplit(|&byte| byte == b'.').next()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
@@ -185,7 +185,7 @@ mod tests {
         )));
         assert!(is_temporary(&message(b"NATS/1.0 503\r\n\r\n", b"")));
         assert!(!is_temporary(&message(none, b"{\"error\":{\"code\":400}}")));
-        assert_eq!(index(message(none, b"").subject), Some(17));
+        assert_eq!(request_index(message(none, b"").subject), Some(17));
     }
 
     #[test]

@@ -7,19 +7,19 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use super::{CONSUMER, NAME, connect_with_inbox};
+use super::{CONSUMER, STREAM_NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
 use crate::frames::{Frame, Message};
+use crate::jetstream::api::Api;
 use crate::progress::Progress;
-use crate::stored::api::Api;
 
 /// Reads `messages` messages, and returns the time when the last arrived.
 pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -> Result<Instant> {
     let inbox = format!("_INBOX.replay.{}", std::process::id());
     let mut connection = connect_with_inbox(target, 0, &inbox)?;
     let request = json!({
-        "stream_name": NAME,
+        "stream_name": STREAM_NAME,
         "config": {
             "name": CONSUMER, "deliver_subject": inbox, "deliver_policy": "all", "ack_policy": "none",
             "max_deliver": 1, "flow_control": true, "idle_heartbeat": 5_000_000_000_u64, "mem_storage": true,
@@ -27,7 +27,10 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
             "replay_policy": "instant",
         },
     });
-    api.request(&format!("$JS.API.CONSUMER.CREATE.{NAME}.{CONSUMER}"), &request)?;
+    api.request(
+        &format!("$JS.API.CONSUMER.CREATE.{STREAM_NAME}.{CONSUMER}"),
+        &request,
+    )?;
     let mut seen = 0;
     let mut out = Vec::new();
     while seen < messages {

@@ -6,28 +6,31 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::json;
 
-use super::{CONSUMER, NAME, connect_with_inbox};
+use super::{CONSUMER, STREAM_NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
 use crate::counters::STALL_TIMEOUT;
 use crate::frames::Frame;
+use crate::jetstream::api::Api;
 use crate::poll::{Interest, Poll};
 use crate::progress::Progress;
-use crate::stored::api::Api;
 
 /// Messages per pull request.
-const BATCH: usize = 100;
+const PULL_BATCH_SIZE: usize = 100;
 
 /// Creates the consumer.
-pub fn create(api: &mut Api) -> Result<()> {
+pub fn create_consumer(api: &mut Api) -> Result<()> {
     let request = json!({
-        "stream_name": NAME,
+        "stream_name": STREAM_NAME,
         "config": {
             "durable_name": CONSUMER, "name": CONSUMER, "deliver_policy": "all", "ack_policy": "explicit",
             "ack_wait": 30_000_000_000_u64, "max_ack_pending": 10_000, "replay_policy": "instant",
         },
     });
-    api.request(&format!("$JS.API.CONSUMER.CREATE.{NAME}.{CONSUMER}"), &request)?;
+    api.request(
+        &format!("$JS.API.CONSUMER.CREATE.{STREAM_NAME}.{CONSUMER}"),
+        &request,
+    )?;
     Ok(())
 }
 
@@ -75,7 +78,7 @@ struct Puller {
     connection: Connection,
     request: Vec<u8>,
     /// Messages remaining in the current batch.
-    wanted: usize,
+    remaining_in_batch: usize,
     out: Vec<u8>,
     /// The last status line received instead of a message.
     last_status: String,
@@ -83,20 +86,21 @@ struct Puller {
 
 impl Puller {
     fn new(connection: Connection, inbox: &str) -> Self {
-        let body = json!({"batch": BATCH, "expires": 30_000_000_000_u64}).to_string();
+        let body = json!({"batch": PULL_BATCH_SIZE, "expires": 30_000_000_000_u64}).to_string();
         let size = body.len();
-        let request = format!("PUB $JS.API.CONSUMER.MSG.NEXT.{NAME}.{CONSUMER} {inbox} {size}\r\n{body}\r\n");
+        let request =
+            format!("PUB $JS.API.CONSUMER.MSG.NEXT.{STREAM_NAME}.{CONSUMER} {inbox} {size}\r\n{body}\r\n");
         Self {
             connection,
             request: request.into_bytes(),
-            wanted: 0,
+            remaining_in_batch: 0,
             out: Vec::new(),
             last_status: String::new(),
         }
     }
 
     fn pull(&mut self) -> Result<()> {
-        self.wanted = BATCH;
+        self.remaining_in_batch = PULL_BATCH_SIZE;
         self.out.extend_from_slice(&self.request);
         self.write()
     }
@@ -134,8 +138,8 @@ impl Puller {
             }
             Ok(())
         })?;
-        self.wanted = self.wanted.saturating_sub(seen);
-        if is_over || self.wanted == 0 {
+        self.remaining_in_batch = self.remaining_in_batch.saturating_sub(seen);
+        if is_over || self.remaining_in_batch == 0 {
             self.pull()?;
         } else {
             self.write()?;

@@ -8,16 +8,16 @@ use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::{NAME, connect_with_inbox};
+use super::{STREAM_NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
 use crate::frames::Frame;
+use crate::jetstream::api::{Api, check_response};
+use crate::jetstream::requester::request_number;
 use crate::meter::Meter;
 use crate::poll::sleep;
 use crate::progress::Progress;
-use crate::report::{Gap, Report};
-use crate::stored::api::{Api, check_response};
-use crate::stored::requester::number;
+use crate::report::{FailoverGap, Report};
 use crate::units::saturating_nanos;
 
 /// Publishing time before the kill.
@@ -57,11 +57,11 @@ pub fn run(
     kill(target.pid(leader)?)?;
     publisher.publish_until(Instant::now() + time, progress)?;
     report.published = publisher.acknowledged;
-    report.gap = Some(Gap {
+    report.gap = Some(FailoverGap {
         longest_ns: saturating_nanos(publisher.longest_gap),
-        sent_again: publisher.sent_again,
+        sent_again: publisher.resend_count,
     });
-    meter.stop(publisher.last_at, publisher.acknowledged, report)
+    meter.stop(publisher.last_ack_at, publisher.acknowledged, report)
 }
 
 /// Returns a warmed-up publisher on a follower, and the leader's index. Retries, because a new stream's leadership may still
@@ -74,13 +74,13 @@ fn connect_to_follower(
     progress: &Progress,
 ) -> Result<(Publisher, usize)> {
     for _ in 0..MAX_ATTEMPTS {
-        let first_leader = leader(api, names)?;
+        let first_leader = leader_index(api, names)?;
         let node_index = (0..names.len())
             .find(|&node| node != first_leader)
             .context("no follower node is available")?;
         let mut publisher = Publisher::connect(target, node_index, payload_bytes)?;
         publisher.publish_until(Instant::now() + WARM_UP, progress)?;
-        let leader = leader(api, names)?;
+        let leader = leader_index(api, names)?;
         if leader != node_index {
             return Ok((publisher, leader));
         }
@@ -89,8 +89,8 @@ fn connect_to_follower(
 }
 
 /// Returns the index of the node that leads the stream.
-fn leader(api: &mut Api, names: &[String]) -> Result<usize> {
-    let info = api.request(&format!("$JS.API.STREAM.INFO.{NAME}"), &json!({}))?;
+fn leader_index(api: &mut Api, names: &[String]) -> Result<usize> {
+    let info = api.request(&format!("$JS.API.STREAM.INFO.{STREAM_NAME}"), &json!({}))?;
     let leader = info["cluster"]["leader"]
         .as_str()
         .context("the stream has no leader")?;
@@ -110,8 +110,8 @@ struct Publisher {
     inbox: String,
     payload_bytes: usize,
     acknowledged: u64,
-    sent_again: u64,
-    last_at: Instant,
+    resend_count: u64,
+    last_ack_at: Instant,
     longest_gap: Duration,
 }
 
@@ -124,8 +124,8 @@ impl Publisher {
             inbox,
             payload_bytes,
             acknowledged: 0,
-            sent_again: 0,
-            last_at: Instant::now(),
+            resend_count: 0,
+            last_ack_at: Instant::now(),
             longest_gap: Duration::ZERO,
         })
     }
@@ -135,8 +135,8 @@ impl Publisher {
         loop {
             self.publish()?;
             let now = Instant::now();
-            self.longest_gap = self.longest_gap.max(now - self.last_at);
-            self.last_at = now;
+            self.longest_gap = self.longest_gap.max(now - self.last_ack_at);
+            self.last_ack_at = now;
             self.acknowledged += 1;
             progress.set_position(self.acknowledged);
             if now > until {
@@ -153,7 +153,7 @@ impl Publisher {
             if Instant::now() > until {
                 bail!("a message was not acknowledged for {RECOVERY_TIMEOUT:?}");
             }
-            self.sent_again += 1;
+            self.resend_count += 1;
             self.send()?;
         }
         Ok(())
@@ -161,7 +161,11 @@ impl Publisher {
 
     fn send(&mut self) -> Result<()> {
         let size = self.payload_bytes;
-        let mut out = format!("PUB {NAME} {}.{:010} {size}\r\n", self.inbox, self.acknowledged).into_bytes();
+        let mut out = format!(
+            "PUB {STREAM_NAME} {}.{:010} {size}\r\n",
+            self.inbox, self.acknowledged
+        )
+        .into_bytes();
         out.resize(out.len() + size, b'x');
         out.extend_from_slice(b"\r\n");
         let mut stream = &self.connection.stream;
@@ -189,7 +193,7 @@ impl Publisher {
             input.drain(|frame| {
                 match frame {
                     // Ignore duplicate responses to earlier, resent messages.
-                    Frame::Message(message) if number(message.subject) == Some(expected) => {
+                    Frame::Message(message) if request_number(message.subject) == Some(expected) => {
                         match check_response(message.header, message.payload) {
                             Ok(()) => is_acknowledged = true,
                             Err(_) => is_refused = true,

@@ -10,14 +10,14 @@ use rustix::thread::set_current_timer_slack;
 
 use crate::Target;
 use crate::counters::STALL_TIMEOUT;
+use crate::jetstream::api::check_response;
+use crate::jetstream::closed_loop::Subjects;
+use crate::jetstream::requester::{Requester, request_number};
 use crate::meter::Meter;
 use crate::poll::{Poll, sleep};
 use crate::progress::Progress;
 use crate::publish::Stop;
-use crate::report::{Latency, Refused, Report, histogram};
-use crate::stored::api::check_response;
-use crate::stored::closed_loop::Subjects;
-use crate::stored::requester::{Requester, number};
+use crate::report::{Latency, RefusedPublishes, Report, histogram};
 use crate::units::saturating_nanos;
 
 /// Settings of an open-loop run.
@@ -49,7 +49,7 @@ impl OpenLoop {
         ensure!(self.publishers > 0 && self.rate > 0, "nothing is published");
         // The default timer slack delays wake-ups by up to 50 us. If this call fails, results are only less precise.
         let _ = set_current_timer_slack(NonZeroU64::new(1));
-        let total = self.total(stop);
+        let total = self.total_messages(stop);
         let mut run = Run::connect(self, target)?;
         progress.begin(&report.work, Some(total));
         let meter = Meter::start(&target.server_pids)?;
@@ -63,7 +63,7 @@ impl OpenLoop {
         meter.stop(ended, run.acknowledged(), report)
     }
 
-    fn total(&self, stop: Stop) -> u64 {
+    fn total_messages(&self, stop: Stop) -> u64 {
         match stop {
             Stop::AfterMessages(each) => each * self.publishers as u64,
             Stop::After(time) => {
@@ -85,7 +85,7 @@ struct Run<'a> {
     requesters: Vec<Requester>,
     poll: Poll,
     sent: u64,
-    refused: Option<Refused>,
+    refused: Option<RefusedPublishes>,
     /// Latency of acknowledged messages.
     latency: Histogram<u64>,
     delays: Histogram<u64>,
@@ -123,7 +123,7 @@ impl<'a> Run<'a> {
         while self.completed() < total {
             let before = self.completed();
             self.send_due(epoch.elapsed(), total);
-            self.exchange(epoch)?;
+            self.transfer_pending(epoch)?;
             let now = Instant::now();
             if self.completed() > before || self.sent < total {
                 last = now;
@@ -142,7 +142,7 @@ impl<'a> Run<'a> {
             #[allow(clippy::cast_possible_truncation)]
             let turn = self.sent as usize;
             let publisher = turn % self.requesters.len();
-            self.requesters[publisher].append(self.settings.subjects.head(turn), self.sent);
+            self.requesters[publisher].append(self.settings.subjects.request_prefix(turn), self.sent);
             let delay = now - self.settings.due(self.sent);
             self.delays.saturating_record(saturating_nanos(delay));
             self.sent += 1;
@@ -150,7 +150,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes and reads as much as the sockets allow.
-    fn exchange(&mut self, epoch: Instant) -> Result<()> {
+    fn transfer_pending(&mut self, epoch: Instant) -> Result<()> {
         for requester in self
             .requesters
             .iter_mut()
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
         let now = epoch.elapsed();
         let (settings, latency, refused) = (self.settings, &mut self.latency, &mut self.refused);
         self.requesters[index].read(|message| {
-            let number = number(message.subject).context("unsolicited response")?;
+            let number = request_number(message.subject).context("unsolicited response")?;
             let due = settings.due(number);
             match check_response(message.header, message.payload) {
                 Ok(()) => latency.saturating_record(saturating_nanos(now.saturating_sub(due))),
@@ -180,9 +180,9 @@ impl<'a> Run<'a> {
     }
 }
 
-fn record_refusal(refused: &mut Option<Refused>, error: &Error, due: Duration) {
+fn record_refusal(refused: &mut Option<RefusedPublishes>, error: &Error, due: Duration) {
     let due = due.as_secs_f64();
-    let refused = refused.get_or_insert_with(|| Refused {
+    let refused = refused.get_or_insert_with(|| RefusedPublishes {
         count: 0,
         first: error.to_string(),
         from_seconds: due,
@@ -205,8 +205,11 @@ mod tests {
             subjects: Subjects::new(["s".to_owned()]),
             body_bytes: 128,
         };
-        assert_eq!(settings.total(Stop::After(Duration::from_secs(2))), 120_000);
-        assert_eq!(settings.total(Stop::AfterMessages(10)), 160);
+        assert_eq!(
+            settings.total_messages(Stop::After(Duration::from_secs(2))),
+            120_000
+        );
+        assert_eq!(settings.total_messages(Stop::AfterMessages(10)), 160);
         assert_eq!(settings.due(60_000), Duration::from_secs(1));
         assert_eq!(settings.due(3), Duration::from_micros(50));
     }

@@ -26,7 +26,7 @@ pub struct Requester {
 const NUMBER_DIGITS: usize = 10;
 
 /// Encodes the start of a request to `subject`.
-pub fn head(subject: &str) -> Vec<u8> {
+pub fn encode_request_prefix(subject: &str) -> Vec<u8> {
     format!("PUB {subject} ").into_bytes()
 }
 
@@ -54,7 +54,7 @@ impl Requester {
     pub fn append(&mut self, head: &[u8], number: u64) {
         self.out.extend_from_slice(head);
         self.out.extend_from_slice(&self.inbox);
-        self.out.extend_from_slice(&digits(number));
+        self.out.extend_from_slice(&zero_padded_digits(number));
         self.out.extend_from_slice(&self.tail);
     }
 
@@ -111,7 +111,7 @@ impl Requester {
     }
 }
 
-fn digits(number: u64) -> [u8; NUMBER_DIGITS] {
+fn zero_padded_digits(number: u64) -> [u8; NUMBER_DIGITS] {
     let mut digits = [b'0'; NUMBER_DIGITS];
     let mut rest = number;
     for digit in digits.iter_mut().rev() {
@@ -125,7 +125,7 @@ fn digits(number: u64) -> [u8; NUMBER_DIGITS] {
 }
 
 /// Extracts the request number from a reply subject.
-pub fn number(inbox: &[u8]) -> Option<u64> {
+pub fn request_number(inbox: &[u8]) -> Option<u64> {
     let digits = inbox.last_chunk::<NUMBER_DIGITS>()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
@@ -152,10 +152,10 @@ mod tests {
 
     #[test]
     fn request_numbers_round_trip() {
-        assert_eq!(&digits(7), b"0000000007");
-        assert_eq!(&digits(1_234_567_890), b"1234567890");
-        assert_eq!(number(b"_INBOX.1.2.0000000007"), Some(7));
-        assert_eq!(number(b"_INBOX.1"), None);
+        assert_eq!(&zero_padded_digits(7), b"0000000007");
+        assert_eq!(&zero_padded_digits(1_234_567_890), b"1234567890");
+        assert_eq!(request_number(b"_INBOX.1.2.0000000007"), Some(7));
+        assert_eq!(request_number(b"_INBOX.1"), None);
     }
 
     #[test]

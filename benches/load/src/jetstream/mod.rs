@@ -3,8 +3,8 @@
 pub(crate) mod api;
 mod closed_loop;
 mod create;
+mod failover;
 mod idle;
-mod kill;
 mod open_loop;
 mod pull;
 mod replay;
@@ -17,19 +17,19 @@ use anyhow::{Result, bail};
 
 use crate::Target;
 use crate::connection::Connection;
+use crate::jetstream::api::Api;
+use crate::jetstream::closed_loop::{ClosedLoop, Subjects};
+use crate::jetstream::open_loop::OpenLoop;
 use crate::meter::Meter;
 use crate::poll::sleep;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Report, Unit};
-use crate::stored::api::Api;
-use crate::stored::closed_loop::{ClosedLoop, Subjects};
-use crate::stored::open_loop::OpenLoop;
 use crate::units::{parse_bytes, parse_duration};
 
 /// A benchmark on streams or a key-value bucket.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct JetStreamBenchmark {
     pub work: Work,
     pub payload_bytes: usize,
     /// Use memory storage instead of files.
@@ -65,7 +65,7 @@ pub enum Work {
     /// Clients share a consumer, pull batches of 100 and acknowledge each message.
     Pull { clients: usize, messages: u64 },
     /// Create streams and leave them idle.
-    Hold { streams: usize },
+    IdleStreams { streams: usize },
     /// One publisher, one message at a time, while the process of the stream's leader is killed.
     KillLeader,
 }
@@ -94,7 +94,7 @@ pub struct Limits {
 }
 
 /// Name of the stream and the bucket, and the subject prefix.
-const NAME: &str = "bench";
+const STREAM_NAME: &str = "bench";
 const CONSUMER: &str = "bench";
 /// Pause after creating many streams, to keep the broker's follow-up work out of the measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -102,7 +102,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const PRELOAD_CONNECTIONS: usize = 4;
 const PRELOAD_OUTSTANDING: usize = 500;
 
-impl Stored {
+impl JetStreamBenchmark {
     /// Runs the benchmark once.
     ///
     /// # Errors
@@ -129,8 +129,8 @@ impl Stored {
                     sleep(SETTLE_TIME);
                 }
                 let subjects = match streams.max(subjects) {
-                    1 => Subjects::new([NAME.to_owned()]),
-                    many => Subjects::new((0..many).map(subject)),
+                    1 => Subjects::new([STREAM_NAME.to_owned()]),
+                    many => Subjects::new((0..many).map(stream_subject)),
                 };
                 self.publish(target, publishers, pacing, subjects, progress, &mut report)?;
             }
@@ -149,14 +149,15 @@ impl Stored {
             Work::Get { clients, keys } => {
                 self.create_bucket(&mut api)?;
                 // Use one connection, so that each key is written exactly once.
-                self.fill(target, 1, put_subjects(keys), keys as u64)?;
+                self.preload(target, 1, put_subjects(keys), keys as u64)?;
                 report.unit = Unit::Request;
-                let subjects = (0..keys).map(|key| format!("$JS.API.DIRECT.GET.KV_{NAME}.$KV.{NAME}.{key}"));
+                let subjects = (0..keys)
+                    .map(|key| format!("$JS.API.DIRECT.GET.KV_{STREAM_NAME}.$KV.{STREAM_NAME}.{key}"));
                 let closed_loop = self.closed_loop(clients, 1, Subjects::new(subjects), 0);
                 closed_loop.measure(target, self.stop, progress, &mut report)?;
             }
             Work::Replay { messages } => {
-                self.prepare(target, &mut api, messages)?;
+                self.create_preloaded_stream(target, &mut api, messages)?;
                 report.unit = Unit::Delivery;
                 progress.begin(&report.work, Some(messages));
                 let meter = Meter::start(&target.server_pids)?;
@@ -164,16 +165,16 @@ impl Stored {
                 meter.stop(ended, messages, &mut report)?;
             }
             Work::Pull { clients, messages } => {
-                self.prepare(target, &mut api, messages)?;
+                self.create_preloaded_stream(target, &mut api, messages)?;
                 report.unit = Unit::Delivery;
                 progress.begin(&report.work, Some(messages));
-                pull::create(&mut api)?;
+                pull::create_consumer(&mut api)?;
                 let meter = Meter::start(&target.server_pids)?;
                 let ended = pull::run(target, clients, messages, progress)?;
                 meter.stop(ended, messages, &mut report)?;
             }
-            Work::Hold { streams } => {
-                let time = self.time()?;
+            Work::IdleStreams { streams } => {
+                let time = self.required_duration()?;
                 report.unit = Unit::Stream;
                 progress.begin("creating", None);
                 report.streams = Some(self.create_streams(&mut api, streams, Limits::default())?);
@@ -181,9 +182,9 @@ impl Stored {
                 idle::run(target, streams, time, progress, &mut report)?;
             }
             Work::KillLeader => {
-                let time = self.time()?;
+                let time = self.required_duration()?;
                 self.create_streams(&mut api, 1, Limits::default())?;
-                kill::run(&mut api, target, time, progress, &mut report)?;
+                failover::run(&mut api, target, time, progress, &mut report)?;
             }
         }
         Ok(report)
@@ -213,7 +214,7 @@ impl Stored {
     }
 
     /// Returns the run's duration, for benchmarks that cannot stop after a message count.
-    fn time(&self) -> Result<Duration> {
+    fn required_duration(&self) -> Result<Duration> {
         match self.stop {
             Stop::After(time) => Ok(time),
             Stop::AfterMessages(_) => bail!("this benchmark supports --duration, not --msgs"),
@@ -237,28 +238,28 @@ impl Stored {
     }
 
     /// Creates a stream and preloads it with `messages` messages.
-    fn prepare(&self, target: &Target, api: &mut Api, messages: u64) -> Result<()> {
+    fn create_preloaded_stream(&self, target: &Target, api: &mut Api, messages: u64) -> Result<()> {
         self.create_streams(api, 1, Limits::default())?;
-        self.fill(
+        self.preload(
             target,
             PRELOAD_CONNECTIONS,
-            Subjects::new([NAME.to_owned()]),
+            Subjects::new([STREAM_NAME.to_owned()]),
             messages,
         )
     }
 
-    fn fill(&self, target: &Target, fillers: usize, subjects: Subjects, messages: u64) -> Result<()> {
-        let closed_loop = self.closed_loop(fillers, PRELOAD_OUTSTANDING, subjects, self.payload_bytes);
+    fn preload(&self, target: &Target, connections: usize, subjects: Subjects, messages: u64) -> Result<()> {
+        let closed_loop = self.closed_loop(connections, PRELOAD_OUTSTANDING, subjects, self.payload_bytes);
         closed_loop.send_exactly(target, messages)
     }
 }
 
-fn subject(stream: usize) -> String {
-    format!("{NAME}.{stream}")
+fn stream_subject(stream: usize) -> String {
+    format!("{STREAM_NAME}.{stream}")
 }
 
 fn put_subjects(keys: usize) -> Subjects {
-    Subjects::new((0..keys).map(|key| format!("$KV.{NAME}.{key}")))
+    Subjects::new((0..keys).map(|key| format!("$KV.{STREAM_NAME}.{key}")))
 }
 
 /// Opens connection `index` and subscribes it to `inbox`.
