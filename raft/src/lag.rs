@@ -119,10 +119,11 @@ impl LagMonitor {
                 );
             }
             // An abandoned replica gets its snapshot only once the log is purged, so purge any amount.
-            let min_bytes = match ids.is_empty() {
-                true => (2 * self.options.snapshot_bytes)
-                    .min((free_bytes / 4 / members.len() as u64).max(MIN_PURGE_BYTES)),
-                false => 1,
+            let min_bytes = if ids.is_empty() {
+                (2 * self.options.snapshot_bytes)
+                    .min((free_bytes / 4 / members.len() as u64).max(MIN_PURGE_BYTES))
+            } else {
+                1
             };
             member.shared.followers.set_abandoned(ids);
             member
@@ -242,9 +243,12 @@ fn retained(
 fn measure(lags: &LagByGroup<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) -> LagByGroup<u64> {
     let mut all = LagByGroup::new();
     for (group, replicas) in lags {
-        let of_replica = |(id, range): &ReplicaLag<Range<u64>>| match range.is_empty() {
-            true => (*id, 0),
-            false => (*id, bytes(*group, range.clone())),
+        let of_replica = |(id, range): &ReplicaLag<Range<u64>>| {
+            if range.is_empty() {
+                (*id, 0)
+            } else {
+                (*id, bytes(*group, range.clone()))
+            }
         };
         let mut measured: Vec<_> = replicas.iter().map(of_replica).collect();
         measured.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));

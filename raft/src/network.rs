@@ -64,9 +64,10 @@ impl Network {
     /// Looks up a group. An in-memory replica that has not yet recovered its state counts as absent.
     pub fn member(&self, group: GroupId) -> Result<Member, Refusal> {
         let member = self.any_member(group)?;
-        match member.rejoin.is_blank() {
-            true => Err(Refusal::NoGroup),
-            false => Ok(member),
+        if member.rejoin.is_blank() {
+            Err(Refusal::NoGroup)
+        } else {
+            Ok(member)
         }
     }
 

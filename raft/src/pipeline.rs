@@ -69,9 +69,10 @@ impl Pipeline {
         );
         let is_withheld = self.is_withheld(&append) || self.has_failed.load(Ordering::Relaxed);
         // A new leader's first request guesses the peer's position, and must get its response even if no entries are sent.
-        let probed = match is_first && (is_withheld || bytes >= PROBE_BYTES) {
-            true => self.probe(&append).await.transpose(),
-            false => None,
+        let probed = if is_first && (is_withheld || bytes >= PROBE_BYTES) {
+            self.probe(&append).await.transpose()
+        } else {
+            None
         };
         let withheld = || is_withheld.then(|| Err(unreachable("the replica needs a snapshot").into()));
         if let Some(response) = probed.or_else(withheld) {

@@ -215,9 +215,10 @@ async fn negotiate_quiescence(network: &Network, idle_groups: Vec<IdleGroup>) {
                 .converged_state()
                 .is_some_and(|((_, last), _)| Some(last) == heartbeat.prev)
         };
-        match agreed.get(&heartbeat.group) == Some(&others.len()) && is_unchanged() {
-            true => quiescence.quiesce(raft),
-            false => quiescence.wake(raft),
+        if agreed.get(&heartbeat.group) == Some(&others.len()) && is_unchanged() {
+            quiescence.quiesce(raft)
+        } else {
+            quiescence.wake(raft)
         }
     }
 }

@@ -55,9 +55,10 @@ pub struct Runtime(TokioRuntime);
 
 /// Returns the time at which a sleep until `at` actually ends.
 fn wake_time(now: TokioInstant, at: TokioInstant) -> TokioInstant {
-    match at < now + MIN_ALIGNED_SLEEP {
-        true => at,
-        false => align(at),
+    if at < now + MIN_ALIGNED_SLEEP {
+        at
+    } else {
+        align(at)
     }
 }
 

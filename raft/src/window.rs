@@ -81,9 +81,10 @@ impl Permit {
         let latency = self.sent_at.elapsed().max(Duration::from_millis(1));
         let carried = (self.in_flight as f64 * TARGET_LATENCY.div_duration_f64(latency)) as usize;
         let mut state = self.window.lock();
-        state.size = match latency > TARGET_LATENCY {
-            true => state.size.min(carried),
-            false => state.size.max(carried),
+        state.size = if latency > TARGET_LATENCY {
+            state.size.min(carried)
+        } else {
+            state.size.max(carried)
         };
     }
 }

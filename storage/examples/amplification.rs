@@ -295,10 +295,14 @@ fn process_writes() -> [u64; 2] {
 fn dir_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
-    let size_of_entry = |entry: std::fs::DirEntry| match entry.file_type().unwrap().is_dir() {
-        true => dir_bytes(&entry.path()),
-        false if entry.file_name() == "ballast" => 0,
-        false => entry.metadata().map_or(0, |meta| meta.blocks() * 512),
+    let size_of_entry = |entry: std::fs::DirEntry| {
+        if entry.file_type().unwrap().is_dir() {
+            dir_bytes(&entry.path())
+        } else if entry.file_name() == "ballast" {
+            0
+        } else {
+            entry.metadata().map_or(0, |meta| meta.blocks() * 512)
+        }
     };
     entries.map(size_of_entry).sum()
 }

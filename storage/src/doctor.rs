@@ -66,9 +66,10 @@ impl fmt::Display for Report {
                 )?;
             }
         }
-        match self.is_intact() {
-            true => writeln!(f, "the store is intact"),
-            false => writeln!(f, "damaged locations: {}", self.damage.len()),
+        if self.is_intact() {
+            writeln!(f, "the store is intact")
+        } else {
+            writeln!(f, "damaged locations: {}", self.damage.len())
         }
     }
 }

@@ -177,9 +177,10 @@ impl Storage {
         if shared.frozen_marks.swap(None).is_some() {
             shared.lower_watermark()?;
         }
-        match self.lost_rows.is_empty() {
-            true => Ok(()),
-            false => remove_quarantined(&self.dir),
+        if self.lost_rows.is_empty() {
+            Ok(())
+        } else {
+            remove_quarantined(&self.dir)
         }
     }
 }
@@ -296,9 +297,10 @@ fn repair(dir: &DataDir, options: &Options) -> Result<(Recovered, Vec<LostRows>)
         {
             tracing::warn!("rebuilding {} from its remaining files", path.display());
             let is_table = file.extension().is_some_and(|extension| extension == "sst");
-            let repaired = match path == dir.log() {
-                true => db::repair_hot(&path, options, is_table),
-                false => rocksdb::DB::repair(&rocksdb::Options::default(), &path),
+            let repaired = if path == dir.log() {
+                db::repair_hot(&path, options, is_table)
+            } else {
+                rocksdb::DB::repair(&rocksdb::Options::default(), &path)
             };
             repaired.map_err(|error| storage_error(&path, &error))?;
         }

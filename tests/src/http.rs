@@ -180,9 +180,10 @@ impl Response {
 
     /// The body as JSON; null if it is empty.
     pub fn json(&self) -> Result<Value> {
-        match self.body.is_empty() {
-            true => Ok(Value::Null),
-            false => serde_json::from_slice(&self.body).with_context(|| self.text()),
+        if self.body.is_empty() {
+            Ok(Value::Null)
+        } else {
+            serde_json::from_slice(&self.body).with_context(|| self.text())
         }
     }
 

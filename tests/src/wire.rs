@@ -237,9 +237,10 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     async fn read_message(&mut self, arguments: &str, has_headers: bool) -> Result<Message> {
         let mut words: Vec<&str> = arguments.split(' ').collect();
         let size: usize = words.pop().context("a size")?.parse()?;
-        let header_len: usize = match has_headers {
-            true => words.pop().context("a header size")?.parse()?,
-            false => 0,
+        let header_len: usize = if has_headers {
+            words.pop().context("a header size")?.parse()?
+        } else {
+            0
         };
         ensure!(matches!(words.len(), 2 | 3), "{arguments:?}");
         let mut bytes = vec![0; size + 2];

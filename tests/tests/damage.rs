@@ -255,9 +255,10 @@ type FileFingerprints = BTreeSet<(PathBuf, u64, u32)>;
 fn fingerprint_files(dir: &Path) -> Result<FileFingerprints> {
     let describe = |file: PathBuf| {
         let size = std::fs::metadata(&file)?.len();
-        let checksum = match file.ends_with("ballast") {
-            true => 0,
-            false => crc32c::crc32c(&std::fs::read(&file)?),
+        let checksum = if file.ends_with("ballast") {
+            0
+        } else {
+            crc32c::crc32c(&std::fs::read(&file)?)
         };
         Ok((file, size, checksum))
     };

@@ -281,16 +281,18 @@ fn next_vote(vote: Vote, own: &Hello, responses: &Responses) -> Vote {
             missed: 0,
         };
     }
-    match ids.contains(&vote.node) {
-        true => Vote { missed: 0, ..vote },
-        false if vote.missed < MAX_MISSED_ROUNDS => Vote {
+    if ids.contains(&vote.node) {
+        Vote { missed: 0, ..vote }
+    } else if vote.missed < MAX_MISSED_ROUNDS {
+        Vote {
             missed: vote.missed + 1,
             ..vote
-        },
-        false => Vote {
+        }
+    } else {
+        Vote {
             node: lowest,
             missed: 0,
-        },
+        }
     }
 }
 
@@ -314,9 +316,10 @@ fn decide(own: &Hello, vote: NodeId, responses: &Responses, founder: Option<usiz
     let votes = others_for + usize::from(vote == own.node_id);
     let is_for = |hello: &Hello| hello.node_id == own.node_id || vote_of(hello) == own.node_id;
     let is_founded = founder.is_none_or(|at| responses[at].as_ref().is_some_and(is_for));
-    match vote == own.node_id && votes * 2 > addresses && is_founded {
-        true => Decision::Bootstrap,
-        false => Decision::Wait,
+    if vote == own.node_id && votes * 2 > addresses && is_founded {
+        Decision::Bootstrap
+    } else {
+        Decision::Wait
     }
 }
 

@@ -166,10 +166,12 @@ impl Charge {
             budget.used.fetch_sub(self.bytes, Relaxed);
             self.is_overdraft = true;
         }
-        let (ready, wake) = match has_room || self.is_overdraft {
-            true if now < deadline => (Poll::Ready(Ok(())), deadline),
-            true => (Poll::Ready(Ok(())), now + EXHAUSTED_TIMEOUT / 4),
-            false => (Poll::Pending, now + RETRY_DELAY),
+        let (ready, wake) = if !(has_room || self.is_overdraft) {
+            (Poll::Pending, now + RETRY_DELAY)
+        } else if now < deadline {
+            (Poll::Ready(Ok(())), deadline)
+        } else {
+            (Poll::Ready(Ok(())), now + EXHAUSTED_TIMEOUT / 4)
         };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(wake)));
         timer.as_mut().reset(wake);

@@ -272,12 +272,15 @@ impl Conn {
         let restrictions = self.restrictions.borrow();
         let principal = &restrictions.as_ref()?.principal;
         let is_denied = |entry: &Entry| !entry.reply.is_empty() && !principal.may_reply_to(run.reply(entry));
-        let strip = |entry: &Entry| match is_denied(entry) {
-            true => Entry {
-                reply: Span::default(),
-                ..*entry
-            },
-            false => *entry,
+        let strip = |entry: &Entry| {
+            if is_denied(entry) {
+                Entry {
+                    reply: Span::default(),
+                    ..*entry
+                }
+            } else {
+                *entry
+            }
         };
         run.entries
             .iter()

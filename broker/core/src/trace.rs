@@ -127,9 +127,10 @@ impl TracedPublish<'_> {
             None => return false,
             Some(Pick::Remote(destination)) => Some(destination),
             Some(Pick::Member(first)) => {
-                match members_from(&queue.members, first).any(|member| self.offer(member)) {
-                    true => return true,
-                    false => queue.fallback(true),
+                if members_from(&queue.members, first).any(|member| self.offer(member)) {
+                    return true;
+                } else {
+                    queue.fallback(true)
                 }
             }
         };

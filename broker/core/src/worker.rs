@@ -185,9 +185,10 @@ impl Worker {
         queue: Option<&[u8]>,
         id: &[u8],
     ) -> Result<(), SubscribeError> {
-        match conn.may_subscribe(filter, queue) {
-            true => self.subscribe_internal(conn, filter, queue, id),
-            false => Err(SubscribeError::Forbidden),
+        if conn.may_subscribe(filter, queue) {
+            self.subscribe_internal(conn, filter, queue, id)
+        } else {
+            Err(SubscribeError::Forbidden)
         }
     }
 

@@ -138,9 +138,10 @@ impl Listener {
                     let peer = canonical(peer);
                     // This fails only if the peer has disconnected, which the next read detects.
                     let _ = stream.set_nodelay(true);
-                    let security = match is_plaintext {
-                        true => Arc::new(security.load().without_tls()),
-                        false => security.load_full(),
+                    let security = if is_plaintext {
+                        Arc::new(security.load().without_tls())
+                    } else {
+                        security.load_full()
                     };
                     if security.is_plain() {
                         acceptor.hand_over(stream, permit, peer, None);

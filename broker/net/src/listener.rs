@@ -30,19 +30,18 @@ impl Listener {
     /// The name does not resolve, or the address is in use or not local.
     pub fn bind(addr: &ListenAddr) -> io::Result<Self> {
         let wanted = resolve(addr)?;
-        let socket = match wanted.ip().is_unspecified() {
-            true => {
-                listen(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), wanted.port())).or_else(|error| {
-                    // A machine without IPv6.
-                    if is_unsupported(&error) {
-                        listen(wanted)
-                    } else {
-                        Err(error)
-                    }
-                })
-            }
-            false => listen(wanted),
-        }?;
+        let socket = (if wanted.ip().is_unspecified() {
+            listen(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), wanted.port())).or_else(|error| {
+                // A machine without IPv6.
+                if is_unsupported(&error) {
+                    listen(wanted)
+                } else {
+                    Err(error)
+                }
+            })
+        } else {
+            listen(wanted)
+        })?;
         let port = socket.local_addr()?.port();
         Ok(Self {
             socket,

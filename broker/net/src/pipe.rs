@@ -51,10 +51,11 @@ impl Pipe {
             return Poll::Pending;
         }
         wake(&mut incoming.writer);
-        Poll::Ready(match incoming.bytes.len() > limit {
-            true => incoming.bytes.split_to(limit),
+        Poll::Ready(if incoming.bytes.len() > limit {
+            incoming.bytes.split_to(limit)
+        } else {
             // An idle pipe keeps no buffer.
-            false => std::mem::take(&mut incoming.bytes),
+            std::mem::take(&mut incoming.bytes)
         })
     }
 

@@ -36,12 +36,13 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     if doctor.accept_loss {
         return accept_loss(dir, options);
     }
-    match report.is_intact() {
-        true => Ok(Exit::Ok),
-        false => Err(Failure::new(
+    if report.is_intact() {
+        Ok(Exit::Ok)
+    } else {
+        Err(Failure::new(
             Exit::General,
             "the store is damaged: restore it from a backup, or discard the lost data with --accept-loss",
-        )),
+        ))
     }
 }
 

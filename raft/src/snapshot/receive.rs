@@ -213,9 +213,10 @@ impl Handler for SnapshotHandler {
                 } => {
                     let response = async {
                         let member = network.member(group)?;
-                        let have_through = match is_full {
-                            true => None,
-                            false => reusable_prefix(&member, group, applied.last).await?,
+                        let have_through = if is_full {
+                            None
+                        } else {
+                            reusable_prefix(&member, group, applied.last).await?
                         };
                         let first = have_through.next_index();
                         tracing::info!(group = group.0, peer = from, %vote, first, "receiving snapshot");
@@ -226,9 +227,10 @@ impl Handler for SnapshotHandler {
                         })
                     };
                     let response: PeerResult<BeginResponse> = response.await;
-                    match is_full {
-                        true => respond(responder, &response.map(|response| response.session)),
-                        false => respond(responder, &response),
+                    if is_full {
+                        respond(responder, &response.map(|response| response.session))
+                    } else {
+                        respond(responder, &response)
                     }
                 }
                 SnapshotMessage::Chunk {

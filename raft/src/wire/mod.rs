@@ -320,9 +320,10 @@ impl WireValue for ReplicaStatus {
                 _ => return Err(Malformed("unknown in-memory replica state")),
             },
             last: get_optional_log_id(input)?,
-            vote: match get_bool(input)? {
-                true => Some(get_vote(input)?),
-                false => None,
+            vote: if get_bool(input)? {
+                Some(get_vote(input)?)
+            } else {
+                None
             },
         })
     }

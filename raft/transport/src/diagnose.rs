@@ -118,12 +118,12 @@ fn from_error_chain(error: &(dyn Error + 'static), received_nothing: bool) -> Pe
             _ => {}
         }
     }
-    match is_dns_error {
-        true => PeerConnectError::Dns(last),
-        false if received_nothing && CLOSED_MESSAGES.iter().any(|ended| last.contains(ended)) => {
-            PeerConnectError::Closed
-        }
-        false => PeerConnectError::Network(last),
+    if is_dns_error {
+        PeerConnectError::Dns(last)
+    } else if received_nothing && CLOSED_MESSAGES.iter().any(|ended| last.contains(ended)) {
+        PeerConnectError::Closed
+    } else {
+        PeerConnectError::Network(last)
     }
 }
 

@@ -174,9 +174,10 @@ impl Shared {
     /// Logs a connection problem as a warning at a limited rate, and otherwise at debug level.
     pub fn warn_throttled(&self, line: &str) {
         let mut log_throttle = self.log_throttle.lock();
-        match log_throttle.should_log(line, Instant::now()) {
-            true => tracing::warn!("{line}"),
-            false => tracing::debug!("{line}"),
+        if log_throttle.should_log(line, Instant::now()) {
+            tracing::warn!("{line}")
+        } else {
+            tracing::debug!("{line}")
         }
     }
 
@@ -206,9 +207,10 @@ impl Shared {
 
     /// Restricts a removed node to [`Service::Ask`], through which it can learn of its removal.
     pub fn check_service(&self, from: NodeId, service: Service) -> Result<(), StreamError> {
-        match service == Service::Ask || !self.removed.load().contains(&from) {
-            true => Ok(()),
-            false => Err(StreamError::Removed),
+        if service == Service::Ask || !self.removed.load().contains(&from) {
+            Ok(())
+        } else {
+            Err(StreamError::Removed)
         }
     }
 
@@ -387,13 +389,13 @@ impl Transport {
 
     /// The newest format version that a node announced. It is 1 if the node has never connected or is too old to announce one.
     pub fn format_version(&self, node: NodeId) -> u32 {
-        match node == self.node_id() {
-            true => self.shared.options.format_version,
-            false => self
-                .peers
+        if node == self.node_id() {
+            self.shared.options.format_version
+        } else {
+            self.peers
                 .load()
                 .get(&node)
-                .map_or(FIRST_FORMAT_VERSION, |peer| peer.format_version()),
+                .map_or(FIRST_FORMAT_VERSION, |peer| peer.format_version())
         }
     }
 
@@ -443,13 +445,16 @@ impl Transport {
     pub async fn request_hello(&self, address: &str, timeout: Duration) -> Result<Hello, PeerConnectError> {
         let result = tokio::time::timeout(timeout, dial::fetch_hello(&self.shared, address)).await;
         let result = result.unwrap_or(Err(PeerConnectError::TimedOut));
-        let result = result.and_then(|hello| match hello.cluster == self.shared.options.cluster {
-            true => Ok(hello),
-            false => Err(PeerConnectError::Cluster {
-                name: hello.name,
-                theirs: hello.cluster,
-                ours: self.shared.options.cluster.clone(),
-            }),
+        let result = result.and_then(|hello| {
+            if hello.cluster == self.shared.options.cluster {
+                Ok(hello)
+            } else {
+                Err(PeerConnectError::Cluster {
+                    name: hello.name,
+                    theirs: hello.cluster,
+                    ours: self.shared.options.cluster.clone(),
+                })
+            }
         });
         result.inspect_err(|error| self.shared.log_connect_error(address, error))
     }

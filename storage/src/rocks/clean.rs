@@ -157,9 +157,10 @@ impl Cleaner {
         } else {
             options.garbage_ratio
         };
-        let mut budget = match is_full {
-            true => options.max_copy_bytes.min(options.segment_bytes),
-            false => options.max_copy_bytes,
+        let mut budget = if is_full {
+            options.max_copy_bytes.min(options.segment_bytes)
+        } else {
+            options.max_copy_bytes
         };
         // Live bytes are an estimate, so there must be space to copy a segment whole.
         let mut space = shared.space.free_bytes() / 2;

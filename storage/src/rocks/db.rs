@@ -137,9 +137,10 @@ impl LogDb {
 
     /// Returns the column family of the hot or the cold frames.
     pub fn frames(&self, is_cold: bool) -> Result<FrameFamily<'_>, StorageError> {
-        let (db, name, dir) = match is_cold {
-            true => (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_dir),
-            false => (&self.db, HOT_FAMILY, &self.dir),
+        let (db, name, dir) = if is_cold {
+            (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_dir)
+        } else {
+            (&self.db, HOT_FAMILY, &self.dir)
         };
         Ok(FrameFamily {
             db,

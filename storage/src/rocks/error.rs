@@ -97,9 +97,10 @@ fn parse(dir: &Path, message: &str) -> StorageError {
     let is_damage = starts_with_any(&["Corruption:", "Invalid argument: Column family not found"])
         || (is_missing && starts_with_any(&["IO error:", "Invalid argument:", "NotFound:"]))
         || (is_unreadable(message) && starts_with_any(&["IO error:"]));
-    match is_damage {
-        true => parse_damage(dir, message.into()),
-        false => StorageError::Io(message.into()),
+    if is_damage {
+        parse_damage(dir, message.into())
+    } else {
+        StorageError::Io(message.into())
     }
 }
 

@@ -134,9 +134,10 @@ impl Reader<'_> {
     /// Fails if the gap includes an unpurged index. Only purged entries may be absent.
     fn check_gap(&self, group: &Group, gap: Range<u64>) -> Result<(), StorageError> {
         let first = group.lock().first;
-        match gap.end > gap.start.max(first) {
-            true => self.lost_entry_error(group, gap.start.max(first)),
-            false => Ok(()),
+        if gap.end > gap.start.max(first) {
+            self.lost_entry_error(group, gap.start.max(first))
+        } else {
+            Ok(())
         }
     }
 }

@@ -80,13 +80,15 @@ impl Pacer {
     /// being flushed.
     pub fn on_segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<FlushPace> {
         let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.started_ns, now_ns));
-        self.low_load_streak = match is_behind || took_ns < bytes * LOW_LOAD_NS_PER_BYTE {
-            true => 0,
-            false => self.low_load_streak.saturating_add(1),
+        self.low_load_streak = if is_behind || took_ns < bytes * LOW_LOAD_NS_PER_BYTE {
+            0
+        } else {
+            self.low_load_streak.saturating_add(1)
         };
-        let pace = match self.low_load_streak >= LOW_LOAD_SEGMENTS {
-            true => FlushPace::Throttled,
-            false => FlushPace::FullSpeed,
+        let pace = if self.low_load_streak >= LOW_LOAD_SEGMENTS {
+            FlushPace::Throttled
+        } else {
+            FlushPace::FullSpeed
         };
         (std::mem::replace(&mut self.pace, pace) != pace).then_some(pace)
     }

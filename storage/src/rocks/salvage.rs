@@ -44,13 +44,14 @@ fn quarantine_path(dir: &DataDir) -> PathBuf {
 /// Fails if a state repair was interrupted, which leaves the store unusable.
 pub fn check_repair_finished(dir: &DataDir) -> Result<(), StorageError> {
     let quarantine = quarantine_path(dir);
-    match quarantine.exists() {
-        false => Ok(()),
-        true => Err(StorageError::Damaged {
+    if quarantine.exists() {
+        Err(StorageError::Damaged {
             file: quarantine,
             offset: 0,
             detail: "state repair was interrupted and must be run again".into(),
-        }),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -67,13 +67,12 @@ impl Writer {
     pub fn run(mut self) {
         let mut next = None;
         while let Some(op) = next.take().or_else(|| self.ops.recv().ok()) {
-            let written = match op.needs_own_batch() {
-                true => self.write_exclusive(op),
-                false => {
-                    let (batch, bytes, following) = self.collect_batch(op);
-                    next = following;
-                    self.write_batch(batch, bytes)
-                }
+            let written = if op.needs_own_batch() {
+                self.write_exclusive(op)
+            } else {
+                let (batch, bytes, following) = self.collect_batch(op);
+                next = following;
+                self.write_batch(batch, bytes)
             };
             if let Err(error) = written {
                 return self.refuse(next, &error);
@@ -87,9 +86,10 @@ impl Writer {
         let mut is_deferrable = op.is_deferrable();
         let mut batch = vec![op];
         while bytes < self.shared.options.batch_bytes {
-            let following = match is_deferrable {
-                true => self.ops.recv().ok(),
-                false => self.ops.try_recv().ok(),
+            let following = if is_deferrable {
+                self.ops.recv().ok()
+            } else {
+                self.ops.try_recv().ok()
             };
             match following {
                 Some(op) if op.needs_own_batch() => return (batch, bytes, Some(op)),
@@ -135,9 +135,10 @@ impl Writer {
         self.evict();
         self.check_space_if_due(bytes as u64);
         let closed = self.shared.closed_segments.load(Ordering::Relaxed);
-        match self.active_bytes >= self.shared.options.segment_limit(closed) {
-            true => self.rotate(),
-            false => Ok(()),
+        if self.active_bytes >= self.shared.options.segment_limit(closed) {
+            self.rotate()
+        } else {
+            Ok(())
         }
     }
 

@@ -128,9 +128,10 @@ async fn suspend_and_resume(mut nodes: Vec<Server>, is_taken_over: bool) -> Resu
     await_suspended_route_count(&nodes[last], 4).await?;
     assert_eq!(amqp_as(&nodes[0], "admin").await?.declare("dead").await?, 0);
 
-    match is_taken_over {
-        true => declare_routes(&nodes[0], "heir").await?,
-        false => reload(&nodes, PERMISSIVE_RULES).await?,
+    if is_taken_over {
+        declare_routes(&nodes[0], "heir").await?;
+    } else {
+        reload(&nodes, PERMISSIVE_RULES).await?;
     }
     if last == 0 && is_taken_over {
         nodes[0].restart(Signal::KILL)?;

@@ -172,9 +172,10 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
         Protocol::Nats if uses_queue => request.with_header("reply-to", &format!("/topic/{inbox}")),
         _ => request.with(Property::ReplyTo, inbox),
     };
-    match uses_queue {
-        true => requester.send(&queue_address(from, &name), &request)?,
-        false => requester.publish(&name, &request)?,
+    if uses_queue {
+        requester.send(&queue_address(from, &name), &request)?;
+    } else {
+        requester.publish(&name, &request)?;
     }
     let received = responder.receive().context("request")?;
     let address = received.get(Property::ReplyTo).context("no reply address")?;

@@ -10,9 +10,10 @@ use mainstem_tests::mqtt::{Broker, Version};
 fn run_client_checks(client: Client, version: Version) -> Result<()> {
     for is_websocket in [false, true] {
         let broker = Broker::start()?;
-        let url = match is_websocket {
-            true => broker.websocket_url()?,
-            false => format!("mqtt://{}", broker.address()?),
+        let url = if is_websocket {
+            broker.websocket_url()?
+        } else {
+            format!("mqtt://{}", broker.address()?)
         };
         check_mqtt(client, &url, version)
             .with_context(|| format!("{url}; the broker wrote:\n{}", broker.server.log()))?;

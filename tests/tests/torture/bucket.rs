@@ -126,11 +126,12 @@ impl Bucket {
             self.history().record_write(min_revision, key, revision, value);
             return Ok(());
         }
-        let actual = match error["err_code"] == WRONG_LAST_SEQUENCE {
-            true => error["description"]
+        let actual = if error["err_code"] == WRONG_LAST_SEQUENCE {
+            error["description"]
                 .as_str()
-                .and_then(|text| text.rsplit(' ').next()?.parse().ok()),
-            false => None,
+                .and_then(|text| text.rsplit(' ').next()?.parse().ok())
+        } else {
+            None
         };
         self.history()
             .record_refusal(min_revision, key, expected, value, actual);

@@ -338,10 +338,11 @@ impl Nemesis {
     }
 
     fn lose_power(&mut self, numbers: &[usize]) -> Result<()> {
-        let loss = match self.nodes.fake_fsync {
+        let loss = if self.nodes.fake_fsync {
             // Torn writes would be detected as corruption before a checker could report lost messages.
-            true => Loss::Everything,
-            false => [Loss::Everything, Loss::Some][self.random.within(0..2) as usize],
+            Loss::Everything
+        } else {
+            [Loss::Everything, Loss::Some][self.random.within(0..2) as usize]
         };
         self.kill(numbers, Some(loss))
     }

@@ -101,9 +101,10 @@ impl AmqpWorkload {
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
             // Ignore the cause of the error: the next connection continues from the same state.
-            let ended = match publishes {
-                true => self.publish(queue, address, &mut random, &mut responses).await,
-                false => self.read(queue, address, &mut random, &mut responses).await,
+            let ended = if publishes {
+                self.publish(queue, address, &mut random, &mut responses).await
+            } else {
+                self.read(queue, address, &mut random, &mut responses).await
             };
             if ended.is_err() {
                 self.world.sleep_before_retry().await;

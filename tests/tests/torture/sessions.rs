@@ -107,12 +107,11 @@ impl MqttWorkload {
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
             // Ignore the cause of the error: the next connection continues from the same state.
-            let ended = match is_publisher {
-                true => {
-                    self.publish(&mut publisher, address, &mut random, &mut responses)
-                        .await
-                }
-                false => self.receive(id, address, &mut random, &mut responses).await,
+            let ended = if is_publisher {
+                self.publish(&mut publisher, address, &mut random, &mut responses)
+                    .await
+            } else {
+                self.receive(id, address, &mut random, &mut responses).await
             };
             if ended.is_err() {
                 self.world.sleep_before_retry().await;
@@ -230,9 +229,10 @@ impl MqttWorkload {
             }
             other => bail!("{other:?}"),
         };
-        match skip_ack {
-            true => Ok(()),
-            false => wire.ack(kind, packet_id).await,
+        if skip_ack {
+            Ok(())
+        } else {
+            wire.ack(kind, packet_id).await
         }
     }
 

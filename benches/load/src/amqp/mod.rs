@@ -84,9 +84,10 @@ impl Flow {
 
     fn declare_topology(&self, owner: &mut Client) -> Result<()> {
         self.spec.declare(owner, 0..self.queues)?;
-        match self.is_fanout {
-            true => self.spec.bind_all(owner, self.queues),
-            false => Ok(()),
+        if self.is_fanout {
+            self.spec.bind_all(owner, self.queues)
+        } else {
+            Ok(())
         }
     }
 
@@ -152,9 +153,10 @@ impl Flow {
             (false, 1) => ("1 queue".to_owned(), self.payload_bytes),
             (false, _) => (format!("{queues} queues"), self.payload_bytes),
         };
-        let durability = match self.spec.is_transient {
-            true => "transient",
-            false => "persistent",
+        let durability = if self.spec.is_transient {
+            "transient"
+        } else {
+            "persistent"
         };
         let confirms = match self.window {
             0 => "no confirms".to_owned(),

@@ -36,9 +36,10 @@ impl Sender {
         if flow.window > 0 {
             confirm(&mut client)?;
         }
-        let (exchange, key) = match flow.is_fanout {
-            true => (flow.spec.exchange_name(), String::new()),
-            false => (String::new(), flow.spec.queue_name(index)),
+        let (exchange, key) = if flow.is_fanout {
+            (flow.spec.exchange_name(), String::new())
+        } else {
+            (String::new(), flow.spec.queue_name(index))
         };
         let message = encode_message(&flow.spec, &exchange, &key, flow.payload_bytes);
         let max_in_flight = match flow.window {

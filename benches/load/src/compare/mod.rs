@@ -203,10 +203,11 @@ fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) 
                     .with_context(|| format!("warming {} up", broker.name))?;
             }
             let result = row.job.run(&running.target(), progress).and_then(|report| {
-                match report.is_paced_publishing() {
+                if report.is_paced_publishing() {
                     // Fixed-rate runs report lost messages in their own column, so loss does not fail the run.
-                    true => Ok(report),
-                    false => report.check().map(|()| report),
+                    Ok(report)
+                } else {
+                    report.check().map(|()| report)
                 }
             });
             match result {

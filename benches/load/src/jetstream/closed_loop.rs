@@ -218,9 +218,10 @@ impl ClosedLoopClient {
         self.in_flight += 1;
         self.requester
             .append(settings.subjects.request_prefix(self.next_subject), self.number);
-        self.next_subject = match settings.at_random {
-            true => (self.random.next().unwrap_or_default() % settings.subjects.len() as u64) as usize,
-            false => (self.next_subject + 1) % settings.subjects.len(),
+        self.next_subject = if settings.at_random {
+            (self.random.next().unwrap_or_default() % settings.subjects.len() as u64) as usize
+        } else {
+            (self.next_subject + 1) % settings.subjects.len()
         };
     }
 

@@ -76,9 +76,10 @@ impl Request {
             },
             kind => return Err(Malformed::UnknownKind(kind)),
         };
-        match reader.is_empty() {
-            true => Ok(request),
-            false => Err(Malformed::TrailingBytes),
+        if reader.is_empty() {
+            Ok(request)
+        } else {
+            Err(Malformed::TrailingBytes)
         }
     }
 }

@@ -115,9 +115,10 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
 /// Returns the explicitly configured listeners of the non-NATS frontends. Default ports are omitted, because they are bound only
 /// if free.
 fn other_frontend_listeners(options: &Options) -> Vec<Listener<'_>> {
-    let default_host = match is_auth_disabled(&options.auth) {
-        true => "127.0.0.1",
-        false => "0.0.0.0",
+    let default_host = if is_auth_disabled(&options.auth) {
+        "127.0.0.1"
+    } else {
+        "0.0.0.0"
     };
     let fronts = [
         ("mqtt", front_mqtt::Front::ports(&options.mqtt)),

@@ -177,9 +177,10 @@ impl Cluster {
             self.apply_listen_flag(&flag)?;
         }
         if !self.is_on() {
-            return match self.routes.iter().all(String::is_empty) {
-                true => Ok(ClusterOptions::default()),
-                false => Err("solicited routes require cluster capabilities, e.g. --cluster".into()),
+            return if self.routes.iter().all(String::is_empty) {
+                Ok(ClusterOptions::default())
+            } else {
+                Err("solicited routes require cluster capabilities, e.g. --cluster".into())
             };
         }
         // Present the credentials from the route URLs or, if they have none, those that this server requires.

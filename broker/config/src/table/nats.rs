@@ -24,9 +24,12 @@ pub static NATS: &[Key<NatsConfig>] = &[
         "port",
         Kind::Port,
         Field {
-            get: |nats: &NatsConfig| match nats.is_port_off {
-                true => Value::Off,
-                false => nats.listen.port.load(),
+            get: |nats: &NatsConfig| {
+                if nats.is_port_off {
+                    Value::Off
+                } else {
+                    nats.listen.port.load()
+                }
             },
             set: |nats: &mut NatsConfig, value: Value| {
                 nats.is_port_off = value == Value::Off;

@@ -250,9 +250,10 @@ impl Access {
         client_id: Option<&str>,
     ) -> Option<Principal> {
         let users = self.users.load();
-        match users.has_users() {
-            true => users.principal(user, &account.name, client_id.map(Arc::from)),
-            false => Some(Principal::new(Proof::Anonymous, Arc::clone(account), None)),
+        if users.has_users() {
+            users.principal(user, &account.name, client_id.map(Arc::from))
+        } else {
+            Some(Principal::new(Proof::Anonymous, Arc::clone(account), None))
         }
     }
 }

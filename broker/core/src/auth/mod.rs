@@ -331,9 +331,10 @@ impl Authenticator {
     fn check(&self, presented: &Credentials<'_>) -> Verdict {
         let global = |proof| Principal::new(proof, Arc::clone(&self.global), None);
         if !self.is_required() {
-            return match presented.refuses_anonymous {
-                true => Verdict::Refused,
-                false => Verdict::Accepted(global(Proof::Anonymous)),
+            return if presented.refuses_anonymous {
+                Verdict::Refused
+            } else {
+                Verdict::Accepted(global(Proof::Anonymous))
             };
         }
         match presented.certificate {
@@ -361,9 +362,10 @@ impl Authenticator {
                 None => Verdict::Refused,
             };
         }
-        let secret = match presented.password_may_be_token {
-            true => presented.password,
-            false => presented.token,
+        let secret = if presented.password_may_be_token {
+            presented.password
+        } else {
+            presented.token
         };
         match (self.check_password(presented), &self.token) {
             (Verdict::Refused, Some((token, verified)))
@@ -442,9 +444,10 @@ fn check_secret(
             };
         }
     };
-    match is_correct {
-        true => Verdict::Accepted(identity),
-        false => Verdict::Refused,
+    if is_correct {
+        Verdict::Accepted(identity)
+    } else {
+        Verdict::Refused
     }
 }
 

@@ -118,13 +118,14 @@ impl Principal {
     /// # Errors
     /// The account is at its limit.
     pub fn connect(self) -> Result<Connected, AuthError> {
-        match self.account.try_connect() {
-            true => Ok(Connected {
+        if self.account.try_connect() {
+            Ok(Connected {
                 principal: self,
                 is_counted: true,
                 is_exempt: false,
-            }),
-            false => Err(AuthError::ConnectionLimit),
+            })
+        } else {
+            Err(AuthError::ConnectionLimit)
         }
     }
 
@@ -330,9 +331,10 @@ fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
     // A name must stay within one token, so escape it in the way that the rule's kind of subject does.
     let escape = |name: &str| {
         let mut token = Vec::new();
-        match filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {
-            true => address::to_stream_name(name.as_bytes(), &mut token),
-            false => address::name_to_token(name.as_bytes(), &mut token),
+        if filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {
+            address::to_stream_name(name.as_bytes(), &mut token);
+        } else {
+            address::name_to_token(name.as_bytes(), &mut token);
         }
         String::from_utf8_lossy(&token).into_owned()
     };

@@ -84,10 +84,10 @@ impl Worker {
             conn: publisher.id(),
         };
         // All taps must see the same reply subjects, by which they decide which of them routes a message.
-        let stripped = match publisher.restricts_publish() && route.taps.iter().any(|tap| tap.sends_replies())
-        {
-            true => publisher.without_denied_replies(run),
-            false => None,
+        let stripped = if publisher.restricts_publish() && route.taps.iter().any(|tap| tap.sends_replies()) {
+            publisher.without_denied_replies(run)
+        } else {
+            None
         };
         let run = &Run {
             entries: stripped.as_deref().unwrap_or(run.entries),
@@ -188,9 +188,10 @@ impl Worker {
                 continue;
             }
             let taken = target.take(run.entries.len());
-            let selection = match conn.filters_runs() {
-                true => self.select(&run.first(taken), target, own),
-                false => RunSelection::All,
+            let selection = if conn.filters_runs() {
+                self.select(&run.first(taken), target, own)
+            } else {
+                RunSelection::All
             };
             match selection {
                 RunSelection::All if taken > 0 => {

@@ -232,9 +232,10 @@ impl NodeInterest {
 impl Shard {
     fn visit_others(&self, worker: usize, subject: &[u8], visit: &mut impl FnMut(&Interest)) -> usize {
         let others = self.plain.load(Ordering::Acquire) & !(1 << worker);
-        match others == 0 && self.queue_or_tap_filters.load(Ordering::Acquire) == 0 {
-            true => 0,
-            false => self.trie.load().visit(subject, visit),
+        if others == 0 && self.queue_or_tap_filters.load(Ordering::Acquire) == 0 {
+            0
+        } else {
+            self.trie.load().visit(subject, visit)
         }
     }
 

@@ -60,9 +60,10 @@ impl Negotiation {
             _ => {
                 let has_retained_will = config.last_will().is_some_and(|will| will.retain);
                 // Drop the bridge flag last, because without it the peer echoes messages.
-                let (drops_retain, drops_flag) = match has_retained_will {
-                    true => (self.refusals & 1 != 0, self.refusals & 2 != 0),
-                    false => (false, self.refusals & 1 != 0),
+                let (drops_retain, drops_flag) = if has_retained_will {
+                    (self.refusals & 1 != 0, self.refusals & 2 != 0)
+                } else {
+                    (false, self.refusals & 1 != 0)
                 };
                 Dialect {
                     bridge_flag: full.bridge_flag && !drops_flag,

@@ -56,8 +56,9 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn check_length(field: &str, length: usize, limit: usize) -> Result<()> {
-    match length > limit {
-        true => Err(Kind::Invalid.with_message(format!("{field} is longer than {limit} bytes"))),
-        false => Ok(()),
+    if length > limit {
+        Err(Kind::Invalid.with_message(format!("{field} is longer than {limit} bytes")))
+    } else {
+        Ok(())
     }
 }

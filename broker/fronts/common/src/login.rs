@@ -90,9 +90,10 @@ impl Endpoint<'_> {
     /// # Errors
     /// The connection must be closed.
     pub fn recheck(&self, access: &Access, connected: &mut Connected) -> Result<(), AuthError> {
-        match self.passes_pinning() {
-            true => access.recheck(connected),
-            false => Err(AuthError::Credentials),
+        if self.passes_pinning() {
+            access.recheck(connected)
+        } else {
+            Err(AuthError::Credentials)
         }
     }
 

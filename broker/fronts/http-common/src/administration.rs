@@ -277,12 +277,13 @@ async fn authenticate(
 }
 
 fn check_csrf(head: &request::Parts) -> Result<(), Rejection> {
-    match head.method.is_safe() || head.headers.contains_key(CSRF_HEADER) {
-        true => Ok(()),
-        false => Err(Rejection::new(
+    if head.method.is_safe() || head.headers.contains_key(CSRF_HEADER) {
+        Ok(())
+    } else {
+        Err(Rejection::new(
             StatusCode::FORBIDDEN,
             "this request needs the header X-Mainstem-Console: 1",
-        )),
+        ))
     }
 }
 

@@ -50,9 +50,10 @@ pub(crate) struct Lifecycle {
 
 impl Lifecycle {
     pub(crate) async fn reloaded(&mut self) -> Result<(), Rejection> {
-        match self.is_current() && self.epoch.changed().await.is_ok() && self.is_current() {
-            true => Ok(()),
-            false => Err(Rejection::unavailable("the node is draining: retry the request")),
+        if self.is_current() && self.epoch.changed().await.is_ok() && self.is_current() {
+            Ok(())
+        } else {
+            Err(Rejection::unavailable("the node is draining: retry the request"))
         }
     }
 

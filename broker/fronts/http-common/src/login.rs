@@ -81,9 +81,10 @@ impl Client {
             *connected = None;
             self.registration.identify(&principal, config.api.section());
             // Administration APIs are exempt from the connection limit, so that an account at its limit stays manageable.
-            *connected = Some(match config.api.is_administrative() {
-                true => principal.clone().connect_exempt(),
-                false => principal.clone().connect()?,
+            *connected = Some(if config.api.is_administrative() {
+                principal.clone().connect_exempt()
+            } else {
+                principal.clone().connect()?
             });
         }
         Ok(Caller {

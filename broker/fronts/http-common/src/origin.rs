@@ -45,9 +45,10 @@ pub(crate) fn check_loopback(
         return Err(Rejection::new(StatusCode::FORBIDDEN, message));
     }
     let host = host(headers);
-    match host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
-        true => Ok(()),
-        false => check_listed(config, &host, ["localhost", "*.localhost"]),
+    if host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+        Ok(())
+    } else {
+        check_listed(config, &host, ["localhost", "*.localhost"])
     }
 }
 
@@ -55,13 +56,14 @@ pub(crate) fn check_loopback(
 /// login also prevents that attack.
 pub(crate) fn check_host(config: &HttpConfig, headers: &HeaderMap) -> Result<(), Rejection> {
     let host = host(headers);
-    match !host.contains('.') || host.parse::<IpAddr>().is_ok() {
-        true => Ok(()),
-        false => check_listed(
+    if !host.contains('.') || host.parse::<IpAddr>().is_ok() {
+        Ok(())
+    } else {
+        check_listed(
             config,
             &host,
             config.host.as_deref().into_iter().chain(PRIVATE_HOSTS),
-        ),
+        )
     }
 }
 

@@ -116,9 +116,12 @@ impl<'a> AttributedRun<'a> {
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
         let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE_HEADER).is_some();
         let is_request = run.subject.starts_with(b"$JS.");
-        let needs_user = || match is_request {
-            true => run.entries.iter().any(is_pull) || guard::records_owner(run.subject),
-            false => run.entries.iter().any(is_schedule),
+        let needs_user = || {
+            if is_request {
+                run.entries.iter().any(is_pull) || guard::records_owner(run.subject)
+            } else {
+                run.entries.iter().any(is_schedule)
+            }
         };
         let is_read = is_request && guard::parse_op(run.subject).is_some_and(guard::needs_reader);
         if source.node != 0 || !(is_read || needs_user()) {

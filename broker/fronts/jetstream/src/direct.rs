@@ -46,9 +46,10 @@ pub(crate) async fn handle_all(jetstream: &Arc<JetStream>, requests: &[Request])
             outgoing: &mut outgoing,
             request,
         };
-        let result = match unavailable.contains(&stream_key(request)) {
-            true => Err(Refusal::Status(503, "Stream Offline")),
-            false => handle_one(jetstream, request, &mut responder).await,
+        let result = if unavailable.contains(&stream_key(request)) {
+            Err(Refusal::Status(503, "Stream Offline"))
+        } else {
+            handle_one(jetstream, request, &mut responder).await
         };
         if let Err(refusal) = result {
             responder.refuse(&refusal);
@@ -229,9 +230,10 @@ async fn get_last(
     subject: &str,
     responder: &mut Responder<'_, '_>,
 ) -> Result<(), Refusal> {
-    let get = match responder.request.body.is_empty() {
-        true => MessageGet::default(),
-        false => parse_request(responder.request)?,
+    let get = if responder.request.body.is_empty() {
+        MessageGet::default()
+    } else {
+        parse_request(responder.request)?
     };
     if get.has_selector() || get.batch != 0 || get.up_to_seq != 0 || get.up_to_time.is_some() {
         return Err(Refusal::Status(408, "Bad Request"));
@@ -261,9 +263,10 @@ async fn get_by_request(
     if get.is_contradictory() || (last && (get.batch > 0 || multi)) || (next && multi) || has_both_bounds {
         return Err(Refusal::Status(408, "Bad Request"));
     }
-    match multi || get.batch > 0 {
-        true => get_many(streams, stream, &get, responder).await,
-        false => get_one(streams, stream, &get, responder).await,
+    if multi || get.batch > 0 {
+        get_many(streams, stream, &get, responder).await
+    } else {
+        get_one(streams, stream, &get, responder).await
     }
 }
 
@@ -278,9 +281,10 @@ async fn get_one(
         .get_message_local(account, stream, &get.to_single_query())
         .await?;
     responder.authorize(&message)?;
-    let block = match get.no_hdr {
-        true => Vec::new(),
-        false => response_headers(stream, &message).finish(),
+    let block = if get.no_hdr {
+        Vec::new()
+    } else {
+        response_headers(stream, &message).finish()
     };
     responder.push(&block, &message.payload);
     Ok(())
@@ -317,9 +321,10 @@ async fn get_many(
     let mut batch = streams.get_batch(account, stream, &query).await?;
     let mut messages = batch.read().await?;
     if messages.is_empty() {
-        return Err(match multi {
-            true => Refusal::Status(404, "No Results"),
-            false => NOT_FOUND,
+        return Err(if multi {
+            Refusal::Status(404, "No Results")
+        } else {
+            NOT_FOUND
         });
     }
     while !messages.is_empty() {
@@ -349,12 +354,13 @@ fn push_batch_message(
     message: &StoredMessage,
     responder: &mut Responder<'_, '_>,
 ) {
-    let block = match get.no_hdr && get.multi_last.is_empty() {
-        true => Vec::new(),
-        false => response_headers(stream, message)
+    let block = if get.no_hdr && get.multi_last.is_empty() {
+        Vec::new()
+    } else {
+        response_headers(stream, message)
             .number("Nats-Num-Pending", message.pending)
             .number("Nats-Last-Sequence", message.last_seq)
-            .finish(),
+            .finish()
     };
     responder.push(&block, &message.payload);
 }
@@ -363,9 +369,10 @@ fn push_end_of_batch(multi: bool, end: &BatchEnd, responder: &mut Responder<'_, 
     let block = Builder::status(204, "EOB")
         .number("Nats-Num-Pending", end.pending)
         .number("Nats-Last-Sequence", end.last_seq);
-    let block = match multi {
-        true => block.number("Nats-UpTo-Sequence", end.up_to_seq),
-        false => block,
+    let block = if multi {
+        block.number("Nats-UpTo-Sequence", end.up_to_seq)
+    } else {
+        block
     };
     responder.push(&block.finish(), b"");
 }

@@ -45,9 +45,10 @@ impl StreamEvents for JetStream {
             );
         }
         let injected = self.front.node.inject(injection);
-        match injected.is_queue_full || !gate.is_open() {
-            true => DeliveryCapacity::Full,
-            false => DeliveryCapacity::Available,
+        if injected.is_queue_full || !gate.is_open() {
+            DeliveryCapacity::Full
+        } else {
+            DeliveryCapacity::Available
         }
     }
 

@@ -69,9 +69,10 @@ pub(crate) fn is_managed(stream: &str) -> bool {
 
 /// An API subject without its prefix.
 fn strip_api_prefix(subject: &[u8]) -> Option<&[u8]> {
-    match is_domain_api_subject(subject) {
-        true => subject.splitn(4, |&byte| byte == b'.').nth(3),
-        false => subject.strip_prefix(PREFIX.as_bytes()),
+    if is_domain_api_subject(subject) {
+        subject.splitn(4, |&byte| byte == b'.').nth(3)
+    } else {
+        subject.strip_prefix(PREFIX.as_bytes())
     }
 }
 
@@ -140,9 +141,10 @@ pub(super) fn may_keep_pulling(
     config: &ConsumerConfig,
     catalog: &impl ConfigCatalog,
 ) -> bool {
-    match is_managed(stream) {
-        true => may_use_managed(principal, stream, true),
-        false => may_share_consumer(principal, stream, config, catalog),
+    if is_managed(stream) {
+        may_use_managed(principal, stream, true)
+    } else {
+        may_share_consumer(principal, stream, config, catalog)
     }
 }
 

@@ -69,9 +69,10 @@ impl JetStream {
         };
         let jetstream = Arc::clone(self);
         runtime.spawn(async move {
-            match jetstream.wait_for_leader(&streams, &held.stream).await {
-                true => drop(jetstream.front.node.inject(held.messages)),
-                false => jetstream.abandon_held(&held),
+            if jetstream.wait_for_leader(&streams, &held.stream).await {
+                jetstream.front.node.inject(held.messages);
+            } else {
+                jetstream.abandon_held(&held);
             }
             drop(permit);
         });

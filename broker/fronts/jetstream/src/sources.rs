@@ -195,10 +195,11 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
         )));
     }
     let is_fed = config.origins().next().is_some() || config.is_importing();
-    match is_fed && (is_managed(&config.name) || config.metadata.contains_key(CAPTURES_KEY)) {
-        true => Err(ApiError::invalid_stream(
+    if is_fed && (is_managed(&config.name) || config.metadata.contains_key(CAPTURES_KEY)) {
+        Err(ApiError::invalid_stream(
             "queues, topics and internal streams can not be filled from other streams",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -172,9 +172,10 @@ impl Tap for ApiTap {
             .as_deref()
             .and_then(|subject| Some((subject, Op::parse(subject)?)))
             .unwrap_or((subject, op));
-        let location = match op.replies_directly() {
-            true => self.locate(&op),
-            false => None,
+        let location = if op.replies_directly() {
+            self.locate(&op)
+        } else {
+            None
         };
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
@@ -250,9 +251,10 @@ fn matches_any(routes: &[&str], subject: &[u8]) -> bool {
 
 impl ApiTap {
     fn serves(&self, subject: &[u8], op: &Op<'_>) -> bool {
-        match self.is_system {
-            true => matches_any(SYSTEM_SUBJECTS, subject),
-            false => op.replies_directly() || matches_any(ACCOUNT_SUBJECTS, subject),
+        if self.is_system {
+            matches_any(SYSTEM_SUBJECTS, subject)
+        } else {
+            op.replies_directly() || matches_any(ACCOUNT_SUBJECTS, subject)
         }
     }
 
@@ -437,9 +439,10 @@ impl Tap for AckTap {
             }
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let reply = run.reply(entry);
-            let user = match payload.starts_with(b"+NXT") {
-                true => attribution::requesting_user(source, block),
-                false => Box::default(),
+            let user = if payload.starts_with(b"+NXT") {
+                attribution::requesting_user(source, block)
+            } else {
+                Box::default()
             };
             let requester = Requester {
                 source,

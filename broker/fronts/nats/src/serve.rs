@@ -61,9 +61,10 @@ pub struct BoundListeners {
 /// # Errors
 /// An address cannot be bound, or a certificate is unusable.
 pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<BoundListeners, StartError> {
-    let client = match config.is_port_off {
-        true => None,
-        false => Some(listen(&config.listen, config.tls.as_ref())?.with_limit(permits)),
+    let client = if config.is_port_off {
+        None
+    } else {
+        Some(listen(&config.listen, config.tls.as_ref())?.with_limit(permits))
     };
     let security = client_security(config)?.shared();
     let websocket = match &config.websocket {

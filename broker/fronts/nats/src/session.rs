@@ -261,9 +261,10 @@ fn send_converted(connection: &Connection, conn: &Rc<Conn>, flags: &SessionFlags
     let subject = correlated
         .as_ref()
         .map_or(message.subject, |correlated| &correlated.subject);
-    let mut block = match subject.starts_with(b"$QUEUE.") {
-        true => nats::encode_for_queue(headers),
-        false => nats::encode(headers),
+    let mut block = if subject.starts_with(b"$QUEUE.") {
+        nats::encode_for_queue(headers)
+    } else {
+        nats::encode(headers)
     };
     if let Some(correlated) = &correlated {
         block = correlated.apply(&block);

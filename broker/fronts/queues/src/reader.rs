@@ -285,9 +285,10 @@ impl Reader {
 
     /// Closes a reader whose inbox is already unsubscribed. `is_flushed`: all deliveries were written to the client's socket.
     pub fn close(&mut self, backend: &Backend, is_flushed: bool) {
-        match self.auto_ack && is_flushed {
-            true => self.acknowledge_all(&backend.streams),
-            false => self.requeue_all(&backend.streams),
+        if self.auto_ack && is_flushed {
+            self.acknowledge_all(&backend.streams);
+        } else {
+            self.requeue_all(&backend.streams);
         }
         self.ack_withheld(&backend.streams);
         self.withdraw(&backend.streams);
@@ -403,9 +404,10 @@ impl Reader {
     /// Confirms receipt of the messages that have been unacknowledged for a whole tick, because deliveries can be lost between
     /// nodes. With `claim_all`, confirms all of them, as a new leader needs.
     fn send_claims(&mut self, streams: &Streams, claim_all: bool) {
-        let (after, up_to) = match claim_all {
-            true => (0, self.last_number),
-            false => (self.claimed_up_to, self.next_claim_up_to),
+        let (after, up_to) = if claim_all {
+            (0, self.last_number)
+        } else {
+            (self.claimed_up_to, self.next_claim_up_to)
         };
         let due = self
             .unacked

@@ -142,13 +142,14 @@ impl ServerCertVerifier for CaFileVerifier {
             .iter_common_name()
             .last()
             .and_then(|name| name.as_str().ok());
-        match common_name.is_some_and(|name| matches_name(name, server_name)) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::NotValidForNameContext {
+        if common_name.is_some_and(|name| matches_name(name, server_name)) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::NotValidForNameContext {
                 expected: server_name.to_owned(),
                 presented: common_name.iter().map(|name| format!("{name:?}")).collect(),
             }
-            .into()),
+            .into())
         }
     }
 
@@ -165,10 +166,10 @@ impl ServerCertVerifier for CaFileVerifier {
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
-        match algorithms.any(|algorithm| is_valid_signature(*algorithm, &signer, message, signed.signature()))
-        {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+        if algorithms.any(|algorithm| is_valid_signature(*algorithm, &signer, message, signed.signature())) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
         }
     }
 

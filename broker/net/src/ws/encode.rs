@@ -76,9 +76,10 @@ impl Encoder {
     /// Writes a close frame. An overlong reason is truncated and ends in "...".
     pub fn close(&mut self, code: u16, reason: &str, wire: &mut Vec<u8>) {
         const MAX_REASON_BYTES: usize = MAX_CONTROL_BYTES - 2;
-        let (reason, dots) = match reason.len() > MAX_REASON_BYTES {
-            true => (prefix(reason, MAX_REASON_BYTES - 3), "..."),
-            false => (reason, ""),
+        let (reason, dots) = if reason.len() > MAX_REASON_BYTES {
+            (prefix(reason, MAX_REASON_BYTES - 3), "...")
+        } else {
+            (reason, "")
         };
         let payload = [&code.to_be_bytes()[..], reason.as_bytes(), dots.as_bytes()].concat();
         self.write_close(&payload, wire);

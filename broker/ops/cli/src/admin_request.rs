@@ -39,13 +39,14 @@ impl Server {
             }
             timeout = NEXT_RESPONSE_TIMEOUT.min(self.timeout);
         }
-        match all.is_empty() {
-            true => bail!(
+        if all.is_empty() {
+            bail!(
                 "request timed out after {:?} (--timeout): the user needs permission to publish to {prefix}>, \
                  and for the topics and queues that the command reads or changes",
                 self.timeout
-            ),
-            false => Ok(all),
+            )
+        } else {
+            Ok(all)
         }
     }
 }

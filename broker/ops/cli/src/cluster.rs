@@ -21,9 +21,10 @@ impl Server {
             ClusterVerb::Add { node } => self.node_command("ADD", json!({ "node": node })).await,
             ClusterVerb::Drain { node, no_wait } => {
                 self.node_command("DRAIN", json!({ "node": node })).await?;
-                match no_wait {
-                    true => Ok(()),
-                    false => self.await_node(&node, &["drained"]).await,
+                if no_wait {
+                    Ok(())
+                } else {
+                    self.await_node(&node, &["drained"]).await
                 }
             }
             ClusterVerb::Remove {
@@ -34,9 +35,10 @@ impl Server {
             } => {
                 let request = json!({ "node": node, "force": force, "accept_loss": accept_loss });
                 self.node_command("REMOVE", request).await?;
-                match no_wait || force {
-                    true => Ok(()),
-                    false => self.await_node(&node, &[]).await,
+                if no_wait || force {
+                    Ok(())
+                } else {
+                    self.await_node(&node, &[]).await
                 }
             }
             ClusterVerb::Rebalance => self.rebalance().await,
@@ -51,9 +53,10 @@ impl Server {
                     add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
                     status.replication = list["replication"].clone();
                 }
-                match self.as_json {
-                    true => print::json(&serde_json::to_value(&status)?),
-                    false => print_status(&status),
+                if self.as_json {
+                    print::json(&serde_json::to_value(&status)?)
+                } else {
+                    print_status(&status)
                 }
             }
         }
@@ -85,9 +88,10 @@ impl Server {
             }
             timeout = NEXT_RESPONSE_TIMEOUT;
         }
-        match all.is_empty() {
-            true => bail!("no server responded to {subject}"),
-            false => Ok(all),
+        if all.is_empty() {
+            bail!("no server responded to {subject}")
+        } else {
+            Ok(all)
         }
     }
 }

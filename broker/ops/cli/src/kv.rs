@@ -183,9 +183,10 @@ impl Server {
             return Ok(());
         }
         // Watch for future changes, preceded by the stored revisions if they are requested.
-        let changes = match history || no_follow {
-            true => store.watch_with_history(key).await?,
-            false => store.watch(key).await?,
+        let changes = if history || no_follow {
+            store.watch_with_history(key).await?
+        } else {
+            store.watch(key).await?
         };
         self.print_entries(changes.map_err(anyhow::Error::from), no_follow)
             .await

@@ -61,12 +61,13 @@ impl ProgressReporter {
 fn describe_progress(node: &str, member: &Value) -> String {
     let (state, left) = (print::text(&member["state"]), &member["replicas"]);
     let left = format!("{node} is {state}: {left} replicas are left");
-    match member["stuck"].is_array() {
-        true => format!(
+    if member["stuck"].is_array() {
+        format!(
             "{left}, and no other node can host the replicas of {}: add a node",
             print::list(&member["stuck"])
-        ),
-        false => left,
+        )
+    } else {
+        left
     }
 }
 
@@ -97,9 +98,10 @@ impl Server {
                         .filter(is_target)
                         .find(|member| member["state"] != "gone");
                     let Some(member) = member else {
-                        match states.is_empty() {
-                            true => return Ok(()),
-                            false => bail!("{node} is no longer a cluster member"),
+                        if states.is_empty() {
+                            return Ok(());
+                        } else {
+                            bail!("{node} is no longer a cluster member")
                         }
                     };
                     let state = print::text(&member["state"]);

@@ -157,9 +157,12 @@ fn online_node(response: &Value) -> Node {
 
 /// Maps each node ID to a display name: `n1`, or `n1#7` if several nodes share the name.
 fn disambiguate_names(names: &BTreeMap<String, String>, shared: &BTreeSet<&str>) -> BTreeMap<String, String> {
-    let display_name = |(id, name): (&String, &String)| match shared.contains(name.as_str()) {
-        true => (id.clone(), format!("{name}#{id}")),
-        false => (id.clone(), name.clone()),
+    let display_name = |(id, name): (&String, &String)| {
+        if shared.contains(name.as_str()) {
+            (id.clone(), format!("{name}#{id}"))
+        } else {
+            (id.clone(), name.clone())
+        }
     };
     names.iter().map(display_name).collect()
 }

@@ -170,12 +170,13 @@ impl ClusterQuery<'_> {
 
     /// The error for an item that no node reported: not found, or unavailable if some nodes did not respond.
     pub(crate) fn not_found(&self, noun: &str, name: &str) -> Error {
-        match self.missing.is_empty() {
-            true => Error::not_found(noun, name),
-            false => Kind::Unavailable.with(format!(
+        if self.missing.is_empty() {
+            Error::not_found(noun, name)
+        } else {
+            Kind::Unavailable.with(format!(
                 "{noun} {name:?} not found, but these nodes did not answer: {}",
                 self.missing.join(", ")
-            )),
+            ))
         }
     }
 }

@@ -141,13 +141,14 @@ impl Service {
 
 /// Requires access to all topics, because a disconnect can publish another client's will and discard its backlog.
 pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
-    match principal.may_publish_all(b">", WildcardScope::Topics)
+    if principal.may_publish_all(b">", WildcardScope::Topics)
         && principal.may_receive_all(b">", WildcardScope::Topics)
     {
-        true => Ok(()),
-        false => Err(Denied(
+        Ok(())
+    } else {
+        Err(Denied(
             "disconnecting clients requires permission to publish and subscribe to all topics".to_owned(),
-        )),
+        ))
     }
 }
 

@@ -72,14 +72,15 @@ impl Service {
     pub async fn delete_group(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
             let (store, principal, account) = (self.store()?, actor.principal(), &actor.account().name);
-            let user = match principal.is_restricted() {
-                true => Some(
+            let user = if principal.is_restricted() {
+                Some(
                     principal
                         .user()
                         .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)?
                         .to_owned(),
-                ),
-                false => None,
+                )
+            } else {
+                None
             };
             let stream = store
                 .streams

@@ -21,12 +21,11 @@ fn client_id_prefix(options: &Options) -> String {
 /// Applies the configured bridges.
 pub(super) async fn apply_config(bridges: &Bridges, options: &Options) {
     let is_client_only = options.cluster.listen.is_some() && !options.streams.enabled;
-    match is_client_only {
-        false => bridges.reconcile(&options.bridges).await,
+    if !is_client_only {
+        bridges.reconcile(&options.bridges).await
+    } else if !options.bridges.is_empty() {
         // A client-only node cannot store the persistent sessions that bridges need.
-        true if !options.bridges.is_empty() => {
-            tracing::info!("streams are disabled on this node: bridges run on other nodes");
-        }
-        true => {}
+
+        tracing::info!("streams are disabled on this node: bridges run on other nodes");
     }
 }

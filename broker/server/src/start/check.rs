@@ -19,10 +19,12 @@ pub fn check(options: &Options) -> Result<(), StartError> {
     ];
     for (what, file) in files {
         let Some(file) = file else { continue };
-        let writable = match file.exists() {
-            true if file.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-            true => check_access(file, Access::WRITE_OK),
-            false => check_writable_dir(file.parent().unwrap_or(file)),
+        let writable = if !file.exists() {
+            check_writable_dir(file.parent().unwrap_or(file))
+        } else if file.is_dir() {
+            Err(io::ErrorKind::IsADirectory.into())
+        } else {
+            check_access(file, Access::WRITE_OK)
         };
         writable.map_err(|source| not_writable(what, file, source))?;
     }
@@ -49,9 +51,10 @@ fn check_creatable_dir(dir: &Path) -> io::Result<()> {
 
 /// Checks that files can be created in the existing directory `dir`.
 fn check_writable_dir(dir: &Path) -> io::Result<()> {
-    let dir = match dir.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => dir,
+    let dir = if dir.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        dir
     };
     if !dir.metadata()?.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());

@@ -35,18 +35,22 @@ pub(super) struct EventDispatcher {
 
 impl StreamEvents for EventDispatcher {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
-        match front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
-            true => self.mqtt_shares.deliver(to, deliveries),
-            false if is_inbox(&to.subject) => self.inboxes.deliver(to, deliveries),
-            false => self.jetstream.deliver(to, consumer, deliveries),
+        if front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
+            self.mqtt_shares.deliver(to, deliveries)
+        } else if is_inbox(&to.subject) {
+            self.inboxes.deliver(to, deliveries)
+        } else {
+            self.jetstream.deliver(to, consumer, deliveries)
         }
     }
 
     fn send_status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
-        match front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
-            true => self.mqtt_shares.status(to, status),
-            false if is_inbox(&to.subject) => self.inboxes.status(to, status),
-            false => self.jetstream.send_status(to, consumer, status),
+        if front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
+            self.mqtt_shares.status(to, status)
+        } else if is_inbox(&to.subject) {
+            self.inboxes.status(to, status)
+        } else {
+            self.jetstream.send_status(to, consumer, status)
         }
     }
 
@@ -56,13 +60,13 @@ impl StreamEvents for EventDispatcher {
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
         // A catch-all wildcard subscriber must not count as interest, or it would hide that the client has disconnected.
-        match front_mqtt::SharedDeliveries::is_member_inbox(subject) || is_inbox(subject) {
-            true => self
-                .node
+        if front_mqtt::SharedDeliveries::is_member_inbox(subject) || is_inbox(subject) {
+            self.node
                 .accounts
                 .get_or_create(account)
-                .has_named_interest(subject),
-            false => self.jetstream.has_interest(account, subject),
+                .has_named_interest(subject)
+        } else {
+            self.jetstream.has_interest(account, subject)
         }
     }
 

@@ -59,9 +59,10 @@ enum Verb {
 }
 
 fn parse_name(text: &str) -> Result<String, &'static str> {
-    match is_field(text) && !text.starts_with('#') {
-        true => Ok(text.to_owned()),
-        false => Err("allowed: a name without whitespace that does not begin with #"),
+    if is_field(text) && !text.starts_with('#') {
+        Ok(text.to_owned())
+    } else {
+        Err("allowed: a name without whitespace that does not begin with #")
     }
 }
 

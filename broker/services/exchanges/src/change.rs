@@ -269,9 +269,10 @@ fn plan_removal(catalog: &Catalog, row_refs: Vec<RowRef>, is_exclusive: bool) ->
     let all = catalog.with_auto_deletes(row_refs);
     let has_auto_deletes = all.len() > count;
     let row = Row::Removal(all).encode();
-    match is_exclusive || has_auto_deletes {
-        true => WritePlan::WriteExclusive(row),
-        false => WritePlan::Write(row, Owners::default()),
+    if is_exclusive || has_auto_deletes {
+        WritePlan::WriteExclusive(row)
+    } else {
+        WritePlan::Write(row, Owners::default())
     }
 }
 
@@ -343,8 +344,9 @@ fn check_arguments(arguments: &[u8]) -> Result<(), Refusal> {
 }
 
 fn check_length(what: &'static str, bytes: &[u8], max_bytes: usize) -> Result<(), Refusal> {
-    match bytes.len() <= max_bytes {
-        true => Ok(()),
-        false => Err(Refusal::TooLong { what, max_bytes }),
+    if bytes.len() <= max_bytes {
+        Ok(())
+    } else {
+        Err(Refusal::TooLong { what, max_bytes })
     }
 }

@@ -153,9 +153,10 @@ async fn follow(weak: &Weak<Topology>, first: LeaseGrant) -> Error {
             let (promised_seq, promised_at) = *topology.promised.borrow();
             // Extend the lease only if it covers every row that this node has promised to apply. Check `is_current` last,
             // because it also requests another renewal.
-            match promised_seq < next || promised_at < grant.requested_at || topology.is_current() {
-                true => topology.extend_lease(grant.requested_at),
-                false => awaited = Some(grant),
+            if promised_seq < next || promised_at < grant.requested_at || topology.is_current() {
+                topology.extend_lease(grant.requested_at)
+            } else {
+                awaited = Some(grant);
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;

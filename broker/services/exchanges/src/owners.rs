@@ -67,18 +67,18 @@ impl Owners {
     /// Logs that `what`, which these users own, was suspended or resumed.
     pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
         let owners: Vec<String> = self.names().collect();
-        match is_suspended {
-            true => {
-                tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
-            }
-            false => tracing::info!("resumed {what} in account {account:?}"),
+        if is_suspended {
+            tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
+        } else {
+            tracing::info!("resumed {what} in account {account:?}")
         }
     }
 
     pub(crate) fn to_headers(&self) -> Vec<u8> {
-        match self.is_empty() {
-            true => Vec::new(),
-            false => Builder::from(b"").line(OWNERS_HEADER, self.as_str()).finish(),
+        if self.is_empty() {
+            Vec::new()
+        } else {
+            Builder::from(b"").line(OWNERS_HEADER, self.as_str()).finish()
         }
     }
 

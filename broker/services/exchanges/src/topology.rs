@@ -105,9 +105,10 @@ impl Topology {
 
     /// Extends the lease, once all rows that the leader had at the time of the request are applied.
     pub(crate) fn extend_lease(&self, requested_at: Instant) {
-        match self.shared.streams.is_clustered() {
-            true => self.lease.extend(requested_at),
-            false => self.lease.extend_forever(),
+        if self.shared.streams.is_clustered() {
+            self.lease.extend(requested_at);
+        } else {
+            self.lease.extend_forever();
         }
         // Wake the tasks that wait for the lease.
         self.applied_seq.send_modify(|_| ());

@@ -36,9 +36,10 @@ pub(crate) fn encode(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
     }
     let mut out = Vec::with_capacity(bytes.len() + 8);
     for (at, &byte) in bytes.iter().enumerate() {
-        match needs_escape(at) {
-            true => out.extend(percent_escape(byte)),
-            false => out.push(byte),
+        if needs_escape(at) {
+            out.extend(percent_escape(byte))
+        } else {
+            out.push(byte)
         }
     }
     out.into()
@@ -51,9 +52,10 @@ pub(crate) fn percent_escape(byte: u8) -> [u8; 3] {
 
 /// The bytes themselves if a header line can hold them, otherwise their encoding.
 pub(crate) fn to_printable(bytes: &[u8], part: Part) -> Cow<'_, [u8]> {
-    match is_printable(bytes, part) {
-        true => bytes.into(),
-        false => encode(bytes, part),
+    if is_printable(bytes, part) {
+        bytes.into()
+    } else {
+        encode(bytes, part)
     }
 }
 

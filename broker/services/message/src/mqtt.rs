@@ -64,9 +64,10 @@ pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
     // Earlier releases did not tag the user properties of the messages that they stored for sessions.
     let mut converts_plain = true;
     for header in block::headers(block) {
-        match decoder.read_envelope_header(&header) {
-            true => converts_plain &= header.tag != Tag::Plain,
-            false => rest.push(header),
+        if decoder.read_envelope_header(&header) {
+            converts_plain &= header.tag != Tag::Plain;
+        } else {
+            rest.push(header)
         }
     }
     if rest.is_empty() && live_reply.is_empty() {

@@ -81,10 +81,11 @@ fn rewrite<'a>(
 }
 
 fn append_header(out: &mut Vec<u8>, header: &Header<'_>) {
-    let value = match header.is_trusted(MQTT_CORRELATION) {
+    let value = if header.is_trusted(MQTT_CORRELATION) {
         // Always encoded, so that a client can echo any ID.
-        true => escape::encode(&header.value, Part::Value),
-        false => escape::to_printable(&header.value, Part::Value),
+        escape::encode(&header.value, Part::Value)
+    } else {
+        escape::to_printable(&header.value, Part::Value)
     };
     append(
         out,

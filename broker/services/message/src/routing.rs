@@ -135,9 +135,10 @@ pub fn due_ms(block: &[u8]) -> Option<u64> {
 pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     for line in block::lines(block).filter(|line| !line.is_trusted(DUE)) {
-        match line.is_trusted(DELAY) && !line.raw_value().starts_with(b"-") {
-            true => writer.write_plain(DELAY, [b"-", line.raw_value()].concat()),
-            false => writer.copy(line),
+        if line.is_trusted(DELAY) && !line.raw_value().starts_with(b"-") {
+            writer.write_plain(DELAY, [b"-", line.raw_value()].concat())
+        } else {
+            writer.copy(line)
         }
     }
     writer.finish()

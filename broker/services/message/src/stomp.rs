@@ -23,9 +23,10 @@ pub fn encode<'a>(headers: impl Iterator<Item = Header<'a>>, user: &str) -> Vec<
             USER_ID => value == user,
             _ => false,
         };
-        match is_property {
-            true => writer.write_property(&name, &*value),
-            false => writer.write_user(name.as_bytes(), value.as_bytes()),
+        if is_property {
+            writer.write_property(&name, &*value);
+        } else {
+            writer.write_user(name.as_bytes(), value.as_bytes());
         }
         if name == STOMP_MESSAGE_ID {
             writer.write_property(MESSAGE_ID, &*value);

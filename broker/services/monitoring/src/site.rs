@@ -82,9 +82,10 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
             path,
             handler,
             counts: registry.request_counts(),
-            permits: match PROBE_PATHS.contains(&path) {
-                true => Arc::new(Semaphore::new(MAX_REQUESTS)),
-                false => Arc::clone(&permits),
+            permits: if PROBE_PATHS.contains(&path) {
+                Arc::new(Semaphore::new(MAX_REQUESTS))
+            } else {
+                Arc::clone(&permits)
             },
         };
         router = router.route(

@@ -69,9 +69,10 @@ impl Store {
         let (mut over_limit, mut within_limit) = (record.cursor, end + 1);
         while within_limit - over_limit > 1 {
             let middle = over_limit + (within_limit - over_limit) / 2;
-            match count_backlog(self, account, &filters, middle).await? > max {
-                true => over_limit = middle,
-                false => within_limit = middle,
+            if count_backlog(self, account, &filters, middle).await? > max {
+                over_limit = middle;
+            } else {
+                within_limit = middle;
             }
         }
         record.cursor = within_limit;

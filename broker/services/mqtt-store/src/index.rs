@@ -71,9 +71,10 @@ impl Index {
         let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
         let stream = streams.find(account, SESSIONS.name)?.id();
         let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_format_version() >= 5;
-        let lifetime = match sees_removals && !self.has_gaps {
-            true => Duration::MAX,
-            false => LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64),
+        let lifetime = if sees_removals && !self.has_gaps {
+            Duration::MAX
+        } else {
+            LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64)
         };
         if self
             .source
@@ -91,9 +92,10 @@ impl Index {
             // Some missing rows were replaced since the read, rather than removed.
             self.read_new_rows(table).await?;
         }
-        match streams.find(account, SESSIONS.name)?.id() == stream {
-            true => Ok(()),
-            false => Err(Error::NotAvailable),
+        if streams.find(account, SESSIONS.name)?.id() == stream {
+            Ok(())
+        } else {
+            Err(Error::NotAvailable)
         }
     }
 

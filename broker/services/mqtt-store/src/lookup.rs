@@ -53,9 +53,10 @@ impl Store {
         let mut redeliveries = Vec::new();
         for delivery in &record.in_flight {
             // After PUBREC, only the packet ID is needed.
-            let message = match delivery.is_released {
-                true => None,
-                false => self.read_message(account, delivery.seq).await?,
+            let message = if delivery.is_released {
+                None
+            } else {
+                self.read_message(account, delivery.seq).await?
             };
             let copy = || {
                 let (seq, bytes) = record
@@ -210,9 +211,10 @@ impl Store {
             stream_index: internal_stream_index(stream.name),
             seq,
         };
-        match self.streams.has_replica(account, stream.name) {
-            true => self.table(account, stream).remove(seq).await.map(drop),
-            false => self.request_leader(account, stream, &request).await.map(drop),
+        if self.streams.has_replica(account, stream.name) {
+            self.table(account, stream).remove(seq).await.map(drop)
+        } else {
+            self.request_leader(account, stream, &request).await.map(drop)
         }
     }
 }

@@ -152,9 +152,10 @@ pub fn begin_publish<'a>(
     let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_PRIVILEGED_UPDATE_BYTES;
     // Fences are accepted too: without its fence, a taken-over connection could write once space is freed.
     let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
-    match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
-        true => Ok(batch.to_free_space(stream, bytes)),
-        false => batch.to(stream, 1, bytes),
+    if is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
+        Ok(batch.to_free_space(stream, bytes))
+    } else {
+        batch.to(stream, 1, bytes)
     }
 }
 

@@ -201,9 +201,10 @@ impl Queues {
         let (mut batch, mut stored) = (PublishBatch::for_front(FrontId::QUEUES), Vec::new());
         let mut routed = Vec::new();
         for letter in letters {
-            routed.push(match delays::is_delay_queue(queue) {
-                true => self.route_delayed(&streams, &route, letter, &mut cache).await,
-                false => self.route_dead_letter(&streams, &route, letter, &mut cache).await,
+            routed.push(if delays::is_delay_queue(queue) {
+                self.route_delayed(&streams, &route, letter, &mut cache).await
+            } else {
+                self.route_dead_letter(&streams, &route, letter, &mut cache).await
             });
         }
         let (routes, mut copied_bytes) = (self.routes(&route.account), 0);

@@ -159,9 +159,10 @@ impl Inboxes {
                 delivery.payload,
             );
         }
-        match self.node.inject(injection).is_queue_full || !self.gate.is_open() {
-            true => DeliveryCapacity::Full,
-            false => DeliveryCapacity::Available,
+        if self.node.inject(injection).is_queue_full || !self.gate.is_open() {
+            DeliveryCapacity::Full
+        } else {
+            DeliveryCapacity::Available
         }
     }
 

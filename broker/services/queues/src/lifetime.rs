@@ -43,9 +43,10 @@ impl Lifetime {
 
     /// Transient and exclusive queues do not survive a restart, so their messages are kept in memory.
     pub(crate) fn storage(&self) -> Storage {
-        match self.is_transient || self.owner.is_some() {
-            true => Storage::Memory,
-            false => Storage::File,
+        if self.is_transient || self.owner.is_some() {
+            Storage::Memory
+        } else {
+            Storage::File
         }
     }
 }

@@ -30,9 +30,10 @@ pub(crate) fn owners_of(metadata: &Metadata) -> Owners {
 }
 
 pub(crate) fn set_owners(metadata: &mut Metadata, owners: &Owners) {
-    match owners.is_empty() {
-        true => metadata.remove(OWNERS_KEY),
-        false => metadata.insert(OWNERS_KEY.into(), owners.as_str().into()),
+    if owners.is_empty() {
+        metadata.remove(OWNERS_KEY);
+    } else {
+        metadata.insert(OWNERS_KEY.into(), owners.as_str().into());
     };
 }
 

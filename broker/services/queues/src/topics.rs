@@ -55,9 +55,10 @@ pub(crate) fn message(subject: &[u8], is_carbon_copy: bool) -> Message<'_> {
 /// The message ID for one of [`Subjects::messages`]. Each is distinct, so that a stream that captures several does not drop them
 /// as duplicates.
 pub fn message_id(original: &[u8], message: &Message<'_>) -> Vec<u8> {
-    match message.is_carbon_copy && !original.is_empty() {
-        true => [original, b" ", message.subject].concat(),
-        false => original.to_vec(),
+    if message.is_carbon_copy && !original.is_empty() {
+        [original, b" ", message.subject].concat()
+    } else {
+        original.to_vec()
     }
 }
 

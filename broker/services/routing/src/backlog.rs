@@ -135,10 +135,12 @@ impl Routes {
                     buffered.replace_with_original(stream, stored.seq).await;
                 }
             }
-            let ready = match taken.iter().any(|(_, waiter)| waiter.is_some()) {
-                true if std::ptr::eq(backlog, &self.held) => self.ready_with_streams().await,
-                true => self.ready().await,
-                false => Ok(()),
+            let ready = if !taken.iter().any(|(_, waiter)| waiter.is_some()) {
+                Ok(())
+            } else if std::ptr::eq(backlog, &self.held) {
+                self.ready_with_streams().await
+            } else {
+                self.ready().await
             };
             while !taken.is_empty() {
                 for (buffered, waiter) in taken.drain(..taken.len().min(DISPATCH_BATCH)) {

@@ -108,15 +108,16 @@ impl Ingest {
     pub(crate) fn ack_path(&self, subject: &[u8]) -> AckPath {
         let is_current = self.routes.is_current();
         let table = self.routes.table.load();
-        match is_current {
-            false => AckPath::Early,
+        if !is_current {
+            AckPath::Early
+        } else if table.has_other_destinations(subject)
+            || self.routes.early_publishes.load(Ordering::Relaxed) > 0
+        {
             // A plain PubAck must not overtake those of publishes that were staged while the routing table was not current.
-            true if table.has_other_destinations(subject)
-                || self.routes.early_publishes.load(Ordering::Relaxed) > 0 =>
-            {
-                AckPath::Staged
-            }
-            true => AckPath::Plain,
+
+            AckPath::Staged
+        } else {
+            AckPath::Plain
         }
     }
 

@@ -51,9 +51,10 @@ impl Lease {
 impl Routes {
     /// Whether the table has every route that was confirmed to a client. Load the table after this call.
     pub(crate) fn is_current(self: &Arc<Self>) -> bool {
-        let remaining = match self.shared.is_clustered {
-            true => self.lease.remaining(Instant::now()),
-            false => ROUTE_LEASE,
+        let remaining = if self.shared.is_clustered {
+            self.lease.remaining(Instant::now())
+        } else {
+            ROUTE_LEASE
         };
         let is_loaded = self
             .table

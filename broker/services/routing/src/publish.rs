@@ -165,9 +165,10 @@ impl LiveCopy {
             && let Some(table) = routes.map(|routes| routes.table.load())
             && table.sessions_may_match(subject)
         {
-            match message.at_least_once {
-                true => live.headers = mark_stored(headers),
-                false => live.is_captured_request = table.is_captured(subject),
+            if message.at_least_once {
+                live.headers = mark_stored(headers);
+            } else {
+                live.is_captured_request = table.is_captured(subject);
             }
         }
         live

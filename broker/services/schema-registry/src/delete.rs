@@ -91,9 +91,12 @@ fn delete_subject(state: &State, name: &str, permanent: bool) -> Plan<Vec<u32>> 
         ))),
         _ => check_unreferenced(state, name, None, permanent),
     }?;
-    let row = state.updated_row(name, |subject| match permanent {
-        true => *subject = Subject::default(),
-        false => subject.versions.iter_mut().for_each(|entry| entry.deleted = true),
+    let row = state.updated_row(name, |subject| {
+        if permanent {
+            *subject = Subject::default();
+        } else {
+            subject.versions.iter_mut().for_each(|entry| entry.deleted = true)
+        }
     });
     let affected = subject.versions.iter().filter(|entry| entry.deleted == permanent);
     Ok((vec![row], affected.map(|entry| entry.version).collect()))

@@ -337,11 +337,12 @@ impl Scope<'_> {
             })
             .count();
         let info = (new > 1).then(|| streams.account_info(account));
-        match info.is_some_and(|info| {
+        if info.is_some_and(|info| {
             info.limits.max_streams > 0 && info.streams + new > info.limits.max_streams as usize
         }) {
-            true => Err(refused(Error::MaximumStreams)),
-            false => Ok(()),
+            Err(refused(Error::MaximumStreams))
+        } else {
+            Ok(())
         }
     }
 

@@ -184,9 +184,10 @@ impl RouteSource for SchemaSource {
 
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async {
-            match self.0.is_followed() {
-                true => self.0.catch_up().await.map_err(|_| Error::NotAvailable),
-                false => Ok(()),
+            if self.0.is_followed() {
+                self.0.catch_up().await.map_err(|_| Error::NotAvailable)
+            } else {
+                Ok(())
             }
         })
     }

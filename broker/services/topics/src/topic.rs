@@ -89,10 +89,11 @@ impl Topic {
 
     /// Looks up a topic in this node's metadata.
     pub(crate) fn find(streams: &Streams, account: &str, name: &str) -> Option<Self> {
-        let config = match is_valid(name) {
-            true => streams.config(account, &stream_of(name, 0)),
-            false => None,
-        }?;
+        let config = (if is_valid(name) {
+            streams.config(account, &stream_of(name, 0))
+        } else {
+            None
+        })?;
         Some(Self {
             name: name.to_owned(),
             id: id_of(streams.find(account, &config.name).ok()?.id()),
@@ -111,9 +112,10 @@ impl Topic {
             let config = streams.config(account, &stream);
             config.is_some_and(|config| mark(&config) == self.mark())
         };
-        match partition == 0 || is_part() {
-            true => streams.find(account, &stream).ok(),
-            false => None,
+        if partition == 0 || is_part() {
+            streams.find(account, &stream).ok()
+        } else {
+            None
         }
     }
 

@@ -113,9 +113,10 @@ impl Readers {
     ) -> Result<R, Error> {
         let (reply_tx, reply) = oneshot::channel();
         // The caller may have stopped waiting.
-        match self.read_then(read, move |found| drop(reply_tx.send(found))) {
-            true => reply.await.map_err(|_| Error::NotAvailable),
-            false => Err(Error::TooManyRequests),
+        if self.read_then(read, move |found| drop(reply_tx.send(found))) {
+            reply.await.map_err(|_| Error::NotAvailable)
+        } else {
+            Err(Error::TooManyRequests)
         }
     }
 

@@ -117,9 +117,10 @@ impl Unpacked {
             };
             builder.push_with(|out| publish.encode(StreamId(0), out));
             is_full = builder.entry_bytes() >= max_bytes;
-            match is_full {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if is_full {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         });
         if !is_full {

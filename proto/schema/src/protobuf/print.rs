@@ -60,18 +60,16 @@ impl<'a> Nested<'a> {
     }
 
     fn declared_by(&self, field: &FieldDescriptorProto) -> Option<&'a DescriptorProto> {
-        self.inline
-            .get(simple_type(field))
-            .copied()
-            .filter(|message| match is_map_entry(message) {
-                true => {
-                    field.label() == Label::Repeated
-                        && message
-                            .name()
-                            .eq_ignore_ascii_case(&(camel_case(field.name()) + "Entry"))
-                }
-                false => field.r#type() == Type::Group,
-            })
+        self.inline.get(simple_type(field)).copied().filter(|message| {
+            if is_map_entry(message) {
+                field.label() == Label::Repeated
+                    && message
+                        .name()
+                        .eq_ignore_ascii_case(&(camel_case(field.name()) + "Entry"))
+            } else {
+                field.r#type() == Type::Group
+            }
+        })
     }
 }
 

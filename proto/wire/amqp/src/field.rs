@@ -71,9 +71,10 @@ impl<'a> Reader<'a> {
 
     /// Fails if unread bytes remain.
     pub(crate) fn end(self) -> Result<()> {
-        match self.is_empty() {
-            true => Ok(()),
-            false => Err(ProtocolError::frame("trailing bytes in frame")),
+        if self.is_empty() {
+            Ok(())
+        } else {
+            Err(ProtocolError::frame("trailing bytes in frame"))
         }
     }
 }

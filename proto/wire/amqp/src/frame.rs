@@ -37,9 +37,10 @@ pub fn greeting(data: &[u8]) -> Greeting {
     {
         return Greeting::Other;
     }
-    match prefix.len() == PROTOCOL_HEADER.len() {
-        true => Greeting::Amqp,
-        false => Greeting::Incomplete,
+    if prefix.len() == PROTOCOL_HEADER.len() {
+        Greeting::Amqp
+    } else {
+        Greeting::Incomplete
     }
 }
 

@@ -178,9 +178,10 @@ impl<'a> Batch<'a> {
 
     /// The timestamp of `record`, according to the batch's timestamp type.
     pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
-        match self.has_append_time() {
-            true => self.max_timestamp_ms(),
-            false => self.first_timestamp_ms().wrapping_add(record.timestamp_delta_ms),
+        if self.has_append_time() {
+            self.max_timestamp_ms()
+        } else {
+            self.first_timestamp_ms().wrapping_add(record.timestamp_delta_ms)
         }
     }
 

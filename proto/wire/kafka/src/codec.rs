@@ -83,9 +83,10 @@ impl<'a> Reader<'a> {
     /// Reads a nullable length. Flexible versions encode length + 1 as a varint, with 0 for null; the others use an `N`, with -1
     /// for null.
     fn length<N: Value + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
-        let length = match self.flexible {
-            true => i64::from(self.varint()?) - 1,
-            false => N::read(self)?.into(),
+        let length = if self.flexible {
+            i64::from(self.varint()?) - 1
+        } else {
+            N::read(self)?.into()
         };
         match length {
             -1 => Ok(None),
@@ -169,10 +170,11 @@ impl Writer<'_> {
 
     fn length<N: Value + TryFrom<i64> + Default>(&mut self, length: Option<usize>) {
         let length = length.map_or(-1, |length| length as i64);
-        match self.flexible {
-            true => self.varint((length + 1) as u32),
+        if self.flexible {
+            self.varint((length + 1) as u32)
+        } else {
             // The conversion does not fail: string lengths fit an `i16`, and response sizes an `i32`.
-            false => N::try_from(length).unwrap_or_default().write(self),
+            N::try_from(length).unwrap_or_default().write(self)
         }
     }
 

@@ -125,15 +125,14 @@ impl<'a> Snappy<'a> {
 
     fn next_block(&mut self) -> io::Result<()> {
         let corrupt = || io::Error::from(io::ErrorKind::InvalidData);
-        let compressed = match self.is_framed {
-            true => {
-                let (length, rest) = self.rest.split_first_chunk().ok_or_else(corrupt)?;
-                let length = u32::from_be_bytes(*length) as usize;
-                let (block, rest) = rest.split_at_checked(length).ok_or_else(corrupt)?;
-                self.rest = rest;
-                block
-            }
-            false => std::mem::take(&mut self.rest),
+        let compressed = if self.is_framed {
+            let (length, rest) = self.rest.split_first_chunk().ok_or_else(corrupt)?;
+            let length = u32::from_be_bytes(*length) as usize;
+            let (block, rest) = rest.split_at_checked(length).ok_or_else(corrupt)?;
+            self.rest = rest;
+            block
+        } else {
+            std::mem::take(&mut self.rest)
         };
         if snap::raw::decompress_len(compressed)? > MAX_BLOCK_BYTES.min(MAX_SNAPPY_RATIO * compressed.len()) {
             return Err(corrupt());

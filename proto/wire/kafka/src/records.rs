@@ -210,9 +210,10 @@ impl<'r> Record<'r> {
         for _ in 0..count {
             read_header(&mut reader)?;
         }
-        match reader.rest().is_empty() && count >= 0 {
-            true => Ok(record),
-            false => Err(Malformed::Rest),
+        if reader.rest().is_empty() && count >= 0 {
+            Ok(record)
+        } else {
+            Err(Malformed::Rest)
         }
     }
 

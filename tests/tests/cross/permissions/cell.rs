@@ -90,9 +90,10 @@ impl<'a> Cell<'a> {
     /// refusal.
     pub fn allow_refusal<T>(&self, result: Result<T>) -> Result<T> {
         result.map_err(|error| {
-            match self.case.is_permitted() || self.case.is_filtered() || is_timeout(&error) {
-                true => error,
-                false => error.context(Refused),
+            if self.case.is_permitted() || self.case.is_filtered() || is_timeout(&error) {
+                error
+            } else {
+                error.context(Refused)
             }
         })
     }

@@ -114,9 +114,10 @@ impl HashCheck {
     /// Returns `None` if the password is too long.
     pub(super) fn new(stored: &str, presented: &str, verified: &VerifiedPassword) -> Option<Self> {
         let mut ends = presented.char_indices().map(|(at, _)| at);
-        let end = match is_bcrypt(stored) {
-            true => ends.find(|at| *at >= BCRYPT_MAX_INPUT_BYTES),
-            false => None,
+        let end = if is_bcrypt(stored) {
+            ends.find(|at| *at >= BCRYPT_MAX_INPUT_BYTES)
+        } else {
+            None
         };
         let presented = &presented[..end.unwrap_or(presented.len())];
         (presented.len() <= MAX_PASSWORD_BYTES).then(|| Self {

@@ -61,9 +61,10 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
         version_major: 0,
         version_minor: 9,
         server_properties: Table::build(&mut properties, fields),
-        mechanisms: match sasl::maps_certificates(connection) {
-            true => b"EXTERNAL PLAIN AMQPLAIN",
-            false => b"PLAIN AMQPLAIN",
+        mechanisms: if sasl::maps_certificates(connection) {
+            b"EXTERNAL PLAIN AMQPLAIN"
+        } else {
+            b"PLAIN AMQPLAIN"
         },
         locales: b"en_US",
     };
@@ -190,15 +191,16 @@ pub(crate) fn open(
     let principal = principal.ok_or_else(|| {
         let user = tuned.principal.user().unwrap_or("guest");
         refuse(
-            match front
+            if front
                 .node
                 .accounts
                 .all()
                 .iter()
                 .any(|known| known.name == account)
             {
-                true => format!("access to vhost '{vhost}' refused for user '{user}'"),
-                false => format!("vhost {vhost} not found"),
+                format!("access to vhost '{vhost}' refused for user '{user}'")
+            } else {
+                format!("vhost {vhost} not found")
             },
         )
     })?;

@@ -13,11 +13,12 @@ use crate::publish::outcomes;
 use crate::session::channel::Mode;
 
 pub(crate) fn negative_ack(requeue: bool) -> AckKind {
-    match requeue {
-        true => AckKind::Nak { delay_ns: 0 },
-        false => AckKind::Term {
+    if requeue {
+        AckKind::Nak { delay_ns: 0 }
+    } else {
+        AckKind::Term {
             reason: "rejected".to_owned(),
-        },
+        }
     }
 }
 
@@ -37,20 +38,19 @@ pub(crate) fn settle(
         if !is_all && !unacked.contains_key(&tag) {
             return Some(Err(Refusal::precondition(format!("unknown delivery tag {tag}"))));
         }
-        let settled: Vec<_> = match multiple {
-            false => unacked
+        let settled: Vec<_> = if multiple {
+            let later = if is_all {
+                Default::default()
+            } else {
+                unacked.split_off(&(tag + 1))
+            };
+            std::mem::replace(unacked, later).into_iter().collect()
+        } else {
+            unacked
                 .remove(&tag)
                 .map(|delivery| (tag, delivery))
                 .into_iter()
-                .collect(),
-            true => {
-                let later = if is_all {
-                    Default::default()
-                } else {
-                    unacked.split_off(&(tag + 1))
-                };
-                std::mem::replace(unacked, later).into_iter().collect()
-            }
+                .collect()
         };
         let Mode::Transaction(transaction) = &mut channel.mode else {
             return Some(Ok(settled));

@@ -88,15 +88,14 @@ pub(crate) fn consume(
                 requester.vhost
             )));
         }
-        match is_taken {
-            true => {
-                let text = format!(
-                    "queue '{queue_name}' in vhost '{}' in exclusive use",
-                    requester.vhost
-                );
-                Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
-            }
-            false => Ok((stream, is_stream_queue)),
+        if is_taken {
+            let text = format!(
+                "queue '{queue_name}' in vhost '{}' in exclusive use",
+                requester.vhost
+            );
+            Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
+        } else {
+            Ok((stream, is_stream_queue))
         }
     };
     let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
@@ -184,12 +183,11 @@ fn check_stream_consumer(
         let text = format!("consumer prefetch count is not set for stream {queue}");
         return Err(Refusal::precondition(text));
     }
-    match no_ack {
-        true => {
-            let text = format!("automatic acknowledgement not supported by stream {queue}");
-            Err(Refusal::not_implemented(&text))
-        }
-        false => Ok(()),
+    if no_ack {
+        let text = format!("automatic acknowledgement not supported by stream {queue}");
+        Err(Refusal::not_implemented(&text))
+    } else {
+        Ok(())
     }
 }
 

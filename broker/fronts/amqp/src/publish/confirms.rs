@@ -28,9 +28,10 @@ impl Confirms {
 
     pub(crate) fn record_outcome(&mut self, number: u64, is_failed: bool) {
         if self.pending.remove(&number) {
-            match is_failed {
-                true => self.failed.push(number),
-                false => self.stored.push(number),
+            if is_failed {
+                self.failed.push(number)
+            } else {
+                self.stored.push(number)
             }
         }
     }

@@ -213,12 +213,13 @@ fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal>
     let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
     let user = user.flatten();
     let user = user.as_deref().unwrap_or("guest");
-    match **named == *user.as_bytes() {
-        true => Ok(()),
-        false => Err(Refusal::precondition(format!(
+    if **named == *user.as_bytes() {
+        Ok(())
+    } else {
+        Err(Refusal::precondition(format!(
             "user_id property set to '{}' but authenticated user was '{user}'",
             String::from_utf8_lossy(named)
-        ))),
+        )))
     }
 }
 
@@ -293,11 +294,12 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
 }
 
 pub(crate) fn check_copy_limit(bytes: usize) -> Result<(), Refusal> {
-    match bytes > MAX_COPIED_BYTES {
-        true => Err(Refusal::precondition(format!(
+    if bytes > MAX_COPIED_BYTES {
+        Err(Refusal::precondition(format!(
             "per-queue message copies and those for CC and BCC keys exceed the limit of {MAX_COPIED_BYTES} bytes"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -149,21 +149,20 @@ pub(crate) fn publish_reply(
     authorization::check(connection, |principal| {
         permissions::reply(principal, subject.as_bytes())
     })?;
-    match account.has_named_interest(subject.as_bytes()) {
-        true => {
-            let headers = amqp::encode(Some(("", &content.key)), &content.properties);
-            let mut injection = Injection::new(&account);
-            injection.push(
-                subject.as_bytes(),
-                subject.as_bytes(),
-                b"",
-                &headers,
-                &content.body,
-            );
-            connection.local.front.node.inject(injection);
-            connection.count_traffic(|traffic| traffic.in_msgs += 1);
-        }
-        false => publish::send(connection, conn, number, content, &[], None),
+    if account.has_named_interest(subject.as_bytes()) {
+        let headers = amqp::encode(Some(("", &content.key)), &content.properties);
+        let mut injection = Injection::new(&account);
+        injection.push(
+            subject.as_bytes(),
+            subject.as_bytes(),
+            b"",
+            &headers,
+            &content.body,
+        );
+        connection.local.front.node.inject(injection);
+        connection.count_traffic(|traffic| traffic.in_msgs += 1);
+    } else {
+        publish::send(connection, conn, number, content, &[], None);
     }
     connection.with_client(|client| {
         if let Some(channel) = client.channels.get_mut(&number)

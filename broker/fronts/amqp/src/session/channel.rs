@@ -191,9 +191,10 @@ pub(crate) fn on_channel_flow(
     number: u16,
     active: bool,
 ) -> Result<(), Refusal> {
-    match active {
-        true => send_method(connection, conn, number, ChannelFlowOk { active }),
-        false => return Err(Refusal::not_implemented("active=false")),
+    if active {
+        send_method(connection, conn, number, ChannelFlowOk { active });
+    } else {
+        return Err(Refusal::not_implemented("active=false"));
     }
     Ok(())
 }

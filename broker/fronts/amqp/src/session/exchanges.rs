@@ -76,14 +76,13 @@ pub(crate) fn declare(
                 .await;
             self::topology(&store, requester.account()).await?;
         }
-        let result = match is_passive {
-            true => topology.exchange(&name).map(drop).map_err(QueueError::from),
-            false => {
-                store
-                    .queues
-                    .declare_exchange(&requester.principal, &name, &exchange)
-                    .await
-            }
+        let result = if is_passive {
+            topology.exchange(&name).map(drop).map_err(QueueError::from)
+        } else {
+            store
+                .queues
+                .declare_exchange(&requester.principal, &name, &exchange)
+                .await
         };
         result.map_err(|error| {
             let current = topology.exchange(&name).ok();
@@ -147,9 +146,10 @@ async fn change_binding(
             found => drop(found?),
         }
     }
-    let changed = match is_bind {
-        true => store.queues.bind(&requester.principal, link, arguments).await,
-        false => store.queues.unbind(&requester.principal, link, arguments).await,
+    let changed = if is_bind {
+        store.queues.bind(&requester.principal, link, arguments).await
+    } else {
+        store.queues.unbind(&requester.principal, link, arguments).await
     };
     changed.map_err(|error| requester.to_operation_error(&error, link.source).into())
 }
@@ -167,9 +167,10 @@ impl BindingChange {
             check_not_default(&self.destination)?;
         }
         let work = move |store: Arc<Backend>, requester: QueueRequester| async move {
-            let destination = match self.leads_to_exchange {
-                true => Destination::Exchange(&self.destination),
-                false => Destination::Queue(&self.destination),
+            let destination = if self.leads_to_exchange {
+                Destination::Exchange(&self.destination)
+            } else {
+                Destination::Queue(&self.destination)
             };
             let link = Link {
                 source: &self.source,

@@ -48,11 +48,12 @@ impl Transaction {
     fn add(&mut self, operation: TxOperation, bytes: usize, max_bytes: usize) -> Result<(), Refusal> {
         self.bytes += OPERATION_OVERHEAD_BYTES + bytes;
         self.operations.push(operation);
-        match self.bytes > max_bytes {
-            true => Err(Refusal::precondition(format!(
+        if self.bytes > max_bytes {
+            Err(Refusal::precondition(format!(
                 "transaction size limit exceeded (amqp.max_transaction is {max_bytes} bytes)"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

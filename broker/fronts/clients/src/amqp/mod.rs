@@ -214,9 +214,10 @@ impl Client {
             .into(),
         )
         .await?;
-        match self.state.has_fetched {
-            true => with_timeout(self.next()).await.map(Some),
-            false => Ok(None),
+        if self.state.has_fetched {
+            with_timeout(self.next()).await.map(Some)
+        } else {
+            Ok(None)
         }
     }
 

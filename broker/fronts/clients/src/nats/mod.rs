@@ -302,9 +302,10 @@ fn subscription_id(kind: u8, filter: &str) -> Vec<u8> {
 
 fn check_filter(filter: &str) -> Result<()> {
     check_length("the subject", filter.len(), MAX_SUBJECT_BYTES)?;
-    match subject::is_valid_filter(filter.as_bytes()) && !filter.contains('\0') {
-        true => Ok(()),
-        false => Err(Kind::Invalid.with_message(format!("invalid subject or queue group {filter:?}"))),
+    if subject::is_valid_filter(filter.as_bytes()) && !filter.contains('\0') {
+        Ok(())
+    } else {
+        Err(Kind::Invalid.with_message(format!("invalid subject or queue group {filter:?}")))
     }
 }
 

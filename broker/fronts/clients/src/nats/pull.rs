@@ -179,15 +179,16 @@ impl Pull {
         }
         let (waits, limits) = (self.is_drained, &self.limits);
         let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
-        let (body, timeout) = match waits {
-            true => (
+        let (body, timeout) = if waits {
+            (
                 json!({ "batch": 1, "expires": limits.expires.as_nanos() as u64 }),
                 limits.expires + EXPIRY_GRACE,
-            ),
-            false => (
+            )
+        } else {
+            (
                 json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(buffer_limit() as u64) }),
                 EXPIRY_GRACE,
-            ),
+            )
         };
         self.request = Some(Request {
             remaining,
@@ -380,9 +381,10 @@ fn interrupted_error() -> Error {
 }
 
 fn check_name(name: &str) -> Result<&str> {
-    match check_filter(name).is_err() || name.contains(['.', '*', '>']) {
-        true => Err(Kind::Invalid.with_message(format!("invalid stream or consumer name {name:?}"))),
-        false => Ok(name),
+    if check_filter(name).is_err() || name.contains(['.', '*', '>']) {
+        Err(Kind::Invalid.with_message(format!("invalid stream or consumer name {name:?}")))
+    } else {
+        Ok(name)
     }
 }
 
@@ -418,18 +420,18 @@ fn check_usable(client: &Client, stream: &str, config: &Value, filter: &str) -> 
             "the consumer reads {filters:?}, which {filter:?} does not cover"
         )));
     }
-    match config["ack_policy"] == "all" {
-        true => Err(Kind::Conflict.with_message("the consumer's ack policy must be explicit or none")),
-        false => Ok(()),
+    if config["ack_policy"] == "all" {
+        Err(Kind::Conflict.with_message("the consumer's ack policy must be explicit or none"))
+    } else {
+        Ok(())
     }
 }
 
 fn consumer_config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
-    let mut config = match is_durable {
-        true => json!({ "durable_name": name, "filter_subject": filter, "ack_policy": "explicit" }),
-        false => {
-            json!({ "name": name, "filter_subject": filter, "ack_policy": "none", "inactive_threshold": INACTIVE_THRESHOLD_NS })
-        }
+    let mut config = if is_durable {
+        json!({ "durable_name": name, "filter_subject": filter, "ack_policy": "explicit" })
+    } else {
+        json!({ "name": name, "filter_subject": filter, "ack_policy": "none", "inactive_threshold": INACTIVE_THRESHOLD_NS })
     };
     let policy = match start {
         Start::All => "all",

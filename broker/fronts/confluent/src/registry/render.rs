@@ -133,9 +133,10 @@ impl RegistryRequest {
             id, version, guid, ..
         }: Version,
     ) -> Reply {
-        reply(match self.accepts_new_fields() {
-            true => json!({"id": id, "version": version, "guid": format_guid(guid)}),
-            false => json!({"id": id}),
+        reply(if self.accepts_new_fields() {
+            json!({"id": id, "version": version, "guid": format_guid(guid)})
+        } else {
+            json!({"id": id})
         })
     }
 }

@@ -84,9 +84,10 @@ impl Context {
 
     pub(crate) async fn writable_topic(&self, missing: Code) -> Result<Topic> {
         let topic = self.open_topic((self.proxy.kafka)().auto_create, missing).await?;
-        match self.scope().is_permitted(&topic, Topic::may_write) {
-            true => Ok(topic),
-            false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into()),
+        if self.scope().is_permitted(&topic, Topic::may_write) {
+            Ok(topic)
+        } else {
+            Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into())
         }
     }
 
@@ -118,9 +119,10 @@ pub(crate) async fn run_detached<T: Send + 'static>(
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     front_http_common::parse_json(body).map_err(|rejection| {
-        match rejection.message.contains("invalid type:") {
-            true => Code::BAD_REQUEST.with_message(rejection),
-            false => rejection.into(),
+        if rejection.message.contains("invalid type:") {
+            Code::BAD_REQUEST.with_message(rejection)
+        } else {
+            rejection.into()
         }
     })
 }
@@ -141,11 +143,12 @@ pub(crate) struct Lenient<T>(pub(crate) T);
 impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Lenient<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let raw = <&RawValue>::deserialize(deserializer)?.get();
-        let parsed = match raw.starts_with(['"', '[', '{', 'n']) {
-            true => serde_json::from_str::<String>(raw)
+        let parsed = if raw.starts_with(['"', '[', '{', 'n']) {
+            serde_json::from_str::<String>(raw)
                 .map_err(D::Error::custom)?
-                .parse(),
-            false => raw.parse(),
+                .parse()
+        } else {
+            raw.parse()
         };
         parsed.map(Self).map_err(D::Error::custom)
     }

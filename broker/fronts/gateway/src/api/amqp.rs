@@ -212,10 +212,12 @@ pub(super) async fn read(Path(queue): Path<String>, call: Call) -> Result {
         return Ok(response);
     }
     let mut client = Box::new(connect(&call).await?);
-    let latency = match is_replay || read.keep.is_some() || read.mode.wait >= KNOWN_BACKLOG_WAIT {
-        true => UNKNOWN_BACKLOG_WAIT,
-        false if client.inspect_queue(&queue).await?.messages > 0 => KNOWN_BACKLOG_WAIT,
-        false => Duration::ZERO,
+    let latency = if is_replay || read.keep.is_some() || read.mode.wait >= KNOWN_BACKLOG_WAIT {
+        UNKNOWN_BACKLOG_WAIT
+    } else if client.inspect_queue(&queue).await?.messages > 0 {
+        KNOWN_BACKLOG_WAIT
+    } else {
+        Duration::ZERO
     };
     read.start(
         Source::Amqp {

@@ -226,11 +226,12 @@ pub(super) async fn find(call: &Call, client_id: &str) -> Result<SubscriptionHan
         },
     )
     .await?;
-    match client.session_present {
-        true => register_session(call, client, KEEP_ALIVE),
-        false => Err(Error::not_found(format!(
+    if client.session_present {
+        register_session(call, client, KEEP_ALIVE)
+    } else {
+        Err(Error::not_found(format!(
             "session {client_id:?} does not exist or has expired: create it with PUT"
-        ))),
+        )))
     }
 }
 

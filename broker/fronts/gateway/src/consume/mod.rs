@@ -225,11 +225,12 @@ pub(crate) fn subscription_ended() -> Error {
 /// Returns the subject or topic filter in the path, followed by those in the `also` query parameter.
 pub(crate) fn filters(call: &Call, first: String) -> Result<Vec<String>> {
     let filters: Vec<_> = [first].into_iter().chain(call.query_values("also")).collect();
-    match filters.len() > MAX_FILTERS {
-        true => Err(Error::invalid(format!(
+    if filters.len() > MAX_FILTERS {
+        Err(Error::invalid(format!(
             "a read has at most {MAX_FILTERS} filters"
-        ))),
-        false => Ok(filters),
+        )))
+    } else {
+        Ok(filters)
     }
 }
 

@@ -36,9 +36,10 @@ impl Operation {
     /// Runs the operation on `node`. If that node is not in the cluster, runs it locally, where the state is reported as not
     /// found.
     pub(crate) async fn run<T: DeserializeOwned>(self, call: &Call, node: u64) -> Result<T> {
-        let value = match call.is_peer(node) {
-            true => self.forward(call, node).await?,
-            false => self.run_here(call).await?,
+        let value = if call.is_peer(node) {
+            self.forward(call, node).await?
+        } else {
+            self.run_here(call).await?
         };
         serde_json::from_value(value).map_err(Error::unavailable)
     }
@@ -51,9 +52,10 @@ impl Operation {
         let body = axum::body::to_bytes(body, usize::MAX)
             .await
             .map_err(Error::unavailable)?;
-        match head.status.is_success() {
-            true => serde_json::from_slice(&body).map_err(Error::unavailable),
-            false => Err(serde_json::from_slice(&body).unwrap_or_else(Error::unavailable)),
+        if head.status.is_success() {
+            serde_json::from_slice(&body).map_err(Error::unavailable)
+        } else {
+            Err(serde_json::from_slice(&body).unwrap_or_else(Error::unavailable))
         }
     }
 
@@ -73,12 +75,13 @@ impl Operation {
 }
 
 pub(crate) async fn serve(call: Call) -> Result<Json<Value>> {
-    match call.caller.is_forwarded() {
-        true => front_http_common::parse_json::<Operation>(&call.body)?
+    if call.caller.is_forwarded() {
+        front_http_common::parse_json::<Operation>(&call.body)?
             .run_here(&call)
             .await
-            .map(Json),
-        false => Err(Error::not_found("no such path")),
+            .map(Json)
+    } else {
+        Err(Error::not_found("no such path"))
     }
 }
 

@@ -91,17 +91,17 @@ impl Caller {
         while first.status == 0 {
             first = exchange.pull(None).await?;
         }
-        let mut response = Response::new(match first.end {
-            true => Body::from(first.body),
-            false => {
-                let rest = stream::try_unfold(exchange, |mut exchange| async move {
-                    match exchange.has_ended {
-                        true => Ok::<_, ForwardError>(None),
-                        false => Ok(Some((exchange.pull(None).await?.body, exchange))),
-                    }
-                });
-                Body::from_stream(stream::iter([Ok(first.body)]).chain(rest))
-            }
+        let mut response = Response::new(if first.end {
+            Body::from(first.body)
+        } else {
+            let rest = stream::try_unfold(exchange, |mut exchange| async move {
+                if exchange.has_ended {
+                    Ok::<_, ForwardError>(None)
+                } else {
+                    Ok(Some((exchange.pull(None).await?.body, exchange)))
+                }
+            });
+            Body::from_stream(stream::iter([Ok(first.body)]).chain(rest))
         });
         *response.status_mut() =
             StatusCode::from_u16(first.status as u16).map_err(|_| ForwardError::OutcomeUnknown)?;

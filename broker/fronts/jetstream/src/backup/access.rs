@@ -128,9 +128,12 @@ impl RestorePermissions for TransferRequester {
     }
 
     fn allows_message(&self, subject: &[u8], block: &[u8]) -> bool {
-        let allows = |subject: &[u8]| match is_reserved(subject) {
-            true => self.principal.may_read_stored(subject) && self.principal.has_full_access(),
-            false => !self.principal.denies_publish(subject),
+        let allows = |subject: &[u8]| {
+            if is_reserved(subject) {
+                self.principal.may_read_stored(subject) && self.principal.has_full_access()
+            } else {
+                !self.principal.denies_publish(subject)
+            }
         };
         !self.principal.is_restricted()
             || (allows(subject)

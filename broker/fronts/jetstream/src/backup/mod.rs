@@ -62,9 +62,10 @@ pub(super) async fn handle(jetstream: &Arc<JetStream>, request: &Request, transf
     };
     let Err(error) = started else { return false };
     if !request.reply.is_empty() && error.should_respond() {
-        let json = match transfer.is_restore {
-            true => api_json::encode_response::<receive::Accepted>("stream_restore", &Err(error)),
-            false => api_json::encode_response::<()>("stream_snapshot", &Err(error)),
+        let json = if transfer.is_restore {
+            api_json::encode_response::<receive::Accepted>("stream_restore", &Err(error))
+        } else {
+            api_json::encode_response::<()>("stream_snapshot", &Err(error))
         };
         jetstream.send(&request.account, &request.reply, b"", &json);
     }

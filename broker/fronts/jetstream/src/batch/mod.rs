@@ -61,14 +61,16 @@ impl Batches {
 
     /// Handles the message if it belongs to a kind of batch that the stream allows, and returns whether it did.
     pub(super) fn try_accept(self: &Arc<Self>, ingest: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
-        let accepted = match reply.ends_with(FAST_SUFFIX) {
-            true => ingest
+        let accepted = if reply.ends_with(FAST_SUFFIX) {
+            ingest
                 .stream()
                 .allows_batched()
-                .then(|| self.accept_fast(ingest, message, reply)),
-            false if ingest.stream().allows_atomic() => atomic::BatchHeaders::parse(message.headers)
-                .map(|headers| self.accept_atomic(ingest, message, &headers, reply)),
-            false => None,
+                .then(|| self.accept_fast(ingest, message, reply))
+        } else if ingest.stream().allows_atomic() {
+            atomic::BatchHeaders::parse(message.headers)
+                .map(|headers| self.accept_atomic(ingest, message, &headers, reply))
+        } else {
+            None
         };
         if let Some(Err(error)) = &accepted {
             self.refuse(ingest, reply, error);

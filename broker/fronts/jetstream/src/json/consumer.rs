@@ -168,9 +168,10 @@ impl From<config::ConsumerConfig> for ConsumerConfig {
         let config = config.with_owner(None);
         Self {
             durable_name: config.durable,
-            name: match config.is_unnamed {
-                true => Box::default(),
-                false => config.name,
+            name: if config.is_unnamed {
+                Box::default()
+            } else {
+                config.name
             },
             description: config.description,
             deliver_policy: config.deliver_policy,

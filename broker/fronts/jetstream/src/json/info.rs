@@ -112,13 +112,15 @@ impl From<streams::ClusterInfo> for ClusterInfo {
             name: info.name,
             leader_since: Time(info.leader_since_ns),
             system_account: is_replicated,
-            traffic_account: match is_replicated {
-                true => SYSTEM_ACCOUNT.into(),
-                false => Box::default(),
+            traffic_account: if is_replicated {
+                SYSTEM_ACCOUNT.into()
+            } else {
+                Box::default()
             },
-            raft_group: match info.replicas.is_empty() {
-                true => Box::default(),
-                false => info.group,
+            raft_group: if info.replicas.is_empty() {
+                Box::default()
+            } else {
+                info.group
             },
             leader: info.leader.unwrap_or_default(),
             replicas: info.replicas.into_iter().map(replica).collect(),

@@ -40,9 +40,10 @@ pub(super) fn meta_cluster(jetstream: &JetStream) -> Option<MetaCluster> {
         name: jetstream.front.cluster().unwrap_or_default().to_owned(),
         leader: leader.map(|member| member.name.clone()).unwrap_or_default(),
         peer: leader.map(|member| member.node.to_string()).unwrap_or_default(),
-        replicas: match group.is_leader {
-            true => replicas(jetstream, &group, streams.node()),
-            false => Vec::new(),
+        replicas: if group.is_leader {
+            replicas(jetstream, &group, streams.node())
+        } else {
+            Vec::new()
         },
         cluster_size: group.members.len(),
         pending: group.committed.saturating_sub(group.applied),

@@ -211,9 +211,10 @@ async fn stream_details(
         .into_iter()
         .zip(jetstream.describe_all(account, local_streams).await)
     {
-        let consumer_detail = match options.consumers {
-            true => all_consumers(streams, account, &name).await,
-            false => Vec::new(),
+        let consumer_detail = if options.consumers {
+            all_consumers(streams, account, &name).await
+        } else {
+            Vec::new()
         };
         let mut info = info.into_detail(options.config);
         info.cluster = Some(match info.cluster {

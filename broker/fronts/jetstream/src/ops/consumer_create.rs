@@ -89,8 +89,9 @@ fn check_filter(filter: Option<&str>, config: &ConsumerConfig) -> Result<(), Api
     if !config.filter_subjects.is_empty() {
         return Err(ApiError::filters_in_subject());
     }
-    match *config.filter_subject == *filter {
-        true => Ok(()),
-        false => Err(ApiError::filter_mismatch()),
+    if *config.filter_subject == *filter {
+        Ok(())
+    } else {
+        Err(ApiError::filter_mismatch())
     }
 }

@@ -52,9 +52,10 @@ pub(super) async fn step_down_metadata(context: &Context<'_>) -> Result<Success,
 }
 
 pub(super) fn require_cluster(context: &Context<'_>) -> Result<(), ApiError> {
-    match context.streams.is_clustered() {
-        true => Ok(()),
-        false => Err(ApiError::cluster_required()),
+    if context.streams.is_clustered() {
+        Ok(())
+    } else {
+        Err(ApiError::cluster_required())
     }
 }
 

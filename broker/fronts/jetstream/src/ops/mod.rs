@@ -60,16 +60,18 @@ impl Context<'_> {
     }
 
     fn expect_empty(&self) -> Result<(), ApiError> {
-        match json::is_empty(self.body()) {
-            true => Ok(()),
-            false => Err(ApiError::payload_not_empty()),
+        if json::is_empty(self.body()) {
+            Ok(())
+        } else {
+            Err(ApiError::payload_not_empty())
         }
     }
 
     fn expect_body(&self) -> Result<(), ApiError> {
-        match json::is_empty(self.body()) {
-            true => Err(ApiError::bad_request()),
-            false => Ok(()),
+        if json::is_empty(self.body()) {
+            Err(ApiError::bad_request())
+        } else {
+            Ok(())
         }
     }
 

@@ -140,9 +140,10 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
     require_cluster(context)?;
     context.expect_body()?;
     let request: request::RemovePeer = context.parse_body()?;
-    let node = match request.peer_id.is_empty() {
-        true => request.peer,
-        false => request.peer_id,
+    let node = if request.peer_id.is_empty() {
+        request.peer
+    } else {
+        request.peer_id
     };
     let removed = context
         .streams

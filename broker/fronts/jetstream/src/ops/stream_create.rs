@@ -74,9 +74,10 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
 }
 
 pub(crate) fn check_name(stream: &str, json: &StreamConfig) -> Result<(), ApiError> {
-    match *json.name == *stream {
-        true => Ok(()),
-        false => Err(ApiError::stream_mismatch()),
+    if *json.name == *stream {
+        Ok(())
+    } else {
+        Err(ApiError::stream_mismatch())
     }
 }
 

@@ -116,9 +116,10 @@ pub(crate) async fn describe_configs(
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let describe = |index, resource: &ConfigResource| {
-        let found = match index < MAX_DESCRIBED {
-            true => resource_configs(context, resource),
-            false => Err(ErrorCode::POLICY_VIOLATION),
+        let found = if index < MAX_DESCRIBED {
+            resource_configs(context, resource)
+        } else {
+            Err(ErrorCode::POLICY_VIOLATION)
         };
         let (error, mut configs) = match found {
             Ok(configs) => (ErrorCode::NONE, configs),
@@ -158,9 +159,10 @@ fn resource_configs(
         TOPIC => {
             let topic = context.topic(&resource.name);
             let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-            match context.may_see(&topic) {
-                true => Ok(describe_topic_configs(client, &topic.config)),
-                false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
+            if context.may_see(&topic) {
+                Ok(describe_topic_configs(client, &topic.config))
+            } else {
+                Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
             }
         }
         BROKER => {

@@ -24,9 +24,10 @@ pub(crate) fn too_many_entries() -> String {
 pub(crate) async fn create(context: &Context<'_>, request: &CreateTopicsRequest) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in &request.topics {
-        let result = match topics.len() < MAX_DESCRIBED {
-            true => create_one(context, wanted, request.validate_only).await,
-            false => Err((ErrorCode::POLICY_VIOLATION, too_many_entries())),
+        let result = if topics.len() < MAX_DESCRIBED {
+            create_one(context, wanted, request.validate_only).await
+        } else {
+            Err((ErrorCode::POLICY_VIOLATION, too_many_entries()))
         };
         topics.push(match result {
             Ok((partitions, config)) => CreatedTopic {

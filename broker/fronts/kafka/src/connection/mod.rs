@@ -110,9 +110,10 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
             reason
         }
     };
-    match reason.is_error() {
-        true => tracing::error!("{peer} - kafka: {reason}"),
-        false => tracing::debug!("{peer} - kafka: {reason}"),
+    if reason.is_error() {
+        tracing::error!("{peer} - kafka: {reason}");
+    } else {
+        tracing::debug!("{peer} - kafka: {reason}");
     }
     front.counts.open.fetch_sub(1, Ordering::Relaxed);
 }

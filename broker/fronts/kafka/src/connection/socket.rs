@@ -50,9 +50,10 @@ impl Socket {
     pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
         let transport = Transport::new(accepted.stream, accepted.layers, accepted.permit)?;
         Ok(Self {
-            scratch: match transport.is_layered() {
-                true => vec![0; READ_BYTES],
-                false => Vec::new(),
+            scratch: if transport.is_layered() {
+                vec![0; READ_BYTES]
+            } else {
+                Vec::new()
             },
             transport,
             input: BytesMut::from(&accepted.early_data[..]),
@@ -152,37 +153,31 @@ impl Socket {
     }
 
     async fn read(&mut self) -> Result<(), CloseReason> {
-        let closed = match self.transport.is_layered() {
-            false => {
-                let read = poll_fn(|cx| {
-                    ready!(self.charge.poll_ready(cx))?;
-                    self.transport
-                        .poll_read_buf(cx, &mut self.input)
-                        .map_err(CloseReason::from)
-                });
-                read.await? == 0
+        let closed = if self.transport.is_layered() {
+            let read = poll_fn(|cx| {
+                ready!(self.charge.poll_ready(cx))?;
+                self.transport
+                    .poll_read_layered(cx, &mut self.scratch, &mut self.plain)
+                    .map_err(CloseReason::from)
+            });
+            let decoded = read.await?;
+            self.input.extend_from_slice(&self.plain);
+            self.plain.clear();
+            // Flush TLS protocol messages now, instead of with the next response.
+            match self.transport.flush_wire() {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
+                _ => matches!(decoded, Decoded::Closed),
             }
-            true => {
-                let read = poll_fn(|cx| {
-                    ready!(self.charge.poll_ready(cx))?;
-                    self.transport
-                        .poll_read_layered(cx, &mut self.scratch, &mut self.plain)
-                        .map_err(CloseReason::from)
-                });
-                let decoded = read.await?;
-                self.input.extend_from_slice(&self.plain);
-                self.plain.clear();
-                // Flush TLS protocol messages now, instead of with the next response.
-                match self.transport.flush_wire() {
-                    Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
-                    _ => matches!(decoded, Decoded::Closed),
-                }
-            }
+        } else {
+            let read = poll_fn(|cx| {
+                ready!(self.charge.poll_ready(cx))?;
+                self.transport
+                    .poll_read_buf(cx, &mut self.input)
+                    .map_err(CloseReason::from)
+            });
+            read.await? == 0
         };
-        match closed {
-            true => Err(CloseReason::Closed),
-            false => Ok(()),
-        }
+        if closed { Err(CloseReason::Closed) } else { Ok(()) }
     }
 
     /// Writes all of `pieces`. `write_timeout` limits how long the socket may stay unwritable.
@@ -207,9 +202,10 @@ impl Socket {
                 .take(MAX_SLICES)
                 .map(|piece| IoSlice::new(piece))
                 .collect();
-            let written = match slices.is_empty() {
-                true => self.transport.flush_wire().map(|()| 0),
-                false => self.transport.try_write(&slices),
+            let written = if slices.is_empty() {
+                self.transport.flush_wire().map(|()| 0)
+            } else {
+                self.transport.try_write(&slices)
             };
             match written {
                 Ok(count) => advance(&mut pieces, count),

@@ -76,12 +76,13 @@ async fn coordinator(context: &Context<'_>) -> Result<(i32, String, i32), Refuse
 
 pub(crate) async fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let is_single = context.version < 3;
-    let members = match is_single {
-        true => vec![LeavingMember {
+    let members = if is_single {
+        vec![LeavingMember {
             member: request.member,
             ..LeavingMember::default()
-        }],
-        false => request.members,
+        }]
+    } else {
+        request.members
     };
     let (error, members) = match context.leave(&request.group, members).await {
         Ok(left) => (

@@ -185,12 +185,13 @@ fn describe(pair: &ConnectionPair<Session>, subscriptions: bool) -> Option<Clien
         let outbox = &client.outbox;
         // Only a client that reads from the stream has a backlog there; one on live delivery has just its in-memory queue.
         let is_behind = matches!(outbox.state, Feed::Behind | Feed::Reading);
-        let filters = match is_behind {
-            true => client
+        let filters = if is_behind {
+            client
                 .stream_subscriptions()
                 .flat_map(|stored| stored.filters)
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         };
         let list = client
             .subscriptions

@@ -120,9 +120,12 @@ pub(crate) fn admit(
     let (node, id) = (Arc::clone(&connection.local.front.node), conn.id());
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let is_free = take_over(&node, key, id, user).await;
-        let then: Continuation = Box::new(move |connection, _| match is_free {
-            true => start_lookup(connection, connect_options, &principal),
-            false => Err(foreign_session_error()),
+        let then: Continuation = Box::new(move |connection, _| {
+            if is_free {
+                start_lookup(connection, connect_options, &principal)
+            } else {
+                Err(foreign_session_error())
+            }
         });
         then
     }));
@@ -139,12 +142,13 @@ fn check_will(
     };
     publish::subject_of(connection, &will.topic)?;
     summary.check_size(principal.max_payload())?;
-    match will.is_permitted(principal) && !summary.has_reserved_reply() {
-        true => Ok(()),
-        false => Err(CloseReason::with_text(
+    if will.is_permitted(principal) && !summary.has_reserved_reply() {
+        Ok(())
+    } else {
+        Err(CloseReason::with_text(
             ReasonCode::NOT_AUTHORIZED,
             "not authorized to publish to the will topic",
-        )),
+        ))
     }
 }
 
@@ -425,9 +429,10 @@ fn attach_session(
     }
     connection.with_client(|client| retained::resume(client, &unsent));
     let after = AfterSave::ConnAck(Box::new(acceptance));
-    match registers {
-        true => persistence::register(connection, conn, after),
-        false => persistence::save(connection, conn, Some(after)),
+    if registers {
+        persistence::register(connection, conn, after);
+    } else {
+        persistence::save(connection, conn, Some(after));
     }
     Ok(())
 }

@@ -107,9 +107,10 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
         return;
     }
     let mut final_record = persistence::record(connection, client);
-    match is_stopping && delayed.is_some() {
-        true => final_record.attached_process = store.process_id,
-        false => final_record.detached_ms = now_ms(),
+    if is_stopping && delayed.is_some() {
+        final_record.attached_process = store.process_id;
+    } else {
+        final_record.detached_ms = now_ms();
     }
     final_record.will = delayed;
     if store.streams.try_format_5().is_some() {

@@ -336,9 +336,10 @@ pub(crate) fn select_live_messages(
             *entry
         };
         let encoder = encoder::for_version(client.version);
-        match encoder.write_one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
-            true => written += 1,
-            false => count(&connection.local.front.counts.dropped),
+        if encoder.write_one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
+            written += 1;
+        } else {
+            count(&connection.local.front.counts.dropped)
         }
     }
     RunSelection::Written(written)

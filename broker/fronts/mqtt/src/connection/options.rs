@@ -42,9 +42,10 @@ pub(crate) fn connect_options(
     if is_id_assigned && !is_v5 && !packet.clean_start {
         return Err(CloseReason::code(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID));
     }
-    let id = match is_id_assigned {
-        true => generate_client_id().into(),
-        false => packet.client_id.into(),
+    let id = if is_id_assigned {
+        generate_client_id().into()
+    } else {
+        packet.client_id.into()
     };
     let requested_s = match (is_v5, packet.clean_start) {
         (true, _) => packet.session_expiry_s,

@@ -48,9 +48,10 @@ impl SharedDeliveries {
                 delivery.payload,
             );
         }
-        match self.node.inject(injection).is_queue_full || !self.gate.is_open() {
-            true => DeliveryCapacity::Full,
-            false => DeliveryCapacity::Available,
+        if self.node.inject(injection).is_queue_full || !self.gate.is_open() {
+            DeliveryCapacity::Full
+        } else {
+            DeliveryCapacity::Available
         }
     }
 

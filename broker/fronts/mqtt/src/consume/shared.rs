@@ -339,9 +339,10 @@ fn on_request_ended(
 ) {
     let membership = connection.with_client(|client| {
         let share = client.shares.as_mut()?.joined.get_mut(slot)?;
-        match is_consumer_missing {
-            true => share.requests.clear(),
-            false => share.requests.finish(request),
+        if is_consumer_missing {
+            share.requests.clear();
+        } else {
+            share.requests.finish(request);
         }
         Some((client.account_streams.clone()?, share.filter.clone()))
     });

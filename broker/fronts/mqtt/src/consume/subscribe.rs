@@ -379,9 +379,10 @@ pub(crate) fn unregister(connection: &Connection, conn: &Rc<Conn>, subjects: &Su
 pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Unsubscribe<'_>) {
     let mut codes = Vec::new();
     for filter in packet.filters() {
-        codes.push(match remove(connection, conn, filter) {
-            true => ReasonCode::SUCCESS,
-            false => ReasonCode::NO_SUBSCRIPTION_EXISTED,
+        codes.push(if remove(connection, conn, filter) {
+            ReasonCode::SUCCESS
+        } else {
+            ReasonCode::NO_SUBSCRIPTION_EXISTED
         });
     }
     let unsuback = connection.with_client(|client| {

@@ -201,13 +201,14 @@ pub(crate) fn publish(
         publisher,
     };
     let headers = mqtt::encode(envelope, packet.properties.iter());
-    let code = match packet.qos == QoS::AtLeastOnce
+    let code = if packet.qos == QoS::AtLeastOnce
         && account_streams
             .as_ref()
             .is_some_and(|account_streams| has_no_recipients(account_streams, &subject))
     {
-        true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
-        false => ReasonCode::SUCCESS,
+        ReasonCode::NO_MATCHING_SUBSCRIBERS
+    } else {
+        ReasonCode::SUCCESS
     };
     if packet.qos == QoS::AtMostOnce && !packet.retain && !retain::is_deferring(connection) {
         let message = Message {
@@ -283,11 +284,12 @@ fn route(
     incoming: Arc<Incoming>,
 ) {
     let sender = storing::sender(connection, conn, Some(account_streams));
-    let authorized = match incoming.is_resent {
-        false => publish_live(sender, &incoming.message()).ok(),
-        true => AuthorizedPublish::check(conn, &incoming.subject)
+    let authorized = if incoming.is_resent {
+        AuthorizedPublish::check(conn, &incoming.subject)
             .ok()
-            .filter(|_| may_store_again(connection, &incoming.subject)),
+            .filter(|_| may_store_again(connection, &incoming.subject))
+    } else {
+        publish_live(sender, &incoming.message()).ok()
     };
     let Some(authorized) = authorized else {
         let code = deny(connection);

@@ -146,9 +146,10 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, 
             ));
         }
         Err(error) if connection.with_client(|client| client.version) != Some(Version::V5) => {
-            return match is_permanent(error) {
-                true => quarantine_and_acknowledge(connection, conn, number, error.clone()),
-                false => disconnect_later(connection, error),
+            return if is_permanent(error) {
+                quarantine_and_acknowledge(connection, conn, number, error.clone())
+            } else {
+                disconnect_later(connection, error)
             };
         }
         Err(error)

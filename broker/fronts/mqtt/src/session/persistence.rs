@@ -293,17 +293,18 @@ pub(crate) fn put(
     };
     let bytes = subject.len() + payload.len();
     let mut batch = connection.local.state.batch.borrow_mut();
-    let mut publishing = match client.save_state.has_record {
-        true => store::begin_publish(
+    let mut publishing = if client.save_state.has_record {
+        store::begin_publish(
             &mut batch,
             &account_streams.sessions,
             &subject,
             bytes,
             &conditions,
-        )?,
+        )?
+    } else {
         // The record that only registers a temporary connection is accepted even by a full store, since it is small and is
         // deleted with its connection.
-        false => batch.to_free_space(&account_streams.sessions, bytes),
+        batch.to_free_space(&account_streams.sessions, bytes)
     };
     let message = store::native_publish(&subject, b"", payload, conditions);
     publishing.push(&message, &ticket().encode());

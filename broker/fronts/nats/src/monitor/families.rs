@@ -142,9 +142,10 @@ fn peer_label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
     let (name, id) = (&route.remote_name, &route.remote_id);
     let has_same_name = |other: &RouteSnapshot| other.remote_name == *name && other.remote_id != *id;
     let mut others = cluster.routes.iter().filter(|other| has_same_name(other));
-    let is_shared = match route.is_up {
-        true => others.any(|other| other.is_up),
-        false => others.next().is_some(),
+    let is_shared = if route.is_up {
+        others.any(|other| other.is_up)
+    } else {
+        others.next().is_some()
     };
     match name.as_str() {
         "" => id.clone(),

@@ -132,9 +132,10 @@ async fn serve_subsz(source: Arc<dyn MonitorSource>, request: Request) -> Result
     let options = SubszOptions::parse(&request.query)?;
     let server_id = source.server().await.server_id;
     let accounts = source.accounts().await;
-    let subscriptions = match options.subscriptions {
-        true => Some(source.subscriptions(options.account.clone()).await),
-        false => None,
+    let subscriptions = if options.subscriptions {
+        Some(source.subscriptions(options.account.clone()).await)
+    } else {
+        None
     };
     Ok(Reply::json(&subsz(
         &server_id,

@@ -121,9 +121,12 @@ impl ServerFilter {
     }
 
     pub(super) fn matches(&self, server: &ServerInfo) -> bool {
-        let field_matches = |expected: &str, actual: &str| match self.exact_match {
-            true => expected.is_empty() || expected == actual,
-            false => actual.contains(expected),
+        let field_matches = |expected: &str, actual: &str| {
+            if self.exact_match {
+                expected.is_empty() || expected == actual
+            } else {
+                actual.contains(expected)
+            }
         };
         field_matches(&self.server_name, &server.name)
             && field_matches(&self.host, &server.host)

@@ -14,9 +14,10 @@ pub(super) fn without_secrets(json: &[u8]) -> String {
         return REDACTED.to_owned();
     };
     let redacted = fields.into_iter().map(|(name, value)| {
-        let value = match is_secret(&name) || value.is_object() || value.is_array() {
-            true => Value::from(REDACTED),
-            false => value,
+        let value = if is_secret(&name) || value.is_object() || value.is_array() {
+            Value::from(REDACTED)
+        } else {
+            value
         };
         format!("{}:{value}", Value::from(name))
     });

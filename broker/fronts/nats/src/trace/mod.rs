@@ -85,9 +85,10 @@ fn argument(bytes: &[u8]) -> String {
 fn escape_for_terminal(bytes: &[u8]) -> String {
     let mut escaped = String::with_capacity(bytes.len());
     for character in String::from_utf8_lossy(bytes).chars() {
-        match character.is_control() {
-            true => escaped.extend(character.escape_default()),
-            false => escaped.push(character),
+        if character.is_control() {
+            escaped.extend(character.escape_default())
+        } else {
+            escaped.push(character)
         }
     }
     escaped
@@ -95,20 +96,20 @@ fn escape_for_terminal(bytes: &[u8]) -> String {
 
 /// Formats a payload line, truncated as configured. Returns `None` if there is nothing to log.
 fn payload_line(config: &TraceConfig, body: &[u8], header_len: usize) -> Option<String> {
-    let logged = match config.headers_only {
-        true => body[..header_len].strip_suffix(b"\r\n\r\n")?,
-        false => body,
+    let logged = if config.headers_only {
+        body[..header_len].strip_suffix(b"\r\n\r\n")?
+    } else {
+        body
     };
     if logged.is_empty() {
         return None;
     }
     let limit = config.max_payload_bytes;
-    Some(match limit > 0 && logged.len() > limit {
-        true => {
-            let quoted = quote(&logged[..limit]);
-            format!("MSG_PAYLOAD: [{}...\"]", &quoted[..quoted.len() - 1])
-        }
-        false => format!("MSG_PAYLOAD: [{}]", quote(logged)),
+    Some(if limit > 0 && logged.len() > limit {
+        let quoted = quote(&logged[..limit]);
+        format!("MSG_PAYLOAD: [{}...\"]", &quoted[..quoted.len() - 1])
+    } else {
+        format!("MSG_PAYLOAD: [{}]", quote(logged))
     })
 }
 

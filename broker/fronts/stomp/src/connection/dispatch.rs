@@ -164,9 +164,12 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64) 
 
 /// Closes the connection after DISCONNECT, once all earlier frames have completed.
 fn finish_disconnect(connection: &Connection, conn: &Rc<Conn>) {
-    let id = connection.with_client(|client| match client.receipts.is_empty() {
-        true => client.pending_disconnect.clone(),
-        false => None,
+    let id = connection.with_client(|client| {
+        if client.receipts.is_empty() {
+            client.pending_disconnect.clone()
+        } else {
+            None
+        }
     });
     if let Some(id) = id.flatten() {
         for reader in consumers::closable_readers(connection) {

@@ -281,9 +281,10 @@ pub(crate) fn end(
         client.queues.retain(|cached, _| cached.name != declaration.name);
         Some(((declaration, stream), reader.mode() == AckMode::Auto))
     })??;
-    match is_draining {
-        true => consumers::pump(connection, conn),
-        false => drop(consumers::stop_reader(connection, conn, number)),
+    if is_draining {
+        consumers::pump(connection, conn);
+    } else {
+        consumers::stop_reader(connection, conn, number);
     }
     Some(queue)
 }

@@ -69,9 +69,10 @@ pub(crate) fn subscribe(
     };
     let bind = |route: Route| {
         let declaration = bound_queue(connection, conn, frame, &key, &route)?;
-        match exchanges::bind(connection, conn, frame, (&declaration, &route))? {
-            true => read(declaration, None),
-            false => Ok(None),
+        if exchanges::bind(connection, conn, frame, (&declaration, &route))? {
+            read(declaration, None)
+        } else {
+            Ok(None)
         }
     };
     let subscribed = match Destination::parse(&text)? {
@@ -184,14 +185,15 @@ fn bound_queue(
     key: &str,
     route: &Route,
 ) -> Result<QueueDeclaration, Refusal> {
-    let mut declaration = match is_durable(frame) || frame.headers.get("x-queue-name").is_some() {
-        true => named_queue(
+    let mut declaration = if is_durable(frame) || frame.headers.get("x-queue-name").is_some() {
+        named_queue(
             frame,
             key,
             &format!("{}/{}", route.exchange, route.key),
             Vec::new(),
-        )?,
-        false => exchanges::temporary_queue(connection, conn)?,
+        )?
+    } else {
+        exchanges::temporary_queue(connection, conn)?
     };
     declaration.lifetime.owner = declaration
         .lifetime
@@ -448,9 +450,10 @@ fn delete_queue(
     };
     connection.with_client(|client| client.exclusive_queues.remove(&declaration.name));
     let deleting = store.runtime.clone().spawn(async move {
-        match is_temporary(&declaration) {
-            true => Ok(store.queues.expire(&queue).await?),
-            false => store.queues.delete(&principal, &declaration, &queue).await,
+        if is_temporary(&declaration) {
+            Ok(store.queues.expire(&queue).await?)
+        } else {
+            store.queues.delete(&principal, &declaration, &queue).await
         }
     });
     connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {

@@ -37,9 +37,10 @@ impl fmt::Display for Route {
             return write!(f, "{TOPIC_PREFIX}{}", self.key);
         }
         write!(f, "/exchange/{}", self.exchange.replace('/', "%2F"))?;
-        match self.key.is_empty() {
-            true => Ok(()),
-            false => write!(f, "/{}", self.key.replace('/', "%2F")),
+        if self.key.is_empty() {
+            Ok(())
+        } else {
+            write!(f, "/{}", self.key.replace('/', "%2F"))
         }
     }
 }

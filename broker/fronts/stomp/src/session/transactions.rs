@@ -102,11 +102,12 @@ fn add(connection: &Connection, name: &str, operation: Operation) -> Result<(), 
             .ok_or_else(|| unknown_transaction(name))?;
         transactions.bytes += operation.bytes();
         operations.push(operation);
-        match transactions.bytes > max_bytes {
-            true => Err(Refusal::session(format!(
+        if transactions.bytes > max_bytes {
+            Err(Refusal::session(format!(
                 "open transactions exceed the size limit (stomp.max_transaction is {max_bytes} bytes)"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     });
     added.unwrap_or(Ok(()))

@@ -203,9 +203,10 @@ impl Connection {
             !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
             "expected HOST or HOST:PORT"
         );
-        let address = match host.contains(':') && !host.starts_with('[') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
+        let address = if host.contains(':') && !host.starts_with('[') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
         };
         self.keys.insert("address", json!(address));
         Ok(addresses

@@ -14,9 +14,10 @@ impl Server {
         let responses = self.request_all_nodes("$SYS.REQ.SERVER.PING.BRIDGEZ").await;
         let responses = responses.context("/bridgez on the monitoring port shows bridges as well")?;
         let bridges = merge_bridges(&responses);
-        match self.as_json {
-            true => print::json(&json!(bridges)),
-            false => print_bridges(&bridges),
+        if self.as_json {
+            print::json(&json!(bridges))
+        } else {
+            print_bridges(&bridges)
         }
     }
 }
@@ -28,9 +29,10 @@ fn merge_bridges(responses: &[Value]) -> Vec<Value> {
         for bridge in response["data"]["bridges"].as_array().into_iter().flatten() {
             let mut bridge = bridge.clone();
             let runs_here = bridge["state"] != "elsewhere";
-            bridge["node"] = match runs_here {
-                true => response["server"]["name"].clone(),
-                false => Value::Null,
+            bridge["node"] = if runs_here {
+                response["server"]["name"].clone()
+            } else {
+                Value::Null
             };
             let name = print::text(&bridge["name"]);
             if runs_here || !known.contains_key(&name) {
@@ -51,9 +53,10 @@ fn problems(bridge: &Value) -> String {
         .map(|direction| format!("{direction}: the receiver is full"))
         .chain(refused.map(|refusal| format!("filter {} refused", refusal["filter"])))
         .collect();
-    match bridge["error"].is_null() && !problems.is_empty() {
-        true => problems.join("; "),
-        false => print::text(&bridge["error"]),
+    if bridge["error"].is_null() && !problems.is_empty() {
+        problems.join("; ")
+    } else {
+        print::text(&bridge["error"])
     }
 }
 

@@ -40,13 +40,12 @@ impl Server {
                 force,
             } => {
                 let request = json!({ "account": account, "filter": filter, "payload": payload });
-                match delete {
-                    true => {
-                        let shown = escape::text(&filter);
-                        confirm(force, &format!("Delete the retained messages of {shown}"))?;
-                        self.delete_retained(request).await
-                    }
-                    false => self.list_retained(request).await,
+                if delete {
+                    let shown = escape::text(&filter);
+                    confirm(force, &format!("Delete the retained messages of {shown}"))?;
+                    self.delete_retained(request).await
+                } else {
+                    self.list_retained(request).await
                 }
             }
             MqttVerb::Trace { client_id, payload } => {

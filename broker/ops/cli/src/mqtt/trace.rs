@@ -42,9 +42,10 @@ impl Server {
                 continue;
             }
             let mut out = std::io::stdout().lock();
-            match self.as_json {
-                true => writeln!(out, "{}", escape::json(&event.to_string()))?,
-                false => writeln!(out, "{}", format_event(&event))?,
+            if self.as_json {
+                writeln!(out, "{}", escape::json(&event.to_string()))?;
+            } else {
+                writeln!(out, "{}", format_event(&event))?;
             }
             out.flush()?;
         }

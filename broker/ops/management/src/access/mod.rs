@@ -206,9 +206,10 @@ fn set_cookie(request: &PublicRequest, headers: &HeaderMap, token: &str, lifetim
             .get(name)
             .is_some_and(|value| value.as_bytes().starts_with(b"https"))
     };
-    let is_secure = match headers.contains_key(ORIGIN) {
-        true => is_https(ORIGIN.as_str()),
-        false => request.is_tls || is_https("x-forwarded-proto"),
+    let is_secure = if headers.contains_key(ORIGIN) {
+        is_https(ORIGIN.as_str())
+    } else {
+        request.is_tls || is_https("x-forwarded-proto")
     };
     let (seconds, secure) = (
         lifetime_ms.div_ceil(1000),

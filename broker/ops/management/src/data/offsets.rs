@@ -35,21 +35,21 @@ impl Service {
             _ => return Err(Kind::Invalid.with("pass position or time exactly if `to` names it")),
         };
         let work = async {
-            match reset.group.is_some() {
-                true => self.reset_group(actor.principal(), reader, source, reset).await,
-                false => {
-                    self.reset_consumer(actor.principal(), reader, source, reset)
-                        .await
-                }
+            if reset.group.is_some() {
+                self.reset_group(actor.principal(), reader, source, reset).await
+            } else {
+                self.reset_consumer(actor.principal(), reader, source, reset)
+                    .await
             }
         };
         let partition = reset
             .partition
             .map(|number| format!(":{number}"))
             .unwrap_or_default();
-        let (role, action) = match reset.dry_run {
-            true => (Role::Viewer, "offsets.preview"),
-            false => (Role::Operator, action),
+        let (role, action) = if reset.dry_run {
+            (Role::Viewer, "offsets.preview")
+        } else {
+            (Role::Operator, action)
         };
         let target = format!("{reader} on {source}{partition} to {goal}");
         let items = actor.change(role, action, &target, work).await?;

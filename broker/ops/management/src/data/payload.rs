@@ -34,9 +34,10 @@ impl Service {
             .flat_map(key_and_value)
             .flatten()
             .any(|part| part.schema_id().is_some());
-        let registry = match decodes && names_schema {
-            true => Some(self.schema_registry(actor)?.view().await),
-            false => None,
+        let registry = if decodes && names_schema {
+            Some(self.schema_registry(actor)?.view().await)
+        } else {
+            None
         };
         let mut renderer = Renderer {
             registry,

@@ -52,9 +52,10 @@ impl serde_json::ser::Formatter for SafeIntegerFormatter {
     }
 
     fn write_i128<W: ?Sized + Write>(&mut self, out: &mut W, value: i128) -> io::Result<()> {
-        match value.unsigned_abs() > u128::from(MAX_SAFE_INTEGER) {
-            true => write!(out, "\"{value}\""),
-            false => write!(out, "{value}"),
+        if value.unsigned_abs() > u128::from(MAX_SAFE_INTEGER) {
+            write!(out, "\"{value}\"")
+        } else {
+            write!(out, "{value}")
         }
     }
 }

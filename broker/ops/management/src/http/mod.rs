@@ -53,9 +53,10 @@ impl<S: Sync> FromRequestParts<S> for List {
     async fn from_request_parts(parts: &mut request::Parts, _: &S) -> Result<Self> {
         let Query(query) = Query::<ListQuery>::try_from_uri(&parts.uri)
             .map_err(|error| Kind::Invalid.with(error.body_text()))?;
-        match query.limit > Some(MAX_LIMIT) {
-            true => Err(Kind::Invalid.with(format!("limit must be at most {MAX_LIMIT}"))),
-            false => Ok(Self(query)),
+        if query.limit > Some(MAX_LIMIT) {
+            Err(Kind::Invalid.with(format!("limit must be at most {MAX_LIMIT}")))
+        } else {
+            Ok(Self(query))
         }
     }
 }

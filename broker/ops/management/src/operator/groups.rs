@@ -64,9 +64,10 @@ async fn groups(
                 }
                 let group = json!(group);
                 bytes += group.to_string().len();
-                match bytes <= MAX_RESPONSE_BYTES {
-                    true => groups.push(group),
-                    false => left_out += 1,
+                if bytes <= MAX_RESPONSE_BYTES {
+                    groups.push(group)
+                } else {
+                    left_out += 1;
                 }
             }
         }

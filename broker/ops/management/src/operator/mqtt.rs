@@ -200,13 +200,12 @@ impl MqttHandler {
         (action, target): (&str, &str),
         work: impl Future<Output = Result<Value>>,
     ) -> Result<Value> {
-        match request.is_from_client {
-            true => {
-                actor(&self.service, request, Arc::clone(account))?
-                    .change(Role::Operator, action, target, work)
-                    .await
-            }
-            false => work.await,
+        if request.is_from_client {
+            actor(&self.service, request, Arc::clone(account))?
+                .change(Role::Operator, action, target, work)
+                .await
+        } else {
+            work.await
         }
     }
 

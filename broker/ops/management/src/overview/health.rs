@@ -120,19 +120,20 @@ pub(super) fn missing_node_alarm(
         name, is_connected, ..
     }: &RosterNode,
 ) -> Alarm {
-    match is_connected {
-        true => alarm(
+    if *is_connected {
+        alarm(
             Warning,
             "node_unresponsive",
             Some(name),
             format!("Node {name} did not answer: it is overloaded, or the cluster is being upgraded."),
-        ),
-        false => alarm(
+        )
+    } else {
+        alarm(
             Critical,
             "node_down",
             Some(name),
             format!("Node {name} is unreachable."),
-        ),
+        )
     }
 }
 

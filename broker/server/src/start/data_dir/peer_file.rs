@@ -45,9 +45,10 @@ pub(in crate::start) async fn save_on_change(
 /// # Errors
 /// The file cannot be written or removed.
 pub(in crate::start) fn write(dir: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {
-    match peers.is_empty() {
-        true => remove(dir),
-        false => identity::write_atomically(&dir.join(PEERS_FILE), &encode(peers)),
+    if peers.is_empty() {
+        remove(dir)
+    } else {
+        identity::write_atomically(&dir.join(PEERS_FILE), &encode(peers))
     }
 }
 

@@ -63,9 +63,10 @@ pub(in crate::start) fn quarantine_dir(dir: &Path) -> io::Result<PathBuf> {
 /// Completes a [`quarantine_dir`] that a crash interrupted.
 pub(in crate::start) fn complete_interrupted(dir: &Path) -> io::Result<()> {
     let new = with_suffix(dir, "new");
-    match dir.exists() || !new.join(REJOIN_MARKER).exists() {
-        true => Ok(()),
-        false => fs::rename(new, dir),
+    if dir.exists() || !new.join(REJOIN_MARKER).exists() {
+        Ok(())
+    } else {
+        fs::rename(new, dir)
     }
 }
 

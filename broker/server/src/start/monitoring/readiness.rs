@@ -87,9 +87,10 @@ impl RuntimeProbe {
         let mut ping = self.ping.lock();
         ping.take_if(|(task, _)| task.is_finished());
         let (_, since) = ping.get_or_insert_with(|| (self.runtime.spawn(async {}), now));
-        match now - *since < STUCK_TIMEOUT {
-            true => Ok(()),
-            false => Err(Unhealthy::unavailable("the service threads are not responding")),
+        if now - *since < STUCK_TIMEOUT {
+            Ok(())
+        } else {
+            Err(Unhealthy::unavailable("the service threads are not responding"))
         }
     }
 }

@@ -45,9 +45,10 @@ impl OpenFiles {
     }
 
     fn partition(limit_files: usize, has_store: bool) -> Self {
-        let store_files = match has_store {
-            true => usize::try_from(mainstem_storage::open_files(limit_files as u64)).unwrap_or(usize::MAX),
-            false => 0,
+        let store_files = if has_store {
+            usize::try_from(mainstem_storage::open_files(limit_files as u64)).unwrap_or(usize::MAX)
+        } else {
+            0
         };
         let reserved = store_files.saturating_add(RESERVED_FILES.min(limit_files / 8));
         let client_files = (limit_files - reserved.min(limit_files / 2)).min(Semaphore::MAX_PERMITS);

@@ -145,9 +145,10 @@ pub(super) fn enabled_accounts(options: &StreamsOptions) -> EnabledAccounts {
             .filter(move |account| account.enabled == enabled);
         accounts.map(|account| account.name.clone()).collect()
     };
-    match options.others_enabled {
-        true => EnabledAccounts::Except(named(false)),
-        false => EnabledAccounts::Only(named(true)),
+    if options.others_enabled {
+        EnabledAccounts::Except(named(false))
+    } else {
+        EnabledAccounts::Only(named(true))
     }
 }
 

@@ -70,9 +70,10 @@ impl Catalog {
             .unwrap_or_default()
             .log_change(account, &link, is_suspended);
         let exchange: Arc<str> = link.source.into();
-        match is_suspended {
-            true => self.suspended.insert(row_ref),
-            false => self.suspended.remove(&row_ref),
+        if is_suspended {
+            self.suspended.insert(row_ref);
+        } else {
+            self.suspended.remove(&row_ref);
         };
         Some(match self.bindings.get(&row_ref).cloned() {
             Some(row) if is_suspended => Change::Unbind { exchange, row },

@@ -25,16 +25,18 @@ pub(crate) struct Topic {
 
 impl Topic {
     pub(crate) fn add(&mut self, key: &[u8], target: Target) {
-        match has_wildcard(key) {
-            true => self.patterns.add(key, target),
-            false => self.exact.add(key, target),
+        if has_wildcard(key) {
+            self.patterns.add(key, target)
+        } else {
+            self.exact.add(key, target)
         }
     }
 
     pub(crate) fn remove(&mut self, key: &[u8], target: Target) -> bool {
-        match has_wildcard(key) {
-            true => self.patterns.remove(key, target),
-            false => self.exact.remove(key, target),
+        if has_wildcard(key) {
+            self.patterns.remove(key, target)
+        } else {
+            self.exact.remove(key, target)
         }
     }
 

@@ -16,9 +16,10 @@ use crate::journal;
 use crate::store::{DIGEST_PREFIX, MAX_ID_BYTES, SESSIONS, Store, session_client_id, session_subject};
 
 pub fn session_name(client_id: &str) -> Cow<'_, str> {
-    match client_id.len() <= MAX_ID_BYTES {
-        true => client_id.into(),
-        false => name_from_subject(&session_subject(client_id)).into(),
+    if client_id.len() <= MAX_ID_BYTES {
+        client_id.into()
+    } else {
+        name_from_subject(&session_subject(client_id)).into()
     }
 }
 
@@ -42,9 +43,10 @@ pub(super) async fn resolve_session_subject(
     name: &str,
 ) -> Result<String, Error> {
     let literal = String::from_utf8_lossy(&session_subject(name)).into_owned();
-    match is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {
-        true => Ok(format!("{}{name}", SESSIONS.prefix)),
-        false => Ok(literal),
+    if is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {
+        Ok(format!("{}{name}", SESSIONS.prefix))
+    } else {
+        Ok(literal)
     }
 }
 

@@ -87,11 +87,12 @@ pub async fn stored_subscribers(
             continue;
         };
         let filters: Vec<_> = record.stored_filters().collect();
-        let unsent = match Instant::now() < count_until {
-            true => clients::count_backlog(&store, &account.name, &filters, record.cursor)
+        let unsent = if Instant::now() < count_until {
+            clients::count_backlog(&store, &account.name, &filters, record.cursor)
                 .await
-                .ok(),
-            false => None,
+                .ok()
+        } else {
+            None
         };
         found.push(StoredSubscriber {
             client_id,

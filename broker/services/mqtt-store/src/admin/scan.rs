@@ -107,9 +107,10 @@ impl StreamScan<'_> {
 
     fn should_scan(&self, account: &Account) -> bool {
         let (streams, name) = (&self.store.streams, self.stream.name);
-        match self.leader_only {
-            true => streams.leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local),
-            false => streams.has_replica(&account.name, name),
+        if self.leader_only {
+            streams.leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local)
+        } else {
+            streams.has_replica(&account.name, name)
         }
     }
 

@@ -95,12 +95,13 @@ impl SessionRoutes {
     pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
         if &**stream.name() == MESSAGES.name {
             // A new stream with the same name may be reported before the old one's removal.
-            self.for_account(stream.account())
-                .messages
-                .rcu(|current| match exists {
-                    true => Some(Arc::new(stream.clone())),
-                    false => current.clone().filter(|current| current.id() != stream.id()),
-                });
+            self.for_account(stream.account()).messages.rcu(|current| {
+                if exists {
+                    Some(Arc::new(stream.clone()))
+                } else {
+                    current.clone().filter(|current| current.id() != stream.id())
+                }
+            });
         } else if !exists {
             self.followers.lock().remove(&stream.id());
         } else if &**stream.name() == SESSIONS.name {

@@ -148,11 +148,14 @@ fn check_equivalent(
     if declared.owner != current.owner {
         return Err(OperationError::locked(queue, vhost));
     }
-    let differs = |property, declared: bool, current: bool| match declared == current {
-        true => Ok(()),
-        false => Err(OperationError::precondition(format!(
-            "inequivalent arg '{property}' for queue '{queue}' in vhost '{vhost}': received '{declared}' but current is '{current}'"
-        ))),
+    let differs = |property, declared: bool, current: bool| {
+        if declared == current {
+            Ok(())
+        } else {
+            Err(OperationError::precondition(format!(
+                "inequivalent arg '{property}' for queue '{queue}' in vhost '{vhost}': received '{declared}' but current is '{current}'"
+            )))
+        }
     };
     differs("durable", !declared.is_transient, !current.is_transient)?;
     differs("auto_delete", declared.is_auto_delete, current.is_auto_delete)

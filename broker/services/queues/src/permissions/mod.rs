@@ -50,9 +50,10 @@ impl fmt::Display for Resource<'_> {
 }
 
 fn require(is_allowed: bool, right: &str, resource: Resource<'_>) -> Decision {
-    match is_allowed {
-        true => Ok(()),
-        false => Err(Denied(format!("{right} access to {resource}").into())),
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Denied(format!("{right} access to {resource}").into()))
     }
 }
 
@@ -62,10 +63,11 @@ fn require_on_queue(
     name: &str,
     may: impl FnOnce(&Principal, &[u8]) -> bool,
 ) -> Decision {
-    let is_allowed = match delays::is_delay_queue_name(name) {
+    let is_allowed = if delays::is_delay_queue_name(name) {
         // Delay queues hold the messages of all exchanges, and route them by their headers.
-        true => right != WRITE && principal.has_full_access(),
-        false => !principal.is_restricted() || may(principal, subject_of(name).as_bytes()),
+        right != WRITE && principal.has_full_access()
+    } else {
+        !principal.is_restricted() || may(principal, subject_of(name).as_bytes())
     };
     require(is_allowed, right, Resource::Queue(name))
 }
@@ -186,9 +188,10 @@ pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> D
 
 /// Checks permission to delete a queue. Any user who could create a subscription's own queue may also delete it.
 pub fn delete_queue(principal: &Principal, declaration: &QueueDeclaration) -> Decision {
-    match declaration.is_implicit || !declaration.topics.is_empty() {
-        true => consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration)),
-        false => require_on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage),
+    if declaration.is_implicit || !declaration.topics.is_empty() {
+        consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration))
+    } else {
+        require_on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage)
     }
 }
 

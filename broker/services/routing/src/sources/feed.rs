@@ -171,9 +171,10 @@ impl Feed {
             streams.by_id(stream.id()).is_some()
                 && streams.config(stream.account(), stream.name()).as_ref() == Some(config)
         };
-        match is_same(&self.destination, &self.config) && is_same(&self.origin, &self.origin_config) {
-            true => Ok(()),
-            false => Err(Error::NotAvailable),
+        if is_same(&self.destination, &self.config) && is_same(&self.origin, &self.origin_config) {
+            Ok(())
+        } else {
+            Err(Error::NotAvailable)
         }
     }
 

@@ -47,9 +47,12 @@ fn hash(parts: &[&str]) -> u64 {
 
 /// Formats a source's filters and their transform destinations as the `Nats-Stream-Source` header shows them.
 pub(super) fn format_selection(source: &StreamSource) -> String {
-    let list = |parts: Vec<&str>| match parts.is_empty() {
-        true => ">".to_owned(),
-        false => parts.join("\x0c"),
+    let list = |parts: Vec<&str>| {
+        if parts.is_empty() {
+            ">".to_owned()
+        } else {
+            parts.join("\x0c")
+        }
     };
     let destinations = source
         .subject_transforms

@@ -29,9 +29,10 @@ impl Scope<'_> {
         if described.members.is_empty() && described.protocol_type.is_empty() {
             let listed = entry.members().to_listed_group(group);
             (described.state, described.protocol_type) =
-                match entry.load_offsets(self.store, None).await?.0.is_empty() {
-                    true if entry.members().len() == 0 => ("Dead".to_owned(), String::new()),
-                    _ => (listed.state, listed.protocol_type),
+                if entry.load_offsets(self.store, None).await?.0.is_empty() && entry.members().len() == 0 {
+                    ("Dead".to_owned(), String::new())
+                } else {
+                    (listed.state, listed.protocol_type)
                 };
         }
         Ok(described)

@@ -104,13 +104,13 @@ impl Scope<'_> {
         let mut guard = entry.offsets.lock().await;
         let loaded = entry.load_offsets(self.store, guard.take()).await?;
         let known = &guard.insert(loaded).0;
-        let pending = match must_be_stable {
-            true => self
-                .store
+        let pending = if must_be_stable {
+            self.store
                 .transaction_table(account)
                 .await?
-                .pending_offset_partitions(group),
-            false => BTreeSet::new(),
+                .pending_offset_partitions(group)
+        } else {
+            BTreeSet::new()
         };
         self.store.confirm_leadership(account, entry.leadership).await?;
         let is_all = wanted.is_none();

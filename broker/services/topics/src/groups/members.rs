@@ -47,9 +47,10 @@ impl Members {
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        match self.is_server_assigned() {
-            true => self.assigned.may_commit(member_ref.member, generation),
-            false => self.classic.may_commit(member_ref, generation, now),
+        if self.is_server_assigned() {
+            self.assigned.may_commit(member_ref.member, generation)
+        } else {
+            self.classic.may_commit(member_ref, generation, now)
         }
     }
 
@@ -69,18 +70,19 @@ impl Members {
     }
 
     pub(super) fn leave(&mut self, member_ref: MemberRef<'_>, now: Instant) -> Result<(), ErrorCode> {
-        match self.is_server_assigned() {
-            true => self
-                .assigned
-                .remove_by_operator(member_ref.member, member_ref.instance),
-            false => self.classic.leave(member_ref, now),
+        if self.is_server_assigned() {
+            self.assigned
+                .remove_by_operator(member_ref.member, member_ref.instance)
+        } else {
+            self.classic.leave(member_ref, now)
         }
     }
 
     pub(super) fn to_listed_group(&self, group: &str) -> ListedGroup {
-        let (kind, state) = match self.is_server_assigned() {
-            true => ("consumer", self.assigned.state()),
-            false => ("classic", self.classic.state().name()),
+        let (kind, state) = if self.is_server_assigned() {
+            ("consumer", self.assigned.state())
+        } else {
+            ("classic", self.classic.state().name())
         };
         let protocol_type = if self.classic.len() > 0 {
             self.classic.protocol_type()

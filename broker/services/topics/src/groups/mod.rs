@@ -95,9 +95,10 @@ impl Topics {
             .catch_up(account, offsets::STREAM)
             .await
             .map_err(|error| coordinator_code(&error))?;
-        match self.coordinated_stream(account)?.1 == lead {
-            true => Ok(()),
-            false => Err(ErrorCode::NOT_COORDINATOR),
+        if self.coordinated_stream(account)?.1 == lead {
+            Ok(())
+        } else {
+            Err(ErrorCode::NOT_COORDINATOR)
         }
     }
 

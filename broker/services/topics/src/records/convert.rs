@@ -187,9 +187,10 @@ fn copy_records(
             };
             builder.push(offset_of(seq), &entry);
         }
-        match builder.len() > max_bytes {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if builder.len() > max_bytes {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     });
     if builder.len() <= max_bytes {
@@ -237,9 +238,10 @@ mod tests {
                 text(message.payload),
                 text(&mainstem_message::nats::decode(message.headers)),
             ));
-            match all.len() == limit {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if all.len() == limit {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         });
         (all, skipped)

@@ -38,13 +38,13 @@ impl Epochs {
 
     /// The epoch in which an offset was or will be written.
     pub fn at_offset(&self, offset: i64) -> i32 {
-        let epoch = match offset < self.end_offset {
-            true => self
-                .starts
+        let epoch = if offset < self.end_offset {
+            self.starts
                 .iter()
                 .rfind(|(_, start)| *start <= offset)
-                .map(|(epoch, _)| *epoch),
-            false => self.current,
+                .map(|(epoch, _)| *epoch)
+        } else {
+            self.current
         };
         // Disaster recovery resets the current epoch, and clients would wait for it to catch up.
         epoch.filter(|_| epoch <= self.current).unwrap_or(-1)

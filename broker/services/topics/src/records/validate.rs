@@ -127,9 +127,10 @@ pub(crate) async fn validate_batch<'a>(
     if let Some(refusal) = refusal {
         return Err(refusal);
     }
-    let codec = match is_too_dense(&batch, records.len()) {
-        true => (Compression::None, None),
-        false => settings::compression(&topic.config).unwrap_or((batch.compression()?, None)),
+    let codec = if is_too_dense(&batch, records.len()) {
+        (Compression::None, None)
+    } else {
+        settings::compression(&topic.config).unwrap_or((batch.compression()?, None))
     };
     let mut data: Cow<'_, [u8]> = if is_misnumbered || codec.0 != batch.compression()? {
         let mut data = Box::pin(rewrite(scope, &batch, codec, max_bytes)).await?;

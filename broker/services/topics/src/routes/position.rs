@@ -97,9 +97,10 @@ impl Scope<'_> {
         let is_active = self
             .topic(name)
             .is_some_and(|topic| topic.config.metadata.contains_key(TO));
-        match !is_active && self.may_administer(Operation::Update, &topic::stream_of(name, 0)) {
-            true => Ok(()),
-            false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
+        if !is_active && self.may_administer(Operation::Update, &topic::stream_of(name, 0)) {
+            Ok(())
+        } else {
+            Err(ErrorCode::GROUP_AUTHORIZATION_FAILED)
         }
     }
 }

@@ -132,9 +132,10 @@ impl Transaction {
         commits: bool,
         bumps_epoch: bool,
     ) -> Result<(), ErrorCode> {
-        let (decided, complete) = match commits {
-            true => (State::PrepareCommit, State::CompleteCommit),
-            false => (State::PrepareAbort, State::CompleteAbort),
+        let (decided, complete) = if commits {
+            (State::PrepareCommit, State::CompleteCommit)
+        } else {
+            (State::PrepareAbort, State::CompleteAbort)
         };
         let ended_by = if bumps_epoch {
             self.previous

@@ -139,9 +139,10 @@ impl Scope<'_> {
                 name: requested.name,
             });
         }
-        let added = match is_refused {
-            true => Err(ErrorCode::OPERATION_NOT_ATTEMPTED),
-            false => enlistment.execute(self.store).await,
+        let added = if is_refused {
+            Err(ErrorCode::OPERATION_NOT_ATTEMPTED)
+        } else {
+            enlistment.execute(self.store).await
         };
         fail_remaining(&mut topics, added.err().unwrap_or_default());
         AddPartitionsToTxnResponse {

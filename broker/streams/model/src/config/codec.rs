@@ -236,14 +236,14 @@ impl StreamConfig {
                 1 => Compression::None,
                 _ => ByteEnum::get(reader)?,
             },
-            placement: match version == PLACEMENT_VERSION
-                || (version == FEATURES_VERSION && read_flag(reader)?)
+            placement: if version == PLACEMENT_VERSION || (version == FEATURES_VERSION && read_flag(reader)?)
             {
-                true => Some(StreamPlacement {
+                Some(StreamPlacement {
                     cluster: read_text(reader)?,
                     tags: read_list(reader, read_text)?,
-                }),
-                false => None,
+                })
+            } else {
+                None
             },
             ..Self::default()
         };

@@ -113,8 +113,9 @@ pub fn check_group_name(name: &str) -> Result<(), Error> {
 }
 
 fn require(holds: bool, code: u16, text: &str) -> Result<(), Error> {
-    match holds {
-        true => Ok(()),
-        false => Err(Error::api(400, code, text.to_owned())),
+    if holds {
+        Ok(())
+    } else {
+        Err(Error::api(400, code, text.to_owned()))
     }
 }

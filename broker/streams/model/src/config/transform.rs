@@ -149,9 +149,10 @@ impl TemplatePart {
             Self::Token(at) => emit(input.get(*at)?),
             Self::Rest(from) => input.get(*from..)?.iter().copied().for_each(emit),
             Self::Partition(count, keys) => {
-                let hash = match keys.is_empty() {
-                    true => fnv1a(subject.iter()),
-                    false => fnv1a(keys.iter().filter_map(|at| input.get(*at).copied()).flatten()),
+                let hash = if keys.is_empty() {
+                    fnv1a(subject.iter())
+                } else {
+                    fnv1a(keys.iter().filter_map(|at| input.get(*at).copied()).flatten())
                 };
                 emit(bucket(hash, *count).as_bytes());
             }

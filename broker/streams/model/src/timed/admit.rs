@@ -56,15 +56,16 @@ pub fn prepare(
     if ttl_s > 0 && !config.allow_msg_ttl {
         return Err(ttl_disabled());
     }
-    let (due_ns, cancels) = match block
+    let (due_ns, cancels) = if block
         .split(|byte| *byte == b'\n')
         .any(|line| line.starts_with(SCHEDULE_HEADER.as_bytes()))
     {
-        true => (
+        (
             first_firing(config, subject, block, now_ns)?,
             is_cancellation(config, subject, block)?,
-        ),
-        false => (None, false),
+        )
+    } else {
+        (None, false)
     };
     let (is_schedule, raises_ttl) = (due_ns.is_some(), (1..config.min_ttl_s()).contains(&ttl_s));
     if !(is_schedule || cancels || raises_ttl) {

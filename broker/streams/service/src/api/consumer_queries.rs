@@ -130,9 +130,10 @@ impl Streams {
     /// Confirms with a quorum that this node is still the leader in `term`.
     async fn confirm_leadership(&self, replica: &Replica, term: u64) -> Result<(), Error> {
         self.replica_barrier(replica).await?;
-        match self.peers.is_none() || (replica.is_leader() && replica.route.term() == term) {
-            true => Ok(()),
-            false => Err(Error::NotAvailable),
+        if self.peers.is_none() || (replica.is_leader() && replica.route.term() == term) {
+            Ok(())
+        } else {
+            Err(Error::NotAvailable)
         }
     }
 

@@ -45,9 +45,10 @@ impl Streams {
             config.name = config.durable.clone();
         }
         let is_named = !config.name.is_empty();
-        let existing = match is_named {
-            true => self.find_consumer(&replica, record.id, &config.name),
-            false => None,
+        let existing = if is_named {
+            self.find_consumer(&replica, record.id, &config.name)
+        } else {
+            None
         };
         config.is_unnamed = !is_named;
         if config.is_unnamed {
@@ -251,9 +252,10 @@ impl Streams {
             view.stream(record.id)
                 .map_or(0, |stream| stream.consumers().len() - stream.hold_count)
         });
-        match count as i64 >= limit {
-            true => Err(Error::MaximumConsumers),
-            false => Ok(()),
+        if count as i64 >= limit {
+            Err(Error::MaximumConsumers)
+        } else {
+            Ok(())
         }
     }
 

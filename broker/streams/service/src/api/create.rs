@@ -206,9 +206,10 @@ impl Streams {
                 found => Ok(found),
             })?;
         if let Some(record) = found {
-            return match record.config.satisfies(config) {
-                true => Ok(CreatedRecord::Existing(record)),
-                false => Err(Error::StreamNameInUse),
+            return if record.config.satisfies(config) {
+                Ok(CreatedRecord::Existing(record))
+            } else {
+                Err(Error::StreamNameInUse)
             };
         }
         self.check_capacity(account, config, 0)?;

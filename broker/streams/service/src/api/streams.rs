@@ -104,11 +104,12 @@ impl Streams {
     pub(crate) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.events.stream_changed(stream, config);
         let mut compressed = self.compressed_streams.lock();
-        match config
+        if config
             .is_some_and(|config| config.compression == Compression::S2 && config.storage == Storage::File)
         {
-            true => compressed.insert(stream.id()),
-            false => compressed.remove(&stream.id()),
+            compressed.insert(stream.id());
+        } else {
+            compressed.remove(&stream.id());
         };
         self.log.set_compression(!compressed.is_empty());
     }
@@ -456,9 +457,10 @@ impl Streams {
             return Err(Error::MaximumConsumers);
         }
         let replicas = |config: &StreamConfig| i64::from(config.num_replicas.max(1));
-        let wanted = match config.max_bytes > 0 {
-            true => (config.max_bytes - previous).saturating_mul(replicas(config)),
-            false => i64::from(is_new),
+        let wanted = if config.max_bytes > 0 {
+            (config.max_bytes - previous).saturating_mul(replicas(config))
+        } else {
+            i64::from(is_new)
         };
         let reserved = |account| {
             self.meta

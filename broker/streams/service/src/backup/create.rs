@@ -131,12 +131,13 @@ impl Backups {
         };
         let mut warnings = Vec::new();
         for record in streams {
-            match skipped.contains(&record.group) {
-                true => warnings.push(format!(
+            if skipped.contains(&record.group) {
+                warnings.push(format!(
                     "stream {:?} of account {:?} is unavailable and was skipped",
                     record.config.name, record.account
-                )),
-                false => backup.remaining.push_back(record),
+                ))
+            } else {
+                backup.remaining.push_back(record)
             }
         }
         backup.write_manifest(true, self.meta.next_id()).await?;

@@ -340,14 +340,15 @@ impl StreamLoader {
 
     async fn flush(&mut self) -> Result<(), BackupError> {
         self.check_quota()?;
-        match self
+        if self
             .propose()
             .await?
             .iter()
             .all(|outcome| matches!(outcome, Outcome::Done { .. } | Outcome::Stored { .. }))
         {
-            true => Ok(()),
-            false => Err(self.mismatch_error()),
+            Ok(())
+        } else {
+            Err(self.mismatch_error())
         }
     }
 

@@ -154,9 +154,10 @@ impl Backups {
             group,
             action: Some(action),
         };
-        match node == self.service()?.node_id() {
-            true => self.handle_backup_request(request).await,
-            false => self.call_backup_peer(node, &request).await,
+        if node == self.service()?.node_id() {
+            self.handle_backup_request(request).await
+        } else {
+            self.call_backup_peer(node, &request).await
         }
     }
 
@@ -165,9 +166,10 @@ impl Backups {
             .service()?
             .call(self.require_backup_format().await?.into(), node, request)
             .await?;
-        match response.error.is_empty() {
-            true => Ok(response),
-            false => Err(BackupError::Failed(response.error)),
+        if response.error.is_empty() {
+            Ok(response)
+        } else {
+            Err(BackupError::Failed(response.error))
         }
     }
 
@@ -221,14 +223,15 @@ impl Backups {
             ));
         }
         // Retryable: leaders soon remove the data of an earlier attempt.
-        match self.replicas.any(|replica| {
+        if self.replicas.any(|replica| {
             replica.is_leader()
                 && replica
                     .machine
                     .with(|view| view.streams().any(|stream| stream.is_resident()))
         }) {
-            true => Err(Error::NotAvailable.into()),
-            false => Ok(()),
+            Err(Error::NotAvailable.into())
+        } else {
+            Ok(())
         }
     }
 }

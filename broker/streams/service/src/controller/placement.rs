@@ -134,9 +134,12 @@ fn best_group(
         let first = same.find(|other| other.durability == group.durability && other.members == group.members);
         first.is_some_and(|first| first.id == group.id)
     };
-    let has_room = |group: &GroupRecord| match is_dedicated(config) {
-        true => catalog.group_totals(group.id).streams == 0 && !is_first(group),
-        false => catalog.group_totals(group.id).dedicated == 0,
+    let has_room = |group: &GroupRecord| {
+        if is_dedicated(config) {
+            catalog.group_totals(group.id).streams == 0 && !is_first(group)
+        } else {
+            catalog.group_totals(group.id).dedicated == 0
+        }
     };
     let fitting = members
         .groups()
@@ -156,9 +159,10 @@ fn best_group(
 /// Returns the streams whose group does not fit them and that are not moving yet. If a stream that wants a dedicated group
 /// shares one, it moves and the others stay.
 fn misplaced_streams(catalog: &StreamCatalog, members: &Members) -> Vec<Arc<StreamRecord>> {
-    let pinned = match members.all_have_zones() {
-        true => pinned_groups(catalog),
-        false => BTreeSet::new(),
+    let pinned = if members.all_have_zones() {
+        pinned_groups(catalog)
+    } else {
+        BTreeSet::new()
     };
     let fits_in = |group: &GroupRecord, config: &StreamConfig| {
         let is_alone = catalog.group_totals(group.id).streams == 1;
@@ -236,9 +240,10 @@ impl Controller {
 
     /// Checks that there are enough eligible nodes for the stream.
     pub(crate) fn check_placement(&self, config: &StreamConfig) -> Result<(), Error> {
-        match self.peers.is_none() {
-            true => Ok(()),
-            false => self.nodes_for(config).map(drop),
+        if self.peers.is_none() {
+            Ok(())
+        } else {
+            self.nodes_for(config).map(drop)
         }
     }
 
@@ -254,9 +259,10 @@ impl Controller {
                 same_mode.filter(|group| group.members.contains(id)).count()
             };
             eligible.sort_by_key(|id| (groups(id), *id));
-            match eligible.len() >= wanted {
-                true => Ok(members.spread_over_zones(&eligible, wanted)),
-                false => Err(Error::NoSuitablePeers),
+            if eligible.len() >= wanted {
+                Ok(members.spread_over_zones(&eligible, wanted))
+            } else {
+                Err(Error::NoSuitablePeers)
             }
         })
     }
@@ -268,9 +274,10 @@ impl Controller {
             .as_ref()
             .map_or("", |placement| &*placement.cluster);
         let own = self.peers.as_ref().map_or("", |peers| peers.cluster());
-        match wanted.is_empty() || wanted == own {
-            true => Ok(()),
-            false => Err(Error::NoSuitablePeers),
+        if wanted.is_empty() || wanted == own {
+            Ok(())
+        } else {
+            Err(Error::NoSuitablePeers)
         }
     }
 

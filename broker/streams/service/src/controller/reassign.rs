@@ -64,9 +64,10 @@ impl Controller {
         let due = || {
             self.meta.with_all(|catalog, members| {
                 let groups = badly_spread(members, |group| catalog.group_totals(group).streams > 0);
-                match groups.is_empty() {
-                    true => groups,
-                    false => &groups - &pinned_groups(catalog),
+                if groups.is_empty() {
+                    groups
+                } else {
+                    &groups - &pinned_groups(catalog)
                 }
             })
         };

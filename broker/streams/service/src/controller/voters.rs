@@ -92,9 +92,10 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
             };
             voters.remove(&one);
         }
-        match voters.is_empty() {
-            true => current.clone(),
-            false => self.spread_voters_over_zones(voters),
+        if voters.is_empty() {
+            current.clone()
+        } else {
+            self.spread_voters_over_zones(voters)
         }
     }
 

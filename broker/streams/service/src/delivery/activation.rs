@@ -242,9 +242,10 @@ fn consumer_from_state(
         ack_floor: state.ack_floor,
         reserved: state.reserved,
         requested_reservation: state.reserved,
-        maybe_delivered_seq: match takes_acks {
-            true => state.reserved.min(stream.last_seq),
-            false => 0,
+        maybe_delivered_seq: if takes_acks {
+            state.reserved.min(stream.last_seq)
+        } else {
+            0
         },
         cached_count: None,
         last_per_subject: VecDeque::new(),

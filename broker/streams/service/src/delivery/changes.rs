@@ -25,10 +25,7 @@ pub(super) enum RemovalReason {
 
 impl RemovalReason {
     fn new(purged: bool) -> Self {
-        match purged {
-            true => Self::Purged,
-            false => Self::Removed,
-        }
+        if purged { Self::Purged } else { Self::Removed }
     }
 }
 
@@ -341,18 +338,17 @@ impl ConsumerEngine {
             return;
         };
         let due_ns = first_ns.saturating_add(max_age_ns);
-        let delay_ns = match due_ns <= wall_ns {
-            true => {
-                let before_ns = wall_ns - max_age_ns + 1;
-                // The outcome is not awaited: success shows up as a stream change.
-                drop(
-                    self.parts
-                        .proposals
-                        .submit_in_term(&Command::Expire { stream, before_ns }, self.parts.term),
-                );
-                EXPIRE_RETRY_NS
-            }
-            false => (due_ns - wall_ns).max(MIN_EXPIRE_INTERVAL_NS),
+        let delay_ns = if due_ns <= wall_ns {
+            let before_ns = wall_ns - max_age_ns + 1;
+            // The outcome is not awaited: success shows up as a stream change.
+            drop(
+                self.parts
+                    .proposals
+                    .submit_in_term(&Command::Expire { stream, before_ns }, self.parts.term),
+            );
+            EXPIRE_RETRY_NS
+        } else {
+            (due_ns - wall_ns).max(MIN_EXPIRE_INTERVAL_NS)
         };
         self.timers
             .set(Timer::Expire(stream), Some(self.now_ns + delay_ns));

@@ -369,11 +369,13 @@ impl Consumer {
             .dead_letters
             .as_ref()
             .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + EXPIRY_SLACK_NS);
-        match was_awaited && pick.count == 1 && self.has_demand(wall_ns) {
-            false => 0,
+        if !(was_awaited && pick.count == 1 && self.has_demand(wall_ns)) {
+            0
+        } else if self.has_selectors() {
             // Waiting readers have selectors, and may not want this message.
-            true if self.has_selectors() => EXPIRY_SLACK_NS,
-            true => COMMIT_GRACE_NS,
+            EXPIRY_SLACK_NS
+        } else {
+            COMMIT_GRACE_NS
         }
     }
 
@@ -406,12 +408,11 @@ impl Consumer {
     /// Removes a ready message from the queue without delivering it.
     pub(super) fn drop_ready(&mut self, pick: &Pick) {
         let seq = pick.position.seq;
-        match pick.is_new {
-            true => {
-                self.advance_past(seq);
-                self.delta.position_changed = true;
-            }
-            false => drop(self.pending.remove(seq)),
+        if pick.is_new {
+            self.advance_past(seq);
+            self.delta.position_changed = true;
+        } else {
+            self.pending.remove(seq);
         }
         self.mark_acked(seq);
         if let Some(dead) = &mut self.dead_letters {

@@ -114,9 +114,12 @@ impl ConsumerEngine {
             return (None, None);
         };
         let machine = Arc::clone(&self.parts.machine);
-        let with_view = |with_view: &mut dyn FnMut(&mut View) -> Option<ConsumerInfo>| match may_block {
-            true => (machine.with(with_view), None),
-            false => machine.read_cached(with_view),
+        let with_view = |with_view: &mut dyn FnMut(&mut View) -> Option<ConsumerInfo>| {
+            if may_block {
+                (machine.with(with_view), None)
+            } else {
+                machine.read_cached(with_view)
+            }
         };
         let stream = Arc::clone(handle.name());
         self.expire_requests(key);

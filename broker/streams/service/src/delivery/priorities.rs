@@ -154,9 +154,10 @@ impl Priorities {
     /// Forgets settled messages whose removal from the stream is committed.
     pub(super) fn on_removed(&mut self, ranges: &[(u64, u64)]) {
         for &(first, last) in ranges {
-            match first == last {
-                true => drop(self.settled.remove(&first)),
-                false => self.settled.retain(|seq| !(first..=last).contains(seq)),
+            if first == last {
+                self.settled.remove(&first);
+            } else {
+                self.settled.retain(|seq| !(first..=last).contains(seq))
             }
         }
     }

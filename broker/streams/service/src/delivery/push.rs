@@ -75,9 +75,10 @@ impl Push {
             self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
         }
         self.active = active;
-        let max_interval_ns = match active {
-            true => ACTIVE_CHECK_INTERVAL_NS,
-            false => IDLE_CHECK_INTERVAL_NS.max(consumers as u64 * CHECK_INTERVAL_PER_CONSUMER_NS),
+        let max_interval_ns = if active {
+            ACTIVE_CHECK_INTERVAL_NS
+        } else {
+            IDLE_CHECK_INTERVAL_NS.max(consumers as u64 * CHECK_INTERVAL_PER_CONSUMER_NS)
         };
         self.next_check_ns = now_ns + self.check_interval_ns;
         self.check_interval_ns = (self.check_interval_ns * 2).min(max_interval_ns);

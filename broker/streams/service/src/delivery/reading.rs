@@ -50,9 +50,10 @@ impl ConsumerEngine {
     pub(super) fn read_for(&mut self, key: ConsumerKey, request: DiskRead) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.is_reading = true;
-            match self.reads.in_flight < MAX_CONCURRENT_READS {
-                true => self.begin_read(key, request),
-                false => self.reads.waiting.push_back((key, request)),
+            if self.reads.in_flight < MAX_CONCURRENT_READS {
+                self.begin_read(key, request)
+            } else {
+                self.reads.waiting.push_back((key, request))
             }
         }
     }

@@ -73,9 +73,10 @@ impl RequestGroup {
         self.swap_backlogs(consumer);
         let waiting = &mut consumer.waiting;
         for (at, request) in (self.index..).zip(std::mem::replace(&mut waiting.requests, others)) {
-            match was_used {
-                true => waiting.push(request),
-                false => waiting.requests.insert(at, request),
+            if was_used {
+                waiting.push(request)
+            } else {
+                waiting.requests.insert(at, request)
             }
         }
         waiting.refresh();

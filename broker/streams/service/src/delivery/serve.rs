@@ -29,13 +29,14 @@ impl ConsumerEngine {
         let is_clear = self.remove_dead_messages(key, read);
         self.send_dead_letters(key, read);
         if is_clear && self.may_deliver(key) {
-            match self
+            if self
                 .consumers
                 .get(&key)
                 .is_some_and(|consumer| consumer.has_selectors())
             {
-                true => self.deliver_selected(key, read),
-                false => drop(self.deliver(key, read)),
+                self.deliver_selected(key, read)
+            } else {
+                self.deliver(key, read);
             }
         }
         self.arm_timer(key);

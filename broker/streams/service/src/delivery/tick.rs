@@ -20,9 +20,10 @@ const MIN_TIMER_DELAY_NS: u64 = 1_000_000;
 
 fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
     let is_untouched = consumer.delivered.consumer == 0 && !consumer.is_push() && consumer.waiting.is_empty();
-    match active_count > SHORT_IDLE_CONSUMER_THRESHOLD && is_untouched {
-        true => SHORT_IDLE_TIMEOUT_NS,
-        false => IDLE_TIMEOUT_NS,
+    if active_count > SHORT_IDLE_CONSUMER_THRESHOLD && is_untouched {
+        SHORT_IDLE_TIMEOUT_NS
+    } else {
+        IDLE_TIMEOUT_NS
     }
 }
 

@@ -109,9 +109,10 @@ impl WaitingPull {
     /// The unfulfilled part of the request, for resubmission to the next leader.
     pub(super) fn remainder(&self, now_ns: u64) -> PullRequest {
         let left_ns = |expires_ns: u64| expires_ns.saturating_sub(now_ns).max(1);
-        let expires_ns = match self.is_satisfied() {
-            true => 0,
-            false => self.expires_ns.map_or(0, left_ns),
+        let expires_ns = if self.is_satisfied() {
+            0
+        } else {
+            self.expires_ns.map_or(0, left_ns)
         };
         PullRequest {
             batch: self.messages_left,

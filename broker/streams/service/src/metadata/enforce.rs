@@ -92,9 +92,10 @@ impl Streams {
                 .with(|catalog| catalog.get(id))
                 .is_some_and(|record| *record.account == *account)
         };
-        match deferred.into_iter().any(is_missing) {
-            true => Err(Error::NotAvailable),
-            false => Ok(()),
+        if deferred.into_iter().any(is_missing) {
+            Err(Error::NotAvailable)
+        } else {
+            Ok(())
         }
     }
 }

@@ -39,14 +39,14 @@ impl Streams {
     async fn propagate_to(&self, peers: &Peers, node: u64, stream: StreamId) {
         let request = PeerRequest::ConfirmStreams(vec![stream]);
         loop {
-            let confirmed = match peers.is_connected(node) {
-                true => {
-                    peers
-                        .request_with_timeout::<Vec<StreamId>>(node, &request, PROPAGATION_TIMEOUT)
-                        .await
-                }
-                false if self.controller.started_recently() => PeerResponse::NotLeader,
-                false => return,
+            let confirmed = if peers.is_connected(node) {
+                peers
+                    .request_with_timeout::<Vec<StreamId>>(node, &request, PROPAGATION_TIMEOUT)
+                    .await
+            } else if self.controller.started_recently() {
+                PeerResponse::NotLeader
+            } else {
+                return;
             };
             if matches!(confirmed, PeerResponse::Done(_)) {
                 return;

@@ -175,9 +175,10 @@ impl Streams {
                 _ => {}
             }
         }
-        match agreed * 2 > nodes.len() {
-            true => orphans,
-            false => Vec::new(),
+        if agreed * 2 > nodes.len() {
+            orphans
+        } else {
+            Vec::new()
         }
     }
 

@@ -224,9 +224,10 @@ impl ClientOnlyNode {
                 _ => {}
             }
         }
-        let is_conclusive = match self.started.elapsed() < ABSENT_PEER_GRACE {
-            true => nodes > 1 && without_streams == nodes,
-            false => 2 * without_streams > nodes,
+        let is_conclusive = if self.started.elapsed() < ABSENT_PEER_GRACE {
+            nodes > 1 && without_streams == nodes
+        } else {
+            2 * without_streams > nodes
         };
         if is_conclusive && self.host.load(Ordering::Relaxed) == 0 {
             self.remote_streams.store(Arc::new(RemoteStreams::Absent));

@@ -169,9 +169,10 @@ impl PublishBatch {
             } else {
                 chunk
             };
-            match is_current {
-                true => open.proposals.admit(chunk),
-                false => open.proposals.admit_by_stream(chunk),
+            if is_current {
+                open.proposals.admit(chunk)
+            } else {
+                open.proposals.admit_by_stream(chunk)
             }
         }
     }

@@ -23,14 +23,16 @@ pub(super) struct NextEntry {
 impl NextEntry {
     /// Whether to propose now, behind `in_flight` other entries, rather than collect more commands.
     pub(super) fn may_propose(&self, in_flight: usize, has_peers: bool) -> bool {
-        match in_flight
+        if in_flight
             < if has_peers {
                 MAX_IN_FLIGHT
             } else {
                 MAX_IN_FLIGHT_STANDALONE
-            } {
-            true => self.waiting_bytes >= MIN_PIPELINED_BYTES || self.has_dequeued,
-            false => in_flight < MAX_IN_FLIGHT_FULL && self.waiting_bytes >= ENTRY_BYTES,
+            }
+        {
+            self.waiting_bytes >= MIN_PIPELINED_BYTES || self.has_dequeued
+        } else {
+            in_flight < MAX_IN_FLIGHT_FULL && self.waiting_bytes >= ENTRY_BYTES
         }
     }
 }

@@ -138,9 +138,10 @@ mod tests {
         fn precise_sleep_until(&self, steady_ns: u64) -> Sleep {
             let now = Arc::clone(&self.0);
             Box::pin(std::future::poll_fn(move |_| {
-                match now.load(Ordering::Relaxed) >= steady_ns {
-                    true => Poll::Ready(()),
-                    false => Poll::Pending,
+                if now.load(Ordering::Relaxed) >= steady_ns {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
                 }
             }))
         }

@@ -120,12 +120,11 @@ impl ProposalQueue {
         chunk: impl FnOnce(oneshot::Sender<ChunkResult>) -> Chunk,
     ) -> oneshot::Receiver<ChunkResult> {
         let (reply_tx, reply) = oneshot::channel();
-        match self.queue.is_closed() {
-            true => drop(reply_tx.send(Err(Error::NotAvailable))),
-            false => {
-                self.push(chunk(reply_tx));
-                self.refuse_if_ended();
-            }
+        if self.queue.is_closed() {
+            let _ = reply_tx.send(Err(Error::NotAvailable));
+        } else {
+            self.push(chunk(reply_tx));
+            self.refuse_if_ended();
         }
         reply
     }
@@ -239,9 +238,10 @@ impl ProposalQueue {
     /// Records that the stream has moved to another group, so that its queued publishes are redirected.
     pub(crate) fn mark_moved(&self, stream: StreamId) {
         self.moved_streams.push(stream);
-        match self.has_ended.load(Ordering::SeqCst) {
-            true => self.redirect_moved(),
-            false => self.wake(),
+        if self.has_ended.load(Ordering::SeqCst) {
+            self.redirect_moved()
+        } else {
+            self.wake()
         }
     }
 

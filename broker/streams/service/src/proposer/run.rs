@@ -228,13 +228,14 @@ impl Proposer {
     /// Returns `Pending` while the next entry must wait for those in flight.
     fn poll_may_send(&mut self, leader: Leader) -> Poll<Leader> {
         let has_in_flight = !self.in_flight.is_empty();
-        match leader == Leader::Unknown
+        if leader == Leader::Unknown
             || self
                 .leader_tracker
                 .may_send_to((leader, self.route.term()), has_in_flight)
         {
-            true => Poll::Ready(leader),
-            false => Poll::Pending,
+            Poll::Ready(leader)
+        } else {
+            Poll::Pending
         }
     }
 
@@ -390,9 +391,10 @@ impl Proposer {
     ) -> bool {
         let capacity = ENTRY_BYTES.saturating_sub(contents.bytes);
         let rest = chunk.len() - from;
-        let count = match chunk.may_be_split() {
-            true => chunk.count_fitting(from, capacity).min(rest),
-            false => rest,
+        let count = if chunk.may_be_split() {
+            chunk.count_fitting(from, capacity).min(rest)
+        } else {
+            rest
         };
         contents.bytes += push(&chunk, count);
         contents.waiters.push(chunk.take_waiters(count));

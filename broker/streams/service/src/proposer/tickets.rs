@@ -68,9 +68,10 @@ impl Tickets {
     }
 
     fn ticket(&self, part: &StreamSpan, index: usize) -> &[u8] {
-        let start = match index == part.first {
-            true => part.name.end,
-            false => self.ends[index - 1] as usize,
+        let start = if index == part.first {
+            part.name.end
+        } else {
+            self.ends[index - 1] as usize
         };
         &self.buffer[start..self.ends[index] as usize]
     }

@@ -53,9 +53,10 @@ impl Streams {
     ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
         let (record, replica) = self.locate(account, stream)?;
         let is_complete = |view: &mut View| view.stream(record.id).is_some_and(StreamState::is_complete);
-        match self.peers.is_none() || replica.machine.with(is_complete) {
-            true => Ok((record, replica)),
-            false => Err(Error::NotAvailable),
+        if self.peers.is_none() || replica.machine.with(is_complete) {
+            Ok((record, replica))
+        } else {
+            Err(Error::NotAvailable)
         }
     }
 
@@ -169,18 +170,17 @@ impl Batch {
             last_seq: 0,
             up_to_seq: 0,
         };
-        match get.multi_last {
-            true => batch.find_last_of_each(view, get)?,
-            false => {
-                batch.next = match get.start_ns {
-                    Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
-                    None => get.seq.max(1),
-                };
-                batch.first_unread_seq = batch.next;
-                batch.pending = view
-                    .count_from(stream, &batch.filters, batch.next)
-                    .map_err(from_storage)?;
-            }
+        if get.multi_last {
+            batch.find_last_of_each(view, get)?;
+        } else {
+            batch.next = match get.start_ns {
+                Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
+                None => get.seq.max(1),
+            };
+            batch.first_unread_seq = batch.next;
+            batch.pending = view
+                .count_from(stream, &batch.filters, batch.next)
+                .map_err(from_storage)?;
         }
         Ok(batch)
     }
@@ -297,9 +297,10 @@ impl Batch {
 
     /// Returns the positions to read next, or none at the end.
     async fn next_positions(&mut self) -> Result<Vec<Position>, Error> {
-        match self.next > self.end {
-            true => self.next_located_piece().await,
-            false => self.next_piece().await,
+        if self.next > self.end {
+            self.next_located_piece().await
+        } else {
+            self.next_piece().await
         }
     }
 
@@ -355,10 +356,12 @@ impl Batch {
         let mut pending = self.pending;
         let (stream, from) = (self.stream, self.first_unread_seq);
         if !self.multi_last {
-            let count = |view: &mut View| match view.stream(stream).is_some_and(|now| now.last_seq > self.end)
-            {
-                true => view.count_from(stream, &self.filters, from).map_err(from_storage),
-                false => Ok(pending),
+            let count = |view: &mut View| {
+                if view.stream(stream).is_some_and(|now| now.last_seq > self.end) {
+                    view.count_from(stream, &self.filters, from).map_err(from_storage)
+                } else {
+                    Ok(pending)
+                }
             };
             pending = self.replica.lookup(count).await?;
         }

@@ -194,9 +194,10 @@ impl Tail {
     /// Distinguishes deletion from a move or shutdown. A stream's metadata record is deleted before its data.
     fn end_error(&self) -> Error {
         let is_deleted = |meta: Arc<MetaMachine>| meta.with(|catalog| catalog.get(self.stream).is_none());
-        match self.meta.upgrade().is_some_and(is_deleted) {
-            true => Error::StreamNotFound,
-            false => Error::NotAvailable,
+        if self.meta.upgrade().is_some_and(is_deleted) {
+            Error::StreamNotFound
+        } else {
+            Error::NotAvailable
         }
     }
 }

@@ -108,12 +108,13 @@ impl Streams {
         let group = self
             .cluster_info(number)
             .filter(|group| !group.replicas.is_empty())?;
-        match has_quorum {
-            true => group.leader.is_some().then_some(group),
-            false => Some(ClusterInfo {
+        if has_quorum {
+            group.leader.is_some().then_some(group)
+        } else {
+            Some(ClusterInfo {
                 leader: None,
                 ..group
-            }),
+            })
         }
     }
 }

@@ -85,11 +85,14 @@ impl Streams {
         let metrics = group.metrics();
         let members = self.members_of(group);
         let voters = members.iter().filter(|member| member.is_voter).count();
-        let is_reachable = |leader: &u64| match *leader == self.node_id() {
-            true => role.leads,
-            false => members
-                .iter()
-                .any(|member| member.node == *leader && member.is_connected),
+        let is_reachable = |leader: &u64| {
+            if *leader == self.node_id() {
+                role.leads
+            } else {
+                members
+                    .iter()
+                    .any(|member| member.node == *leader && member.is_connected)
+            }
         };
         GroupInfo {
             id: group.id().0,

@@ -156,9 +156,10 @@ impl Streams {
             && record.initial_voters.len() > 1
             && record.initial_voters.contains(&self.node_id());
         // An unassigned replica stays open until the group confirms that it is no longer a member.
-        match is_member || (is_new && (is_memory_founder || self.has_stored_replica(record)?)) {
-            true => self.open_group(record).await?,
-            false => self.ensure_ingress(record.id, record.durability),
+        if is_member || (is_new && (is_memory_founder || self.has_stored_replica(record)?)) {
+            self.open_group(record).await?;
+        } else {
+            self.ensure_ingress(record.id, record.durability);
         }
         if is_new {
             self.register_group(record.id);

@@ -106,9 +106,10 @@ async fn run_as_follower(replica: &Replica, registry: &Registry, forwarder: &Ack
             view.take_changes(|_, _| ());
             registry.record_usage(view);
         });
-        match replica.inbox.is_closed() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if replica.inbox.is_closed() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     })
     .await;

@@ -149,9 +149,10 @@ impl GroupRepair<'_> {
             ));
             return Ok(());
         }
-        match is_meta {
-            true => self.repair_metadata(report),
-            false => self.repair_streams(report),
+        if is_meta {
+            self.repair_metadata(report)
+        } else {
+            self.repair_streams(report)
         }
     }
 

@@ -103,9 +103,10 @@ impl Model {
         while next.len() < count
             && let Some(((_, seq), (published_at, delivered))) = self.ready.pop_first()
         {
-            match self.now - published_at >= MAX_AGE {
-                true => self.dead.push((seq, DeadLetterCause::Expired)),
-                false => next.push((seq, published_at, delivered)),
+            if self.now - published_at >= MAX_AGE {
+                self.dead.push((seq, DeadLetterCause::Expired))
+            } else {
+                next.push((seq, published_at, delivered))
             }
         }
         next
@@ -113,12 +114,11 @@ impl Model {
 
     fn requeue(&mut self, at: usize) {
         let (got, published_at) = self.unacked.remove(at);
-        match self.max_deliver.is_some_and(|max| got.delivered >= max) {
-            true => self.dead.push((got.seq, DeadLetterCause::DeliveryLimit)),
-            false => drop(
-                self.ready
-                    .insert(self.sort_key(got.seq), (published_at, got.delivered)),
-            ),
+        if self.max_deliver.is_some_and(|max| got.delivered >= max) {
+            self.dead.push((got.seq, DeadLetterCause::DeliveryLimit))
+        } else {
+            self.ready
+                .insert(self.sort_key(got.seq), (published_at, got.delivered));
         }
     }
 
@@ -133,10 +133,12 @@ impl Model {
     fn remove_dead_messages(&mut self) {
         let mut excess = (self.ready.len() as u64).saturating_sub(self.max_msgs.unwrap_or(u64::MAX));
         while let Some((&(priority, seq), &(published_at, _))) = self.ready.first_key_value() {
-            let cause = match self.now - published_at >= MAX_AGE {
-                true => DeadLetterCause::Expired,
-                false if excess > 0 => DeadLetterCause::MaxLength,
-                false => break,
+            let cause = if self.now - published_at >= MAX_AGE {
+                DeadLetterCause::Expired
+            } else if excess > 0 {
+                DeadLetterCause::MaxLength
+            } else {
+                break;
             };
             excess = excess.saturating_sub(1);
             self.ready.remove(&(priority, seq));

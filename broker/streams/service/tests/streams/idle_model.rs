@@ -163,9 +163,12 @@ impl Model {
     /// Iterates over the messages that the consumer has yet to receive for the first time.
     fn undelivered(&self) -> impl Iterator<Item = u64> {
         let since = self.messages.range(self.delivered + 1..);
-        let wanted = since.filter(|(seq, subject)| match **seq <= self.created_at_seq {
-            true => self.initial.contains(seq),
-            false => self.matches(subject),
+        let wanted = since.filter(|(seq, subject)| {
+            if **seq <= self.created_at_seq {
+                self.initial.contains(seq)
+            } else {
+                self.matches(subject)
+            }
         });
         wanted.map(|(seq, _)| *seq)
     }

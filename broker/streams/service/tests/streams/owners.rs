@@ -156,11 +156,12 @@ async fn an_unseen_message_is_a_redelivery_once_a_later_one_has_overtaken_it() {
         let mut unseen = take(&harness, "a", 2).await;
         assert_eq!(seqs_and_counts(&take(&harness, "b", 1).await), [(3, 1)]);
         unseen.extend(take(&harness, "a", 1).await);
-        match withdraws {
-            true => pull_window(&harness, "a", 1, (0, 0)),
-            false => unseen
+        if withdraws {
+            pull_window(&harness, "a", 1, (0, 0));
+        } else {
+            unseen
                 .iter()
-                .for_each(|got| harness.ack("Q", "c", got, AckKind::Unseen)),
+                .for_each(|got| harness.ack("Q", "c", got, AckKind::Unseen));
         }
         let of_b = take(&harness, "b", 4).await;
         assert_eq!(seqs_and_counts(&of_b), [(1, 2), (2, 2), (4, 1), (5, 1)]);

@@ -108,9 +108,10 @@ impl TransactionState {
                 })
             })?,
             compaction_note: reader.bytes()?.into(),
-            epochs: match reader.is_empty() {
-                true => Vec::new(),
-                false => read_list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?,
+            epochs: if reader.is_empty() {
+                Vec::new()
+            } else {
+                read_list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?
             },
         })
     }

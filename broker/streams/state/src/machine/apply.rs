@@ -315,9 +315,10 @@ impl View {
         if let Some(reason) = outside {
             return Ok(Outcome::Refused(Error::DeleteFailed(reason.into())));
         }
-        match stream.remove(cx, seq)? {
-            true => Ok(Outcome::Done { removed: 1 }),
-            false => Ok(Outcome::Refused(Error::SequenceNotFound { seq })),
+        if stream.remove(cx, seq)? {
+            Ok(Outcome::Done { removed: 1 })
+        } else {
+            Ok(Outcome::Refused(Error::SequenceNotFound { seq }))
         }
     }
 }

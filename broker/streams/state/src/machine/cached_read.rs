@@ -132,17 +132,15 @@ impl GroupMachine {
         is_reverse: bool,
     ) -> Result<(), StorageError> {
         let mut rows = self.store.rows(bounds);
-        match is_reverse {
-            true => rows.seek_back(key)?,
-            false => rows.seek(key)?,
+        if is_reverse {
+            rows.seek_back(key)?;
+        } else {
+            rows.seek(key)?;
         }
         let mut bytes = 0;
         while let Some((key, value)) = rows.current().filter(|_| bytes < ahead_bytes) {
             bytes += key.len() + value.len();
-            match is_reverse {
-                true => rows.prev()?,
-                false => rows.next()?,
-            }
+            if is_reverse { rows.prev()? } else { rows.next()? }
         }
         Ok(())
     }

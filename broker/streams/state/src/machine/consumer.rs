@@ -187,9 +187,10 @@ impl ConsumerState {
 }
 
 fn name_of(config: &ConsumerConfig) -> Arc<str> {
-    match config.durable.is_empty() {
-        true => Arc::from(&*config.name),
-        false => Arc::from(&*config.durable),
+    if config.durable.is_empty() {
+        Arc::from(&*config.name)
+    } else {
+        Arc::from(&*config.durable)
     }
 }
 

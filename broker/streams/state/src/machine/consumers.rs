@@ -76,9 +76,10 @@ impl StreamState {
                 .filters()
                 .any(|filter| other.is_all() || other.iter().any(|other| collide(filter.as_bytes(), other)))
         };
-        match others.into_iter().any(|other| collides(&other.filters)) {
-            true => Err(Error::WorkQueueConsumerNotUnique),
-            false => Ok(()),
+        if others.into_iter().any(|other| collides(&other.filters)) {
+            Err(Error::WorkQueueConsumerNotUnique)
+        } else {
+            Ok(())
         }
     }
 
@@ -92,9 +93,10 @@ impl StreamState {
     ) -> Outcome {
         let consumer = ConsumerState::new(id, config, start_seq, now_ns);
         if let Some(existing) = self.consumer_named(&consumer.name) {
-            return match existing.config == consumer.config {
-                true => NOTHING_REMOVED,
-                false => Outcome::Refused(Error::ConsumerNameInUse),
+            return if existing.config == consumer.config {
+                NOTHING_REMOVED
+            } else {
+                Outcome::Refused(Error::ConsumerNameInUse)
             };
         }
         if self.consumers.contains_key(&id) {
@@ -132,9 +134,10 @@ impl StreamState {
         self.interest.add(id, &consumer.filters);
         cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
         self.record_change(cx, |change| change.consumers_configured.push(id));
-        let removed = match filters_changed {
-            true => self.remove_unwanted(cx, self.first_seq)?,
-            false => 0,
+        let removed = if filters_changed {
+            self.remove_unwanted(cx, self.first_seq)?
+        } else {
+            0
         };
         Ok(Outcome::Done { removed })
     }
@@ -152,9 +155,10 @@ impl StreamState {
         **consumer = ConsumerState::new(id, (*consumer.config).clone(), start_seq, consumer.created_ns);
         cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
         self.record_change(cx, |change| change.consumers = true);
-        let removed = match from < start_seq {
-            true => self.remove_unwanted(cx, from)?,
-            false => 0,
+        let removed = if from < start_seq {
+            self.remove_unwanted(cx, from)?
+        } else {
+            0
         };
         Ok(Outcome::Done { removed })
     }

@@ -75,12 +75,11 @@ impl Context {
         }
         let group = GroupId(self.rows.group());
         let read_mode = &self.rows.read_mode;
-        let stored = match read_mode.is_cache_only() {
-            false => self.log.get(group, index)?,
-            true => {
-                let cached = self.log.get_cached(group, index);
-                cached.inspect_err(|error| read_mode.record(error, || CacheMiss::Entry(index)))?
-            }
+        let stored = if read_mode.is_cache_only() {
+            let cached = self.log.get_cached(group, index);
+            cached.inspect_err(|error| read_mode.record(error, || CacheMiss::Entry(index)))?
+        } else {
+            self.log.get(group, index)?
         };
         let entry = mainstem_raft::payload(&stored);
         self.entry = Some((index, entry.clone()));

@@ -129,9 +129,10 @@ impl StreamState {
     /// Marks the messages in `from..end` for indexing by the leader.
     pub(super) fn set_unindexed_range(&mut self, rows: &mut Rows, from: u64, end: u64) {
         let key = deadline::backlog_key(rows.group(), self.id);
-        match from < end {
-            true => rows.put(key, deadline::encode_backlog(from, end)),
-            false => rows.delete(key),
+        if from < end {
+            rows.put(key, deadline::encode_backlog(from, end));
+        } else {
+            rows.delete(key);
         }
         self.deadline_cursors = None;
     }

@@ -60,10 +60,11 @@ impl View {
             Ok(_) if members.len() != group.count as usize => Some(Outcome::Refused(Error::BadRequest)),
             Ok((stream, cx)) => {
                 outcomes.push(Outcome::Done { removed: 0 });
-                match group.is_atomic {
-                    true => stream.publish_atomically(cx, &members, outcomes)?,
-                    false => stream.publish_until_refused(cx, &members, outcomes)?,
-                }
+                (if group.is_atomic {
+                    stream.publish_atomically(cx, &members, outcomes)?
+                } else {
+                    stream.publish_until_refused(cx, &members, outcomes)?
+                })
                 .map(Outcome::Refused)
             }
         };

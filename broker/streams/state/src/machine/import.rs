@@ -113,9 +113,10 @@ impl StreamState {
         let timestamp_ns = import.timestamp_ns;
         let seq = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?;
         // The deduplication index needs ascending times, so it gets the log entry's timestamp instead of the message's.
-        match now.timestamp_ns.saturating_sub(timestamp_ns) < self.duplicate_window_ns() {
-            true => self.record_msg_id(cx, now, conditions, seq),
-            false => self.last_msg_id = conditions.msg_id.into(),
+        if now.timestamp_ns.saturating_sub(timestamp_ns) < self.duplicate_window_ns() {
+            self.record_msg_id(cx, now, conditions, seq);
+        } else {
+            self.last_msg_id = conditions.msg_id.into();
         }
         self.roll_up(cx, conditions, message.subject, 1)?;
         Ok(Outcome::Stored { seq })

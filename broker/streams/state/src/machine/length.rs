@@ -110,9 +110,10 @@ impl StreamState {
                 }
             }
         }
-        Ok(match msgs >= max_msgs {
-            true => Some(StoreRefusal::MaxMsgs),
-            false => (bytes > max_bytes).then_some(StoreRefusal::MaxBytes),
+        Ok(if msgs >= max_msgs {
+            Some(StoreRefusal::MaxMsgs)
+        } else {
+            (bytes > max_bytes).then_some(StoreRefusal::MaxBytes)
         })
     }
 }

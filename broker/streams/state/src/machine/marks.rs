@@ -35,9 +35,10 @@ impl StreamState {
         }
         publish.conditions.link = None;
         let size = RecordInfo::from_record(&publish.record).map_or(0, |message| self.size_of(&message));
-        let outcome = match size > self.byte_limit() || self.exceeds_ready_bytes(size) {
-            true => Outcome::Refused(Error::MessageTooLarge),
-            false => self.publish(cx, slot, &publish)?,
+        let outcome = if size > self.byte_limit() || self.exceeds_ready_bytes(size) {
+            Outcome::Refused(Error::MessageTooLarge)
+        } else {
+            self.publish(cx, slot, &publish)?
         };
         // A message that can never fit must not block those behind it.
         if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_when_forwarding()) {

@@ -335,9 +335,10 @@ impl MatchBuffer {
                 })?;
                 Ok(ControlFlow::Continue(()))
             })?;
-        self.through = match nearest.len() < MATCHES_PER_REFILL {
-            true => stream.last_seq,
-            false => nearest.peek().copied().unwrap_or(stream.last_seq),
+        self.through = if nearest.len() < MATCHES_PER_REFILL {
+            stream.last_seq
+        } else {
+            nearest.peek().copied().unwrap_or(stream.last_seq)
         };
         self.seqs.extend(nearest.into_sorted_vec());
         Ok(())

@@ -252,9 +252,10 @@ impl OutgoingMove {
                 ranges: ranges.to_vec(),
             })
         };
-        Ok(match ranges.is_empty() {
-            true => vec![step(&[])],
-            false => ranges.chunks(MAX_RANGES_PER_COMMAND).map(step).collect(),
+        Ok(if ranges.is_empty() {
+            vec![step(&[])]
+        } else {
+            ranges.chunks(MAX_RANGES_PER_COMMAND).map(step).collect()
         })
     }
 

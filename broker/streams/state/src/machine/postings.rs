@@ -211,13 +211,12 @@ pub(super) fn remove_posting(
     };
     let mut postings = decode_block(rows, &value)?;
     remove_seq(&mut postings, seq);
-    match postings.is_empty() {
-        true => {
-            row.blocks -= 1;
-            rows.delete(key);
-        }
+    if postings.is_empty() {
+        row.blocks -= 1;
+        rows.delete(key);
+    } else {
         // A block's key may be below its first sequence, never above it.
-        false => rows.put(key, posting::encode(&postings)),
+        rows.put(key, posting::encode(&postings));
     }
     Ok(())
 }

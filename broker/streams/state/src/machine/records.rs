@@ -42,9 +42,10 @@ impl View {
             let run = stream.runs.run_from(&cx.rows, id, live)?;
             let run = run.filter(|run| run.first_seq <= live);
             let run = run.ok_or_else(|| cx.missing_from_index(id, live))?;
-            let (first_seq, last_seq) = match run.is_batch {
-                true => (run.first_seq, run.last_seq()),
-                false => (live, live),
+            let (first_seq, last_seq) = if run.is_batch {
+                (run.first_seq, run.last_seq())
+            } else {
+                (live, live)
             };
             let mut deleted: Vec<u64> =
                 (first_seq..stream.first_seq.clamp(first_seq, last_seq + 1)).collect();

@@ -35,9 +35,10 @@ pub(super) struct Removal {
 impl Removal {
     pub(super) fn outcome(self) -> Outcome {
         let removed = self.removed;
-        match self.is_complete {
-            true => Outcome::Done { removed },
-            false => Outcome::Partial { removed },
+        if self.is_complete {
+            Outcome::Done { removed }
+        } else {
+            Outcome::Partial { removed }
         }
     }
 }
@@ -124,9 +125,10 @@ impl StreamState {
     fn next_live_after_first(&mut self, cx: &Context) -> Result<u64, StorageError> {
         let seq = self.first_seq + 1;
         let span = self.last_seq + 1 - seq;
-        match self.msgs < span {
-            true => self.deleted.next_live(&cx.rows, self.id, seq),
-            false => Ok(seq),
+        if self.msgs < span {
+            self.deleted.next_live(&cx.rows, self.id, seq)
+        } else {
+            Ok(seq)
         }
     }
 
@@ -180,9 +182,10 @@ impl StreamState {
 
     /// Removes the first message.
     pub(super) fn remove_first(&mut self, cx: &mut Context) -> Result<(), StorageError> {
-        match self.remove(cx, self.first_seq)? {
-            true => Ok(()),
-            false => Err(cx.missing_from_index(self.id, self.first_seq)),
+        if self.remove(cx, self.first_seq)? {
+            Ok(())
+        } else {
+            Err(cx.missing_from_index(self.id, self.first_seq))
         }
     }
 
@@ -377,9 +380,10 @@ impl StreamState {
                     found.push((seq, Rc::clone(&subject)));
                     ControlFlow::Continue(())
                 })?;
-                Ok(match found.len() as u64 > MAX_MESSAGES_PER_COMMAND {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
+                Ok(if found.len() as u64 > MAX_MESSAGES_PER_COMMAND {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
                 })
             })?;
         found.sort_unstable();

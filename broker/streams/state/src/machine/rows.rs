@@ -66,20 +66,20 @@ impl Rows {
         if self.is_range_deleted(key) {
             return Ok(None);
         }
-        match self.read_mode.is_cache_only() {
-            false => self.store.get(key),
-            true => {
-                let found = self.store.get_cached(key);
-                found.inspect_err(|error| self.read_mode.record(error, || CacheMiss::Row(key.to_vec())))
-            }
+        if self.read_mode.is_cache_only() {
+            let found = self.store.get_cached(key);
+            found.inspect_err(|error| self.read_mode.record(error, || CacheMiss::Row(key.to_vec())))
+        } else {
+            self.store.get(key)
         }
     }
 
     /// Iterates over the stored rows, ignoring unwritten changes.
     fn stored_rows(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
-        match self.read_mode.is_cache_only() {
-            false => self.store.rows(keys),
-            true => self.store.cached_rows(keys),
+        if self.read_mode.is_cache_only() {
+            self.store.cached_rows(keys)
+        } else {
+            self.store.rows(keys)
         }
     }
 

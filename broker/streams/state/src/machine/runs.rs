@@ -31,9 +31,10 @@ pub(crate) struct Runs {
 impl Position {
     pub(super) fn in_run(run: &Run, seq: u64) -> Self {
         let offset = (seq - run.first_seq) as u32;
-        let (ordinal, part) = match run.is_batch {
-            true => (run.ordinal, offset),
-            false => (run.ordinal + offset, 0),
+        let (ordinal, part) = if run.is_batch {
+            (run.ordinal, offset)
+        } else {
+            (run.ordinal + offset, 0)
         };
         Self {
             seq,
@@ -216,9 +217,10 @@ impl Runs {
                 Some(key) => key,
                 None => {
                     let at = run::key(rows.group(), stream, before);
-                    let block = match self.in_tail(before).is_some() {
-                        true => None,
-                        false => rows.last_at_or_before(&at, &prefix)?,
+                    let block = if self.in_tail(before).is_some() {
+                        None
+                    } else {
+                        rows.last_at_or_before(&at, &prefix)?
                     };
                     block.map_or(at, |(key, _)| key)
                 }

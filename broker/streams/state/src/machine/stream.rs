@@ -320,9 +320,10 @@ impl StreamState {
 
     /// The position of a message; `None` if it does not exist.
     pub(super) fn position(&mut self, rows: &Rows, seq: u64) -> Result<Option<Position>, StorageError> {
-        match self.is_live(rows, seq)? {
-            true => self.runs.position(rows, self.id, seq),
-            false => Ok(None),
+        if self.is_live(rows, seq)? {
+            self.runs.position(rows, self.id, seq)
+        } else {
+            Ok(None)
         }
     }
 
@@ -334,9 +335,10 @@ impl StreamState {
         if seq > self.last_seq {
             return Ok(0);
         }
-        let removed = match self.msgs < self.span() {
-            true => self.deleted.count(rows, self.id, seq, self.last_seq)?,
-            false => 0,
+        let removed = if self.msgs < self.span() {
+            self.deleted.count(rows, self.id, seq, self.last_seq)?
+        } else {
+            0
         };
         Ok(self.last_seq - seq + 1 - removed)
     }

@@ -116,9 +116,10 @@ impl Subjects {
         changed.sort_unstable_by_key(|(subject, _)| *subject);
         for (subject, cached) in changed {
             let key = subject::key(group, stream, subject);
-            match cached.is_deleted {
-                true => batch.delete(key),
-                false => batch.put(key, cached.row.encode()),
+            if cached.is_deleted {
+                batch.delete(key)
+            } else {
+                batch.put(key, cached.row.encode())
             }
         }
     }
@@ -310,9 +311,10 @@ impl Subjects {
             remove_posting(rows, &key, row, seq)?;
         }
         let row = &cached.row;
-        let new_last = match seq == row.last.seq {
-            true => last_posting(rows, &key, row)?,
-            false => None,
+        let new_last = if seq == row.last.seq {
+            last_posting(rows, &key, row)?
+        } else {
+            None
         };
         Ok(RemoveResult {
             is_empty: false,

@@ -304,9 +304,10 @@ impl View {
         let mut found = Vec::new();
         stream.subjects.scan(&self.cx.rows, id, filters, |subject, row| {
             found.push((subject.into(), row.count));
-            Ok(match found.len() > limit {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            Ok(if found.len() > limit {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             })
         })?;
         found.sort_unstable();
@@ -340,9 +341,10 @@ impl View {
         let mut last = LastPerSubject::new(up_to);
         stream.subjects.scan(rows, id, filters, |subject, row| {
             last.add(rows, id, subject, row)?;
-            Ok(match last.len() > limit {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            Ok(if last.len() > limit {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             })
         })?;
         if last.len() > limit {

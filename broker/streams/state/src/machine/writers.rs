@@ -300,9 +300,10 @@ pub(super) fn read_writers(
     let all = stream_prefix(rows.group(), Kind::Writer, stream);
     rows.scan_prefix_from(&writer::key(rows.group(), stream, from), &all, |key, value| {
         found.push((writer::writer_of(key), decode(rows, value)?));
-        Ok(match found.len() < max {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        Ok(if found.len() < max {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         })
     })?;
     Ok(found)

@@ -195,9 +195,10 @@ impl StreamCatalog {
         let account = self.accounts.entry(Arc::clone(&record.account)).or_default();
         account.by_name.insert(Box::from(&*record.config.name), record.id);
         for subject in &record.config.subjects {
-            match matching::has_wildcard(subject) {
-                true => account.wildcards.push((subject.clone(), record.id)),
-                false => drop(account.literals.insert(subject.clone(), record.id)),
+            if matching::has_wildcard(subject) {
+                account.wildcards.push((subject.clone(), record.id))
+            } else {
+                account.literals.insert(subject.clone(), record.id);
             }
         }
         if record.moves.target_group.is_some() {
@@ -236,12 +237,12 @@ impl Account {
         {
             return true;
         }
-        match matching::has_wildcard(subject) {
-            false => self.literals.get(subject).is_some_and(other),
-            true => self
-                .literals
+        if matching::has_wildcard(subject) {
+            self.literals
                 .iter()
-                .any(|(literal, id)| other(id) && matching::overlap(subject, literal)),
+                .any(|(literal, id)| other(id) && matching::overlap(subject, literal))
+        } else {
+            self.literals.get(subject).is_some_and(other)
         }
     }
 }

@@ -196,9 +196,10 @@ pub(super) fn decode_stream(id: StreamId, value: &mut Reader<'_>) -> Result<Stre
         group: value.varint()? as u32,
         created_ns: value.varint()?,
         config: Arc::new(StreamConfig::decode(value)?),
-        moves: match is_moved {
-            true => decode_moves(value)?,
-            false => Moves::default(),
+        moves: if is_moved {
+            decode_moves(value)?
+        } else {
+            Moves::default()
         },
     })
 }
@@ -221,17 +222,19 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
     match *kind {
         NEXT_ID => {
             let stream = value.varint()?;
-            let group = match is_new {
-                true => u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?,
-                false => FIRST_CLUSTER_GROUP,
+            let group = if is_new {
+                u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?
+            } else {
+                FIRST_CLUSTER_GROUP
             };
             Ok(Row::Next(stream, group))
         }
         NODE => {
             let node = NodeRecord::decode(&mut value)?;
-            Ok(match is_new {
-                true => Row::Node(node, NodeState::decode(&mut value)?, StartId::decode(&mut value)?),
-                false => Row::Node(node, NodeState::Active, StartId::default()),
+            Ok(if is_new {
+                Row::Node(node, NodeState::decode(&mut value)?, StartId::decode(&mut value)?)
+            } else {
+                Row::Node(node, NodeState::Active, StartId::default())
             })
         }
         ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),

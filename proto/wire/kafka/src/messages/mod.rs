@@ -51,9 +51,10 @@ macro_rules! messages {
         impl $crate::codec::Value for $name {
             fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::Malformed> {
                 let message = Self {$(
-                    $field: match ($versions).contains(&reader.version) {
-                        true => $crate::codec::Value::read(reader)?,
-                        false => $crate::messages::default_value!($($default)?),
+                    $field: if ($versions).contains(&reader.version) {
+                        $crate::codec::Value::read(reader)?
+                    } else {
+                        $crate::messages::default_value!($($default)?)
                     },
                 )*};
                 reader.end()?;

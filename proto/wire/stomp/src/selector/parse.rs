@@ -66,9 +66,10 @@ impl<'a> Parser<'a> {
     }
 
     fn require(&mut self, word: &str) -> Result<()> {
-        match self.take(word)? {
-            true => Ok(()),
-            false => Err(self.expected(word)),
+        if self.take(word)? {
+            Ok(())
+        } else {
+            Err(self.expected(word))
         }
     }
 
@@ -378,8 +379,9 @@ impl<'a> Parser<'a> {
 }
 
 fn negate_if(is_negated: bool, condition: Expression) -> Expression {
-    match is_negated {
-        true => Expression::Not(condition.into()),
-        false => condition,
+    if is_negated {
+        Expression::Not(condition.into())
+    } else {
+        condition
     }
 }

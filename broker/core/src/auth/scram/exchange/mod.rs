@@ -123,12 +123,13 @@ impl Exchange {
             return Err(ScramError::Malformed("invalid proof length"));
         }
         let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        match bool::from(mechanism.hash(&client_key).ct_eq(stored_key)) {
-            true => Ok(format!(
+        if bool::from(mechanism.hash(&client_key).ct_eq(stored_key)) {
+            Ok(format!(
                 "v={}",
                 STANDARD.encode(mechanism.hmac(server_key, auth_message.as_bytes()))
-            )),
-            false => Err(ScramError::WrongProof),
+            ))
+        } else {
+            Err(ScramError::WrongProof)
         }
     }
 }

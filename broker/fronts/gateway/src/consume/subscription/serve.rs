@@ -32,9 +32,10 @@ impl Subscription {
     }
 
     fn cursor(&self, number: u64) -> Option<String> {
-        match self.options.is_replay {
-            true => self.position.map(|position| position.to_string()),
-            false => Some(self.token.with_number(number).to_string()),
+        if self.options.is_replay {
+            self.position.map(|position| position.to_string())
+        } else {
+            Some(self.token.with_number(number).to_string())
         }
     }
 
@@ -121,9 +122,10 @@ impl Subscription {
         if unread > 0 {
             reader.deadline = reader.deadline.min(now + LINGER);
         }
-        Ok(match reader.mode.is_event_stream {
-            true => reader.has_gap || unread.min(capacity) > 0,
-            false => unread >= capacity || is_full || now >= reader.deadline,
+        Ok(if reader.mode.is_event_stream {
+            reader.has_gap || unread.min(capacity) > 0
+        } else {
+            unread >= capacity || is_full || now >= reader.deadline
         })
     }
 

@@ -74,9 +74,10 @@ impl ClientTrace {
     }
 
     fn capture_limit(&self) -> usize {
-        match self.with_payload {
-            true => CAPTURE_BYTES_WITH_PAYLOAD,
-            false => CAPTURE_BYTES,
+        if self.with_payload {
+            CAPTURE_BYTES_WITH_PAYLOAD
+        } else {
+            CAPTURE_BYTES
         }
     }
 }
@@ -107,9 +108,10 @@ impl ConnectionTracer {
     }
 
     fn feed(&mut self, bytes: &[u8], is_from_client: bool) {
-        let (splitter, buffered) = match is_from_client {
-            true => (&mut self.from_client, &mut self.buffered),
-            false => (&mut self.to_client, &mut self.buffered),
+        let (splitter, buffered) = if is_from_client {
+            (&mut self.from_client, &mut self.buffered)
+        } else {
+            (&mut self.to_client, &mut self.buffered)
         };
         let (trace, conn, peer, version) = (&self.trace, self.conn, self.peer, self.version);
         splitter.feed(bytes, trace.capture_limit(), |head, bytes| {

@@ -124,9 +124,10 @@ impl PacketInfo {
             2 => {
                 self.session_present = Some(reader.u8()? & 1 == 1);
                 let code = reader.u8()?;
-                match is_v5 {
-                    true => self.add_code(code),
-                    false => self.codes.push(return_code(code)),
+                if is_v5 {
+                    self.add_code(code);
+                } else {
+                    self.codes.push(return_code(code));
                 }
                 self.read_reason(reader)?;
             }

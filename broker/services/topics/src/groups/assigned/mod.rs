@@ -243,9 +243,10 @@ impl AssignedGroup {
                 .filter(|member| member.assignor == Some(assignor))
                 .count()
         };
-        match votes(Assignor::Range) > votes(Assignor::Uniform) {
-            true => Assignor::Range,
-            false => Assignor::Uniform,
+        if votes(Assignor::Range) > votes(Assignor::Uniform) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
         }
     }
 
@@ -272,9 +273,10 @@ impl AssignedGroup {
     /// Checks that a member may commit offsets with `epoch`: any epoch since its last revocation is valid.
     pub(crate) fn may_commit(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
         let member = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-        match (member.min_commit_epoch..=member.epoch).contains(&epoch) {
-            true => Ok(()),
-            false => Err(ErrorCode::STALE_MEMBER_EPOCH),
+        if (member.min_commit_epoch..=member.epoch).contains(&epoch) {
+            Ok(())
+        } else {
+            Err(ErrorCode::STALE_MEMBER_EPOCH)
         }
     }
 

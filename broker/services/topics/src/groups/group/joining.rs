@@ -205,9 +205,10 @@ impl Group {
                 }
             }
             self.in_initial_delay = self.state == State::Empty;
-            let timeout = match self.in_initial_delay {
-                true => INITIAL_REBALANCE_DELAY,
-                false => self.rebalance_timeout(),
+            let timeout = if self.in_initial_delay {
+                INITIAL_REBALANCE_DELAY
+            } else {
+                self.rebalance_timeout()
             };
             self.deadline = Some(now + timeout);
             self.state = State::Joining;
@@ -267,15 +268,14 @@ impl Group {
 
     /// Handles a join phase that no member has joined: empties the group, or extends the deadline for its static members.
     pub(super) fn on_no_joins(&mut self, now: Instant) {
-        match self.members.is_empty() {
-            true => {
-                self.state = State::Empty;
-                self.generation = self.generation.checked_add(1).unwrap_or(1);
-                self.protocol.clear();
-                self.leader.clear();
-                self.deadline = None;
-            }
-            false => self.deadline = Some(now + self.rebalance_timeout()),
+        if self.members.is_empty() {
+            self.state = State::Empty;
+            self.generation = self.generation.checked_add(1).unwrap_or(1);
+            self.protocol.clear();
+            self.leader.clear();
+            self.deadline = None;
+        } else {
+            self.deadline = Some(now + self.rebalance_timeout());
         }
     }
 
@@ -323,9 +323,10 @@ impl Group {
             protocol: Some(self.protocol.clone()),
             leader: self.leader.clone(),
             member: id.to_owned(),
-            members: match self.leader == id {
-                true => members.collect(),
-                false => Vec::new(),
+            members: if self.leader == id {
+                members.collect()
+            } else {
+                Vec::new()
             },
             ..JoinGroupResponse::default()
         }

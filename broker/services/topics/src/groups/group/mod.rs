@@ -285,9 +285,10 @@ impl Group {
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
         }
-        match self.members.contains_key(member_ref.member) {
-            true => Ok(()),
-            false => Err(ErrorCode::UNKNOWN_MEMBER_ID),
+        if self.members.contains_key(member_ref.member) {
+            Ok(())
+        } else {
+            Err(ErrorCode::UNKNOWN_MEMBER_ID)
         }
     }
 

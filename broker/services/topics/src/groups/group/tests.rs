@@ -126,9 +126,10 @@ impl Fixture {
         self.advance(300);
         let [first, second] = receivers.map(|mut receiver| receiver.try_recv().unwrap());
         (one.generation, two.generation) = (first.generation, second.generation);
-        let (one, two) = match first.leader == one.id {
-            true => (one, two),
-            false => (two, one),
+        let (one, two) = if first.leader == one.id {
+            (one, two)
+        } else {
+            (two, one)
         };
         let mut pending_sync = self.sync(&two, &[]);
         assert_eq!(pending_sync.try_recv().err(), Some(TryRecvError::Empty));
@@ -155,9 +156,10 @@ fn members_that_start_together_are_one_generation() {
         (first.protocol.as_deref(), &first.leader),
         (Some("b"), &second.leader)
     );
-    let (leader, other) = match first.leader == one.id {
-        true => (first, second),
-        false => (second, first),
+    let (leader, other) = if first.leader == one.id {
+        (first, second)
+    } else {
+        (second, first)
     };
     assert_eq!((leader.members.len(), other.members.len()), (2, 0));
     assert!(
@@ -269,9 +271,10 @@ fn leader_that_never_syncs_is_removed() {
         fixture.join(&mut two, &["a"]),
     ];
     let response = receivers.each_mut().map(|receiver| receiver.try_recv().unwrap());
-    let (leader, mut other) = match response[0].leader == one.id {
-        true => (one, two),
-        false => (two, one),
+    let (leader, mut other) = if response[0].leader == one.id {
+        (one, two)
+    } else {
+        (two, one)
     };
     other.generation = response[0].generation;
     let mut pending_sync = fixture.sync(&other, &[]);
@@ -306,9 +309,10 @@ fn static_member_rejoins_without_a_rebalance() {
     let response = receivers.each_mut().map(|receiver| receiver.try_recv().unwrap());
     (one.id, two.id) = (response[0].member.clone(), response[1].member.clone());
     (one.generation, two.generation) = (1, 1);
-    let (leader, other) = match response[0].leader == one.id {
-        true => (one, two),
-        false => (two, one),
+    let (leader, other) = if response[0].leader == one.id {
+        (one, two)
+    } else {
+        (two, one)
     };
     let mut pending_sync = fixture.sync(&other, &[]);
     drop(fixture.sync(&leader, &[(&leader, "x"), (&other, "y")]));

@@ -46,9 +46,10 @@ fn check_version(bytes: &mut Reader<'_>) -> Result<(), Malformed> {
 
 fn read_count(bytes: &mut Reader<'_>, max: u64) -> Result<u64, Malformed> {
     let count = bytes.varint()?;
-    match count <= max {
-        true => Ok(count),
-        false => Err(Malformed::Count),
+    if count <= max {
+        Ok(count)
+    } else {
+        Err(Malformed::Count)
     }
 }
 

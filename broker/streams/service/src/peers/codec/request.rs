@@ -150,15 +150,16 @@ impl PeerRequest {
                     ends.push(end);
                 }
                 let commands = bytes.rest().to_vec();
-                match commands.len() == end as usize {
-                    true => Ok(Self::Propose {
+                if commands.len() == end as usize {
+                    Ok(Self::Propose {
                         group,
                         term,
                         published,
                         commands,
                         ends,
-                    }),
-                    false => Err(Malformed::Count),
+                    })
+                } else {
+                    Err(Malformed::Count)
                 }
             }
             PROPOSE_METADATA => Ok(Self::ProposeMetadata(body.slice_ref(bytes.rest()))),

@@ -93,9 +93,10 @@ impl LogStore for GatedLog {
 
     fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let state = self.state.lock().unwrap();
-        match index < state.on_disk_below && !state.read.contains(&index) {
-            true => Err(StorageError::NotCached),
-            false => self.log.get(group, index),
+        if index < state.on_disk_below && !state.read.contains(&index) {
+            Err(StorageError::NotCached)
+        } else {
+            self.log.get(group, index)
         }
     }
 
@@ -108,9 +109,10 @@ impl LogStore for GatedLog {
     }
 
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
-        match self.state.lock().unwrap().is_broken {
-            true => done(Err(StorageError::Io("the disk is gone".into()))),
-            false => self.log.append(group, entries, done),
+        if self.state.lock().unwrap().is_broken {
+            done(Err(StorageError::Io("the disk is gone".into())))
+        } else {
+            self.log.append(group, entries, done)
         }
     }
 

@@ -178,9 +178,10 @@ impl Recorder {
     /// Sets whether a subject is reported as having no subscribers.
     pub fn set_unsubscribed(&self, subject: &str, is_unsubscribed: bool) {
         self.change(|state| {
-            match is_unsubscribed {
-                true => state.unsubscribed.insert(subject.into()),
-                false => state.unsubscribed.remove(subject),
+            if is_unsubscribed {
+                state.unsubscribed.insert(subject.into());
+            } else {
+                state.unsubscribed.remove(subject);
             };
         });
     }

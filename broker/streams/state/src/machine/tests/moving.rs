@@ -195,9 +195,10 @@ impl Move {
     }
 
     fn end(&mut self, moved: bool) {
-        let (to, from) = match moved {
-            true => (command::MoveStep::CutOver, command::MoveStep::Forget),
-            false => (command::MoveStep::Forget, command::MoveStep::Thaw),
+        let (to, from) = if moved {
+            (command::MoveStep::CutOver, command::MoveStep::Forget)
+        } else {
+            (command::MoveStep::Forget, command::MoveStep::Thaw)
         };
         let (to, from) = (self.outgoing.step(to), self.outgoing.step(from));
         for _ in 0..2 {

@@ -146,9 +146,10 @@ impl State {
             } => {
                 if let Some(record) = self.catalog.find(&account, &config.name) {
                     // Two nodes may handle the same request concurrently.
-                    return match *record.config == config {
-                        true => Ok(MetaChange::Stream(record)),
-                        false => Err(Error::StreamNameInUse),
+                    return if *record.config == config {
+                        Ok(MetaChange::Stream(record))
+                    } else {
+                        Err(Error::StreamNameInUse)
                     };
                 }
                 if group >= FIRST_CLUSTER_GROUP && self.members.group(group).is_none() {

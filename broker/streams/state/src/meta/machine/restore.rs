@@ -175,12 +175,12 @@ impl State {
         if staged.record.group >= FIRST_CLUSTER_GROUP && self.members.group(staged.record.group).is_none() {
             return Err(Error::NotAvailable);
         }
-        let repeated = match staged.keeps_id {
-            true if staged.record.moves.arrival_move_id != self.catalog.last_restore_move_id => {
-                return Err(cancelled_error());
-            }
-            true => self.catalog.get_staged(staged.record.id),
-            false => self.catalog.staged().find(|other| other.owner == staged.owner),
+        let repeated = if !staged.keeps_id {
+            self.catalog.staged().find(|other| other.owner == staged.owner)
+        } else if staged.record.moves.arrival_move_id != self.catalog.last_restore_move_id {
+            return Err(cancelled_error());
+        } else {
+            self.catalog.get_staged(staged.record.id)
         };
         if let Some(repeated) = repeated {
             return Ok(Arc::clone(&repeated.record));
