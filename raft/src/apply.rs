@@ -190,13 +190,15 @@ impl Applier {
     /// Takes a point-in-time view of the state, to send to another replica as a snapshot.
     pub async fn snapshot_view(&mut self) -> Result<SnapshotView, StorageError> {
         self.checkpoint().await?;
-        let (log, state) = (self.log.store(), self.state.clone());
+        let log = self.log.store();
+        let state = self.state.clone();
         snapshot::take_view(log, state, self.group, self.applied.clone()).await
     }
 
     pub async fn export(&mut self) -> Result<Export, StorageError> {
         self.checkpoint().await?;
-        let (log, group) = (self.log.store(), self.group);
+        let log = self.log.store();
+        let group = self.group;
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let pin = tokio::task::spawn_blocking(move || log.pin(group)).await;
         Ok(Export {
@@ -208,8 +210,10 @@ impl Applier {
 
     /// Replaces the state with the staged snapshot.
     async fn install_staged(&mut self, last: Option<LogId>) -> Result<(), StorageError> {
-        let (log, state) = (self.log.store(), self.state.clone());
-        let (group, durability) = (self.group, self.durability);
+        let log = self.log.store();
+        let state = self.state.clone();
+        let group = self.group;
+        let durability = self.durability;
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let installed =
             tokio::task::spawn_blocking(move || snapshot::install(&log, &state, group, durability)).await;

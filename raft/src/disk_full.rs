@@ -68,10 +68,8 @@ impl Member {
     /// The leader may have sent a whole window before it learned that space is short. Refusing a request voids those after it
     /// and makes the leader reconsider. If it resends the same entries, they are needed, so they are accepted.
     pub fn should_defer(&self, group: GroupId, first: u64, bytes: u64) -> bool {
-        let (log, deferred) = (
-            self.log.store(),
-            self.shared.deferred_index.load(Ordering::Relaxed),
-        );
+        let log = self.log.store();
+        let deferred = self.shared.deferred_index.load(Ordering::Relaxed);
         let defers = bytes > log.free_space().spare_bytes.max(UNDEFERRED_BYTES)
             && first > deferred
             && self.log.durability() != Durability::Memory;

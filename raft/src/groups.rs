@@ -199,8 +199,10 @@ impl PendingGroup {
             return prepared.replay().await;
         }
         prepared.check_log_not_truncated()?;
-        let (id, committed) = (prepared.id, prepared.log.committed());
-        let (network, log) = (prepared.groups.network.clone(), prepared.log.clone());
+        let id = prepared.id;
+        let committed = prepared.log.committed();
+        let network = prepared.groups.network.clone();
+        let log = prepared.log.clone();
         let own_id = prepared.groups.options.node_id;
         // An in-memory group without other members has no peers to recover from.
         let lost_state = durability == Durability::Memory
@@ -332,7 +334,8 @@ impl PreparedGroup {
             group: self.id.0,
             reason: error.to_string(),
         })?;
-        let (log, state) = (self.groups.log.clone(), self.groups.state.clone());
+        let log = self.groups.log.clone();
+        let state = self.groups.state.clone();
         let incoming = SnapshotReceiver::new(self.id, state, self.groups.flusher.clone());
         let group = Group::running(
             self.id,

@@ -84,7 +84,8 @@ struct LagMonitor {
 impl LagMonitor {
     /// Returns the time until the next check, or `None` at shutdown.
     async fn check(&mut self) -> Option<Duration> {
-        let (network, log) = (self.network.upgrade()?, self.log.upgrade()?);
+        let network = self.network.upgrade()?;
+        let log = self.log.upgrade()?;
         network.announce_if_full(&*log);
         self.stalls.check(&network);
         let members = network.members();
@@ -165,7 +166,8 @@ impl LagMonitor {
         };
         let own_id = *member.raft.node_id();
         for (id, _) in server.membership_config.nodes().filter(|(id, _)| **id != own_id) {
-            let (batcher, heartbeat) = (network.heartbeat_batcher(*id), heartbeat.clone());
+            let batcher = network.heartbeat_batcher(*id);
+            let heartbeat = heartbeat.clone();
             // A follower that misses this gets the floor with a later heartbeat.
             tokio::spawn(async move { drop(batcher.send_heartbeat(heartbeat, CHECK_INTERVAL, false).await) });
         }

@@ -24,7 +24,8 @@ use crate::types::{Data, Membership, StoredMembership};
 /// read-only: see [`mainstem_storage::Options::check_group`].
 pub fn check_group(state: &dyn StateStore, id: GroupId, log: Bounds) -> Result<(), Mismatch> {
     let applied = read_applied(state, id).map_err(|error| Mismatch::State(error.to_string()))?;
-    let (group, applied) = (id.0, applied.last.next_index());
+    let group = id.0;
+    let applied = applied.last.next_index();
     if applied < log.first {
         return Err(Mismatch::State(
             StartError::StaleState {

@@ -171,7 +171,8 @@ impl Group {
                 "node {to} is not a voter of the group"
             )));
         }
-        let (mut role, own_id) = (self.role(), *raft.node_id());
+        let mut role = self.role();
+        let own_id = *raft.node_id();
         if to == own_id {
             return Ok(());
         }

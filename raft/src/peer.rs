@@ -141,7 +141,8 @@ impl Peer {
         let peer = self.clone();
         let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
         input.then(move |append| {
-            let (peer, network) = (peer.clone(), network.clone());
+            let peer = peer.clone();
+            let network = network.clone();
             async move {
                 let bounds = append_bounds(&append);
                 let member = network.member(peer.group.group).map_err(unreachable)?;

@@ -63,10 +63,8 @@ impl Pipeline {
         append: AppendRequest,
         is_first: bool,
     ) -> impl Future<Output = Outcome> + Send {
-        let (bounds, bytes) = (
-            append_bounds(&append),
-            append.entries.iter().map(entry_bytes).sum(),
-        );
+        let bounds = append_bounds(&append);
+        let bytes = append.entries.iter().map(entry_bytes).sum();
         let is_withheld = self.is_withheld(&append) || self.has_failed.load(Ordering::Relaxed);
         // A new leader's first request guesses the peer's position, and must get its response even if no entries are sent.
         let probed = if is_first && (is_withheld || bytes >= PROBE_BYTES) {
@@ -96,7 +94,8 @@ impl Pipeline {
     /// Whether the entries are about to be purged, or would not fit on the peer's disk. Openraft purges nothing that an open
     /// pipeline has yet to send, so a slow replica could otherwise fill this node's disk.
     fn is_withheld(&self, append: &AppendRequest) -> bool {
-        let (group, next) = (self.peer.group.group, append.prev_log_id.next_index());
+        let group = self.peer.group.group;
+        let next = append.prev_log_id.next_index();
         let members = self.network.members();
         !append.entries.is_empty()
             && members.get(&group).is_some_and(|member| {

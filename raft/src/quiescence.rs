@@ -156,7 +156,8 @@ async fn check_groups(network: &Network, idle_time: Duration, led: &mut LedGroup
     led.retain(|group, _| members.contains_key(group));
     let mut idle_groups = Vec::new();
     for (group, member) in members.iter() {
-        let (quiescence, raft) = (&member.shared.quiescence, &member.raft);
+        let quiescence = &member.shared.quiescence;
+        let raft = &member.raft;
         let Some((state, others)) = member.converged_state() else {
             led.remove(group);
             if raft.is_leader() || quiescence.missed_heartbeat() {
@@ -209,7 +210,8 @@ async fn negotiate_quiescence(network: &Network, idle_groups: Vec<IdleGroup>) {
         *agreed.entry(group).or_default() += 1;
     }
     for (member, heartbeat, others) in idle_groups {
-        let (quiescence, raft) = (&member.shared.quiescence, &member.raft);
+        let quiescence = &member.shared.quiescence;
+        let raft = &member.raft;
         let is_unchanged = || {
             member
                 .converged_state()

@@ -126,7 +126,8 @@ impl LeadershipConfirmation {
     /// Returns the read index, or `None` if this node is not the leader or no quorum confirms it.
     async fn confirm(self) -> Option<u64> {
         let server = self.raft.server_metrics().borrow_watched().clone();
-        let (vote, own_id) = (server.vote, self.network.node_id);
+        let vote = server.vote;
+        let own_id = self.network.node_id;
         // The confirmation uses heartbeats. A leader without a quorum must not send them, because they would prevent an
         // election.
         if !role::current(&self.raft, &self.shared).0.leads {
@@ -164,7 +165,8 @@ impl LeadershipConfirmation {
         let mut responses: FuturesUnordered<_> = others
             .into_iter()
             .map(|peer| {
-                let (batcher, heartbeat) = (network.heartbeat_batcher(peer), heartbeat.clone());
+                let batcher = network.heartbeat_batcher(peer);
+                let heartbeat = heartbeat.clone();
                 async move {
                     (
                         peer,

@@ -237,7 +237,8 @@ impl RejoinTask {
     /// Waits until the log reaches `needed` or the group stops. If no peer has that entry any more, waits for the newest
     /// surviving log instead. Returns `false` if none survives.
     async fn await_log(&self, mut needed: Option<LogId>) -> bool {
-        let (mut polls, mut lost_rounds) = (0, 0);
+        let mut polls = 0;
+        let mut lost_rounds = 0;
         while self.log.last().ok().flatten() < needed && !self.has_stopped().await {
             tokio::time::sleep(POLL_INTERVAL).await;
             polls += 1;

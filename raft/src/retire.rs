@@ -62,7 +62,8 @@ impl Groups {
         durability: Durability,
         marker: &'static [u8],
     ) -> Result<(), StorageError> {
-        let (log, state) = (Arc::clone(&self.log), Arc::clone(&self.state));
+        let log = Arc::clone(&self.log);
+        let state = Arc::clone(&self.state);
         #[allow(
             clippy::disallowed_methods,
             reason = "one at a time, when a node leaves a group"

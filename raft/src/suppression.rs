@@ -71,7 +71,8 @@ impl HeartbeatSuppressor {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let own_id = self.network.node_id;
-        let (mut voters, mut connected) = (0, 0);
+        let mut voters = 0;
+        let mut connected = 0;
         for id in server.membership_config.voter_ids() {
             voters += 1;
             connected += usize::from(id == own_id || network.transport.is_connected(id, Service::Beat));

@@ -100,7 +100,8 @@ impl Load {
         let _ = std::fs::remove_dir_all(dir);
         let storage = Storage::open(dir, Options::default()).unwrap();
         let (done_sender, done) = mpsc::sync_channel(64);
-        let (start, io_before) = (Instant::now(), process_writes());
+        let start = Instant::now();
+        let io_before = process_writes();
         let rng = Xorshift(0x9E37_79B9_7F4A_7C15);
         Load {
             storage,

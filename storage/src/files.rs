@@ -25,7 +25,8 @@ pub(crate) fn open_tables() -> i32 {
 
 const fn tables_per_database(limit: u64) -> u64 {
     let share = (limit / 4 / DATABASES).saturating_sub(NON_TABLE_FILES);
-    let (min, max) = (*OPEN_TABLES.start(), *OPEN_TABLES.end());
+    let min = *OPEN_TABLES.start();
+    let max = *OPEN_TABLES.end();
     if share < min {
         min
     } else if share > max {

@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn segments_grow_with_the_log_as_far_as_its_volume_allows() {
         let mib = |options: &Options, segments| options.segment_limit(segments) >> 20;
-        let (large, small) = (Options::default(), Options::default().scaled_to_volume(1 << 30));
+        let large = Options::default();
+        let small = Options::default().scaled_to_volume(1 << 30);
         for (segments, of_large) in [(0, 16), (1_024, 16), (2_048, 32), (4_096, 64), (u64::MAX, 64)] {
             assert_eq!((mib(&large, segments), mib(&small, segments)), (of_large, 8));
         }
@@ -142,7 +143,8 @@ mod tests {
             assert!(reserved <= volume / 12, "of {mib} MiB {reserved} bytes");
             assert!(options.ballast_bytes > 2 * options.segment_bytes);
         }
-        let (large, default) = (Options::default().scaled_to_volume(1 << 40), Options::default());
+        let large = Options::default().scaled_to_volume(1 << 40);
+        let default = Options::default();
         assert_eq!(large.segment_bytes, default.segment_bytes);
         assert_eq!(large.min_free_bytes, default.min_free_bytes);
         assert_eq!(large.ballast_bytes, default.ballast_bytes);

@@ -28,7 +28,8 @@ pub enum Op {
 
 impl Batch {
     pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.bytes += key.len() + value.len();
         self.ops.push(Op::Put(key, value));
     }
@@ -132,7 +133,8 @@ pub fn scan(
     visit: &mut dyn FnMut(Vec<(Bytes, Bytes)>) -> bool,
 ) -> Result<(), StorageError> {
     let mut rows = state.rows(&range.start..&range.end);
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     rows.seek(&range.start)?;
     while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();

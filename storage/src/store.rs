@@ -240,7 +240,8 @@ fn discard_lost_entries(
     let meta = db.family(db::META_FAMILY)?;
     let mut batch = WriteBatch::default();
     for lost in verify(db, &recovered, VerifyScope::All)?.lost {
-        let (group, indexes) = (lost.group.0, &lost.indexes);
+        let group = lost.group.0;
+        let indexes = &lost.indexes;
         tracing::warn!(
             group,
             from = indexes.start,

@@ -32,7 +32,8 @@ pub struct StoredMessage {
 /// # Errors
 /// A message is never acknowledged.
 pub async fn store(api: &mut Api, stream: &'static str, count: u64, bytes: usize) -> Result<StoredMessage> {
-    let (subject, mut sequence) = (format!("{stream}.a"), 0);
+    let subject = format!("{stream}.a");
+    let mut sequence = 0;
     let payload = Random::new(count).bytes(bytes);
     for number in 1..=count {
         sequence = until(&format!("message {number} of {count} is stored"), async || {

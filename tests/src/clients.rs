@@ -285,7 +285,8 @@ pub fn scram_js(url: &str, user: &str, password: &str) -> Result<bool> {
 /// The program is not installed.
 pub fn mosquitto(program: &str, address: SocketAddr) -> Result<Command> {
     let mut command = installed_command(program)?;
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     command.args(["-h", &host, "-p", &port]);
     Ok(command)
 }

@@ -215,7 +215,8 @@ impl Client {
         let response = self.read_response()?;
         // Skip the topic count, topic name, partition count and partition index.
         let partition = &response[4 + 2 + topic.len() + 4 + 4..];
-        let (code, offset) = (partition[..2].try_into()?, partition[2..10].try_into()?);
+        let code = partition[..2].try_into()?;
+        let offset = partition[2..10].try_into()?;
         Ok((i16::from_be_bytes(code), i64::from_be_bytes(offset)))
     }
 

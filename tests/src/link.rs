@@ -65,8 +65,8 @@ impl Link {
         let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-            (client.split(), server.split());
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = server.split();
         let limited = async {
             let mut buffer = vec![0; 16 << 10];
             while let count @ 1.. = from_client.read(&mut buffer).await? {

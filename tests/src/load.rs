@@ -52,7 +52,8 @@ impl Load {
     /// No node is reachable.
     pub async fn start(cluster: &Cluster, stream: &'static str, count: usize) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
-        let (mut publishers, mut counts) = (Vec::new(), Vec::new());
+        let mut publishers = Vec::new();
+        let mut counts = Vec::new();
         for publisher in 0..count {
             let context = connect(cluster).await?;
             let stop = Arc::clone(&stop);
@@ -120,7 +121,8 @@ impl Acknowledged {
     /// A node's contents differ, or a publisher received no PubAck at all.
     pub async fn check(&self, cluster: &Cluster) -> Result<()> {
         for published in &self.publishers {
-            let (count, gap) = (published.sequences.len(), published.longest_gap);
+            let count = published.sequences.len();
+            let gap = published.longest_gap;
             println!("{}: {count} acknowledged, longest gap {gap:?}", self.stream);
             ensure!(count > 0, "nothing was acknowledged");
         }

@@ -27,7 +27,8 @@ pub async fn read(
     mut visit: impl FnMut(u64, &Message) -> Result<()>,
 ) -> Result<()> {
     let mut api = with_timeout(Api::login_at(address, "")).await?;
-    let (mut next, deadline) = (1, Instant::now() + CATCH_UP_TIMEOUT);
+    let mut next = 1;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while next <= last {
         let reached = with_timeout(read_batch(&mut api, stream, next, &mut visit)).await?;
         match reached {

@@ -406,7 +406,8 @@ async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
         }
     }
     stop.store(true, Ordering::Relaxed);
-    let (sent, read) = (publishing.await??, reading.await??);
+    let sent = publishing.await??;
+    let read = reading.await??;
     assert!(sent > 0);
     assert_eq!(read, sent);
     until_no_clients(&server, read_stat(&server, "/subsz", "num_subscriptions")?).await

@@ -194,7 +194,8 @@ enum Corruption {
 
 /// Returns the offset of a random MANIFEST record. Records are `[checksum u32][length u16][type u8][data]`, in blocks of 32 KiB.
 fn random_record_offset(bytes: &[u8], random: &mut Random) -> u64 {
-    let (mut offsets, mut at) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut at = 0;
     while let Some(header) = bytes.get(at..at + 7) {
         offsets.push(at as u64);
         at += 7 + usize::from(u16::from_le_bytes([header[4], header[5]]));

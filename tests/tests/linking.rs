@@ -7,7 +7,8 @@ use mainstem_tests::binaries;
 
 #[test]
 fn a_copy_of_bin_runs_and_replaces_the_checksum_of_a_shared_rocksdb() -> Result<()> {
-    let (binary, copy) = (binaries::broker()?.canonicalize()?, tempfile::tempdir()?);
+    let binary = binaries::broker()?.canonicalize()?;
+    let copy = tempfile::tempdir()?;
     let bin = binary.parent().context("no directory")?;
     ensure!(
         Command::new("cp")

@@ -108,7 +108,8 @@ async fn report_no_responders(outcomes: &mpsc::Sender<MemberOutcome>, reply: &Me
 
 /// Waits until every message has an outcome, and returns the delivered and refused counts. Fails if a message has two outcomes.
 async fn collect_outcomes(outcomes: &mut mpsc::Receiver<MemberOutcome>) -> Result<(u64, u64)> {
-    let (mut delivered, mut refused) = (0, 0);
+    let mut delivered = 0;
+    let mut refused = 0;
     let mut known: HashMap<u64, MemberOutcome> = HashMap::new();
     while (known.len() as u64) < MESSAGES {
         let outcome = timeout(WAIT_TIMEOUT, outcomes.recv())

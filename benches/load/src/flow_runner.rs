@@ -39,7 +39,8 @@ impl FlowRunner<'_> {
         let counters = self.counters;
         let per_receiver = sockets_per_thread(receivers.len());
         let show = || self.progress.set_position(counters.delivered());
-        let (send, receive) = (&send, &receive);
+        let send = &send;
+        let receive = &receive;
         thread::scope(|scope| {
             let receiving: Vec<_> = receivers
                 .chunks_mut(per_receiver)
@@ -87,7 +88,8 @@ pub fn receive_all<C>(
     let mut delay = AckPollDelay::for_sockets(count);
     let mut all_sent_at = None;
     while !counters.is_complete() && !counters.is_aborted() {
-        let (mut messages, mut sockets) = (0, 0);
+        let mut messages = 0;
+        let mut sockets = 0;
         for ready in poll.wait(POLL_INTERVAL)? {
             let delivered = read(&mut clients[ready.index])
                 .with_context(|| format!("{role} {} of {count}", ready.index + 1))?;

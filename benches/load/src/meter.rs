@@ -137,7 +137,8 @@ mod tests {
             broker.resident_bytes
         };
         // Resident memory varies between two samples, but not by half.
-        let (one, three) = (resident(&[own]), resident(&[own, own, own]));
+        let one = resident(&[own]);
+        let three = resident(&[own, own, own]);
         assert!(three > one * 2, "{three} is not three times {one}");
         assert!(Meter::start(&[own, u32::MAX]).is_err());
     }

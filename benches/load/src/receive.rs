@@ -84,7 +84,9 @@ pub fn count_bytes(
     let mut kept_alive_at = Instant::now();
     let mut delay = PollDelay::up_to(max_delay);
     while !counters.is_complete() && !counters.is_aborted() {
-        let (mut messages, mut bytes, mut sockets) = (0, 0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut sockets = 0;
         for ready in poll.wait(POLL_INTERVAL)? {
             let total = &mut received.counts[ready.index];
             let before = *total;

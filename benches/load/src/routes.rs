@@ -87,10 +87,8 @@ impl Probes {
         let until = Instant::now() + PROBE_INTERVAL;
         while let Some(remaining) = until.checked_duration_since(Instant::now()) {
             for ready in self.poll.wait(remaining)? {
-                let (connection, received) = (
-                    &mut self.connections[ready.index],
-                    &mut self.received[ready.index],
-                );
+                let connection = &mut self.connections[ready.index];
+                let received = &mut self.received[ready.index];
                 connection
                     .input
                     .fill(&connection.stream)

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn working_address_is_kept() {
-        let (mut book, now) = (AddressBook::default(), Instant::now());
+        let mut book = AddressBook::default();
+        let now = Instant::now();
         book.confirm(1, "n1:1", now);
         book.refresh(|_| true, now);
         book.confirm(1, "10.0.0.1:1", now);
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn node_whose_addresses_are_all_reused_is_forgotten() {
-        let (mut book, now) = (AddressBook::default(), Instant::now());
+        let mut book = AddressBook::default();
+        let now = Instant::now();
         book.confirm(6, "a:1", now);
         book.confirm(6, "10.0.0.1:1", now);
         book.confirm(8, "b:1", now);
@@ -193,7 +195,8 @@ mod tests {
 
     #[test]
     fn shared_address_is_tried_last() {
-        let (mut book, now) = (AddressBook::default(), Instant::now());
+        let mut book = AddressBook::default();
+        let now = Instant::now();
         book.confirm(1, "all:1", now);
         book.refresh(|_| true, now);
         book.confirm(2, "10.0.0.2:1", now);
@@ -204,7 +207,8 @@ mod tests {
 
     #[test]
     fn unseen_nodes_expire() {
-        let (mut book, now) = (AddressBook::default(), Instant::now());
+        let mut book = AddressBook::default();
+        let now = Instant::now();
         for id in 0..100 {
             book.add_hint(id, &format!("n{id}:1"), now);
         }

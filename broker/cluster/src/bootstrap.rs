@@ -202,7 +202,8 @@ impl Discovery {
     /// Updates the known addresses from the responses, from `met` (nodes that opened a stream to this one), and from the peers
     /// that the responses list.
     fn update_addresses(&mut self, responses: &Responses, met: BTreeMap<NodeId, String>) {
-        let (own, now) = (self.own.node_id, Instant::now());
+        let own = self.own.node_id;
+        let now = Instant::now();
         let transport = &self.transport;
         self.address_book
             .refresh(|id| transport.is_connected(id, Service::Live), now);
@@ -376,7 +377,8 @@ mod tests {
     #[test]
     fn bootstrap_requires_the_founders_vote() {
         let own = hello(1, 1);
-        let (two, three) = (Some(hello(2, 1)), Some(hello(3, 1)));
+        let two = Some(hello(2, 1));
+        let three = Some(hello(3, 1));
         let without = |founder| {
             let responses = vec![None, Some(own.clone()), two.clone()];
             decide(&own, 1, &responses, founder)

@@ -138,7 +138,8 @@ impl<'a> Outgoing<'a> {
         }
         .encode();
         let timeout = self.shared.options.response_timeout;
-        let (transport, to) = (Arc::clone(&self.shared.transport), self.link.id());
+        let transport = Arc::clone(&self.shared.transport);
+        let to = self.link.id();
         let mut call = transport.call(to, Service::Live, request.clone(), timeout);
         // Limit the retries, because a hung peer never drains the transport's queue.
         let deadline = Instant::now() + timeout;

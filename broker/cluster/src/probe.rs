@@ -28,7 +28,8 @@ pub async fn probe_peers(
     let requests: Vec<_> = addresses
         .iter()
         .map(|address| {
-            let (transport, address) = (Arc::clone(transport), address.clone());
+            let transport = Arc::clone(transport);
+            let address = address.clone();
             tokio::spawn(async move {
                 let hello = transport.request_hello(&address, timeout).await.ok()?;
                 Some((address, hello))

@@ -25,7 +25,8 @@ fn start(id: u64, list: &[String]) -> Member {
     member.transport.set_hello(own.clone());
     let discovery = Discovery::new(Arc::clone(&member.transport), list.to_vec(), own);
     let mut seen = discovery.discovered();
-    let (cluster, transport) = (Arc::clone(&member.cluster), Arc::clone(&member.transport));
+    let cluster = Arc::clone(&member.cluster);
+    let transport = Arc::clone(&member.transport);
     tokio::spawn(async move {
         while seen.changed().await.is_ok() {
             let peers = seen.borrow_and_update().clone();

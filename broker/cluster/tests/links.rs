@@ -48,7 +48,8 @@ async fn messages_are_sent_once_to_each_interested_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_never_overtakes_its_reply_subscription() {
     let nodes = start_cluster(2).await;
-    let (requester, mut service) = (nodes[0].client(0), nodes[1].subscriber(0, "service", None));
+    let requester = nodes[0].client(0);
+    let mut service = nodes[1].subscriber(0, "service", None);
     nodes[0].wait_interest("service", true).await;
     let replier = nodes[1].client(0);
     for number in 0..200 {

@@ -134,7 +134,8 @@ impl Kind {
             Self::Port | Self::ProtocolPort => "1 to 65535, 0 for any free port, or off".to_owned(),
             Self::Count { min, max } => format!("an integer from {min} to {max}"),
             Self::Size { min, max } => {
-                let (min, max) = (units::print_size(*min), units::print_size(*max));
+                let min = units::print_size(*min);
+                let max = units::print_size(*max);
                 format!("{min} to {max}, in B, KiB, MiB, GiB, KB, MB or GB")
             }
             Self::Duration { min, max } => describe_duration_range(*min, *max),

@@ -41,7 +41,10 @@ fn collect<'a>(entries: &'a [Entry], path: &str, in_records: bool, found: &mut V
             Content::Leaf {
                 kind, unset, default, ..
             } => {
-                let (doc, flag, kind, unset) = (entry.doc, entry.flag, *kind, *unset);
+                let doc = entry.doc;
+                let flag = entry.flag;
+                let kind = *kind;
+                let unset = *unset;
                 found.push(LeafInfo {
                     path,
                     doc,

@@ -331,7 +331,8 @@ fn set_key(
     options: &mut Options,
     report: &mut Report,
 ) {
-    let (had_token, had_users) = (options.auth.token.is_some(), options.auth.users_file.is_some());
+    let had_token = options.auth.token.is_some();
+    let had_users = options.auth.users_file.is_some();
     let leaf = Node::scalar(origin.clone(), text);
     let node = key.rsplit('.').fold(leaf, |inner, name| {
         let name = Name {

@@ -265,7 +265,8 @@ mod tests {
             ("a b..*", "a%20b.%00.%2A"),
             ("a%20b", "a%2520b"),
         ] {
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let mut there = Vec::new();
+            let mut back = Vec::new();
             dotted_to_subject(name.as_bytes(), &mut there);
             assert_eq!(String::from_utf8_lossy(&there), subject);
             assert!(subject_to_dotted(&there, &mut back));
@@ -308,7 +309,8 @@ mod tests {
 
         #[test]
         fn every_dotted_name_has_a_subject_of_its_own(name in "([%0-9A-F25./ *>\t]|[^\0]){1,12}") {
-            let (mut subject, mut back) = (Vec::new(), Vec::new());
+            let mut subject = Vec::new();
+            let mut back = Vec::new();
             dotted_to_subject(name.as_bytes(), &mut subject);
             prop_assert!(subject::is_valid_literal(&subject), "{}", String::from_utf8_lossy(&subject));
             prop_assert!(subject_to_dotted(&subject, &mut back));
@@ -317,7 +319,8 @@ mod tests {
 
         #[test]
         fn every_name_has_a_token_of_its_own(name in "([%0-9A-F25./+#*> \t]|[^\0]){0,12}") {
-            let (mut token, mut back) = (Vec::new(), Vec::new());
+            let mut token = Vec::new();
+            let mut back = Vec::new();
             name_to_token(name.as_bytes(), &mut token);
             prop_assert_eq!(subject::tokens(&token).count(), 1);
             prop_assert!(subject::is_valid_literal(&token), "{}", String::from_utf8_lossy(&token));

@@ -150,9 +150,11 @@ impl Charge {
     }
 
     fn poll_charged(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exhausted>> {
-        let (now, budget) = (Instant::now(), &self.budget);
+        let now = Instant::now();
+        let budget = &self.budget;
         let deadline = *self.deadline.get_or_insert(now + EXHAUSTED_TIMEOUT);
-        let (used, shared) = (budget.used.load(Relaxed), budget.limit - budget.limit / 4);
+        let used = budget.used.load(Relaxed);
+        let shared = budget.limit - budget.limit / 4;
         if now >= deadline && used > shared {
             return Poll::Ready(Err(Exhausted));
         }

@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn names_are_bounded_and_idle_ones_make_room() {
-        let (counters, now) = (Counters::default(), Instant::now());
+        let counters = Counters::default();
+        let now = Instant::now();
         (0..MAX_NAMES + 5).for_each(|name| counters.count_produced(name.to_string(), 1));
         let sums = counters.snapshot(now);
         assert_eq!((sums.len(), sums["(other)"].produced), (MAX_NAMES + 1, 5));

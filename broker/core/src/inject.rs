@@ -120,7 +120,8 @@ impl Node {
         } = injection;
         let mut injected = InjectionResult::default();
         let mut destinations = 0;
-        let (mut begin, count) = (0, batch.runs.len());
+        let mut begin = 0;
+        let count = batch.runs.len();
         while begin < count {
             let (end, are_alike) = find_sibling_runs(&account, &batch, begin..count);
             let mut cached: Option<Targets> = None;
@@ -174,7 +175,8 @@ fn find_sibling_runs(account: &Account, batch: &Batch, runs: Range<usize>) -> (u
         let route = batch.route(&batch.runs[at]);
         Some(&route[..route.iter().rposition(|&byte| byte == b'.')?])
     };
-    let (parent, second) = (parent_of(runs.start), runs.start + 1);
+    let parent = parent_of(runs.start);
+    let second = runs.start + 1;
     let end = (second..runs.end).find(|at| parent_of(*at) != parent);
     let end = end.unwrap_or(runs.end);
     let are_alike =

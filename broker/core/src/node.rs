@@ -174,7 +174,9 @@ impl Node {
         let setup = Arc::new(setup);
         (0..self.workers.len())
             .map(|index| {
-                let (node, setup, stop) = (Arc::clone(self), Arc::clone(&setup), stop.clone());
+                let node = Arc::clone(self);
+                let setup = Arc::clone(&setup);
+                let stop = stop.clone();
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
                     .build()?;

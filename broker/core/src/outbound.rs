@@ -194,8 +194,10 @@ mod tests {
             parts in proptest::collection::vec((0usize..90_000, any::<bool>()), 0..8),
             steps in proptest::collection::vec(1usize..100_000, 0..40),
         ) {
-            let (mut out, mut pool) = (Outbound::default(), BufferPool::new());
-            let (mut expected, mut seen) = (Vec::new(), Vec::new());
+            let mut out = Outbound::default();
+            let mut pool = BufferPool::new();
+            let mut expected = Vec::new();
+            let mut seen = Vec::new();
             let mut steps = steps.into_iter();
             for (index, (len, shared)) in parts.into_iter().enumerate() {
                 let part = vec![index as u8; len];

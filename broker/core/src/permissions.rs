@@ -188,7 +188,8 @@ fn is_below_queue(filter: &[u8], rule: &str) -> bool {
 /// Splits a permission entry into its subject and queue group. Returns `None` unless it has one or two words.
 fn split_queue(entry: &str) -> Option<(&str, Option<&str>)> {
     let mut parts = entry.split_ascii_whitespace();
-    let (subject, queue) = (parts.next()?, parts.next());
+    let subject = parts.next()?;
+    let queue = parts.next();
     parts.next().is_none().then_some((subject, queue))
 }
 

@@ -28,14 +28,16 @@ impl Worker {
     /// Adds, replaces or removes the marker subscription that advertises a queue group member as having subscribe deny rules.
     pub(crate) fn update_marker(&self, member: &Rc<Subscription>, local: &LocalAccount) {
         let Some(group) = member.queue() else { return };
-        let (mut markers, mut interest) = (self.markers.borrow_mut(), local.interest.borrow_mut());
+        let mut markers = self.markers.borrow_mut();
+        let mut interest = local.interest.borrow_mut();
         let old = markers.remove(&Rc::as_ptr(member));
         if !member.is_closed()
             && let Some(principal) = member.conn().restricted_principal()
             && principal.denies_any(b">", WildcardScope::All)
             && let Some(user) = principal.user()
         {
-            let (filter, mut name) = (marker_subject(group, member.filter()), Vec::new());
+            let filter = marker_subject(group, member.filter());
+            let mut name = Vec::new();
             address::name_to_token(user.as_bytes(), &mut name);
             let marker = Subscription::new(Rc::clone(member.conn()), &filter, Some(&name), b"");
             interest.insert(&marker, &local.account);

@@ -88,7 +88,8 @@ impl RouteCache {
     #[inline]
     fn candidate_slots(&self, hash: u64) -> [usize; 4] {
         let mask = self.slots.len() - 1;
-        let (one, other) = (hash as usize & mask, (hash >> 32) as usize & mask);
+        let one = hash as usize & mask;
+        let other = (hash >> 32) as usize & mask;
         [one, one ^ 1, other, other ^ 1]
     }
 

@@ -126,7 +126,8 @@ pub fn is_subset(narrow: &[u8], wide: &[u8]) -> bool {
 
 /// Whether some subject matches both filters.
 pub fn collide(one: &[u8], other: &[u8]) -> bool {
-    let (mut ones, mut others) = (tokens(one), tokens(other));
+    let mut ones = tokens(one);
+    let mut others = tokens(other);
     loop {
         match (ones.next(), others.next()) {
             (None, None) => return true,

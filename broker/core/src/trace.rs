@@ -211,7 +211,8 @@ impl Worker {
         let Some(local) = self.account(message.account) else {
             return;
         };
-        let (route, run) = (self.route(&local, &message.subject), message.run());
+        let route = self.route(&local, &message.subject);
+        let run = message.run();
         match queue {
             None => {
                 for target in &route.plain {
@@ -240,7 +241,8 @@ impl Node {
         queues: &[impl AsRef<[u8]>],
         tracer: &Arc<dyn MessageTracer>,
     ) {
-        let (mut workers, mut found) = (0, Vec::<QueueInterest>::new());
+        let mut workers = 0;
+        let mut found = Vec::<QueueInterest>::new();
         account.interest.visit(subject, |interest| {
             workers |= interest.plain & WORKER_MASK;
             let is_listed = |queue: &&QueueInterest| queues.iter().any(|name| *name.as_ref() == *queue.name);
@@ -281,7 +283,8 @@ impl Node {
         if !is_worker(destination) {
             return tracer.peer(self.peers.id_of(destination), queue);
         }
-        let (message, tracer) = (Arc::clone(message), Arc::clone(tracer));
+        let message = Arc::clone(message);
+        let tracer = Arc::clone(tracer);
         let queue = queue.map(Box::<[u8]>::from);
         let bytes = message.bytes.len();
         let call =

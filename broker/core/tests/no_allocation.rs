@@ -74,7 +74,9 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
     let threads = node.start(|_| {}, stopping).unwrap();
 
     let local = on_worker(&node, 0, |worker| {
-        let (publisher, plain, member) = (connect(worker), connect(worker), connect(worker));
+        let publisher = connect(worker);
+        let plain = connect(worker);
+        let member = connect(worker);
         worker.subscribe(&plain, b"orders.>", None, b"1").unwrap();
         worker
             .subscribe(&member, b"orders.*", Some(b"group"), b"1")

@@ -105,10 +105,8 @@ fn reply_returns_to_the_requesting_node() {
 #[test]
 fn members_of_this_node_are_preferred() {
     let cluster = TestCluster::new(2);
-    let (here, there) = (
-        cluster.subscribe(0, 1, "q", Some("g")),
-        cluster.subscribe(1, 0, "q", Some("g")),
-    );
+    let here = cluster.subscribe(0, 1, "q", Some("g"));
+    let there = cluster.subscribe(1, 0, "q", Some("g"));
     cluster.run_until_idle();
     let publisher = cluster.connect(0, 0);
     (0..20).for_each(|_| cluster.publish(&publisher, "q", "", "x"));
@@ -134,10 +132,8 @@ fn peers_are_weighted_by_their_queue_members() {
     let publisher = cluster.connect(0, 0);
     (0..4000).for_each(|_| cluster.publish(&publisher, "q", "", "x"));
     cluster.run_until_idle();
-    let (one, many): (usize, usize) = (
-        cluster.received(&one).len(),
-        many.iter().map(|member| cluster.received(member).len()).sum(),
-    );
+    let one: usize = cluster.received(&one).len();
+    let many: usize = many.iter().map(|member| cluster.received(member).len()).sum();
     assert_eq!(one + many, 4000);
     assert!(
         (800..1200).contains(&one),
@@ -262,7 +258,8 @@ fn peer_interest_is_cleared_and_restored_with_its_link() {
 #[test]
 fn accounts_are_isolated_across_nodes() {
     let cluster = TestCluster::new(2);
-    let (a, b) = (cluster.connect_as(1, 0, "A"), cluster.connect_as(1, 0, "B"));
+    let a = cluster.connect_as(1, 0, "A");
+    let b = cluster.connect_as(1, 0, "B");
     cluster.subscribe_more(&a, "x", None);
     cluster.subscribe_more(&b, "x", None);
     cluster.run_until_idle();

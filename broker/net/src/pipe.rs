@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn is_bounded_and_readable_after_closing() {
-        let ([writer, reader], mut cx) = (Pipe::pair(), Context::from_waker(Waker::noop()));
+        let [writer, reader] = Pipe::pair();
+        let mut cx = Context::from_waker(Waker::noop());
         let bytes = vec![7; CAPACITY_BYTES + 1];
         assert!(reader.poll_read(&mut cx, 1).is_pending());
         assert_eq!(

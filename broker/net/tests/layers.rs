@@ -130,7 +130,9 @@ fn large_deflated_message_is_decoded_in_bounded_steps() {
     packed.truncate(packed.len() - 4);
     client.writer().write_all(&frame(0xc2, &packed)).unwrap();
     let raw = take_client_output(&mut client);
-    let (mut calls, mut total, mut raw) = (0, 0, &raw[..]);
+    let mut calls = 0;
+    let mut total = 0;
+    let mut raw = &raw[..];
     loop {
         let mut part = Vec::new();
         let decoded = layers
@@ -189,7 +191,8 @@ fn a_broken_record_is_answered_with_an_alert() {
 #[test]
 fn bare_layers_change_nothing() {
     let mut layers = Layers::default();
-    let (mut plain, mut wire) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut wire = Vec::new();
     assert_eq!(
         layers.decode(b"in", &mut plain, &mut wire).unwrap(),
         Decoded::Open

@@ -145,7 +145,8 @@ async fn versions_below_the_minimum_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_serves_new_connections_with_the_new_certificate() {
-    let (before, after) = (Authority::new(), Authority::new());
+    let before = Authority::new();
+    let after = Authority::new();
     let mut server = tls_server(&before.tls_first_server());
     let mut old = handshake(server.connect().await, before.anonymous_client())
         .await
@@ -286,7 +287,8 @@ fn keys_of_all_common_curves_are_accepted() {
 
 #[test]
 fn errors_name_the_unusable_file() {
-    let (one, other) = (Authority::new(), Authority::new());
+    let one = Authority::new();
+    let other = Authority::new();
     let good = one.server();
     let missing = one.dir.path().join("missing.pem");
     let garbage = one.dir.path().join("garbage.pem");

@@ -41,7 +41,8 @@ pub fn run(Fixtures { verb }: &Fixtures) -> Result<Exit, Failure> {
     loaded
         .warnings()
         .for_each(|warning| eprintln!("warning: {warning}"));
-    let (lines, summary) = (loaded.errors(), loaded.summary());
+    let lines = loaded.errors();
+    let summary = loaded.summary();
     if !lines.is_empty() {
         return Err(Failure {
             exit: Exit::Config,

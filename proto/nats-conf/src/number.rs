@@ -39,8 +39,12 @@ pub(crate) fn parse_float(text: &str) -> Result<f64, String> {
 pub(crate) fn check_datetime(text: &str) -> Result<(), String> {
     let part = |from: usize, to: usize| text.get(from..to).and_then(|digits| digits.parse::<u32>().ok());
     let exists = || {
-        let (year, month, day) = (part(0, 4)?, part(5, 7)?, part(8, 10)?);
-        let (hour, minute, second) = (part(11, 13)?, part(14, 16)?, part(17, 19)?);
+        let year = part(0, 4)?;
+        let month = part(5, 7)?;
+        let day = part(8, 10)?;
+        let hour = part(11, 13)?;
+        let minute = part(14, 16)?;
+        let second = part(17, 19)?;
         let in_day = hour < 24 && minute < 60 && second < 60;
         (in_day && day >= 1 && day <= days_in_month(year, month)?).then_some(())
     };

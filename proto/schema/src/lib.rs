@@ -233,7 +233,8 @@ impl Schema {
 
     /// Like [`encode`](Self::encode), for the Protobuf message with this full or simple name.
     pub fn encode_message(&self, id: u32, message: Option<&str>, value: &Value) -> Result<Vec<u8>, Error> {
-        let (budget, mut out) = (Budget::for_value(value)?, wire::header(id));
+        let budget = Budget::for_value(value)?;
+        let mut out = wire::header(id);
         let outcome = match &self.parsed {
             Parsed::Avro(schema) => avro::encode(schema, value, &budget, &mut out),
             Parsed::Json(schema) => json::encode(schema, value, &budget, &mut out),

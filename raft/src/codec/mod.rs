@@ -80,8 +80,10 @@ fn get_trailer(input: &mut &[u8]) -> Result<Trailer, Malformed> {
     if input.len() < TRAILER_BYTES {
         return Err(TRUNCATED);
     }
-    let (node_id, term) = (input.get_u64_le(), input.get_u64_le());
-    let (kind, version) = (input.get_u8(), input.get_u8());
+    let node_id = input.get_u64_le();
+    let term = input.get_u64_le();
+    let kind = input.get_u8();
+    let version = input.get_u8();
     if version != VERSION {
         return Err(Malformed("unknown log entry version"));
     }
@@ -208,7 +210,8 @@ pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, Malformed> {
 }
 
 pub fn get_vote(input: &mut &[u8]) -> Result<Vote, Malformed> {
-    let (term, node_id) = (get_u64(input)?, get_u64(input)?);
+    let term = get_u64(input)?;
+    let node_id = get_u64(input)?;
     Ok(Vote {
         leader_id: LeaderId { term, node_id },
         committed: get_bool(input)?,
@@ -327,7 +330,8 @@ pub fn get_count(input: &mut &[u8], limit: usize) -> Result<usize, Malformed> {
 }
 
 pub fn get_log_id(input: &mut &[u8]) -> Result<LogId, Malformed> {
-    let (term, node_id) = (get_u64(input)?, get_u64(input)?);
+    let term = get_u64(input)?;
+    let node_id = get_u64(input)?;
     Ok(LogId::new(LeaderId { term, node_id }, get_u64(input)?))
 }
 

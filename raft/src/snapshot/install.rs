@@ -129,7 +129,8 @@ fn replace_log(
     first: u64,
     last: &LogId,
 ) -> Result<bool, StorageError> {
-    let (next, note) = (last.index + 1, codec::encode_log_id(last));
+    let next = last.index + 1;
+    let note = codec::encode_log_id(last);
     let is_lossless = log.note(group, Note::Lossy)?.is_none();
     if is_lossless && log.bounds(group).next > next {
         // Openraft has already truncated a conflicting log, so this one matches the snapshot. Keep the later entries: the
@@ -228,7 +229,8 @@ mod tests {
     /// Installs a snapshot of the entries `first..=5` into a log that has `existing` entries.
     fn log_after_install(existing: u64, first: u64) -> Arc<dyn LogStore> {
         let store = SimStorage::open(&Disk::new(1)).unwrap();
-        let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) = (store.log, store.state);
+        let log: Arc<dyn LogStore> = store.log;
+        let state: Arc<dyn StateStore> = store.state;
         log.open_group(GROUP, Durability::Synced).unwrap();
         wait_blocking(|done| log.append(GROUP, entries(0..existing), done)).unwrap();
         if first == 0 {

@@ -116,7 +116,8 @@ pub fn decode_message(message: &Bytes) -> Result<SnapshotMessage, Malformed> {
             is_full: kind == BEGIN,
         },
         CHUNK => {
-            let (session, number) = (get_u64(input)?, get_u64(input)?);
+            let session = get_u64(input)?;
+            let number = get_u64(input)?;
             SnapshotMessage::Chunk {
                 group,
                 session,

@@ -93,7 +93,8 @@ fn read_chunks(
         next = next.max(gap.end);
     }
     rows.seek(&keys.start)?;
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();
         chunk.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));

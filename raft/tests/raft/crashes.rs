@@ -86,7 +86,8 @@ fn assert_none_lost_or_reordered(numbers: &[u64], acknowledged: &[u64]) {
 
 async fn run_plans(plans: Vec<CrashPlan>) {
     let mut disk = Disk::new();
-    let (mut acknowledged, mut next) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut next = 0;
     for CrashPlan {
         steps,
         surviving_percent: keep,

@@ -235,8 +235,8 @@ async fn truncated_log_blocks_the_start_until_the_loss_is_accepted() {
         Err(StartError::LogTruncated { group: 7, .. })
     ));
 
-    let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) =
-        (Arc::new(disk.clone()), Arc::new(disk.clone()));
+    let log: Arc<dyn LogStore> = Arc::new(disk.clone());
+    let state: Arc<dyn StateStore> = Arc::new(disk.clone());
     mainstem_raft::accept_loss(&log, &state, GROUP).await.unwrap();
     let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     let before = machine.numbers().len();

@@ -23,7 +23,8 @@ async fn three_nodes(seed: u64, delay: Duration) -> Cluster {
 async fn kill_leaders(seed: u64) -> Vec<(u64, Duration)> {
     let began = Instant::now();
     let mut cluster = three_nodes(seed, MS).await;
-    let (mut killed, mut next) = (Vec::new(), 0);
+    let mut killed = Vec::new();
+    let mut next = 0;
     for _ in 0..10 {
         cluster.propose(next..next + 10).await;
         let leader = cluster.leader().await;
@@ -67,7 +68,8 @@ async fn transfer_returns_when_a_third_node_becomes_leader() {
     cluster.propose(0..10).await;
     cluster.wait_converged().await;
     let leader = cluster.leader().await;
-    let (group, started) = (&cluster.nodes[&leader].group, Instant::now());
+    let group = &cluster.nodes[&leader].group;
+    let started = Instant::now();
     let (first, second) = tokio::join!(group.transfer_leader(leader % 3 + 1), async {
         tokio::time::sleep(MS).await;
         group.transfer_leader((leader + 1) % 3 + 1).await

@@ -39,7 +39,8 @@ async fn a_new_replica_gets_the_state_and_its_entries() {
     cluster.propose_all_at(&[1, 2, 3], 300..320).await;
     assert_eq!(cluster.wait_converged().await, (0..320).collect::<Vec<_>>());
     let leader = cluster.wait_leader_among(&[1, 2, 3]).await;
-    let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&4].disk);
+    let old = &cluster.nodes[&leader].disk;
+    let new = &cluster.nodes[&4].disk;
     assert!(new.bounds(GROUP).first > 200);
     for index in 1..new.bounds(GROUP).first {
         assert_eq!(old.get(GROUP, index).unwrap(), new.get(GROUP, index).unwrap());
@@ -103,7 +104,8 @@ async fn slow_transfer_needs_only_one_snapshot_despite_writes() {
         .expect("no snapshot comes");
     // Write far more than `max_lag_bytes` during the transfer.
     let leader = &cluster.nodes[&cluster.wait_leader_among(&others).await];
-    let (end, term) = (leader.disk.bounds(GROUP).next, leader.group.role().borrow().term);
+    let end = leader.disk.bounds(GROUP).next;
+    let term = leader.group.role().borrow().term;
     let mut next = 300;
     while disk.bounds(GROUP).first == 0 {
         cluster.propose_all_at(&others, next..next + 20).await;
@@ -201,7 +203,8 @@ async fn assert_caught_up(cluster: &Cluster, id: u64) {
     cluster.wait_caught_up(&VOTERS, id).await;
     assert_eq!(cluster.wait_converged().await, (0..300).collect::<Vec<_>>());
     let leader = cluster.wait_leader_among(&VOTERS).await;
-    let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&id].disk);
+    let old = &cluster.nodes[&leader].disk;
+    let new = &cluster.nodes[&id].disk;
     for index in 0..new.bounds(GROUP).next {
         assert_eq!(old.get(GROUP, index).unwrap(), new.get(GROUP, index).unwrap());
     }

@@ -55,7 +55,8 @@ impl Acceptor {
                         return AcceptedConnection::new(stream, permit);
                     }
                     Err(_) => {
-                        let (from, max_connections) = (from.ip().to_canonical(), self.max_connections);
+                        let from = from.ip().to_canonical();
+                        let max_connections = self.max_connections;
                         self.log_throttled(format_args!(
                             "cluster connection from {from} rejected: connection limit reached ({max_connections})"
                         ));

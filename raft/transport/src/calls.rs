@@ -189,7 +189,8 @@ mod tests {
         let second = Duration::from_secs(1);
         let calls = Calls::new(1 << 20, Greeting::default());
         let call = || tokio::spawn(calls.call(Body::default()).unwrap().wait(2 * second));
-        let (ignored, response) = (call(), call());
+        let ignored = call();
+        let response = call();
         let transfer = async || {
             for _ in 0..10 {
                 tokio::time::sleep(second).await;

@@ -126,7 +126,8 @@ impl Inbound {
         })?;
         let max_bytes = self.shared.options.max_waiting_bytes;
         let responses = Responses::new(from, max_bytes, self.shared.greeting(service, from));
-        let (shared, notified) = (self.shared.clone(), responses.clone());
+        let shared = self.shared.clone();
+        let notified = responses.clone();
         origin.progress.subscribe(move || {
             if !shared.is_blocked(from) {
                 notified.report_progress();

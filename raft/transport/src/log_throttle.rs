@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn persistent_failure_is_logged_with_backoff() {
-        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
+        let mut throttle = LogThrottle::default();
+        let start = Instant::now();
         assert_eq!(logged_seconds(&mut throttle, start, 300), [1, 31, 91, 211]);
         // The failure was resolved and then recurs.
         let later = start + Duration::from_secs(400);
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn tracked_messages_are_bounded() {
-        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
+        let mut throttle = LogThrottle::default();
+        let start = Instant::now();
         for node in 0..2 * MAX_TRACKED {
             throttle.should_log(&format!("n{node}"), start);
         }

@@ -76,7 +76,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (first_bytes, progress) = (self.first_bytes.clone(), self.progress.clone());
+        let first_bytes = self.first_bytes.clone();
+        let progress = self.progress.clone();
         let wire: BoxFuture<'static, Result<Box<dyn Wire>, StdError>> = match &mut self.dialer {
             Dialer::Tcp(tcp) => {
                 let connecting = tcp.call(uri);

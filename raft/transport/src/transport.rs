@@ -161,10 +161,8 @@ impl Shared {
         if greeting.node_id == self.options.node_id {
             return Err(StreamError::SameNodeId(greeting.node_id));
         }
-        let (theirs, used) = (
-            greeting.level.max(FIRST_FORMAT_VERSION),
-            self.min_format_version.load(Ordering::Relaxed),
-        );
+        let theirs = greeting.level.max(FIRST_FORMAT_VERSION);
+        let used = self.min_format_version.load(Ordering::Relaxed);
         if theirs < used {
             return Err(StreamError::FormatVersion { theirs, used });
         }

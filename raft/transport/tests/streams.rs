@@ -363,7 +363,8 @@ async fn hung_peer_times_out_without_blocking_other_peers() {
     let a = node_with(bounded, Arc::new(EventCollector(events)), listener);
     let c = node(3, Arc::new(Echo));
     a.dial(&[(2, address), (3, c.address)]);
-    let (mut hung, mut healthy) = (false, false);
+    let mut hung = false;
+    let mut healthy = false;
     while !(hung && healthy) {
         if let Event::Up(id) = at_a.recv().await.unwrap() {
             hung |= id == 2;

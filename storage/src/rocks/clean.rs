@@ -220,7 +220,8 @@ impl Cleaner {
 /// Returns the number and total size of the closed segments, without consulting [`Liveness`](crate::Liveness).
 pub fn closed_segment_stats(log: &RocksLog) -> (u64, u64) {
     let active = log.shared().active.load(Ordering::Acquire);
-    let (mut segments, mut bytes) = (BTreeSet::new(), 0);
+    let mut segments = BTreeSet::new();
+    let mut bytes = 0;
     for group in log.shared().groups.load().values() {
         let state = group.lock();
         let closed = |run: &&Run| run.is_cold() || run.segment < active;
@@ -242,7 +243,8 @@ fn segment_usage(log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
             (state.first, state.runs.iter().copied().collect::<Vec<_>>())
         };
         // Read the pins before checking liveness. A later pin is detected when the runs are relocated.
-        let (pin, pinned) = (group.pins.newest_number(), group.pins.end());
+        let pin = group.pins.newest_number();
+        let pinned = group.pins.end();
         for run in runs
             .into_iter()
             .filter(|run| run.is_cold() || run.segment < active)

@@ -74,7 +74,8 @@ pub struct LogDb {
 
 impl LogDb {
     pub fn open(dir: &DataDir, access: Access, options: &Options) -> Result<LogDb, StorageError> {
-        let (path, cold_path) = (dir.log(), dir.cold());
+        let path = dir.log();
+        let cold_path = dir.cold();
         manifest::check(&path)?;
         manifest::check(&cold_path)?;
         let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
@@ -112,7 +113,8 @@ impl LogDb {
         synced_write_options.set_sync(true);
         let mut no_wal_write_options = WriteOptions::default();
         no_wal_write_options.disable_wal(true);
-        let (dir, cold_dir) = (path, cold_path);
+        let dir = path;
+        let cold_dir = cold_path;
         Ok(LogDb {
             db,
             cold,
@@ -190,10 +192,8 @@ impl LogDb {
     /// Applies the requested compression setting to the hot or the cold database. Called before each flush, so a failure is
     /// retried.
     fn apply_compression(&self, is_cold: bool) {
-        let (wanted, current) = (
-            self.wants_compression.load(Ordering::Relaxed),
-            &self.is_compressed[usize::from(is_cold)],
-        );
+        let wanted = self.wants_compression.load(Ordering::Relaxed);
+        let current = &self.is_compressed[usize::from(is_cold)];
         let (db, name) = if is_cold {
             (&self.cold, DEFAULT_COLUMN_FAMILY_NAME)
         } else {
@@ -328,7 +328,8 @@ impl FileRanges {
 
     /// Whether any file overlaps the run's keys. If not, the run may still be in a memtable.
     pub fn may_hold(&self, group: GroupId, run: &Run) -> bool {
-        let (first, last) = (key(run.segment, group, 0), key(run.segment, group, run.last));
+        let first = key(run.segment, group, 0);
+        let last = key(run.segment, group, run.last);
         let before = self
             .0
             .partition_point(|(start, _)| start.as_slice() <= last.as_slice());

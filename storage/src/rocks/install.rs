@@ -63,7 +63,8 @@ impl RocksLog {
                 .is_none_or(|entry| entry.index >= state.next_restorable);
             let is_in_order = entries.is_sorted_by(|a, b| a.index < b.index);
             if !is_first_free || !is_in_order || last.is_some_and(|last| last >= state.first) {
-                let (from, first) = (state.next_restorable, state.first);
+                let from = state.next_restorable;
+                let first = state.first;
                 let error = format!(
                     "entries for group {} do not cover the range {from}..{first}",
                     group.id.0

@@ -81,7 +81,8 @@ pub struct RocksLog {
 
 impl RocksLog {
     pub fn start(parts: LogParts) -> Result<RocksLog, StorageError> {
-        let (active, next_cold) = (parts.recovered.active, parts.recovered.next_cold);
+        let active = parts.recovered.active;
+        let next_cold = parts.recovered.next_cold;
         let shared = Arc::new(Shared::new(parts));
         let read_only = shared.read_only();
         let mut log = RocksLog {
@@ -115,7 +116,8 @@ impl RocksLog {
     }
 
     fn spawn_maintenance(&mut self, work: fn(&Shared, &AtomicBool)) -> Result<(), StorageError> {
-        let (stop, shared) = (Arc::new(AtomicBool::new(false)), self.shared.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let shared = self.shared.clone();
         let stopped = stop.clone();
         let maintenance = thread::Builder::new()
             .name("log-keeper".into())

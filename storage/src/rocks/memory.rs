@@ -30,7 +30,8 @@ impl MemoryCleaner {
         let recorded = self.live_when_stripped.entry(group.id).or_default();
         let before = std::mem::take(recorded);
         let pin = group.pins.newest_number();
-        let (mut from, mut freed) = (group.pins.end(), 0);
+        let mut from = group.pins.end();
+        let mut freed = 0;
         loop {
             let (first, mut entries) = {
                 let state = group.lock();

@@ -41,7 +41,8 @@ impl FlushPace {
             FlushPace::Throttled => [c"65536", c"32768", c"true"],
             FlushPace::FullSpeed => [c"1048576", c"1048576", c"false"],
         };
-        let (keys, values) = (keys.map(CStr::as_ptr), values.map(CStr::as_ptr));
+        let keys = keys.map(CStr::as_ptr);
+        let values = values.map(CStr::as_ptr);
         let mut error = ptr::null_mut();
         // SAFETY: the database is open while it is borrowed, and both arrays hold `count` static C strings. A non-null `error`
         // is a string that RocksDB allocated for the caller to free.
@@ -103,7 +104,8 @@ mod tests {
     fn flushes_are_throttled_only_under_low_load() {
         const BYTES: u64 = 1 << 20;
         const LOW_LOAD_NS: u64 = BYTES * LOW_LOAD_NS_PER_BYTE;
-        let (mut pacer, mut now_ns) = (Pacer::new(0), 0);
+        let mut pacer = Pacer::new(0);
+        let mut now_ns = 0;
         let mut close = |after_ns, is_behind| {
             now_ns += after_ns;
             pacer.on_segment_closed(now_ns, BYTES, is_behind)

@@ -233,7 +233,8 @@ impl Reader<'_> {
         run_ref @ (group, run, _): RunRef<'_>,
         index: u64,
     ) -> Result<Option<Frame>, StorageError> {
-        let (mut rows, mut step) = (source.scan(), 1);
+        let mut rows = source.scan();
+        let mut step = 1;
         while !rows.valid() && step <= index - run.first {
             rows = source.scan();
             rows.seek_for_prev(key(run.segment, group.id, index - step));

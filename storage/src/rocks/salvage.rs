@@ -63,7 +63,8 @@ pub fn salvage(
     options: &Options,
     stale: Option<StorageError>,
 ) -> Result<Vec<LostRows>, StorageError> {
-    let (state, quarantine) = (dir.state(), quarantine_path(dir));
+    let state = dir.state();
+    let quarantine = quarantine_path(dir);
     // After an interrupted repair, the original loss may no longer be detectable.
     let interrupted = check_repair_finished(dir).err();
     if interrupted.is_some() {
@@ -131,7 +132,9 @@ fn all_rows_lost(error: StorageError) -> LostRows {
 }
 
 fn copy_readable_rows(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, StorageError> {
-    let (mut lost, mut batch, mut after) = (Vec::new(), Batch::default(), Vec::new());
+    let mut lost = Vec::new();
+    let mut batch = Batch::default();
+    let mut after = Vec::new();
     let mut rows = source.all_rows();
     let mut step = rows.seek(&[]);
     loop {
@@ -172,9 +175,11 @@ fn next_readable(source: &RocksState, after: &[u8]) -> Option<Vec<u8>> {
         Ok(rows.current().map(|(key, _)| key.to_vec()))
     };
     // Binary search, one key byte at a time: seeking to `bad` fails, and `found` is the lowest readable key so far.
-    let (mut bad, mut found) = (Vec::new(), None);
+    let mut bad = Vec::new();
+    let mut found = None;
     while bad.len() < MAX_KEY_BYTES {
-        let (mut low, mut high) = (0_u16, 256);
+        let mut low = 0_u16;
+        let mut high = 256;
         while low < high {
             let middle = (low + high) / 2;
             bad.push(middle as u8);

@@ -37,7 +37,8 @@ pub enum VerifyScope {
 /// Reads and verifies the frames that the segment index lists.
 pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<Verified, StorageError> {
     let mut verified = Verified::default();
-    let (hot, cold) = (db.frames(false)?.file_ranges()?, db.frames(true)?.file_ranges()?);
+    let hot = db.frames(false)?.file_ranges()?;
+    let cold = db.frames(true)?.file_ranges()?;
     for (group, log) in &recovered.groups {
         let is_wanted = |run: &&Run| {
             let files = if run.is_cold() { &cold } else { &hot };
@@ -127,7 +128,8 @@ impl RunVerifier<'_> {
             }
         }
         // An unreadable block invalidates the iterator, so find the next readable frame by exponential and binary search.
-        let (mut bad, mut step) = (index, 1);
+        let mut bad = index;
+        let mut step = 1;
         while self.seek(index.saturating_add(step)).is_err() {
             bad = index.saturating_add(step);
             if bad > self.run.last {

@@ -355,7 +355,8 @@ impl Writer {
     fn rotate(&mut self) -> Result<(), StorageError> {
         self.persist(|writer, batch| writer.put_segment_index(batch))?;
         WriteRetry::new(&self.shared.space).wait_for_descriptors()?;
-        let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
+        let db = &self.shared.db;
+        let now_ns = self.shared.options.env.clock.now_ns();
         if let Some(pace) = self
             .pacer
             .on_segment_closed(now_ns, self.active_bytes, db.is_flushing())

@@ -216,7 +216,8 @@ impl LogStore for SimLog {
         if let Some(reason) = &inner.read_only {
             return Some(StorageError::ReadOnly(reason.to_string()));
         }
-        let (free_bytes, min_free_bytes) = (self.disk.free_bytes(), inner.min_free_bytes);
+        let free_bytes = self.disk.free_bytes();
+        let min_free_bytes = inner.min_free_bytes;
         (free_bytes < min_free_bytes).then_some(StorageError::Full {
             free_bytes,
             min_free_bytes,

@@ -78,7 +78,8 @@ fn decode(mut data: &[u8]) -> Vec<Op> {
 
 fn decode_one(data: &[u8]) -> Option<(Op, &[u8])> {
     let length = |at: usize| Some(u32::from_le_bytes(data.get(at..at + 4)?.try_into().ok()?) as usize);
-    let (a, b) = (length(1)?, length(5)?);
+    let a = length(1)?;
+    let b = length(5)?;
     let (first, rest) = data.get(9..)?.split_at_checked(a)?;
     let (second, rest) = rest.split_at_checked(b)?;
     let op = match data[0] {

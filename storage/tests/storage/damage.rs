@@ -361,7 +361,8 @@ fn lost_vote_is_detected_without_missing_entries() {
 
 #[test]
 fn a_repair_keeps_the_wal_of_a_column_family_whose_only_table_is_lost() {
-    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     append(&*open(dir.path()).unwrap().log, A, 20, 200);
     let storage = open(dir.path()).unwrap();
     append(&*storage.log, B, 10, 200);

@@ -63,7 +63,8 @@ fn fill(storage: &Storage, checks_full: bool, len: usize) -> u64 {
             index,
             data: data(A, index, len),
         };
-        let (before, counter) = (Instant::now(), done.clone());
+        let before = Instant::now();
+        let counter = done.clone();
         storage.log.append(
             A,
             vec![entry],

@@ -54,7 +54,8 @@ fn list(dir: &Path, into: &mut Listing) {
 fn copy_data_dir(dir: &Path) -> tempfile::TempDir {
     loop {
         let to = tempfile::tempdir().unwrap();
-        let (mut before, mut after) = (Listing::new(), Listing::new());
+        let mut before = Listing::new();
+        let mut after = Listing::new();
         list(dir, &mut before);
         let is_complete = before.keys().all(|path| {
             let target = to.path().join(path.strip_prefix(dir).unwrap());
@@ -140,7 +141,8 @@ fn content(writer: u64, index: u64) -> Bytes {
 impl std::fmt::Debug for ExpectedLog {
     /// Prints each sequence of entries from one test step as its first index and that step.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (first, next) = (self.first, self.next());
+        let first = self.first;
+        let next = self.next();
         let mut from: Vec<(u64, u64)> = (first..).zip(self.writers.iter().copied()).collect();
         from.dedup_by_key(|(_, writer)| *writer);
         let mut below: Vec<(u64, u64)> = self.below.clone().into_iter().collect();
@@ -214,10 +216,13 @@ fn run_random_operations(seed: u64) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
     let storage = open(dir.path(), &gate);
     let log = &*storage.log;
     log.set_liveness(A, Arc::new(KeepAll));
-    let (submitted, complete) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let submitted = Arc::new(AtomicUsize::new(0));
+    let complete = Arc::new(AtomicUsize::new(0));
     let crash_points = Arc::new(Mutex::new(Vec::new()));
     gate.on_write({
-        let (submitted, complete, crash_points) = (submitted.clone(), complete.clone(), crash_points.clone());
+        let submitted = submitted.clone();
+        let complete = complete.clone();
+        let crash_points = crash_points.clone();
         let dir = dir.path().to_owned();
         move || {
             let done = complete.load(Ordering::SeqCst);

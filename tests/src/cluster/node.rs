@@ -44,7 +44,8 @@ pub(super) fn route(host: &str, port: u16) -> String {
 
 /// Renders a node's configuration file, with its cluster listener and its routes to the other nodes.
 pub(super) fn node_config(number: usize, port: u16, routes: &[String], block: &str, lines: &str) -> String {
-    let (standalone, routes) = (standalone_config(number), routes.join(", "));
+    let standalone = standalone_config(number);
+    let routes = routes.join(", ");
     format!(
         "{standalone}cluster {{ name: test, listen: \"127.0.0.1:{port}\", routes: [{routes}]\n{block} }}\n{lines}"
     )

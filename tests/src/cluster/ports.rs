@@ -30,7 +30,8 @@ fn probe(port: u16) -> io::Result<TcpSocket> {
 /// Too few ports are free.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut allocated = ALLOCATED.lock();
-    let (mut ports, mut tries) = (Vec::new(), 0);
+    let mut ports = Vec::new();
+    let mut tries = 0;
     while ports.len() < count {
         tries += 1;
         ensure!(tries < 1000, "no ports are free");

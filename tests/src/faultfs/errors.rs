@@ -26,7 +26,8 @@ impl ErrorInjector {
     /// The C compiler is missing or fails.
     pub fn write_wrapper_script(&self) -> Result<PathBuf> {
         let program = self.0.path().join("mainstem");
-        let (library, broker) = (preload_library("errors")?, binaries::broker()?);
+        let library = preload_library("errors")?;
+        let broker = binaries::broker()?;
         let script = format!(
             "#!/bin/sh\nexport LD_PRELOAD='{}' ERRORS_ROOT=/ ERRORS_ORDER='{}'\nexec '{}' \"$@\"\n",
             library.display(),

@@ -83,7 +83,8 @@ fn parse(mut bytes: &[u8]) -> Result<Record> {
     ];
     let lengths = [read_u16(input)?, read_u16(input)?];
     let [one, two] = lengths.map(|length| read_path(input, length));
-    let (one, two) = (one?, two?);
+    let one = one?;
+    let two = two?;
     let rest = input.to_vec();
     let op = match kind {
         b'W' => FileOp::Write {

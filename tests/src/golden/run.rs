@@ -80,8 +80,9 @@ impl Run {
 
     /// Reads messages until `enough` returns true. A close or a timeout ends the read and appends its marker.
     fn read(&mut self, step: &Step, enough: impl Fn(&[String]) -> bool) -> Result<Vec<String>> {
-        let (port, skips_pings, masks_responses) =
-            (self.address.port(), self.skips_pings, self.masks_responses);
+        let port = self.address.port();
+        let skips_pings = self.skips_pings;
+        let masks_responses = self.masks_responses;
         let connection = self.connection(step)?;
         let mut messages = Vec::new();
         while !enough(&messages) {

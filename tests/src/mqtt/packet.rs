@@ -113,7 +113,8 @@ impl Publish {
 impl Packet {
     pub(super) fn decode(first: u8, body: &[u8], version: Version) -> Result<Self> {
         let mut reader = Reader(body);
-        let (kind, flags) = (first >> 4, first & 0xF);
+        let kind = first >> 4;
+        let flags = first & 0xF;
         ensure!(
             kind == 3 || flags == if kind == 6 { 2 } else { 0 },
             "flags {flags} of packet {kind}"

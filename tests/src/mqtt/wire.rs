@@ -71,7 +71,8 @@ impl Wire {
             Err(error) if is_closed(error.kind()) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let (mut length, mut shift) = (0, 0);
+        let mut length = 0;
+        let mut shift = 0;
         loop {
             let byte = self.stream.read_u8().await?;
             length |= usize::from(byte & 0x7F) << shift;

@@ -197,7 +197,8 @@ fn property_for_flag_bit(flag: u16) -> Option<Property> {
 }
 
 fn encode_properties(message: &Message) -> Vec<u8> {
-    let (mut flags, mut out) = (0_u16, Vec::new());
+    let mut flags = 0_u16;
+    let mut out = Vec::new();
     for flag in (0..16).rev() {
         match (
             flag,

@@ -91,7 +91,8 @@ impl GatewayClient {
     }
 
     fn post(&self, mut url: String, message: &Message) -> Result<()> {
-        let ((headers, parameters), mut message) = (self.property_names(), message.clone());
+        let (headers, parameters) = self.property_names();
+        let mut message = message.clone();
         let http = self.http.with_header(
             "content-type",
             &message.get(Property::ContentType).unwrap_or_default(),
@@ -155,7 +156,8 @@ impl GatewayClient {
     }
 
     fn decode(&self, json: &Value) -> Message {
-        let ((headers, parameters), mut message) = (self.property_names(), Message::new(text(&json["data"])));
+        let (headers, parameters) = self.property_names();
+        let mut message = Message::new(text(&json["data"]));
         message.subject = text(&json["address"])
             .replacen("/topic/", "", 1)
             .replace('/', ".");

@@ -144,7 +144,8 @@ impl Endpoint {
     /// # Errors
     /// No message gets through.
     pub fn propagate_interest(&self, peer: &Self) -> Result<()> {
-        let (mut here, mut there) = (Nats::connect(self)?, Nats::connect(peer)?);
+        let mut here = Nats::connect(self)?;
+        let mut there = Nats::connect(peer)?;
         let inbox = there.inbox()?;
         retry(self.timeout, || {
             here.publish(&inbox, &Message::default())?;

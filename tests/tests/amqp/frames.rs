@@ -87,7 +87,9 @@ fn incomplete_messages_hit_the_connection_buffer_limit() -> Result<()> {
 #[test]
 fn pipelined_frames_all_get_responses() -> Result<()> {
     let mut input = handshake_bytes();
-    let (open, select, commit) = (b"\0\x14\0\x0a\0", b"\0\x5a\0\x0a", b"\0\x5a\0\x14");
+    let open = b"\0\x14\0\x0a\0";
+    let select = b"\0\x5a\0\x0a";
+    let commit = b"\0\x5a\0\x14";
     let declare = b"\0\x32\0\x0a\0\0\x01q\x02\0\0\0\0";
     let get = b"\0\x3c\0\x46\0\0\x01q\x01";
     for method in [&open[..], declare, select] {

@@ -83,7 +83,8 @@ async fn a_removed_user_is_disconnected_on_reload() -> Result<()> {
     let addr = address(&server)?;
     let login =
         async |name| Client::login(TcpStream::connect(addr).await?, Login::Plain(name, "secret")).await;
-    let (mut alice, mut bob) = (login("alice").await?, login("bob").await?);
+    let mut alice = login("alice").await?;
+    let mut bob = login("bob").await?;
     bob.declare("q").await?;
     alice.enable_confirms().await?;
     alice.publish_confirmed("q", "for whoever comes").await?;

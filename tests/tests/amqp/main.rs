@@ -98,7 +98,8 @@ fn raft_log_bytes_written(server: &Server) -> Result<f64> {
 
 #[tokio::test]
 async fn a_message_for_many_queues_is_written_once() -> Result<()> {
-    let (mut server, body) = (start("")?, "x".repeat(3000));
+    let mut server = start("")?;
+    let body = "x".repeat(3000);
     let queues: Vec<String> = (0..50).map(|number| format!("q{number}")).collect();
     let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
     for queue in &queues {

@@ -155,10 +155,8 @@ async fn rabbitmq_definitions_are_imported_and_exported() -> Result<()> {
     let server = start("")?;
     std::fs::write(server.dir().join("rabbit.json"), DEFINITIONS)?;
     let output = run(&server, "definitions import rabbit.json", &[])?;
-    let (stdout, stderr) = (
-        String::from_utf8(output.stdout)?,
-        String::from_utf8(output.stderr)?,
-    );
+    let stdout = String::from_utf8(output.stdout)?;
+    let stderr = String::from_utf8(output.stderr)?;
     ensure!(!output.status.success(), "one queue can not be made");
     ensure!(
         stderr.contains("queue wrong: ") && stderr.contains("invalid arg 'x-expires'"),
@@ -191,7 +189,8 @@ async fn rabbitmq_definitions_are_imported_and_exported() -> Result<()> {
     std::fs::write(other.dir().join("ours.json"), &ours)?;
     run_ok(&other, "definitions import ours.json", &[])?;
     assert_eq!(run_ok(&other, "definitions export", &[])?, ours);
-    let (ours, theirs): (Value, Value) = (serde_json::from_str(&ours)?, serde_json::from_str(DEFINITIONS)?);
+    let ours: Value = serde_json::from_str(&ours)?;
+    let theirs: Value = serde_json::from_str(DEFINITIONS)?;
     for kind in ["exchanges", "bindings"] {
         assert_eq!(ours[kind], theirs[kind]);
     }

@@ -171,7 +171,8 @@ async fn route_ownership_applies_on_every_node() -> Result<()> {
 async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
     let nodes = [start(&config(PERMISSIVE_RULES))?];
     let node = &nodes[0];
-    let (mut by_amqp, mut by_stomp) = (amqp_as(node, "guest").await?, stomp_as(node, "guest")?);
+    let mut by_amqp = amqp_as(node, "guest").await?;
+    let mut by_stomp = stomp_as(node, "guest")?;
     by_stomp.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
     by_stomp.send_with_receipt(
         "SEND",
@@ -250,10 +251,8 @@ async fn a_policy_does_not_carry_dead_letters_past_a_deny_rule() -> Result<()> {
 fn expensive_patterns_are_refused() -> Result<()> {
     let node = start("")?;
     run_ok(&node, "exchange declare t --type topic", &[])?;
-    let (key, like) = (
-        format!("/exchange/t/{}b", "#.a.".repeat(60)),
-        format!("h LIKE '%{}b%'", "a_".repeat(4_000)),
-    );
+    let key = format!("/exchange/t/{}b", "#.a.".repeat(60));
+    let like = format!("h LIKE '%{}b%'", "a_".repeat(4_000));
     for (destination, selector, why) in [
         (&*key, "", "at most 32 words"),
         ("/topic/a", &*like, "too complex"),

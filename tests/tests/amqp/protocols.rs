@@ -48,10 +48,8 @@ const MAX_ATTEMPTS: usize = 100;
 fn keys_of_amq_topic_are_live_subjects() -> Result<()> {
     let server = start("")?;
     check_amqp(&amqp_url(&server)?, "bind")?;
-    let (mut reader, mut sender) = (
-        Client::connect(address(&server)?)?,
-        Client::connect(address(&server)?)?,
-    );
+    let mut reader = Client::connect(address(&server)?)?;
+    let mut sender = Client::connect(address(&server)?)?;
     reader.subscribe("live", "/topic/py.live.a", "auto", &[])?;
     check_amqp(&amqp_url(&server)?, "live")?;
     assert_eq!(reader.message()?.body, "from pika");

@@ -17,11 +17,13 @@ fn queue_count(server: &Server) -> Result<usize> {
 #[tokio::test]
 async fn an_exchange_routes_to_its_queues_and_subscribers() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
-        let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+        let first = &nodes[0];
+        let last = &nodes[nodes.len() - 1];
         run_ok(first, "exchange declare shop --type topic", &[])?;
         run_ok(first, "queue declare all", &[])?;
         run_ok(first, "exchange bind shop all --key #", &[])?;
-        let (mut reader, mut sender) = (connect(first)?, connect(last)?);
+        let mut reader = connect(first)?;
+        let mut sender = connect(last)?;
         reader.subscribe("0", "/exchange/shop/#.new", "auto", &[])?;
 
         sender.put("/exchange/shop/orders.old", "1")?;
@@ -71,7 +73,8 @@ fn a_headers_exchange_routes_by_stomp_headers() -> Result<()> {
 #[tokio::test]
 async fn only_the_queue_of_a_durable_subscription_outlives_its_client() -> Result<()> {
     let server = start("")?;
-    let (to, durable) = ("/exchange/amq.fanout", [("durable", "true")]);
+    let to = "/exchange/amq.fanout";
+    let durable = [("durable", "true")];
     let mut client = connect(&server)?;
     client.subscribe("stays", to, "auto", &durable)?;
     client.subscribe("goes", to, "auto", &[])?;
@@ -106,7 +109,8 @@ fn missing_or_forbidden_exchanges_are_refused() -> Result<()> {
         // The user may read this exchange, but has no permission for the durable subscription's queue.
         ("SUBSCRIBE", "amq.fanout", "true", "permission denied"),
     ] {
-        let (mut client, to) = (connect(&server)?, format!("/exchange/{exchange}"));
+        let mut client = connect(&server)?;
+        let to = format!("/exchange/{exchange}");
         client.send(
             command,
             &[("destination", &to), ("id", "0"), ("durable", durable)],
@@ -121,7 +125,8 @@ fn missing_or_forbidden_exchanges_are_refused() -> Result<()> {
 #[test]
 fn a_message_for_many_queues_is_written_once() -> Result<()> {
     let mut server = start("")?;
-    let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
+    let to = "/exchange/amq.fanout";
+    let body = "x".repeat(3 << 20);
     for number in 0..22 {
         run_ok(&server, &format!("queue declare q{number}"), &[])?;
         run_ok(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
@@ -145,7 +150,8 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
 #[tokio::test]
 async fn per_queue_copies_of_a_message_are_limited() -> Result<()> {
     let server = start("")?;
-    let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
+    let to = "/exchange/amq.fanout";
+    let body = "x".repeat(3 << 20);
     let queue_args =
         "-a x-max-length=9 -a x-overflow=reject-publish-dlx -a x-dead-letter-exchange=amq.direct";
     for number in 0..22 {

@@ -32,7 +32,8 @@ async fn a_shared_subscription_filter_receives_messages() -> Result<()> {
 
 #[tokio::test]
 async fn refused_filters_and_a_per_packet_limit_do_not_block_other_filters() -> Result<()> {
-    let (mosquitto, is_denied) = (Mosquitto::start()?, AtomicBool::new(false));
+    let mosquitto = Mosquitto::start()?;
+    let is_denied = AtomicBool::new(false);
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
         match (kind, &mut *body) {
             (SUBSCRIBE, body) => is_denied.store(count_occurrences(body, "denied") > 0, Relaxed),
@@ -141,10 +142,8 @@ async fn next_bridge_event(reader: &mut Wire) -> Result<Value> {
 #[tokio::test]
 async fn local_clients_see_events_and_a_lost_connection_does_not_count_as_an_attempt() -> Result<()> {
     let pair = BridgedPair::start("max_attempts: 1,", "{filter: a}").await?;
-    let ([here, there], state) = (
-        pair.local_and_remote_addresses()?,
-        "$SYS/broker/connection/b/state",
-    );
+    let [here, there] = pair.local_and_remote_addresses()?;
+    let state = "$SYS/broker/connection/b/state";
     assert_forwarded(here, "a", there).await?;
     let mut reader = subscriber(here, "$SYS/broker/connection/b/event").await?;
     pair.proxy.take_down().await;

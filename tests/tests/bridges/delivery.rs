@@ -100,10 +100,8 @@ async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<
     let pair = BridgedPair::start("", "{filter: \"#\"}").await?;
     let [here, there] = pair.local_and_remote_addresses()?;
     for (caller, service) in [(here, there), (there, here)] {
-        let (mut requests, mut replies) = (
-            subscriber(service, "request").await?,
-            subscriber(caller, "reply").await?,
-        );
+        let mut requests = subscriber(service, "request").await?;
+        let mut replies = subscriber(caller, "reply").await?;
         send(
             caller,
             [Publish::new("request", "ping")
@@ -146,7 +144,8 @@ async fn assert_large_messages_are_quarantined(limit: &str, keys: &str, reason: 
     )
     .await?;
     let [here, there] = pair.local_and_remote_addresses()?;
-    let (mut reader, payload) = (subscriber(there, "site/a").await?, "x".repeat(3_000));
+    let mut reader = subscriber(there, "site/a").await?;
+    let payload = "x".repeat(3_000);
     let large = [1, 2].map(|qos| Publish::new("large", &payload).qos(qos));
     send(here, large.into_iter().chain(numbered_messages_with_end(5, 2))).await?;
     until_status(&pair.broker, "/out/undeliverable", 2).await?;

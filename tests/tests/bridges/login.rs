@@ -12,7 +12,8 @@ use crate::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, 
 #[tokio::test]
 async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
     let secrets = tempfile::tempdir()?;
-    let (known, used) = (secrets.path().join("known"), secrets.path().join("used"));
+    let known = secrets.path().join("known");
+    let used = secrets.path().join("used");
     let status = Command::new("mosquitto_passwd")
         .args(["-b", "-c"])
         .arg(&known)
@@ -46,7 +47,8 @@ async fn a_bridge_authenticates_with_a_client_certificate() -> Result<()> {
         file("server.key")
     ))?;
     let (certificate, key) = authority.issue("hub", None)?;
-    let (cert_file, key_file) = (authority.path("hub.pem"), authority.path("hub.key"));
+    let cert_file = authority.path("hub.pem");
+    let key_file = authority.path("hub.key");
     std::fs::write(&cert_file, pem(&certificate))?;
     std::fs::write(&key_file, key.serialize_pem())?;
     let keys = |more: &str| {

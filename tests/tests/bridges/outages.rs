@@ -108,7 +108,8 @@ async fn a_reused_packet_id_is_not_mistaken_for_a_retransmission() -> Result<()>
         ("version: 3.1.1,", false),
     ] {
         let mut mosquitto = Mosquitto::start()?;
-        let (there, (dropped, mut has_dropped)) = (mosquitto.address(), tokio::sync::watch::channel(false));
+        let there = mosquitto.address();
+        let (dropped, mut has_dropped) = tokio::sync::watch::channel(false);
         let proxy = Proxy::with_hook(there, move |kind, _| kind != PUBREC || dropped.send_replace(true))?;
         let broker = start_connected(&bridge_yaml(
             proxy.address,

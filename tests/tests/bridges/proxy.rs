@@ -37,7 +37,8 @@ impl Proxy {
         let listener = std::net::TcpListener::bind((host, 0))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
-        let (is_up, refused) = (watch::Sender::new(true), watch::Sender::new(0));
+        let is_up = watch::Sender::new(true);
+        let refused = watch::Sender::new(0);
         let proxy = Self {
             address: listener.local_addr()?,
             is_up: is_up.clone(),
@@ -85,7 +86,8 @@ async fn serve(
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (client, server) = (client.split(), server.split());
+    let client = client.split();
+    let server = server.split();
     tokio::select! {
         ended = copy(client.0, server.1, &*hook) => ended,
         ended = copy(server.0, client.1, &*hook) => ended,
@@ -96,7 +98,8 @@ async fn serve(
 async fn copy(from: ReadHalf<'_>, mut to: WriteHalf<'_>, hook: &PacketHook) -> Result<()> {
     let mut from = BufReader::new(from);
     loop {
-        let (first, mut length) = (from.read_u8().await?, 0);
+        let first = from.read_u8().await?;
+        let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let digit = from.read_u8().await?;
             length |= usize::from(digit & 0x7F) << shift;

@@ -127,7 +127,8 @@ async fn a_new_filter_does_not_wait_for_the_backlog() -> Result<()> {
     const SUBSCRIBE: u8 = 8;
     const PINGREQ: u8 = 12;
     for keys in ["version: 5,", "version: 3.1.1,"] {
-        let (mosquitto, (sender, packets)) = (Mosquitto::start()?, mpsc::sync_channel(4096));
+        let mosquitto = Mosquitto::start()?;
+        let (sender, packets) = mpsc::sync_channel(4096);
         let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
             let _ = sender.send((kind, String::from_utf8_lossy(body).contains("added")));
             true

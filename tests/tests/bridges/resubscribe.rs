@@ -47,7 +47,8 @@ async fn a_queued_retained_message_arrives_once_after_a_restart() -> Result<()> 
 
 #[tokio::test]
 async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> {
-    let (mosquitto, (sender, packets)) = (Mosquitto::start()?, mpsc::sync_channel(4096));
+    let mosquitto = Mosquitto::start()?;
+    let (sender, packets) = mpsc::sync_channel(4096);
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, _| sender.send(kind).is_ok())?;
     send(mosquitto.address(), [retained_value("known")]).await?;
     let mut broker = start_connected(&bridge_yaml(

@@ -51,10 +51,8 @@ impl RetainedModel {
     }
 
     async fn await_convergence(&self) -> Result<()> {
-        let ([here, there], deadline) = (
-            self.pair.local_and_remote_addresses()?,
-            Instant::now() + WAIT_TIMEOUT,
-        );
+        let [here, there] = self.pair.local_and_remote_addresses()?;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let sides = [
                 retained_messages(here, "#").await?,

@@ -27,11 +27,13 @@ async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
     for keys in VERSION_SETTINGS {
         let mosquitto =
             Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 50")?;
-        let (there, proxy) = (mosquitto.address(), Proxy::start(mosquitto.address())?);
+        let there = mosquitto.address();
+        let proxy = Proxy::start(mosquitto.address())?;
         let value = |number: usize, payload| Publish::new(&format!("in/{number}"), payload).retained();
         send(there, (0..COUNT).map(|number| value(number, "m").qos(1))).await?;
         let broker = start_connected(&bridge_yaml(proxy.address, keys, TOPICS)).await?;
-        let (mut reader, mut topics) = (subscriber(broker.address()?, "in/#").await?, HashSet::new());
+        let mut reader = subscriber(broker.address()?, "in/#").await?;
+        let mut topics = HashSet::new();
         while topics.len() < COUNT {
             topics.insert(reader.receive_and_ack().await?.topic);
         }
@@ -47,9 +49,8 @@ async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
 
 /// Checks that an outage loses no message, change or deletion. Returns how often an unchanged value was delivered again.
 async fn repeats_after_outage(pair: &BridgedPair) -> Result<usize> {
-    let ([here, there], login) = (pair.local_and_remote_addresses()?, |name| {
-        Login::v5(name).user(name, "secret")
-    });
+    let [here, there] = pair.local_and_remote_addresses()?;
+    let login = |name| Login::v5(name).user(name, "secret");
     let mut reader = subscriber(here, "in/#").await?;
     let mut writer = login("writer").connect(there).await?;
     let value = |name: &str, payload| Publish::new(&format!("in/site/{name}"), payload).retained();
@@ -94,7 +95,8 @@ async fn takeover_by_the_snapshot_connection_keeps_the_session_and_is_not_a_fail
 #[tokio::test]
 async fn link_failures_on_the_snapshot_connection_are_not_session_takeovers() -> Result<()> {
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
-    let (checks, is_down) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let checks = AtomicUsize::new(0);
+    let is_down = AtomicBool::new(false);
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
         if kind == CONNECT {
             is_down.store(
@@ -160,7 +162,8 @@ async fn values_converge_if_the_second_connection_is_refused_or_off() -> Result<
 /// the payloads that a local subscriber receives after that change.
 async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
-    let (there, copies) = (mosquitto.address(), AtomicUsize::new(0));
+    let there = mosquitto.address();
+    let copies = AtomicUsize::new(0);
     let (is_down, mut changes) = tokio::sync::watch::channel(false);
     let link = is_down.clone();
     let proxy = Proxy::with_hook(there, move |kind, body| {
@@ -170,9 +173,8 @@ async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
         !*link.borrow()
     })?;
     let broker = start_connected(&bridge_yaml(proxy.address, keys, "{filter: \"both/#\", qos: 2}")).await?;
-    let (here, value) = (broker.address()?, |payload| {
-        Publish::new("both/a", payload).retained()
-    });
+    let here = broker.address()?;
+    let value = |payload| Publish::new("both/a", payload).retained();
     let mut remote = subscriber(there, "both/a").await?;
     send(here, [value("old").qos(2)]).await?;
     tokio::time::timeout(WAIT_TIMEOUT, changes.changed()).await??;
@@ -213,7 +215,8 @@ async fn idle_filter_with_many_retained_values_is_resubscribed_only_if_the_sessi
 {
     const COUNT: usize = 120;
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
-    let (there, is_renewed) = (mosquitto.address(), Arc::new(AtomicBool::new(false)));
+    let there = mosquitto.address();
+    let is_renewed = Arc::new(AtomicBool::new(false));
     let renewed_flag = Arc::clone(&is_renewed);
     let proxy = Proxy::with_hook(there, move |kind, body| {
         renewed_flag.fetch_or(kind == SUBSCRIBE && matches!(body, [.., b'#', 1 | 2]), Relaxed);

@@ -140,10 +140,8 @@ async fn in_flight_publishes_survive_a_leadership_transfer() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"num_replicas": 3, "max_msgs": 1000});
         cluster.create_stream(0, "s", config).await?;
-        let (mut clients, mut operator) = (
-            connect_to_each_node(cluster).await?,
-            Api::open(cluster.node(0)).await?,
-        );
+        let mut clients = connect_to_each_node(cluster).await?;
+        let mut operator = Api::open(cluster.node(0)).await?;
         let mut complete_bursts = 0;
         for _ in 0..LEADER_TRANSFERS {
             let bursts = try_join_all(clients.iter_mut().map(publish_burst));
@@ -171,7 +169,8 @@ async fn in_flight_publishes_survive_a_leadership_transfer() -> Result<()> {
 /// Pipelines enough publishes to fill many log entries. Returns `None` if a response is missing, as when the old leader reports
 /// the outcome too late.
 async fn publish_burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
-    let (mut inboxes, mut responses) = (Vec::new(), Vec::new());
+    let mut inboxes = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..48 {
         inboxes.push(client.send_request("s.a", &[], &[b'x'; 20_000]).await?);
     }
@@ -188,10 +187,8 @@ async fn publish_burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
 async fn in_flight_api_changes_complete_during_a_leadership_transfer() -> Result<()> {
     Cluster::run(3, async |cluster| {
         cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
-        let (mut clients, mut operator) = (
-            connect_to_each_node(cluster).await?,
-            Api::open(cluster.node(0)).await?,
-        );
+        let mut clients = connect_to_each_node(cluster).await?;
+        let mut operator = Api::open(cluster.node(0)).await?;
         for round in 0..LEADER_TRANSFERS {
             let client = &mut clients[round % cluster.len()];
             let is_over = Cell::new(false);

@@ -65,7 +65,8 @@ async fn core_messages_need_no_jetstream() -> Result<()> {
         );
         Launch::nats_server(&binaries::broker()?, &config)?.start()
     };
-    let (one, other) = (start(base)?, start(base + 1)?);
+    let one = start(base)?;
+    let other = start(base + 1)?;
     await_delivery(&one, &other).await?;
     await_delivery(&other, &one).await
 }

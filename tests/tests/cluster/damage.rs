@@ -281,7 +281,8 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
             ..pull::Config::default()
         };
         let consumer = stream.create_consumer(config).await?;
-        let (mut seen, mut is_disk_healthy) = (BTreeSet::new(), false);
+        let mut seen = BTreeSet::new();
+        let mut is_disk_healthy = false;
         until(
             "the consumer has had all, and the folder is set aside",
             async || {

@@ -130,7 +130,8 @@ async fn each_node_reports_its_own_hop() -> Result<()> {
                 break (local, remote);
             }
         };
-        let (local, remote) = (&local, &remote);
+        let local = &local;
+        let remote = &remote;
         let egress = events(local, "eg")?;
         assert_eq!(egress.len(), 1, "{local}");
         let name = remote["server"]["name"].as_str().context("a name")?;

@@ -34,7 +34,8 @@ async fn connect(urls: &[String]) -> Result<Client> {
 
 /// Connects one client to each node. A client fails over to another node if its own dies.
 async fn connect_to_each_node(cluster: &Cluster) -> Result<Vec<Context>> {
-    let (mut contexts, mut urls) = (Vec::new(), cluster.urls()?);
+    let mut contexts = Vec::new();
+    let mut urls = cluster.urls()?;
     for _ in 0..urls.len() {
         contexts.push(jetstream::new(connect(&urls).await?));
         urls.rotate_left(1);
@@ -120,7 +121,8 @@ impl Load {
         let counts: Vec<_> = contexts.iter().map(|_| Arc::<AtomicU64>::default()).collect();
         let publisher = |(number, context): (usize, &Context)| {
             let subject = format!("{stream}.p{number}");
-            let (count, stop) = (Arc::clone(&counts[number]), Arc::clone(&stop));
+            let count = Arc::clone(&counts[number]);
+            let stop = Arc::clone(&stop);
             tokio::spawn(publish(context.clone(), subject, (number, count), stop))
         };
         let publishers = contexts.iter().enumerate().map(publisher).collect();
@@ -221,16 +223,15 @@ async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, St
     let config = pull::OrderedConfig::default();
     let mut messages = stream.create_consumer(config).await?.messages().await?;
     let last = info(context, name).await?.state.last_sequence;
-    let (mut seen, mut missing) = (BTreeSet::new(), expected.clone());
+    let mut seen = BTreeSet::new();
+    let mut missing = expected.clone();
     loop {
         let message = timeout(TIMEOUT, messages.next()).await?.context("the end")??;
         let Ok(details) = message.info() else {
             bail!("no details")
         };
-        let (seq, payload) = (
-            details.stream_sequence,
-            String::from_utf8_lossy(&message.payload).into_owned(),
-        );
+        let seq = details.stream_sequence;
+        let payload = String::from_utf8_lossy(&message.payload).into_owned();
         if let Some(expected) = missing.remove(&seq) {
             ensure!(payload == expected, "{seq}: {payload} instead of {expected}");
         }
@@ -253,7 +254,8 @@ async fn publish(
     (publisher, count): (usize, Arc<AtomicU64>),
     stop: Arc<AtomicBool>,
 ) -> Result<Published> {
-    let (mut published, mut last) = (Published::default(), Instant::now());
+    let mut published = Published::default();
+    let mut last = Instant::now();
     for number in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -548,7 +550,8 @@ async fn check_standalone_data_intact(context: &Context) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_standalone_nodes_with_data_cannot_merge() -> Result<()> {
-    let (one, other) = (Cluster::start_standalone()?, Cluster::start_standalone()?);
+    let one = Cluster::start_standalone()?;
+    let other = Cluster::start_standalone()?;
     match Cluster::grow(vec![one, other], 3) {
         Ok(_) => bail!("both have begun"),
         Err(error) => {

@@ -309,7 +309,8 @@ async fn rebalance_moves_replicas_to_a_fourth_node() -> Result<()> {
                 shared.count() as u64
             })
             .collect();
-        let (min, max) = (shares.iter().min(), shares.iter().max());
+        let min = shares.iter().min();
+        let max = shares.iter().max();
         ensure!(
             max.zip(min).is_some_and(|(max, min)| max - min <= 2),
             "{shares:?}"

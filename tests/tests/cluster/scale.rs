@@ -236,10 +236,8 @@ async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
 
 #[tokio::test]
 async fn a_backup_is_restored_into_another_group_count() -> Result<()> {
-    let (source, target) = (
-        kafka::start(&stream_groups_config(5))?,
-        kafka::start(&stream_groups_config(3))?,
-    );
+    let source = kafka::start(&stream_groups_config(5))?;
+    let target = kafka::start(&stream_groups_config(3))?;
     create_streams(&source, 0..6).await?;
     for (command, server) in [("backup", &source), ("restore", &target)] {
         run_mainstem(

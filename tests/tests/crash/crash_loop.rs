@@ -106,7 +106,8 @@ impl CrashRun {
     async fn load_until_crash(&mut self, fault: Fault) -> Result<()> {
         let time = Duration::from_millis(self.random.within(20..500));
         let killed = Arc::new(AtomicBool::new(false));
-        let (server, findings) = (&self.server, &self.findings);
+        let server = &self.server;
+        let findings = &self.findings;
         let mut clients: Vec<future::BoxFuture<'_, Result<()>>> = Vec::new();
         for producer in &mut self.producers {
             let mut random = self.random.split();
@@ -115,18 +116,21 @@ impl CrashRun {
             }));
         }
         for client in 0..2 {
-            let (bucket, mut random) = (self.bucket.clone(), self.random.split());
+            let bucket = self.bucket.clone();
+            let mut random = self.random.split();
             clients.push(Box::pin(async move {
                 bucket
                     .run(client, &mut Api::open(server).await?, &mut random)
                     .await
             }));
         }
-        let (consumer, mut random) = (&mut self.consumer, self.random.split());
+        let consumer = &mut self.consumer;
+        let mut random = self.random.split();
         clients.push(Box::pin(async move {
             consumer.run(&mut Api::open(server).await?, &mut random).await
         }));
-        let (deletions, mut random) = (&mut self.deletions, self.random.split());
+        let deletions = &mut self.deletions;
+        let mut random = self.random.split();
         clients.push(Box::pin(async move {
             deletions.run(&mut Api::open(server).await?, &mut random).await
         }));

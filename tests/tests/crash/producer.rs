@@ -27,7 +27,8 @@ pub struct Producer {
 
 impl Producer {
     pub fn new(id: usize, retries: bool, findings: Findings) -> Producer {
-        let (acknowledged, unacknowledged) = (BTreeMap::new(), BTreeSet::new());
+        let acknowledged = BTreeMap::new();
+        let unacknowledged = BTreeSet::new();
         Producer {
             id,
             retries,
@@ -96,7 +97,8 @@ impl Producer {
 
     /// Checks acknowledged publishes against `found`, this producer's `(sequence, n)` pairs in the stream.
     fn check(&mut self, found: &[(u64, u64)]) {
-        let (id, findings) = (self.id, self.findings.clone());
+        let id = self.id;
+        let findings = self.findings.clone();
         let mut by_number = BTreeMap::new();
         let mut last = 0;
         for (sequence, n) in found {

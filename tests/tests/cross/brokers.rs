@@ -29,7 +29,8 @@ impl Brokers {
             .iter()
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
-        let (mut nodes, http_gateway_ports) = (Vec::new(), free_ports(count)?);
+        let mut nodes = Vec::new();
+        let http_gateway_ports = free_ports(count)?;
         for (number, peer) in peers.iter().enumerate() {
             let ports = free_ports(Protocol::ALL.len())?;
             let mut launch = Launch::program(&binaries::broker()?.canonicalize()?, "Server is ready")?

@@ -21,7 +21,8 @@ struct FixtureSetup {
 
 impl FixtureSetup {
     fn start(nodes: usize, owner: Option<&str>, fixture: &str) -> Result<Self> {
-        let (directory, mut guest) = (tempfile::tempdir()?, user(GUEST));
+        let directory = tempfile::tempdir()?;
+        let mut guest = user(GUEST);
         std::fs::write(directory.path().join("a.yaml"), fixture)?;
         guest["permissions"] = json!({"publish": {"allow": ["open.>", "$JS.API.TOPIC.>"]}, "subscribe": {"allow": ["open.>", "_INBOX.>"]}});
         let config = json!({"auth": {"users": [user(ADMIN), guest]}, "fixtures": {"user": owner}, "kafka": {"fixtures_dir": directory.path()}});
@@ -97,7 +98,8 @@ bindings: [{ exchange: shop, queue: all, key: k1 }, { exchange: amq.topic, queue
         &format!("{declarations}\nmessages:\n{}", entries.concat()),
     )?;
     let endpoint = setup.brokers.endpoint(0, ADMIN);
-    let (mut amqp, mut mqtt) = (Amqp::connect(&endpoint)?, endpoint.connect(Protocol::Mqtt)?);
+    let mut amqp = Amqp::connect(&endpoint)?;
+    let mut mqtt = endpoint.connect(Protocol::Mqtt)?;
     amqp.consume("all")?;
     for _ in entries {
         let message = amqp.receive()?;

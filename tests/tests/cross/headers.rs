@@ -69,7 +69,8 @@ fn user_headers_forge_nothing_in_a_queue() -> Result<()> {
 fn mqtt_message_republished_with_its_headers_reaches_mqtt_subscribers() -> Result<()> {
     let brokers = start(1)?;
     let node = brokers.endpoint(0, ADMIN);
-    let (mut service, mut device) = (Nats::connect(&node)?, Mqtt::connect(&node)?);
+    let mut service = Nats::connect(&node)?;
+    let mut device = Mqtt::connect(&node)?;
     service.subscribe("in")?;
     device.subscribe("out")?;
     device.publish("in", &Message::new("copy"))?;
@@ -141,11 +142,10 @@ fn the_puback_inbox_is_not_a_reply_address() -> Result<()> {
 /// Checks that a responder can send exactly one response. AMQP and STOMP responders read from a queue, the others from a topic.
 fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let name = format!("{from}-to-{to}");
-    let (requester_node, responder_node) = (brokers.endpoint(0, ADMIN), brokers.endpoint(1, ADMIN));
-    let (service, uses_queue) = (
-        brokers.endpoint(1, SERVICE_USER),
-        matches!(to, Protocol::Amqp | Protocol::Stomp),
-    );
+    let requester_node = brokers.endpoint(0, ADMIN);
+    let responder_node = brokers.endpoint(1, ADMIN);
+    let service = brokers.endpoint(1, SERVICE_USER);
+    let uses_queue = matches!(to, Protocol::Amqp | Protocol::Stomp);
     if uses_queue {
         Amqp::connect(&requester_node)?.declare_queue(&name, &[])?;
     }

@@ -66,7 +66,8 @@ fn a_push_consumer_pauses_while_its_owner_is_denied() -> Result<()> {
 #[test]
 fn a_pull_cannot_use_up_denied_messages() -> Result<()> {
     let brokers = Brokers::start(1, &config(Some(json!({"subscribe": {"deny": ["s.secret"]}}))))?;
-    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    let mut app = connect(&brokers, 0, "app")?;
     let missing = create_durable_consumer(&mut app, "early", json!({}));
     assert!(missing.is_err_and(|error| error.to_string().contains("stream not found")));
     admin.create_stream("s", json!({}))?;
@@ -92,7 +93,8 @@ fn a_pull_cannot_use_up_denied_messages() -> Result<()> {
 #[test]
 fn a_pending_pull_on_a_queue_obeys_a_new_allow_list() -> Result<()> {
     let brokers = Brokers::start(1, &config(None))?;
-    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    let mut app = connect(&brokers, 0, "app")?;
     let mut producer = Amqp::connect(&brokers.endpoint(0, ADMIN))?;
     producer.declare_queue("q", &[])?;
     let inbox = app.inbox()?;
@@ -114,7 +116,8 @@ fn a_pending_pull_on_a_queue_obeys_a_new_allow_list() -> Result<()> {
 #[test]
 fn kafka_state_is_delivered_only_with_full_access() -> Result<()> {
     let brokers = Brokers::start(1, &config(Some(json!({"subscribe": {"deny": ["secret"]}}))))?;
-    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    let mut app = connect(&brokers, 0, "app")?;
     let inbox = app.inbox()?;
     admin.subscribe(&inbox)?;
     admin.create_stream("$KAFKA_offsets", json!({"subjects": ["group.>"]}))?;
@@ -166,7 +169,8 @@ fn a_pull_is_refused_through_nodes_without_a_replica() -> Result<()> {
         "open",
         json!({"ack_policy": "none", "filter_subject": "s.open"}),
     )?;
-    let (next, one) = ("$JS.API.CONSUMER.MSG.NEXT.s.all", Message::new("1"));
+    let next = "$JS.API.CONSUMER.MSG.NEXT.s.all";
+    let one = Message::new("1");
     for node in 0..3 {
         let mut app = connect(&brokers, node, "app")?;
         admin.store("s.open", &Message::new("open"))?;
@@ -186,7 +190,8 @@ fn a_pull_is_refused_through_nodes_without_a_replica() -> Result<()> {
 #[test]
 fn a_puback_is_not_sent_to_a_denied_subject() -> Result<()> {
     let brokers = Brokers::start(1, &config(Some(json!({"publish": {"deny": ["reply.denied"]}}))))?;
-    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    let mut app = connect(&brokers, 0, "app")?;
     admin.create_stream("s", json!({}))?;
     admin.subscribe("s.x")?;
     app.subscribe("reply.*")?;

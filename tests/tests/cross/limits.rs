@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use crate::brokers::{ADMIN, Brokers, in_parallel, user};
 
 fn config(limits: Value, has_streams: bool) -> Value {
-    let (mut users, mut accounts, mut streams) = (vec![user(ADMIN)], Vec::new(), Vec::new());
+    let mut users = vec![user(ADMIN)];
+    let mut accounts = Vec::new();
+    let mut streams = Vec::new();
     for name in Protocol::ALL.map(Protocol::name) {
         users.push(json!({"name": name, "password": name, "account": name}));
         streams.push(json!({"name": name, "enabled": has_streams}));
@@ -66,7 +68,8 @@ fn check_max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
 fn check_max_connections(protocol: Protocol, user: &Endpoint) -> Result<()> {
     // Retry, because the broker may still count a connection that the client has already closed.
     let connect = || retry(user.timeout, || user.connect(protocol));
-    let (_first, second) = (connect()?, connect()?);
+    let _first = connect()?;
+    let second = connect()?;
     Protocol::ALL
         .into_iter()
         .try_for_each(|other| ensure_refused(user.connect(other)))?;

@@ -113,7 +113,8 @@ impl Cell {
         if message.redelivered && message.body != body {
             return self.expect_message(reader, body);
         }
-        let (got, wanted) = ((&message.subject, &message.body[..]), (&self.subject, body));
+        let got = (&message.subject, &message.body[..]);
+        let wanted = (&self.subject, body);
         ensure!(got == wanted, "expected {wanted:?}, got {got:?}");
         Ok(message)
     }
@@ -322,7 +323,8 @@ fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
         check_direct_reply,
     ));
 
-    let (durable, restarted) = (pairs("durable"), pairs("restart"));
+    let durable = pairs("durable");
+    let restarted = pairs("restart");
     let mut setup = run_cells(&restarted, |cell| cell.create_durable().map(drop));
     setup.extend(run_cells(&durable, write_before_crash));
     brokers.crash()?;

@@ -79,7 +79,8 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
     let stream =
         json!({"subject_transform": {"src": "s.secret", "dest": "renamed"}, "republish": {"dest": "out.>"}});
     connect("app")?.create_stream("s", stream)?;
-    let (mut admin, mut reader) = (connect(ADMIN)?, connect(ADMIN)?);
+    let mut admin = connect(ADMIN)?;
+    let mut reader = connect(ADMIN)?;
     reader.subscribe("out.>")?;
     admin.store("s.secret", &Message::new("before"))?;
     assert_eq!(reader.receive()?.subject, "out.renamed");
@@ -131,7 +132,8 @@ fn removing_the_owner_stops_republishing_transforms_and_schedules() -> Result<()
     connect("app")?.store("s.schedule", &schedule)?;
 
     brokers.reload(&json!({"auth": {"users": [user(ADMIN)]}}))?;
-    let (mut admin, mut reader) = (connect(ADMIN)?, connect(ADMIN)?);
+    let mut admin = connect(ADMIN)?;
+    let mut reader = connect(ADMIN)?;
     reader.subscribe("out.>")?;
     admin.store("s.copied.orphaned", &Message::new("x"))?;
     for line in [

@@ -280,11 +280,9 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
 fn indirect_paths_reach_every_destination() -> Result<()> {
     let (_brokers, node) = start(1)?;
     create_destinations(&node)?;
-    let (mut amqp, mut stomp, mut live) = (
-        Amqp::connect(&node)?,
-        Stomp::connect(&node)?,
-        Mqtt::connect(&node)?.qos(0),
-    );
+    let mut amqp = Amqp::connect(&node)?;
+    let mut stomp = Stomp::connect(&node)?;
+    let mut live = Mqtt::connect(&node)?.qos(0);
     live.subscribe(FILTER)?;
     let mut arrives = |body| live.receive().map(|message| assert_eq!(message.body, body));
     amqp.declare_exchange("fallback", "direct", &[("alternate-exchange", "amq.topic")])?;

@@ -19,7 +19,8 @@ async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
     let mut publisher = Client::connect(address(&server)?).await?;
     publisher.declare("q").await?;
     publisher.enable_confirms().await?;
-    let (mut stored, mut refused) = (Vec::new(), 0);
+    let mut stored = Vec::new();
+    let mut refused = 0;
     let body = |number: u64| format!("{number} {}", "f".repeat(50_000));
     ensure!(
         publisher.publish_confirmed("q", &body(0)).await?,

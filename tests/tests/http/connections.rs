@@ -134,10 +134,8 @@ fn connection_limits_apply_per_port_and_account() -> Result<()> {
     let server = kafka::start(
         "rest: {max_connections: 1}\nauth: {accounts: [{name: A, max_connections: 1}], users: [{name: a, password: a, account: A}]}",
     )?;
-    let (rest, registry) = (
-        Client::for_api(&server, "rest")?.login("a", "a"),
-        Client::for_api(&server, "registry")?.login("a", "a"),
-    );
+    let rest = Client::for_api(&server, "rest")?.login("a", "a");
+    let registry = Client::for_api(&server, "registry")?.login("a", "a");
     let mut first = rest.open("GET", "/", b"")?;
     first.read_response()?.ok()?;
     assert_eq!((rest.get("/")?.status, registry.get("/")?.status), (503, 429));
@@ -149,10 +147,8 @@ fn connection_limits_apply_per_port_and_account() -> Result<()> {
 fn stalled_clients_are_disconnected() -> Result<()> {
     let server =
         kafka::start("rest: {write_deadline: 200ms, idle_timeout: 1h}\nregistry: {read_timeout: 2s}")?;
-    let (rest, registry) = (
-        Client::for_api(&server, "rest")?,
-        Client::for_api(&server, "registry")?,
-    );
+    let rest = Client::for_api(&server, "rest")?;
+    let registry = Client::for_api(&server, "registry")?;
     let mut silent = registry.connect()?;
     let mut partial = registry
         .with_header("content-length", "10")
@@ -160,10 +156,8 @@ fn stalled_clients_are_disconnected() -> Result<()> {
     create_topic(&rest, "t", 1)?;
     produce(&rest, "t", &[json!("x".repeat(900_000))])?;
     let instance = create_subscribed_instance(&rest, "g", "t", json!({}))?;
-    let (idempotent, path) = (
-        rest.with_header("idempotency-key", "same"),
-        format!("{instance}/records"),
-    );
+    let idempotent = rest.with_header("idempotency-key", "same");
+    let path = format!("{instance}/records");
     let mut not_reading = idempotent.open("GET", &path, b"")?;
     not_reading.write(&idempotent.encode("GET", &path, b"").repeat(100))?;
     not_reading.read_head()?;

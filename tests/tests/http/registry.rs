@@ -74,7 +74,8 @@ fn id_response(id: u32) -> Value {
 #[test]
 fn confluent_serializers_work() -> Result<()> {
     on_standalone_and_cluster(|nodes| {
-        let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+        let first = &nodes[0];
+        let last = &nodes[nodes.len() - 1];
         let ports = [
             (first, "kafka"),
             (last, "mqtt"),
@@ -493,13 +494,15 @@ fn register_schemas(
 
 #[test]
 fn ids_are_unique_across_failovers() -> Result<()> {
-    let (mut nodes, mut assigned) = (start_cluster()?, BTreeMap::new());
+    let mut nodes = start_cluster()?;
+    let mut assigned = BTreeMap::new();
     for victim in 0..nodes.len() {
         std::thread::scope(|scope| -> Result<()> {
             let (sender, acknowledged) = sync_channel(0);
             let mut writers = Vec::new();
             for (node, server) in nodes.iter().enumerate() {
-                let (api, sender) = (RegistryApi::new(server)?, sender.clone());
+                let api = RegistryApi::new(server)?;
+                let sender = sender.clone();
                 let prefix = format!("s{victim}_{node}");
                 writers.push(scope.spawn(move || {
                     register_schemas(&api, &prefix, node == victim, |id, body| {

@@ -114,7 +114,8 @@ impl ChurnTest {
     ) -> Result<(u64, Vec<u64>)> {
         let mut random = Random::new(consumer * 100 + run_pull_client);
         let mut api = Api::open(&self.server).await?;
-        let (mut client_sequences, mut number) = (Vec::new(), 0);
+        let mut client_sequences = Vec::new();
+        let mut number = 0;
         while !self.is_finished() {
             number += 1;
             let inbox = format!("1{consumer}{run_pull_client}0{number}");
@@ -203,7 +204,8 @@ impl ChurnTest {
         }
         api.until_state("s", |state| state["messages"] == MESSAGES * CONSUMERS)
             .await?;
-        let (mut before, mut since) = (0, Instant::now());
+        let mut before = 0;
+        let mut since = Instant::now();
         while before < MESSAGES * CONSUMERS {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let arrived = self.received.load(Ordering::Relaxed);

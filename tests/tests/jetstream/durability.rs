@@ -136,7 +136,8 @@ async fn a_confirmed_ack_survives_a_crash() -> Result<()> {
         .await?;
     let mut sequences = Vec::new();
     for message in &rest {
-        let (seq, deliveries) = (message.ack_subject_field(3)?, message.delivery_count()?);
+        let seq = message.ack_subject_field(3)?;
+        let deliveries = message.delivery_count()?;
         ensure!(
             seq > 10 || deliveries > 1,
             "{seq} was delivered before, but this is delivery {deliveries}"

@@ -140,7 +140,8 @@ async fn a_stalled_consumer_reports_its_flow_control_subject_in_heartbeats() -> 
     )
     .await?;
     // Leave flow control requests unanswered until a heartbeat reports the stall.
-    let (mut received, mut flow_control_reply) = (0, None);
+    let mut received = 0;
+    let mut flow_control_reply = None;
     let stalled = loop {
         let message = api.next(&sid).await?;
         match message.status() {

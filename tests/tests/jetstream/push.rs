@@ -70,7 +70,8 @@ async fn a_deliver_group_shares_messages_among_its_members() -> Result<()> {
     let config = json!({"deliver_subject": "d", "deliver_group": "workers", "ack_policy": "none"});
     api.consumer("s", "c", config).await?;
     api.fill("s.a", 90).await?;
-    let (mut received, mut shares) = (Vec::new(), [0; 3]);
+    let mut received = Vec::new();
+    let mut shares = [0; 3];
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while received.len() < 90 && Instant::now() < deadline {
         for (member, share) in members.iter_mut().zip(&mut shares) {

@@ -139,13 +139,12 @@ async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()
         for seq in [1, 10, 30] {
             api.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
         }
-        let (before, directory) = (stream_fingerprint(&mut api).await?, tempfile::tempdir()?);
-        let (url, path) = (
-            cluster
-                .urls()?
-                .swap_remove((support::find_leader(cluster, 0, "s").await? + 1) % 3),
-            directory.path().join("s"),
-        );
+        let before = stream_fingerprint(&mut api).await?;
+        let directory = tempfile::tempdir()?;
+        let url = cluster
+            .urls()?
+            .swap_remove((support::find_leader(cluster, 0, "s").await? + 1) % 3);
+        let path = directory.path().join("s");
         run(natscli(&url)?.args(["stream", "backup", "s"]).arg(&path))?;
         api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         run(natscli(&url)?.args(["stream", "restore"]).arg(&path))?;
@@ -169,9 +168,11 @@ async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Re
     for storage in ["file", "memory"] {
         api.stream("s", json!({"storage": storage})).await?;
         publish_incompressible(api).await?;
-        let (before, sid) = (stream_fingerprint(api).await?, start_snapshot(api, false).await?);
+        let before = stream_fingerprint(api).await?;
+        let sid = start_snapshot(api, false).await?;
         api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
-        let (archive, config) = (download(api, &sid).await?, json!({"storage": storage}));
+        let archive = download(api, &sid).await?;
+        let config = json!({"storage": storage});
         let mut damaged = archive.clone();
         damaged[archive.len() - 10] ^= 1;
         expect_error(restore(api, config.clone(), &damaged).await, "checksum")?;
@@ -222,10 +223,8 @@ async fn the_consumer_of_a_mirror_does_not_count_in_a_restore() -> Result<()> {
 #[tokio::test]
 async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
     let server = jetstream::start(ACCOUNTS)?;
-    let (api, publish_denied) = (
-        &mut login(&server, "a").await?,
-        &mut login(&server, "mute").await?,
-    );
+    let api = &mut login(&server, "a").await?;
+    let publish_denied = &mut login(&server, "mute").await?;
     api.stream("s", json!({})).await?;
     api.publish_stored("s.a", [0; 8192]).await?;
     api.consumer(
@@ -277,13 +276,16 @@ async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
 
 #[tokio::test]
 async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> {
-    let (source, mut target) = (jetstream::start(ACCOUNTS)?, jetstream::start(ACCOUNTS)?);
-    let (a, b) = (&mut login(&source, "a").await?, &mut login(&source, "b").await?);
+    let source = jetstream::start(ACCOUNTS)?;
+    let mut target = jetstream::start(ACCOUNTS)?;
+    let a = &mut login(&source, "a").await?;
+    let b = &mut login(&source, "b").await?;
     b.stream("s", json!({})).await?;
     b.fill("s.a", 20).await?;
     a.stream("s", json!({})).await?;
     publish_incompressible(a).await?;
-    let (file, damaged) = (source.dir().join("backup"), source.dir().join("damaged"));
+    let file = source.dir().join("backup");
+    let damaged = source.dir().join("damaged");
     run_mainstem(&source, "sys", "backup", &file)?;
     expect_error(run_mainstem(&source, "sys", "backup", &file), "exists")?;
     expect_error(run_mainstem(&source, "sys", "restore", &file), "not empty")?;

@@ -87,11 +87,13 @@ async fn batches_and_counters_survive_disruptions() -> Result<()> {
         let mut config = counter_config();
         config["duplicate_window"] = json!(3_600_000_000_000_u64);
         let mut api = support::create_replicated_stream(cluster, "s", config).await?;
-        let (mut attempt, mut committed) = (0, Vec::new());
+        let mut attempt = 0;
+        let mut committed = Vec::new();
         for (round, disruption) in (1_u64..).zip(Disruption::ALL.map(Some).into_iter().chain([None])) {
             let subject = support::retry("the batches are stored", async || {
                 attempt += 1;
-                let (id, subject) = (attempt.to_string(), format!("s.{attempt}"));
+                let id = attempt.to_string();
+                let subject = format!("s.{attempt}");
                 // The filler makes the batch larger than a normal log entry.
                 stage_atomic_batch(
                     &mut api,
@@ -140,15 +142,15 @@ async fn pipelined_increments_are_exact_despite_duplicates_refusals_and_eviction
     )
     .await?;
     let sid = api.subscribe("acks").await?;
-    let (mut stored, mut seen) = (Vec::<(u64, u64)>::new(), std::collections::HashSet::new());
+    let mut stored = Vec::<(u64, u64)>::new();
+    let mut seen = std::collections::HashSet::new();
     for round in 0..4_u64 {
-        let (mut bytes, mut expected) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut expected = Vec::new();
         for n in round * 50..round * 50 + 50 {
-            let (id, key, payload) = (
-                n * n % 211 % 150,
-                n * n / 7 % 3,
-                if n % 11 == 5 { "x" } else { "" },
-            );
+            let id = n * n % 211 % 150;
+            let key = n * n / 7 % 3;
+            let payload = if n % 11 == 5 { "x" } else { "" };
             let headers = [PLUS_ONE, ("Nats-Msg-Id", &id.to_string())];
             bytes.extend(encode_publish(
                 &format!("s.{key}"),

@@ -62,10 +62,8 @@ async fn measure_segment_bytes(compression: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn compressed_segments_take_less_disk() -> Result<()> {
-    let (plain, compressed) = (
-        measure_segment_bytes("none").await?,
-        measure_segment_bytes("s2").await?,
-    );
+    let plain = measure_segment_bytes("none").await?;
+    let compressed = measure_segment_bytes("s2").await?;
     ensure!(
         compressed * 4 < plain,
         "{compressed} bytes compressed, {plain} plain"

@@ -196,7 +196,8 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
     let pushed = api.subscribe("d").await?;
     let config = json!({"ack_policy": "flow_control", "deliver_subject": "d", "filter_subject": "s.a", "max_ack_pending": 2});
     create_durable(&mut api, "c", config).await?;
-    let (mut last, mut acknowledged) = (0, 0);
+    let mut last = 0;
+    let mut acknowledged = 0;
     while acknowledged < 4 {
         let message = api.next(&pushed).await?;
         if message.status().is_none() {

@@ -19,7 +19,8 @@ fn start_origin() -> Result<Server> {
 }
 
 fn migrate(from: &Server, to: &Server, options: &[&str]) -> Result<Output> {
-    let (from, to) = (from.nats_address()?.to_string(), to.nats_address()?.to_string());
+    let from = from.nats_address()?.to_string();
+    let to = to.nats_address()?.to_string();
     Ok(Command::new(binaries::broker()?)
         .args(["migrate", "nats", &from, "--server", &to])
         .args(options)
@@ -131,8 +132,10 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
 
 #[tokio::test]
 async fn imports_must_be_valid_and_target_a_stream_being_migrated() -> Result<()> {
-    let (origin, target) = (start_origin()?, jetstream::start("")?);
-    let (old, new) = (&mut Api::open(&origin).await?, &mut Api::open(&target).await?);
+    let origin = start_origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
     for name in ["a", "b"] {
         old.stream(name, json!({})).await?;
         old.fill(&format!("{name}.x"), 2).await?;

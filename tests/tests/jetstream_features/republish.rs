@@ -35,7 +35,8 @@ async fn pending_messages_arrive_once_and_in_order() -> Result<()> {
             "subject_transform": {"src": "in.*", "dest": "stored.$1"},
             "republish": {"src": "stored.*", "dest": "out.$1"},
         });
-        let (mut api, mut total) = (support::create_replicated_stream(cluster, "s", origin).await?, 0);
+        let mut api = support::create_replicated_stream(cluster, "s", origin).await?;
+        let mut total = 0;
         for disruption in Disruption::ALL {
             for _ in 0..6 {
                 total += 1;
@@ -64,7 +65,8 @@ async fn a_full_destination_bounds_the_backlog_and_a_sealed_one_is_skipped() -> 
     let mut api = Api::open(&server).await?;
     api.stream("d", json!({"discard": "new", "max_msgs": 1})).await?;
     api.stream("s", republish_config("s", "d")).await?;
-    let (payload, mut stored) = (vec![b'x'; 1_000_000], 0);
+    let payload = vec![b'x'; 1_000_000];
+    let mut stored = 0;
     while api.request("s.a", &[], &payload).await?.status() != Some(429) {
         stored += 1;
         ensure!(stored < 40, "the backlog is unbounded");
@@ -101,7 +103,8 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
         api.publish_stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
             .await?;
     }
-    let (payload, mut stored) = (vec![b'x'; 1_000_000], 0);
+    let payload = vec![b'x'; 1_000_000];
+    let mut stored = 0;
     for subject in ["a.to.copy", "b.to.copy"] {
         while api.request(subject, &[], &payload).await?.status() != Some(429) {
             stored += 1;

@@ -41,7 +41,8 @@ async fn await_messages(
     predicate: impl Fn(&[Message]) -> bool,
 ) -> Result<Vec<Message>> {
     support::retry(filter, async || {
-        let (mut messages, mut seq) = (Vec::new(), 1);
+        let mut messages = Vec::new();
+        let mut seq = 1;
         loop {
             let request = json!({"seq": seq, "next_by_subj": filter}).to_string();
             let message = api

@@ -107,7 +107,8 @@ fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
 #[test]
 fn the_leader_epoch_increases_with_each_election_and_stream_move() -> Result<()> {
     let nodes = start_cluster()?;
-    let (url, mut epoch) = (format!("nats://{}", nodes[0].nats_address()?), -1);
+    let url = format!("nats://{}", nodes[0].nats_address()?);
+    let mut epoch = -1;
     for command in [
         "stream add TOPIC --subjects t --replicas 3 --defaults",
         "stream cluster step-down TOPIC --force",

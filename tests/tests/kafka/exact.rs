@@ -13,10 +13,8 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 fn run_python_checks(node: &Server, checks: &[&str]) -> Result<()> {
-    let (nats, kafka) = (
-        format!("nats://{}", node.nats_address()?),
-        address(node)?.to_string(),
-    );
+    let nats = format!("nats://{}", node.nats_address()?);
+    let kafka = address(node)?.to_string();
     Client::Python.run_checks("kafka_exact", &[&[&*nats, &kafka], checks].concat(), checks)
 }
 

@@ -69,7 +69,8 @@ async fn find_coordinator(nodes: &[Server]) -> Result<&Server> {
 /// rejoin. Returns `None` if the coordinator changed meanwhile, which is common in a new cluster.
 async fn start_stalled_rebalance(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
     let node = find_coordinator(nodes).await?;
-    let (mut silent, mut waiting) = (Client::open(node)?, Client::open(node)?);
+    let mut silent = Client::open(node)?;
+    let mut waiting = Client::open(node)?;
     send_join_group(&mut silent, 3, "")?;
     let (code, member) = read_join_response(&mut silent)?;
     if code == NOT_COORDINATOR {

@@ -60,7 +60,8 @@ fn kafkas_tools_work() -> Result<()> {
 #[test]
 #[ignore = "needs Java: make test-kafka-tools"]
 fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
-    let (mut nodes, state) = (start_cluster()?, tempfile::tempdir()?);
+    let mut nodes = start_cluster()?;
+    let state = tempfile::tempdir()?;
     let mut command = java_command()?;
     command
         .arg("clients/java/Counts.java")

@@ -73,7 +73,8 @@ fn corrupt_batches_are_refused_without_closing_the_connection() -> Result<()> {
         changed[at] = byte;
         changed
     };
-    let (corrupt, invalid) = (2, 87);
+    let corrupt = 2;
+    let invalid = 87;
     for (sent, code) in [
         (Vec::new(), corrupt),
         (changed(8, 1), corrupt),
@@ -93,7 +94,8 @@ fn corrupt_batches_are_refused_without_closing_the_connection() -> Result<()> {
 fn a_retried_idempotent_batch_is_stored_once() -> Result<()> {
     let mut server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "x\n")?;
-    let (first, second) = (batch((7, 0), &["a", "b"]), batch((7, 2), &["c"]));
+    let first = batch((7, 0), &["a", "b"]);
+    let second = batch((7, 2), &["c"]);
     for _ in 0..2 {
         let mut client = Client::open(&server)?;
         assert_eq!(client.produce("t", &first)?, (0, 1));

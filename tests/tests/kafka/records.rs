@@ -17,7 +17,8 @@ fn lines(prefix: &str) -> String {
 fn records_round_trip_with_every_compression() -> Result<()> {
     let server = start("")?;
     for compression in ["none", "gzip", "snappy", "lz4", "zstd"] {
-        let (topic, sent) = (format!("t.{compression}"), lines(compression));
+        let topic = format!("t.{compression}");
+        let sent = lines(compression);
         kcat(&server, &["-t", &topic, "-P", "-z", compression], &sent)?;
         assert_eq!(kcat(&server, &["-t", &topic, "-C", "-e", "-q"], "")?, sent);
         let middle = kcat(

@@ -39,10 +39,8 @@ fn routes_handle_aborted_records_positions_and_chains() -> Result<()> {
 #[test]
 fn crashes_neither_lose_nor_duplicate() -> Result<()> {
     for mut nodes in [vec![start("")?], start_cluster()?] {
-        let (guest, readers) = (
-            endpoint(&nodes[0], "guest"),
-            [Protocol::Amqp, Protocol::Mqtt, Protocol::Kafka],
-        );
+        let guest = endpoint(&nodes[0], "guest");
+        let readers = [Protocol::Amqp, Protocol::Mqtt, Protocol::Kafka];
         for protocol in readers {
             guest.connect(protocol)?.create_durable("reader", "out.>")?;
         }
@@ -110,7 +108,8 @@ fn routes_follow_the_permissions_of_their_owner() -> Result<()> {
     server.restart(Signal::KILL)?;
     await_metric(&server, "suspended_routes 2")?;
     let root = endpoint(&server, "root");
-    let (mut publisher, mut reader) = (root.connect(Protocol::Mqtt)?, root.connect(Protocol::Nats)?);
+    let mut publisher = root.connect(Protocol::Mqtt)?;
+    let mut reader = root.connect(Protocol::Nats)?;
     reader.subscribe("out.>")?;
     publisher.publish("in.x", &Message::new("not captured"))?;
     Kafka::connect(&root)?.send("t", &Message::new("held"))?;
@@ -127,7 +126,8 @@ fn routes_follow_the_permissions_of_their_owner() -> Result<()> {
 
 #[test]
 fn a_full_destination_stalls_and_skips_are_counted() -> Result<()> {
-    let (server, runtime) = (start("")?, Runtime::new()?);
+    let server = start("")?;
+    let runtime = Runtime::new()?;
     let mut api = runtime.block_on(Api::open(&server))?;
     runtime.block_on(api.stream(
         "OUT",
@@ -167,8 +167,10 @@ fn a_cycle_that_bypasses_validation_is_suspended() -> Result<()> {
 #[test]
 fn a_missing_partition_refuses_publishers_until_creation_is_retried() -> Result<()> {
     let server = start("")?;
-    let (guest, settings) = (endpoint(&server, "guest"), [("mainstem.from", "in.{key}")]);
-    let (mut admin, mut publisher) = (Kafka::connect(&guest)?, guest.connect(Protocol::Amqp)?);
+    let guest = endpoint(&server, "guest");
+    let settings = [("mainstem.from", "in.{key}")];
+    let mut admin = Kafka::connect(&guest)?;
+    let mut publisher = guest.connect(Protocol::Amqp)?;
     admin.create_topic("t", &settings)?;
     set_metadata(&server, "t", "mainstem.partitions", "4")?;
     let mut publish =
@@ -190,7 +192,8 @@ fn a_missing_partition_refuses_publishers_until_creation_is_retried() -> Result<
 fn a_record_that_returns_as_a_dead_letter_is_not_forwarded_again() -> Result<()> {
     let server = start("")?;
     let guest = endpoint(&server, "guest");
-    let (mut kafka, mut amqp) = (Kafka::connect(&guest)?, Amqp::connect(&guest)?);
+    let mut kafka = Kafka::connect(&guest)?;
+    let mut amqp = Amqp::connect(&guest)?;
     amqp.declare_queue(
         "q",
         &[

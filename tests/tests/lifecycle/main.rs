@@ -31,7 +31,8 @@ fn expect_clean_exit(mut server: Server) -> Result<()> {
 
 async fn connect_two_clients(server: &Server) -> Result<(Wire<TcpStream>, Wire<TcpStream>)> {
     let address = server.nats_address()?;
-    let (mut one, mut other) = (Wire::login(address, "").await?, Wire::login(address, "").await?);
+    let mut one = Wire::login(address, "").await?;
+    let mut other = Wire::login(address, "").await?;
     one.send("SUB a 1\r\n").await?;
     one.round_trip().await?;
     other.round_trip().await?;
@@ -155,7 +156,8 @@ async fn servers_do_not_share_the_default_store_directory() -> Result<()> {
         let launch = Launch::nats_server(&binaries::broker()?, "")?.arg("-js");
         launch.env("TMPDIR", temporary.path()).start()
     };
-    let (first, second) = (launch()?, launch()?);
+    let first = launch()?;
+    let second = launch()?;
     Api::open(&first).await?.stream("s", json!({})).await?;
     assert!(
         Api::open(&second).await?.state("s").await.is_err(),

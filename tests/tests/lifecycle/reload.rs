@@ -170,7 +170,8 @@ async fn account_max_subs_applies_per_connection_and_after_a_reload() -> Result<
     };
     let server = start_monitored_broker(&config(2))?;
     let login = async || Wire::login(server.nats_address()?, r#""user":"a","pass":"a""#).await;
-    let (mut within_limit, mut over_limit) = (login().await?, login().await?);
+    let mut within_limit = login().await?;
+    let mut over_limit = login().await?;
     within_limit.send("SUB a 1\r\n").await?;
     within_limit.round_trip().await?;
     over_limit.send("SUB a 1\r\nSUB b 2\r\n").await?;

@@ -52,7 +52,8 @@ fn await_status(client: &Client, expected: u16) -> Result<()> {
 
 /// Returns the matching audit entries as "user action outcome", oldest first. Uses small pages to exercise pagination.
 fn audit_entries(client: &Client, search: &str) -> Result<Vec<String>> {
-    let (mut lines, mut before) = (Vec::new(), json!(""));
+    let mut lines = Vec::new();
+    let mut before = json!("");
     while let Some(id) = before.as_str() {
         let page = client
             .get(&format!("/api/v1/audit?limit=2&q={search}&before={id}"))?
@@ -135,10 +136,8 @@ fn roles_permissions_and_accounts_are_enforced_and_audited() -> Result<()> {
 #[test]
 fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
     let mut nodes = stomp::start_cluster_with(&binaries::broker()?, &format!("{USERS}kafka: {{port: 0}}"))?;
-    let (kept, ended) = (
-        login_cookie(&console_client(&nodes[0])?, "admin")?,
-        login_cookie(&console_client(&nodes[1])?, "viewer")?,
-    );
+    let kept = login_cookie(&console_client(&nodes[0])?, "admin")?;
+    let ended = login_cookie(&console_client(&nodes[1])?, "viewer")?;
     for node in &nodes {
         await_status(&console_client(node)?.with_header("cookie", &kept), 200)?;
         await_status(&console_client(node)?.with_header("cookie", &ended), 200)?;

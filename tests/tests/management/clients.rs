@@ -11,11 +11,13 @@ use crate::support::{Api, endpoint, first_item_field};
 #[test]
 fn per_protocol_message_counts_survive_a_disconnect() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
+    let api = Api::new(&server)?;
+    let endpoint = endpoint(&server, "app")?;
     api.create("topics", &json!({"name": "kafka-out"}))?;
     let mut expected = json!({});
     for protocol in Protocol::ALL {
-        let (name, mut client) = (protocol.name(), endpoint.connect(protocol)?);
+        let name = protocol.name();
+        let mut client = endpoint.connect(protocol)?;
         match protocol {
             Protocol::Kafka => client.resume("kafka-out", "")?,
             _ => client.subscribe(&format!("{name}.>"))?,
@@ -46,7 +48,8 @@ fn per_protocol_message_counts_survive_a_disconnect() -> Result<()> {
 #[test]
 fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
+    let api = Api::new(&server)?;
+    let endpoint = endpoint(&server, "app")?;
     for name in ["a.b/c *", &"long".repeat(100)] {
         endpoint.connect(Protocol::Mqtt)?.create_durable(name, "news.>")?;
     }
@@ -77,14 +80,16 @@ fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
 #[test]
 fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
     kafka::on_standalone_and_cluster(|nodes| {
-        let (api, endpoint) = (Api::new(&nodes[0])?, endpoint(&nodes[0], "app")?);
+        let api = Api::new(&nodes[0])?;
+        let endpoint = endpoint(&nodes[0], "app")?;
         retry(WAIT_TIMEOUT, || {
             api.create(
                 "streams",
                 &json!({"name": "orders", "subjects": ["orders.>"], "replicas": nodes.len()}),
             )
         })?;
-        let (mut nats, mut producer) = (Nats::connect(&endpoint)?, Kafka::connect(&endpoint)?);
+        let mut nats = Nats::connect(&endpoint)?;
+        let mut producer = Kafka::connect(&endpoint)?;
         producer.create_topic("clicks", &[])?;
         for (id, subject) in [("1", "orders.a"), ("2", "orders.b"), ("3", "orders.b")] {
             let order = Message::new("order").with_header("Nats-Msg-Id", id);

@@ -11,7 +11,8 @@ use crate::support::{Api, endpoint, first_item_field, json_contains};
 #[test]
 fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<()> {
     let nodes = kafka::start_cluster()?;
-    let (api, endpoint) = (Api::new(&nodes[0])?, endpoint(&nodes[1], "app")?);
+    let api = Api::new(&nodes[0])?;
+    let endpoint = endpoint(&nodes[1], "app")?;
     let disconnect = |protocol: &str| {
         let list = format!("connections?protocol={protocol}");
         let page = api.await_matching(&list, &json!({"items": [{"node": "n1"}]}))?;
@@ -118,11 +119,10 @@ fn a_node_without_streams_reports_its_clients() -> Result<()> {
             ])
             .start()
     };
-    let (host, client_only) = (
-        start("", "host", &host)?,
-        start("streams: {enabled: false}", "guest", &client_only)?,
-    );
-    let (api, mut endpoint) = (Api::new(&host)?, endpoint(&host, "app")?);
+    let host = start("", "host", &host)?;
+    let client_only = start("streams: {enabled: false}", "guest", &client_only)?;
+    let api = Api::new(&host)?;
+    let mut endpoint = endpoint(&host, "app")?;
     endpoint.addresses[Protocol::Nats as usize] = client_only.nats_address()?;
     let mut client = Nats::connect(&endpoint)?;
     // Enough subscriptions that the reply of the node without streams spans three chunks.

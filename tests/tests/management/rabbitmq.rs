@@ -62,7 +62,8 @@ fn responses_have_the_fields_that_nservicebus_keda_and_flower_need() -> Result<(
             "queues/%2F/Sales.In",
             &json!({"/type": "quorum", "/delivery_limit": 20, "/effective_policy_definition": {}}),
         )?;
-        let (name, limit) = ("nsb.Sales.In.delivery-limit", json!({"delivery-limit": 100_000}));
+        let name = "nsb.Sales.In.delivery-limit";
+        let limit = json!({"delivery-limit": 100_000});
         put(
             &format!("/api/policies/%2F/{name}"),
             json!({"pattern": r"^Sales\.In$", "apply-to": "quorum_queues", "definition": limit, "priority": 0}),
@@ -191,10 +192,8 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
 #[tokio::test]
 async fn connections_are_listed_and_closed() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, mut client) = (
-        Client::for_api(&server, "management")?,
-        amqp::Client::connect(amqp::address(&server)?).await?,
-    );
+    let api = Client::for_api(&server, "management")?;
+    let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
     client.declare("q").await?;
     client.enable_confirms().await?;
     client.consume("q", 1).await?;
@@ -250,8 +249,10 @@ async fn connections_are_listed_and_closed() -> Result<()> {
 #[test]
 fn roles_permissions_and_accounts_apply() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let (api, none) = (Client::for_api(&server, "management")?, json!({}));
-    let (get, peek) = ("/api/queues/%2F/q/get", get_messages_request("ack_requeue_true"));
+    let api = Client::for_api(&server, "management")?;
+    let none = json!({});
+    let get = "/api/queues/%2F/q/get";
+    let peek = get_messages_request("ack_requeue_true");
     for (user, method, path, body, status) in [
         ("nobody", "GET", "/api/overview", &none, 401),
         ("app", "GET", "/api/overview", &none, 401),

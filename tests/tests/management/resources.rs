@@ -12,7 +12,8 @@ use crate::support::{Api, endpoint, first_item_field, percent_encode};
 #[test]
 fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, mut amqp) = (Api::new(&server)?, Amqp::connect(&endpoint(&server, "app")?)?);
+    let api = Api::new(&server)?;
+    let mut amqp = Amqp::connect(&endpoint(&server, "app")?)?;
     let names = ["..", "<b>&name=x", "a b/%2F+", "grüße"];
     for (name, messages) in names.into_iter().zip([1, 3, 0, 2]) {
         api.create(
@@ -62,7 +63,8 @@ fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
 #[test]
 fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
+    let api = Api::new(&server)?;
+    let endpoint = endpoint(&server, "app")?;
     api.create(
         "streams",
         &json!({"name": "orders", "subjects": ["orders.>"], "max_age_seconds": 3600}),
@@ -113,7 +115,8 @@ fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
 #[test]
 fn large_numbers_are_strings_and_bindings_are_deleted_by_id() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, large) = (Api::new(&server)?, (1_u64 << 53) + 1);
+    let api = Api::new(&server)?;
+    let large = (1_u64 << 53) + 1;
     let mut nats = Nats::connect(&endpoint(&server, "app")?)?;
     nats.create_stream("late", json!({"first_seq": large}))?;
     nats.store("late.1", &Message::new("a"))?;

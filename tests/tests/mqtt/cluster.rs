@@ -123,7 +123,8 @@ async fn retained_messages_are_visible_on_every_node() -> Result<()> {
 async fn clients_resume_on_another_node_after_a_crash() -> Result<()> {
     let mut cluster = Cluster::start_with(3, MQTT_LISTEN_CONFIG).await?;
     let nodes = addresses(&cluster)?;
-    let (from, to) = (Login::v5("p").persistent(), Login::v5("s").persistent());
+    let from = Login::v5("p").persistent();
+    let to = Login::v5("s").persistent();
     let mut subscriber = to.connect(nodes[0]).await?;
     subscriber.subscribe("a", 2).await?;
     let mut publisher = from.connect(nodes[0]).await?;
@@ -156,7 +157,8 @@ async fn a_node_without_a_replica_serves_its_clients() -> Result<()> {
     let nodes = addresses(&cluster)?;
     let mut publisher = Login::v5("p").connect(nodes[0]).await?;
     for (number, node) in nodes.iter().enumerate() {
-        let (topic, group) = (format!("a/{number}"), format!("$share/g/b/{number}"));
+        let topic = format!("a/{number}");
+        let group = format!("$share/g/b/{number}");
         let login = Login::v5(&format!("s{number}")).persistent();
         let mut session = login.connect(*node).await?;
         session.subscribe(&topic, 2).await?;

@@ -61,7 +61,8 @@ async fn retained_messages_and_their_deletions_survive() -> Result<()> {
 #[tokio::test]
 async fn qos_2_stays_exactly_once() -> Result<()> {
     let mut broker = Broker::start()?;
-    let (from, to) = (Login::v5("p").persistent(), Login::v5("s").persistent());
+    let from = Login::v5("p").persistent();
+    let to = Login::v5("s").persistent();
     let mut subscriber = to.connect(broker.address()?).await?;
     subscriber.subscribe("a", 2).await?;
     let mut publisher = from.connect(broker.address()?).await?;

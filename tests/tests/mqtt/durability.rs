@@ -84,7 +84,8 @@ async fn a_refused_packet_id_is_free_after_a_crash() -> Result<()> {
     )
     .await?;
     nats.put("full", &[], "x").await?;
-    let (reader, writer) = (Login::v5("reader").persistent(), Login::v5("writer").persistent());
+    let reader = Login::v5("reader").persistent();
+    let writer = Login::v5("writer").persistent();
     reader
         .connect(broker.address()?)
         .await?

@@ -62,10 +62,8 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
     let login = |name: &str| Login::v5(name).will(state(name, "will").qos(1));
     let mut member = Login::v5("m").keep_alive(0).connect(nodes[paused]).await?;
     member.subscribe("$share/g/jobs", 1).await?;
-    let (silent, mut speaking) = (
-        login("a").connect(nodes[paused]).await?,
-        login("b").connect(nodes[paused]).await?,
-    );
+    let silent = login("a").connect(nodes[paused]).await?;
+    let mut speaking = login("b").connect(nodes[paused]).await?;
     let mut panel = Login::v5("panel").keep_alive(0).connect(nodes[leader]).await?;
     panel.subscribe("state/+", 0).await?;
 

@@ -26,7 +26,8 @@ fn encode_subscribe(filters: impl Iterator<Item = String>) -> Vec<u8> {
 #[tokio::test]
 async fn oversized_messages_and_wills_are_refused() -> Result<()> {
     let broker = Broker::start_with(&account_config("max_payload: 1KiB"))?;
-    let (fits, large) = (Publish::new("a", [0; 1024]), Publish::new("a", [0; 1025]));
+    let fits = Publish::new("a", [0; 1024]);
+    let large = Publish::new("a", [0; 1025]);
     let padded = fits.clone().with(id::USER_PROPERTY, ("k", "v"));
     let crowded = (0..5_000).fold(fits.clone(), |message, _| {
         message.with(id::USER_PROPERTY, ("", ""))

@@ -78,7 +78,8 @@ async fn only_subscribed_and_unacknowledged_messages_stay() -> Result<()> {
 #[tokio::test]
 async fn limits_and_removed_sessions_release_messages() -> Result<()> {
     let broker = Broker::start_with("mqtt: { return_grace: 3s, max_session_messages: 2 }")?;
-    let (server, full) = (&broker.server, Login::v5("full").persistent());
+    let server = &broker.server;
+    let full = Login::v5("full").persistent();
     subscribe_and_leave(server, &full, "a/+").await?;
     subscribe_and_leave(server, &Login::v5("removed").persistent(), "b").await?;
     publish(server, &["b", "a/1", "a/2", "a/3"]).await?;

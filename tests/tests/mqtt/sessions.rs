@@ -315,7 +315,8 @@ async fn max_session_bytes_keeps_the_newest() -> Result<()> {
 async fn expect_last_three_kept(config: &str) -> Result<()> {
     let broker = Broker::start_with(config)?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
-    let (full, other) = (Login::v5("full").persistent(), Login::v5("other").persistent());
+    let full = Login::v5("full").persistent();
+    let other = Login::v5("other").persistent();
     for (login, filter) in [(&full, "a/#"), (&other, "b")] {
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe(filter, 1).await?;
@@ -353,7 +354,8 @@ async fn cleanup_keeps_the_messages_of_a_frequently_updated_session() -> Result<
     busy.message().await?;
     other.receive_and_ack().await?;
     // Create enough sessions that scanning them takes longer than an fsync.
-    let (address, mut others) = (broker.address()?, JoinSet::new());
+    let address = broker.address()?;
+    let mut others = JoinSet::new();
     for first in 0..100 {
         others.spawn(async move {
             for second in 0..150 {

@@ -97,7 +97,8 @@ async fn a_shared_subscription_gives_each_message_to_one_member() -> Result<()> 
             publisher.publish(&message).await?;
             wanted.push(format!("{number:02}"));
         }
-        let (mut got, mut members) = (Vec::new(), Vec::new());
+        let mut got = Vec::new();
+        let mut members = Vec::new();
         while got.len() < COUNT {
             let (member, payload) = results.recv().await.expect("a member");
             got.push(payload);

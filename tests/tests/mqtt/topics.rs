@@ -105,7 +105,8 @@ async fn a_name_may_have_65535_bytes() -> Result<()> {
 
 #[tokio::test]
 async fn a_name_may_have_2048_levels() -> Result<()> {
-    let (deepest, filter) = (["x"; 2048].join("/"), ["+"; 2048].join("/"));
+    let deepest = ["x"; 2048].join("/");
+    let filter = ["+"; 2048].join("/");
     let wanted: &[&str] = &[&deepest];
     check_filter_matches(wanted, &[("#", wanted), (&filter, wanted), (&deepest, wanted)]).await
 }

@@ -68,7 +68,8 @@ fn the_first_of_repeated_headers_counts() -> Result<()> {
 
 #[test]
 fn long_headers_are_stored() -> Result<()> {
-    let (server, value) = (start("")?, "x".repeat(15_000));
+    let server = start("")?;
+    let value = "x".repeat(15_000);
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "auto", &[])?;
     let long = ["a", "b", "c", "d", "e"].map(|name| (name, &*value));
@@ -84,11 +85,9 @@ fn a_shared_queue_is_deleted_with_its_last_subscriber() -> Result<()> {
         ("/topic/t", ("x-queue-name", "q")),
         ("/queue/q", ("auto-delete", "True")),
     ] {
-        let (mut clients, mut other, mut bodies) = (
-            [connect(&server)?, connect(&server)?],
-            connect(&server)?,
-            Vec::new(),
-        );
+        let mut clients = [connect(&server)?, connect(&server)?];
+        let mut other = connect(&server)?;
+        let mut bodies = Vec::new();
         for client in &mut clients {
             client.subscribe("0", target, "client", &[header, ("prefetch-count", "1")])?;
         }
@@ -111,7 +110,8 @@ fn a_shared_queue_is_deleted_with_its_last_subscriber() -> Result<()> {
 #[test]
 fn temporary_queues_follow_their_client_to_another_node() -> Result<()> {
     let nodes = start_cluster()?;
-    let (mut first, mut second) = (connect(&nodes[0])?, connect(&nodes[1])?);
+    let mut first = connect(&nodes[0])?;
+    let mut second = connect(&nodes[1])?;
     let auto_delete = ("auto-delete", "true");
     // Several queues, so that different nodes lead them.
     for queue in ["/queue/a", "/queue/b", "/queue/c"] {

@@ -123,7 +123,8 @@ fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
         client.send("CONNECT", &headers, "")?;
         Ok((client.frame()?.command == "CONNECTED").then_some(client))
     };
-    let (mut alice, mut bob) = (login("alice")?.unwrap(), login("bob")?.unwrap());
+    let mut alice = login("alice")?.unwrap();
+    let mut bob = login("bob")?.unwrap();
     std::fs::write(server.dir().join("mainstem.yaml"), users.replace("bob", "carol"))?;
     server.signal(Signal::HUP)?;
     bob.expect_error()?;

@@ -104,7 +104,8 @@ fn skipped_messages_survive_a_restart() -> Result<()> {
 #[test]
 fn equal_selectors_share_messages_and_respect_priorities() -> Result<()> {
     let server = start("")?;
-    let (mut sender, max_priority) = (connect(&server)?, ("x-max-priority", "5"));
+    let mut sender = connect(&server)?;
+    let max_priority = ("x-max-priority", "5");
     for (number, (kind, priority)) in [("a", "1"), ("b", "5"), ("a", "4"), ("a", "0")]
         .into_iter()
         .enumerate()

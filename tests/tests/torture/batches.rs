@@ -71,7 +71,8 @@ impl BatchWorkload {
 }
 
 async fn run_publisher(node: usize, address: SocketAddr, world: Arc<RunState>) -> Outcomes {
-    let (mut outcomes, mut connection) = (Outcomes::new(), None);
+    let mut outcomes = Outcomes::new();
+    let mut connection = None;
     while !world.is_over() {
         if let Some(api) = &mut connection {
             let subject = format!("{STREAM}.{node}.{}", outcomes.len());

@@ -55,7 +55,9 @@ fn bridges_config(peer: SocketAddr) -> String {
 
 pub async fn run(plan: &RunPlan) -> Result<()> {
     let _run_lock = RUN_LOCK.lock().await;
-    let (world, mut random, mut proxy) = (RunState::new(), Random::new(plan.seed), None);
+    let world = RunState::new();
+    let mut random = Random::new(plan.seed);
+    let mut proxy = None;
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let nodes = Nodes::start_with(plan.options, |host| {
         Ok(bridges_config(
@@ -85,9 +87,11 @@ async fn run_workload_with_faults(
     mut random: Random,
 ) -> Result<()> {
     create_streams(&nemesis.nodes).await?;
-    let (nodes, mut flows) = (nemesis.nodes.addresses("mqtt"), JoinSet::new());
+    let nodes = nemesis.nodes.addresses("mqtt");
+    let mut flows = JoinSet::new();
     for (bridge, _) in BRIDGES {
-        let (probe, deadline) = (format!("{bridge}/in/probe"), Instant::now() + DRAIN_TIMEOUT);
+        let probe = format!("{bridge}/in/probe");
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         while let Err(error) =
             with_timeout(Duration::from_secs(2), assert_forwarded(peer, &probe, nodes[0])).await
         {
@@ -145,13 +149,12 @@ async fn run_workload_with_faults(
 async fn compare_retained(world: &RunState, node: SocketAddr, peer: SocketAddr) -> Result<()> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
-        let (here, there) = (
-            retained_messages(node, "#").await?,
-            retained_messages(peer, "#").await?,
-        );
+        let here = retained_messages(node, "#").await?;
+        let there = retained_messages(peer, "#").await?;
         if here == there || Instant::now() > deadline {
             for topic in here.keys().chain(there.keys()).collect::<HashSet<_>>() {
-                let (local, remote) = (here.get(topic), there.get(topic));
+                let local = here.get(topic);
+                let remote = there.get(topic);
                 world.findings.check(local == remote, Violation::Diverged, || {
                     format!("{topic} is {local:?} here and {remote:?} at the peer")
                 });
@@ -211,10 +214,8 @@ impl BridgeFlow {
 
     /// Publishes until the run ends, and returns the last acknowledged number.
     async fn publish(&self, id: u64) -> u64 {
-        let (mut publisher, login) = (
-            Publisher::new(&self.prefix, id),
-            self.login(&format!("writer{id}")),
-        );
+        let mut publisher = Publisher::new(&self.prefix, id);
+        let login = self.login(&format!("writer{id}"));
         let mut addresses = self.sources.iter().cycle();
         while !self.world.is_over()
             && let Some(address) = addresses.next()
@@ -282,10 +283,8 @@ impl BridgeFlow {
             match with_timeout(RESPONSE_TIMEOUT, wire.packet()).await? {
                 Packet::Publish(message) => {
                     if message.qos < 2 || unreleased.insert(message.packet_id) {
-                        let (id, number) = (
-                            u64::from(message.topic.ends_with('1')),
-                            message.payload_text().parse::<u64>()?,
-                        );
+                        let id = u64::from(message.topic.ends_with('1'));
+                        let number = message.payload_text().parse::<u64>()?;
                         // Order is not checked: Mosquitto 2.0.11 lets new messages overtake queued ones.
                         got.send_modify(|got| {
                             let numbers = got.entry(id).or_default();

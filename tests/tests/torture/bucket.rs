@@ -59,7 +59,8 @@ impl Bucket {
 
     /// Runs one client against one node until the run ends. Returns the number of read-and-update rounds that completed.
     pub async fn run(self, client: String, address: SocketAddr, mut random: Random) -> u64 {
-        let (mut number, mut responses) = (0, 0);
+        let mut number = 0;
+        let mut responses = 0;
         while !self.world.is_over() {
             if let Ok(mut api) = login(address).await {
                 // Ignore the error: operations without a response keep an unknown outcome.
@@ -90,7 +91,8 @@ impl Bucket {
         } else {
             ReadMode::Direct
         };
-        let (min_revision, begun_ms) = (self.history().min_visible_revision(&key), self.world.now_ms());
+        let min_revision = self.history().min_visible_revision(&key);
+        let begun_ms = self.world.now_ms();
         let (revision, value) = with_timeout(RESPONSE_TIMEOUT, read_last(api, &key, mode)).await?;
         let now_ms = self.world.now_ms();
         let description = format!("{client}'s read ({mode:?}, {begun_ms} to {now_ms} ms)");

@@ -159,7 +159,8 @@ impl ConsumerWorkload {
     }
 
     fn record_delivery(&self, pull_started: LogicalTime, message: &Message) -> Result<u64> {
-        let (sequence, deliveries) = (message.ack_subject_field(3)?, message.delivery_count()?);
+        let sequence = message.ack_subject_field(3)?;
+        let deliveries = message.delivery_count()?;
         // A non-numeric body becomes 0, which does not match any published body.
         let body = message.text().parse().unwrap_or(0);
         self.acks()

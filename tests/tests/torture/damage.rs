@@ -67,7 +67,8 @@ fn collect_data_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     let entries = fs::read_dir(dir).with_context(|| dir.display().to_string())?;
     for entry in entries {
         let entry = entry?;
-        let (meta, name) = (entry.metadata()?, entry.file_name());
+        let meta = entry.metadata()?;
+        let name = entry.file_name();
         let name = name.to_string_lossy();
         if meta.is_dir() && !name.contains("damaged") {
             collect_data_files(&entry.path(), files)?;

@@ -63,7 +63,8 @@ impl Network {
         ip(&format!("addr add {}/24 dev {bridge}", self.host()))?;
         ip(&format!("link set {bridge} up"))?;
         for node in 0..count {
-            let (netns, link) = (self.namespace(node), format!("{bridge}{node}"));
+            let netns = self.namespace(node);
+            let link = format!("{bridge}{node}");
             ip(&format!("netns add {netns}"))?;
             self.count = node + 1;
             ip(&format!("link add {link} type veth peer name eth0 netns {netns}"))?;

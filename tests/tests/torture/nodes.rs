@@ -93,7 +93,8 @@ impl Nodes {
             .iter()
             .map(|ports| ports["cluster"].to_string())
             .collect();
-        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut disks = Vec::new();
         for (number, ports) in addresses.into_iter().enumerate() {
             let netns = network.as_ref().map(|network| network.namespace(number));
             let (launch, power) = launch(netns.as_deref(), options)?;
@@ -106,7 +107,8 @@ impl Nodes {
             std::fs::write(launch.dir().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
             for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
-                let (host, port) = (address.ip().to_string(), address.port().to_string());
+                let host = address.ip().to_string();
+                let port = address.port().to_string();
                 launch = launch.args([format!("--{front}-host"), host, format!("--{front}-port"), port]);
             }
             let launch = launch

@@ -123,7 +123,8 @@ impl AmqpWorkload {
     ) -> Result<()> {
         let mut client = with_timeout(RESPONSE_TIMEOUT, connect(address)).await?;
         with_timeout(RESPONSE_TIMEOUT, client.enable_confirms()).await?;
-        let (first, confirmed_count) = (self.history(queue).last_sent + 1, random.within(20..400));
+        let first = self.history(queue).last_sent + 1;
+        let confirmed_count = random.within(20..400);
         // Delivery tags that await a confirm.
         let mut unconfirmed: BTreeSet<u64> = BTreeSet::new();
         let mut sent = 0;

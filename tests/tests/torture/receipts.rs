@@ -46,7 +46,8 @@ impl StompWorkload {
             runtime: Handle::current(),
         });
         Client::connect(shared.nodes[0])?.subscribe("q", QUEUE, "client", &[])?;
-        let (sender, reader) = (Arc::clone(&shared), Arc::clone(&shared));
+        let sender = Arc::clone(&shared);
+        let reader = Arc::clone(&shared);
         let clients = [
             std::thread::spawn(move || sender.cycle_nodes(|| sender.world.is_over(), Shared::send)),
             std::thread::spawn(move || reader.cycle_nodes(|| reader.world.is_over(), Shared::read)),
@@ -61,12 +62,14 @@ impl StompWorkload {
                 .join()
                 .map_err(|_| anyhow!("a client of STOMP has failed"))?;
         }
-        let (shared, deadline) = (&self.shared, Instant::now() + DRAIN_TIMEOUT);
+        let shared = &self.shared;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         shared.cycle_nodes(
             || shared.has_received_all() || Instant::now() > deadline,
             Shared::read,
         );
-        let (receipt_history, findings) = (shared.receipt_history(), &shared.world.findings);
+        let receipt_history = shared.receipt_history();
+        let findings = &shared.world.findings;
         receipt_history.check(QUEUE_NUMBER, findings);
         findings.check(!receipt_history.acked.is_empty(), Violation::Stuck, || {
             "STOMP was never answered".to_owned()

@@ -54,7 +54,8 @@ pub async fn run(plan: &RunPlan) -> Result<Report> {
     let mut logs = None;
     let has_findings = world.findings.count() > 0 && !plan.fake_fsync;
     if result.is_err() || has_findings {
-        let (count, pid) = (plan.options.count, std::process::id());
+        let count = plan.options.count;
+        let pid = std::process::id();
         let dir = std::env::temp_dir().join(format!("torture-{count}-{}-{pid}", plan.seed));
         nemesis.nodes.save_logs(&dir)?;
         println!("the logs of the nodes are in {}", dir.display());
@@ -212,7 +213,8 @@ impl Clients {
                 ProducerKind::Pulse,
             ]) {
                 let producer = Producer::new(3 * node as u64 + id, kind);
-                let (nodes, world) = (Arc::clone(&addresses), Arc::clone(world));
+                let nodes = Arc::clone(&addresses);
+                let world = Arc::clone(world);
                 clients
                     .producers
                     .spawn(producer.run(node, nodes, world, random.split()));
@@ -244,7 +246,8 @@ impl Clients {
     /// Waits for all clients to finish, and returns the producers.
     async fn await_finish(&mut self, world: &RunState) -> Result<Vec<Producer>> {
         let all = async {
-            let (mut producers, mut others) = (Vec::new(), Vec::new());
+            let mut producers = Vec::new();
+            let mut others = Vec::new();
             while let Some(producer) = self.producers.join_next().await {
                 producers.push(producer?);
             }

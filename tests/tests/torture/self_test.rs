@@ -68,10 +68,8 @@ async fn await_symptoms(nemesis: &Nemesis, observer: &Observer, fault: Fault) ->
 /// Injects `fault`, verifies its effect, and heals the cluster.
 async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) -> Result<()> {
     nemesis.await_recovery().await?;
-    let (leader, lost_before) = (
-        nemesis.find_leader().await?,
-        nemesis.lost_bytes + nemesis.lost_dir_entries,
-    );
+    let leader = nemesis.find_leader().await?;
+    let lost_before = nemesis.lost_bytes + nemesis.lost_dir_entries;
     let pids = [0, 1, 2].map(|node| nemesis.nodes.pid(node));
     let ids = nemesis.nodes.active_node_ids()?;
     nemesis.inject(fault).await?;
@@ -184,9 +182,11 @@ async fn the_small_disks_fault_limits_free_space() -> Result<()> {
 async fn verify_faults(faults: &[Fault], with_power: bool) -> Result<()> {
     let nodes = Nodes::start(ClusterOptions { count: 3, with_power })?;
     create_streams(&nodes).await?;
-    let (world, observer) = (RunState::new(), Observer::open(&nodes)?);
+    let world = RunState::new();
+    let observer = Observer::open(&nodes)?;
     // Keep a producer running, so that there is unsynced data to lose.
-    let (addresses, mut random) = ((0..3).map(|node| nodes.address(node)).collect(), Random::new(1));
+    let addresses = (0..3).map(|node| nodes.address(node)).collect();
+    let mut random = Random::new(1);
     let producer = Producer::new(0, ProducerKind::Retrying).run(0, addresses, world.clone(), random.split());
     let producer = tokio::spawn(producer);
     let mut nemesis = Nemesis::new(nodes, faults, random, &world);

@@ -154,7 +154,8 @@ impl MqttWorkload {
         wire: &mut Wire,
         random: &mut Random,
     ) -> Result<()> {
-        let (topic, number) = (format!("r/{}", publisher.id), publisher.last_acknowledged);
+        let topic = format!("r/{}", publisher.id);
+        let number = publisher.last_acknowledged;
         let message = Publish::new(&topic, number.to_string()).qos(1).retained();
         let code = with_timeout(RESPONSE_TIMEOUT, wire.publish(&message)).await?;
         ensure!(code < 0x80, "refused with {code:#x}");
@@ -279,7 +280,8 @@ impl MqttWorkload {
         })
         .await;
         let shared_deliveries = self.shared_deliveries();
-        let (sent, got) = (self.sent.lock(), self.histories.lock());
+        let sent = self.sent.lock();
+        let got = self.histories.lock();
         for (id, got) in got.range(..SUBSCRIBERS) {
             check(&sent, &got.numbers, *id, &self.world.findings);
         }
@@ -397,11 +399,10 @@ impl Publisher {
 
     pub async fn publish_window(&mut self, wire: &mut Wire) -> Result<()> {
         let packet_id = |last_acknowledged: u64| (last_acknowledged % 60_000) as u16 + 1;
-        let (first, last) = (self.last_acknowledged + 1, self.last_acknowledged + self.window);
-        let (unacked, dup) = (
-            first + self.acked_in_window..=last,
-            std::mem::replace(&mut self.is_sent, true),
-        );
+        let first = self.last_acknowledged + 1;
+        let last = self.last_acknowledged + self.window;
+        let unacked = first + self.acked_in_window..=last;
+        let dup = std::mem::replace(&mut self.is_sent, true);
         for last_acknowledged in unacked.clone() {
             let message = Publish {
                 packet_id: packet_id(last_acknowledged),
@@ -440,7 +441,8 @@ impl Publisher {
 pub fn check(sent: &BTreeMap<u64, u64>, got: &BTreeMap<u64, Vec<u64>>, session: u64, findings: &Findings) {
     for (publisher_id, last) in sent {
         let numbers = got.get(publisher_id).map(Vec::as_slice).unwrap_or_default();
-        let (mut seen, mut highest) = (HashSet::new(), 0);
+        let mut seen = HashSet::new();
+        let mut highest = 0;
         for &number in numbers {
             let is_new = seen.insert(number);
             findings.check(is_new || publisher_id.is_multiple_of(2), Violation::Twice, || {

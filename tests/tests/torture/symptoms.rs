@@ -70,9 +70,8 @@ impl Symptoms {
 
     /// Returns the symptoms of `fault` when it targets `victim` of three nodes.
     pub fn expected(fault: Fault, victim: usize) -> Symptoms {
-        let (signs, node) = (Symptoms::for_first_node(fault), |number: usize| {
-            (number + victim) % 3
-        });
+        let signs = Symptoms::for_first_node(fault);
+        let node = |number: usize| (number + victim) % 3;
         let links = signs.cut.into_iter();
         Symptoms {
             dead: signs.dead.into_iter().map(node).collect(),

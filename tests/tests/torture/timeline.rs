@@ -49,7 +49,8 @@ impl Timeline {
         (from_ms, to_ms): (u64, u64),
         color: &str,
     ) -> fmt::Result {
-        let (x, y) = (self.x(from_ms), row * ROW_HEIGHT + 4);
+        let x = self.x(from_ms);
+        let y = row * ROW_HEIGHT + 4;
         let width = (self.x(to_ms) - x).max(1);
         let title = format!("<title>{from_ms} to {to_ms} ms</title>");
         writeln!(
@@ -79,10 +80,8 @@ impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let faults: BTreeSet<Fault> = self.fault_events.iter().map(|event| event.fault).collect();
         let first_client_row = faults.len() + 3;
-        let (width, height) = (
-            LABEL_WIDTH + PLOT_WIDTH + 50,
-            (first_client_row + self.client_rows.len() + 1) * ROW_HEIGHT,
-        );
+        let width = LABEL_WIDTH + PLOT_WIDTH + 50;
+        let height = (first_client_row + self.client_rows.len() + 1) * ROW_HEIGHT;
         let style = r#"font-family="sans-serif" font-size="12""#;
         writeln!(
             f,

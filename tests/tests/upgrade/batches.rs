@@ -16,7 +16,8 @@ const TOPICS: [&str; 2] = ["file", "memory"];
 const MIB: usize = 1 << 20;
 
 fn varint(value: usize) -> Vec<u8> {
-    let (mut rest, mut bytes) = (value << 1, Vec::new());
+    let mut rest = value << 1;
+    let mut bytes = Vec::new();
     while rest >= 0x80 {
         bytes.push(rest as u8 | 0x80);
         rest >>= 7;
@@ -42,7 +43,8 @@ fn gzip_batch(count: usize, records: &[u8]) -> Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(header, Compression::fast());
     encoder.write_all(records)?;
     let mut bytes = encoder.finish()?;
-    let (length, checksum) = (bytes.len() as u32 - 12, crc32c::crc32c(&bytes[21..]));
+    let length = bytes.len() as u32 - 12;
+    let checksum = crc32c::crc32c(&bytes[21..]);
     bytes[8..12].copy_from_slice(&length.to_be_bytes());
     bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
     Ok(bytes)

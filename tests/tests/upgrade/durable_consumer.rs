@@ -89,7 +89,8 @@ async fn consume_until_target(consumer: PullConsumer, target_floor: Arc<AtomicU6
         // Ignore transient errors, such as a lost leader; the loop retries.
         let _ = consume_batch(&consumer, &mut received).await?;
         if let Ok(Ok(info)) = timeout(RESPONSE_TIMEOUT, consumer.get_info()).await {
-            let (before, now) = (received.floor, info.ack_floor.stream_sequence);
+            let before = received.floor;
+            let now = info.ack_floor.stream_sequence;
             ensure!(now >= before, "the floor goes from {before} back to {now}");
             received.floor = now;
         }
@@ -131,7 +132,8 @@ async fn consume_batch(consumer: &PullConsumer, received: &mut Received) -> Resu
 
 /// Acknowledges and waits for confirmation. Avoids the library's `double_ack`, which treats a no-responders reply as success.
 async fn acknowledge(message: &Message) -> Option<()> {
-    let (client, reply) = (message.context.client(), message.reply.clone()?);
+    let client = message.context.client();
+    let reply = message.reply.clone()?;
     let confirmed = timeout(RESPONSE_TIMEOUT, client.request(reply, "+ACK".into())).await;
     confirmed.ok()?.ok().map(drop)
 }

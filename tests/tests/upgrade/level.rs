@@ -11,11 +11,10 @@ use crate::UPGRADE_STEPS;
 #[tokio::test]
 #[ignore = "needs the last binary of level 1: make upgrade FROM=ba538af"]
 async fn topics_survive_a_rolling_upgrade_to_format_2() -> Result<()> {
-    let (previous, new) = (
-        binaries::previous()?.canonicalize()?,
-        binaries::broker()?.canonicalize()?,
-    );
-    let (mut nodes, mut sent) = (start_cluster_binary(&previous)?, String::new());
+    let previous = binaries::previous()?.canonicalize()?;
+    let new = binaries::broker()?.canonicalize()?;
+    let mut nodes = start_cluster_binary(&previous)?;
+    let mut sent = String::new();
     let mut produce_and_verify = |node: &Server, setting: &str| {
         let line = format!("{}\n", sent.len());
         kcat(node, &["-t", "t", "-P", "-m", "30", "-X", setting], &line)?;

@@ -33,7 +33,8 @@ const UPGRADE_STEPS: [(usize, bool); 5] = [(0, true), (1, true), (0, false), (0,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an older binary: make upgrade"]
 async fn a_rolling_upgrade_loses_nothing() -> Result<()> {
-    let (previous, new) = (binaries::previous()?, binaries::broker()?);
+    let previous = binaries::previous()?;
+    let new = binaries::broker()?;
     let mut cluster = Cluster::start_binary(&previous, 3, operator::CONFIG).await?;
     let upgraded = async {
         for node in 0..cluster.len() {

@@ -147,7 +147,8 @@ impl PersistentStreams {
     }
 
     async fn put(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
-        let (key, value) = (format!("k{node}"), self.published.to_string());
+        let key = format!("k{node}");
+        let value = self.published.to_string();
         until("a value is put", async || {
             let bucket = connect_jetstream(cluster, node)
                 .await?

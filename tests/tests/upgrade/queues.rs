@@ -20,7 +20,8 @@ const MESSAGES_PER_ROUND: u64 = 20;
 #[tokio::test]
 #[ignore = "needs an older binary: make upgrade"]
 async fn queues_survive_a_rolling_upgrade() -> Result<()> {
-    let (previous, new) = (binaries::previous()?, binaries::broker()?);
+    let previous = binaries::previous()?;
+    let new = binaries::broker()?;
     let mut nodes = start_cluster_binary(&previous)?;
     let mut queue = QueueWorkload::default();
     queue.exercise(&nodes).await.context("before")?;

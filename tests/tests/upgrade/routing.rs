@@ -50,10 +50,8 @@ fn ensure_logged(nodes: &[Server], line: &str) -> Result<()> {
 #[test]
 #[ignore = "needs a binary of format 2 or 3: make upgrade FROM=4662c1f"]
 fn format_4_starts_after_the_last_upgrade() -> Result<()> {
-    let (previous, new) = (
-        binaries::previous()?.canonicalize()?,
-        binaries::broker()?.canonicalize()?,
-    );
+    let previous = binaries::previous()?.canonicalize()?;
+    let new = binaries::broker()?.canonicalize()?;
     let mut nodes = start_cluster_binary(&previous)?;
     let first = endpoint(&nodes[0])?;
     retry(TIMEOUT, || {

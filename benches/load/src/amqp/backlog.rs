@@ -57,7 +57,8 @@ impl Backlog {
             ..Report::default()
         };
         progress.begin(&report.work, Some(self.messages));
-        let (before, counters) = (total_resident_bytes(target)?, RunCounters::new(1, u64::MAX));
+        let before = total_resident_bytes(target)?;
+        let counters = RunCounters::new(1, u64::MAX);
         let meter = Meter::start(&target.server_pids)?;
         std::thread::scope(|scope| {
             let publisher = scope.spawn(|| sender.run(flow.stop, &counters));

@@ -159,7 +159,8 @@ impl Args {
         iter::once((self.server_a.as_ref(), self.name_a.as_ref()))
             .chain(others)
             .map(|(command, name)| {
-                let (command, name) = (command.map(String::as_str), name.map(String::as_str));
+                let command = command.map(String::as_str);
+                let name = name.map(String::as_str);
                 let broker = Broker::new(command, name, self.broker_output)?;
                 Ok(broker.with_protocol(protocol).with_cluster_size(self.cluster))
             })

@@ -141,7 +141,8 @@ pub fn jetstream(duration: Duration, messages: u64) -> Vec<Row> {
         limits: Limits::default(),
     };
     let publish = |publishers, outstanding| publish_to(publishers, outstanding, (1, 1));
-    let (keys, clients) = (KV_KEY_COUNT, 16);
+    let keys = KV_KEY_COUNT;
+    let clients = 16;
     let put = |clients| Work::Put {
         clients,
         outstanding: 1,

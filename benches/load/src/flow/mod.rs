@@ -239,7 +239,8 @@ impl Flow {
 
     fn subscribe(&self, target: &Target, progress: &Progress) -> Result<Vec<Connection>> {
         let commands = |index| {
-            let (subject, id) = (self.subscribed_subject(index), self.subscription_id(index));
+            let subject = self.subscribed_subject(index);
+            let id = self.subscription_id(index);
             match self.queue_groups {
                 0 => format!("SUB {subject} {id}\r\n"),
                 groups => format!("SUB {subject} group{} {id}\r\n", index % groups),

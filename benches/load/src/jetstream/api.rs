@@ -71,7 +71,8 @@ impl Api {
         mut each: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<u64> {
         let mut waiting: VecDeque<usize> = (0..requests.len()).collect();
-        let (mut in_flight, mut backoffs) = (0, 0);
+        let mut in_flight = 0;
+        let mut backoffs = 0;
         let mut done_at = Instant::now();
         while in_flight + waiting.len() > 0 {
             while in_flight < MAX_IN_FLIGHT

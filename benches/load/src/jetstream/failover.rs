@@ -177,7 +177,8 @@ impl Publisher {
         let until = Instant::now() + ACK_TIMEOUT;
         let expected = self.acknowledged;
         let Connection { stream, input } = &mut self.connection;
-        let (mut is_acknowledged, mut is_refused) = (false, false);
+        let mut is_acknowledged = false;
+        let mut is_refused = false;
         while let Some(remaining) = until
             .checked_duration_since(Instant::now())
             .filter(|remaining| !remaining.is_zero())

@@ -167,7 +167,9 @@ impl<'a> Run<'a> {
 
     fn read(&mut self, index: usize, epoch: Instant) -> Result<()> {
         let now = epoch.elapsed();
-        let (settings, latency, refused) = (self.settings, &mut self.latency, &mut self.refused);
+        let settings = self.settings;
+        let latency = &mut self.latency;
+        let refused = &mut self.refused;
         self.requesters[index].read(|message| {
             let number = request_number(message.subject).context("unsolicited response")?;
             let due = settings.due(number);

@@ -49,7 +49,8 @@ pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) 
         puller.pull()?;
         pullers.push(puller);
     }
-    let (mut seen, mut last) = (0, Instant::now());
+    let mut seen = 0;
+    let mut last = Instant::now();
     while seen < messages {
         let before = seen;
         for ready in poll.wait(POLL_INTERVAL)? {
@@ -114,8 +115,10 @@ impl Puller {
             }
             Err(error) => return Err(anyhow!(error)).context("connection lost"),
         }
-        let (mut seen, mut is_over) = (0, false);
-        let (out, last_status) = (&mut self.out, &mut self.last_status);
+        let mut seen = 0;
+        let mut is_over = false;
+        let out = &mut self.out;
+        let last_status = &mut self.last_status;
         input.drain(|frame| {
             match frame {
                 Frame::Message(message) if message.header.starts_with(b"NATS/1.0 ") => {

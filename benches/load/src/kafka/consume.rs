@@ -71,8 +71,9 @@ struct FetchSummary {
 
 impl Value for FetchSummary {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (_throttled_ms, error, _session) =
-            (i32::read(reader)?, ErrorCode::read(reader)?, i32::read(reader)?);
+        let _throttled_ms = i32::read(reader)?;
+        let error = ErrorCode::read(reader)?;
+        let _session = i32::read(reader)?;
         let mut summary = Self {
             error,
             next_offset: None,

@@ -146,8 +146,10 @@ impl Flow {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
-        let (started, batch_records) = (Instant::now(), u64::from(self.batch_records));
-        let (mut sent, mut in_flight) = (0, 0);
+        let started = Instant::now();
+        let batch_records = u64::from(self.batch_records);
+        let mut sent = 0;
+        let mut in_flight = 0;
         while !counters.is_aborted() {
             while in_flight < self.window && sent < limit && started.elapsed() < time {
                 client.write(&frame)?;
@@ -251,7 +253,8 @@ impl Flow {
         let size = self.payload_bytes;
         match self.work {
             Work::Produce(_) => {
-                let (batch, window) = (self.batch_records, self.window);
+                let batch = self.batch_records;
+                let window = self.window;
                 format!("produce to {partitions}, {size} B, {window} batches of {batch} in flight")
             }
             Work::Latency(rate, _) => format!(

@@ -23,22 +23,20 @@ impl Flow {
         (rate, time): (u32, Duration),
         report: &mut Report,
     ) -> Result<()> {
-        let (address, partition, batch_records) = (
-            &topic.leaders[0],
-            (&*topic.name, 0),
-            u64::from(self.batch_records),
-        );
+        let address = &topic.leaders[0];
+        let partition = (&*topic.name, 0);
+        let batch_records = u64::from(self.batch_records);
         self.produce_first_batch(address, partition)?;
         let interval = Duration::from_secs(batch_records) / rate.max(1);
         let batches = (2.0 * time.div_duration_f64(interval)) as u32;
-        let (counters, meter) = (&RunCounters::new(1, u64::MAX), Meter::start(&target.server_pids)?);
+        let counters = &RunCounters::new(1, u64::MAX);
+        let meter = Meter::start(&target.server_pids)?;
         let due = |batch: u32| meter.started + interval * batch;
-        let (mut delays, mut samples) = (histogram()?, histogram()?);
+        let mut delays = histogram()?;
+        let mut samples = histogram()?;
         let mut produce = || {
-            let (mut client, frame) = (
-                Client::open(address)?,
-                self.encode_produce_request(partition.0, 0),
-            );
+            let mut client = Client::open(address)?;
+            let frame = self.encode_produce_request(partition.0, 0);
             for batch in (1..=batches).take_while(|_| !counters.is_aborted()) {
                 sleep_until(due(batch));
                 client.write(&frame)?;
@@ -89,7 +87,8 @@ impl Flow {
         time: Duration,
         report: &mut Report,
     ) -> Result<()> {
-        let (last, created) = (self.partitions - 1, self.partitions as u64);
+        let last = self.partitions - 1;
+        let created = self.partitions as u64;
         self.produce_first_batch(&topic.leaders[last], (&topic.name, last))?;
         let create_seconds = topic.requested_at.elapsed().as_secs_f64();
         (report.unit, report.streams) = (

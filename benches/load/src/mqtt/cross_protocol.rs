@@ -94,7 +94,8 @@ impl CrossProtocol {
 
 fn fetch_all(topic: &kafka::topic::Topic, counters: &RunCounters) -> Result<ReceiverCounts> {
     let mut client = kafka::Client::open(&topic.leaders[0])?;
-    let (mut offset, mut last_at) = (0, Instant::now());
+    let mut offset = 0;
+    let mut last_at = Instant::now();
     while !counters.is_complete() && !counters.is_aborted() && last_at.elapsed() < STALL_TIMEOUT {
         let next = kafka::consume::fetch(&mut client, (&topic.name, 0), offset)?;
         if next > offset {

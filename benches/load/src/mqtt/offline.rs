@@ -42,7 +42,8 @@ impl Offline {
     }
 
     fn measure(&self, target: &Target, progress: &Progress) -> Result<Report> {
-        let (before, sessions) = (total_resident_bytes(target)?, self.sessions as u64);
+        let before = total_resident_bytes(target)?;
+        let sessions = self.sessions as u64;
         let mut report = Report {
             work: self.title(),
             payload_bytes: PAYLOAD_BYTES,

@@ -36,7 +36,8 @@ impl Unit {
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (unit, units) = (self.unit.name(), self.unit.plural());
+        let unit = self.unit.name();
+        let units = self.unit.plural();
         writeln!(f, "{}", self.work)?;
         writeln!(
             f,
@@ -76,7 +77,8 @@ impl Display for Report {
         } else if let Some(gap) = &self.gap {
             write!(f, "{gap}")?;
         } else if self.unit != Unit::Stream {
-            let (each, megabytes) = (format_rate(self.per_second), self.megabytes_per_second);
+            let each = format_rate(self.per_second);
+            let megabytes = self.megabytes_per_second;
             writeln!(f, "  rate       {each} {units}/s, {megabytes:.1} MB/s")?;
         }
         if let Some(latency) = &self.latency {
@@ -105,10 +107,8 @@ impl Display for BrokerUsage {
         let mib = self.resident_bytes >> 20;
         write!(f, "{:.2} cores, {mib} MiB resident", self.cores)?;
         if self.nodes > 1 {
-            let (percent, mib) = (
-                self.cpu_percent_per_node(),
-                self.resident_bytes_per_node() / 1_048_576.0,
-            );
+            let percent = self.cpu_percent_per_node();
+            let mib = self.resident_bytes_per_node() / 1_048_576.0;
             write!(f, "; per node {percent:.1}% of a core, {mib:.0} MiB")?;
         }
         Ok(())
@@ -117,7 +117,9 @@ impl Display for BrokerUsage {
 
 impl Display for RefusedPublishes {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (count, from, to) = (format_thousands(self.count), self.from_seconds, self.to_seconds);
+        let count = format_thousands(self.count);
+        let from = self.from_seconds;
+        let to = self.to_seconds;
         writeln!(
             f,
             "  refused    {count}, due from {from:.3} s to {to:.3} s: {}",

@@ -35,7 +35,8 @@ pub fn start(fault: Fault) -> Target {
     let queues = Queues::default();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, queues) = (stream.unwrap(), Arc::clone(&queues));
+            let stream = stream.unwrap();
+            let queues = Arc::clone(&queues);
             stream.set_nodelay(true).unwrap();
             let client = Client {
                 stream,
@@ -77,7 +78,8 @@ impl Client {
             locales: b"en_US",
         };
         self.send_method(0, start)?;
-        let (mut data, mut piece) = (Vec::new(), [0; 4096]);
+        let mut data = Vec::new();
+        let mut piece = [0; 4096];
         loop {
             while let Parsed::Frame(frame, len) = parse(&data, 1 << 20).unwrap() {
                 match frame.kind {

@@ -29,7 +29,8 @@ pub fn start(fault: Fault) -> Target {
     let subscribers = Subscribers::default();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, subscribers) = (stream.unwrap(), Arc::clone(&subscribers));
+            let stream = stream.unwrap();
+            let subscribers = Arc::clone(&subscribers);
             stream.set_nodelay(true).unwrap();
             // `serve` fails when the client disconnects; ignore that.
             thread::spawn(move || serve(&stream, &subscribers, fault));
@@ -45,7 +46,8 @@ fn serve(mut stream: &TcpStream, subscribers: &Subscribers, fault: Fault) -> Opt
     let mut input = BufReader::new(stream);
     loop {
         let packet = read_packet(&mut input)?;
-        let (first, body) = (packet[0], &packet[2..]);
+        let first = packet[0];
+        let body = &packet[2..];
         let ack = |first| [first, 2, body[0], body[1]];
         match first >> 4 {
             1 if fault == Fault::RefuseLogin => stream.write_all(b"\x20\x02\x00\x05").ok()?,

@@ -76,7 +76,8 @@ pub struct Client {
 
 impl Client {
     pub fn subscribe(&self, filter: &str, queue: Option<&str>) {
-        let (filter, queue) = (filter.to_owned(), queue.map(str::to_owned));
+        let filter = filter.to_owned();
+        let queue = queue.map(str::to_owned);
         self.with_conn(move |worker, conn| {
             let queue = queue.as_ref().map(String::as_bytes);
             worker
@@ -96,7 +97,9 @@ impl Client {
         self.with_conn(move |worker, conn| {
             let buffer = buffer.as_bytes();
             let mut publisher = Publisher::new(worker, conn, buffer, None);
-            let (subject, reply, body) = (&buffer[..ends.0], &buffer[ends.0..ends.1], &buffer[ends.1..]);
+            let subject = &buffer[..ends.0];
+            let reply = &buffer[ends.0..ends.1];
+            let body = &buffer[ends.1..];
             for _ in 0..count {
                 publisher.publish(subject, reply, 0, body).unwrap();
             }

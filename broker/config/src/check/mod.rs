@@ -174,7 +174,8 @@ pub fn disable_apis_with_taken_default_ports(options: &mut Options) {
     {
         if let Some((other, port)) = taken.iter().find(|(_, port)| *port == http.api.default_port()) {
             http.enabled = false;
-            let (label, key) = (http.api.label(), http_port_key(http.api));
+            let label = http.api.label();
+            let key = http_port_key(http.api);
             options.warnings.push(format!(
                 "{label} is disabled: {other} uses its default port {port}; set {key} to use another port"
             ));
@@ -290,16 +291,15 @@ fn check_no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: 
 }
 
 fn check_nats_limits(options: &Options, report: &mut Report) {
-    let (payload, pending) = (options.nats.max_payload_bytes, options.limits.max_pending_bytes);
+    let payload = options.nats.max_payload_bytes;
+    let pending = options.limits.max_pending_bytes;
     if payload > pending {
         let [payload, pending] = [payload, pending].map(|bytes| units::print_size(bytes as u64));
         let text = format!("{payload} must not exceed limits.max_pending ({pending})");
         report.problem_at_key("nats.max_payload", text);
     }
-    let (grace, duration) = (
-        options.nats.lame_duck_grace_ms,
-        options.nats.lame_duck_duration_ms,
-    );
+    let grace = options.nats.lame_duck_grace_ms;
+    let duration = options.nats.lame_duck_duration_ms;
     if grace > duration {
         let [grace, duration] = [grace, duration].map(units::print_duration);
         // Report the key that the operator set, since the other may be a default.

@@ -268,7 +268,8 @@ fn check_advertise(advertise: &str) -> Result<(), String> {
 }
 
 fn resolve_admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
-    let (http, https) = (draft.http_port, draft.https_port);
+    let http = draft.http_port;
+    let https = draft.https_port;
     if http != 0 && https != 0 {
         let reason = format!("can't specify both HTTP ({http}) and HTTPs ({https}) ports");
         return Err(format!("Can't start monitoring: {reason}"));

@@ -87,7 +87,8 @@ pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
 
 /// Loads the certificate, key and CAs as a listener would. Errors use nats-server's wording.
 pub(super) fn check_files(config: &TlsConfig) -> Result<(), String> {
-    let (cert, key) = (&config.cert_file, &config.key_file);
+    let cert = &config.cert_file;
+    let key = &config.key_file;
     let is_set = |path: &Path| !path.as_os_str().is_empty();
     match (is_set(cert), is_set(key)) {
         (true, false) => return Err("missing 'key_file' in TLS configuration".into()),

@@ -111,8 +111,10 @@ impl Access {
                 AuthError::Credentials,
             ))),
             Verdict::NeedsHash { check, identity } => {
-                let (access, verified) = (Arc::clone(self), self.pool.verify(check));
-                let (label, name) = (label.to_owned(), presented.logged_name().to_owned());
+                let access = Arc::clone(self);
+                let verified = self.pool.verify(check);
+                let label = label.to_owned();
+                let name = presented.logged_name().to_owned();
                 Login::PendingLogin(Box::pin(async move {
                     let outcome = match verified.await {
                         Ok(true) => access.renew(&identity),
@@ -156,7 +158,9 @@ impl Access {
         login: ScramLogin,
         message: &[u8],
     ) -> Login<(Principal, String)> {
-        let (access, label, name) = (Arc::clone(self), label.to_owned(), login.name.clone());
+        let access = Arc::clone(self);
+        let label = label.to_owned();
+        let name = login.name.clone();
         let conclude = move |proved: Option<Result<(Principal, String), ScramError>>| {
             let outcome = match proved {
                 Some(Ok((principal, server_final))) => access

@@ -33,7 +33,8 @@ impl HashPool {
         let (wakeups, woken) = bounded(MAX_QUEUED_CHECKS);
         let waiting = Arc::new(Mutex::new(VecDeque::<Job>::new()));
         for index in 0..threads.max(1) {
-            let (woken, waiting) = (woken.clone(), Arc::clone(&waiting));
+            let woken = woken.clone();
+            let waiting = Arc::clone(&waiting);
             let next = move || waiting.lock().pop_back();
             thread::Builder::new()
                 .name(format!("hash-{index}"))

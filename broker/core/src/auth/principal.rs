@@ -338,7 +338,8 @@ fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
         }
         String::from_utf8_lossy(&token).into_owned()
     };
-    let (user, client_id) = (escape(user), client_id.map(escape));
+    let user = escape(user);
+    let client_id = client_id.map(escape);
     let tokens = filter.split('.').map(|token| {
         let parts: Vec<String> = token.split("%c").map(|part| part.replace("%u", &user)).collect();
         match &client_id {

@@ -308,7 +308,8 @@ fn deny_rules_and_internal_subjects_have_no_aliases() {
 
 #[test]
 fn a_lowered_limit_evicts_exactly_the_surplus() {
-    let (accounts, mut config) = (Accounts::default(), with_passwords(&[("a", "p")]));
+    let accounts = Accounts::default();
+    let mut config = with_passwords(&[("a", "p")]);
     let access = Access::start(&config, &accounts, 1).expect("threads");
     let connect = || {
         access

@@ -375,7 +375,8 @@ impl Node {
         if let Some(peer) = origin.peer {
             return self.peers.send_no_responders(peer, origin, subject, reply);
         }
-        let (subject, reply) = (subject.to_vec(), reply.to_vec());
+        let subject = subject.to_vec();
+        let reply = reply.to_vec();
         let call = Box::new(move |worker: &Rc<Worker>| {
             if let Some(conn) = worker.conn(origin.conn) {
                 conn.io().no_responders(&subject, &reply);

@@ -333,7 +333,8 @@ mod tests {
         interest.add_queue(b"a.b", &name, 1);
         interest.add_queue(b"a.b", &name, 2);
         let seen = |subject: &[u8]| {
-            let (mut plain, mut members) = (0, 0);
+            let mut plain = 0;
+            let mut members = 0;
             interest.visit(subject, |found| {
                 plain |= found.plain;
                 members += found

@@ -306,7 +306,8 @@ mod tests {
         fn alternating_versions_stay_equal(
             steps in proptest::collection::vec((filter(), 0u32..3, any::<bool>(), any::<bool>()), 0..60),
         ) {
-            let (mut now, mut next) = (Trie::default(), Trie::default());
+            let mut now = Trie::default();
+            let mut next = Trie::default();
             let mut behind: Option<String> = None;
             for (filter, id, insert, shares) in steps {
                 if shares {

@@ -156,7 +156,8 @@ impl Peers {
     ) {
         let slot = self.slot(destination);
         if self.is_up(destination) && slot.has_room(2 * self.queue_bytes) {
-            let (subject, reply) = (Box::from(subject), Box::from(reply));
+            let subject = Box::from(subject);
+            let reply = Box::from(reply);
             let item = PeerItem::NoResponders {
                 origin,
                 subject,

@@ -111,7 +111,8 @@ impl TestCluster {
     }
 
     fn open(&self, from: usize, to: usize) {
-        let (sender, receiver) = (self.peer(from, to), self.peer(to, from));
+        let sender = self.peer(from, to);
+        let receiver = self.peer(to, from);
         sender.open();
         receiver.clear_interest();
         let mut inbound = receiver.inbound_batch();
@@ -144,7 +145,8 @@ impl TestCluster {
 
     /// Delivers the items queued from one node to another. Returns whether there were any.
     pub fn deliver_queued(&self, from: usize, to: usize) -> bool {
-        let (sender, receiver) = (self.peer(from, to), self.peer(to, from));
+        let sender = self.peer(from, to);
+        let receiver = self.peer(to, from);
         if sender.needs_resync() {
             self.open(from, to);
             return true;
@@ -188,10 +190,8 @@ impl TestCluster {
         let received = Received::default();
         let io = Box::new(received.clone());
         let id = on_worker(self.node(node), worker, move |worker| {
-            let (id, account) = (
-                worker.node().next_conn_id(),
-                worker.node().accounts.get_or_create(account),
-            );
+            let id = worker.node().next_conn_id();
+            let account = worker.node().accounts.get_or_create(account);
             worker.add(&Conn::new(id, account.id, super::plain(), io));
             id
         });
@@ -211,7 +211,8 @@ impl TestCluster {
     }
 
     pub fn subscribe_more(&self, client: &Client, filter: &str, queue: Option<&str>) {
-        let (filter, queue) = (filter.to_owned(), queue.map(str::to_owned));
+        let filter = filter.to_owned();
+        let queue = queue.map(str::to_owned);
         self.with_conn(client, move |worker, conn| {
             let id = filter.as_bytes();
             let queue = queue.as_ref().map(String::as_bytes);
@@ -253,7 +254,9 @@ impl TestCluster {
         self.with_conn(client, move |worker, conn| {
             let buffer = buffer.as_bytes();
             let mut publisher = Publisher::new(worker, conn, buffer, None);
-            let (subject, reply, body) = (&buffer[..ends.0], &buffer[ends.0..ends.1], &buffer[ends.1..]);
+            let subject = &buffer[..ends.0];
+            let reply = &buffer[ends.0..ends.1];
+            let body = &buffer[ends.1..];
             publisher.publish(subject, reply, 0, body).unwrap();
             drop(publisher);
             worker.finish_batch();

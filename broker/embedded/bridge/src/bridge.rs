@@ -107,7 +107,9 @@ impl Bridge {
     /// Runs the bridge, reconnecting as needed, until `stop` is set.
     pub(crate) async fn run(&self, mut peer_state: PeerState, mut stop: watch::Receiver<bool>) -> PeerState {
         let name = &self.config.name;
-        let (mut failed_attempts, mut backoff, mut is_announced) = (0_u32, 0_u32, false);
+        let mut failed_attempts = 0_u32;
+        let mut backoff = 0_u32;
+        let mut is_announced = false;
         loop {
             let attempt = AssertUnwindSafe(self.run_connection(&mut peer_state, &mut stop));
             let ended = attempt.catch_unwind().await.unwrap_or(Err(BridgeError::Panicked));
@@ -139,14 +141,12 @@ impl Bridge {
             };
             self.status.failures.fetch_add(1, Ordering::Relaxed);
             let is_exhausted = self.config.max_attempts.is_some_and(|max| failed_attempts >= max);
-            let (state, error) = (
-                if is_exhausted {
-                    State::GivenUp
-                } else {
-                    State::Waiting
-                },
-                error.to_string(),
-            );
+            let state = if is_exhausted {
+                State::GivenUp
+            } else {
+                State::Waiting
+            };
+            let error = error.to_string();
             if self.status.record_failure(state, &error) {
                 tracing::warn!(
                     "bridge {name} has no connection to {}: {error}",
@@ -198,7 +198,8 @@ impl Bridge {
             }
             self.status.set(State::Connecting);
             let links = connect::connect(self, peer_state).await?;
-            let (store, mut origin) = (self.store().await?, self.process_id);
+            let store = self.store().await?;
+            let mut origin = self.process_id;
             if let Some(store) = &store {
                 origin = self
                     .front

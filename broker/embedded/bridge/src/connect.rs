@@ -185,10 +185,8 @@ async fn next_response(local: &mut Link, early: &mut EarlyPackets) -> Result<Pac
 }
 
 async fn connect_peer(bridge: &Bridge, peer_state: &mut PeerState, window: u16) -> Result<(Link, ConnAck)> {
-    let (full, guess) = (
-        Dialect::full(&bridge.config),
-        peer_state.negotiation.next_dialect(&bridge.config),
-    );
+    let full = Dialect::full(&bridge.config);
+    let guess = peer_state.negotiation.next_dialect(&bridge.config);
     let mut outcome = negotiate(bridge, peer_state, window, guess).await;
     if guess != full
         && peer_state.negotiation.accepted != Some(guess)

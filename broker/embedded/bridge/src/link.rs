@@ -92,7 +92,8 @@ impl Link {
 
     /// Sends CONNECT and waits for CONNACK.
     pub(crate) async fn handshake(&mut self, options: ConnectOptions) -> Result<ConnAck, BridgeError> {
-        let (side, requested_s) = (self.inbox.side, options.keep_alive_s);
+        let side = self.inbox.side;
+        let requested_s = options.keep_alive_s;
         self.outbox.writer.connect(options);
         self.outbox.send_all().await?;
         match self.inbox.next().await? {

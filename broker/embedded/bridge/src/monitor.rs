@@ -59,7 +59,8 @@ struct BridgeReport {
 
 impl BridgeReport {
     async fn new(bridge: &Bridge) -> Self {
-        let (config, status) = (&bridge.config, &bridge.status);
+        let config = &bridge.config;
+        let status = &bridge.status;
         let current = status.current();
         let waiting = match current.state {
             State::Elsewhere => Some(0),
@@ -99,10 +100,8 @@ async fn reports(bridges: &Bridges) -> Vec<BridgeReport> {
 impl BridgeStatus for Bridges {
     fn outbound(&self, account: &str, topic: &str) -> Vec<OutboundBridge> {
         let describe = |bridge: Arc<Bridge>| {
-            let ((remote_topic, _), state) = (
-                bridge.topics.map_topic(FlowDirection::Out, topic)?,
-                bridge.status.current().state,
-            );
+            let (remote_topic, _) = bridge.topics.map_topic(FlowDirection::Out, topic)?;
+            let state = bridge.status.current().state;
             (bridge.config.account == account && state != State::Elsewhere).then(|| OutboundBridge {
                 name: bridge.config.name.clone(),
                 session: bridge.local_client_id.clone(),

@@ -71,7 +71,9 @@ impl<'a> Relay<'a> {
         store: Option<&'a BridgeStore>,
         via: &'a Via,
     ) -> Self {
-        let (local_side, peer, status) = (&links.local_connack, &links.peer_connack, &bridge.status);
+        let local_side = &links.local_connack;
+        let peer = &links.peer_connack;
+        let status = &bridge.status;
         let sender_lost_session = !local_side.session_present && peer.session_present;
         let (outward, inward) = take(&mut peer_state.suspects);
         let mut outward = Flow::new(
@@ -215,7 +217,8 @@ impl<'a> Relay<'a> {
         &mut self,
         direction: FlowDirection,
     ) -> (&mut Flow, &mut PacketWriter, &mut PacketWriter) {
-        let (local_side, peer) = (&mut self.local.outbox.writer, &mut self.peer.outbox.writer);
+        let local_side = &mut self.local.outbox.writer;
+        let peer = &mut self.peer.outbox.writer;
         match direction {
             FlowDirection::In => (&mut self.inward, peer, local_side),
             FlowDirection::Out => (&mut self.outward, local_side, peer),
@@ -417,7 +420,8 @@ impl<'a> Relay<'a> {
     }
 
     pub(crate) fn forward(&mut self, direction: FlowDirection, mut item: FlowMessage, connection: Source) {
-        let (bridge, message) = (self.bridge, &mut item.message);
+        let bridge = self.bridge;
+        let message = &mut item.message;
         let source = message.topic.clone();
         let source = std::str::from_utf8(&source).unwrap_or_default();
         let Some((target, retain)) = bridge.topics.map_topic(direction, source) else {

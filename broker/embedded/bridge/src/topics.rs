@@ -139,7 +139,8 @@ impl TopicMappings {
     pub(crate) fn filters(&self, direction: FlowDirection) -> Vec<(String, u8)> {
         let mut filters: Vec<(String, u8)> = Vec::new();
         for rule in self.rules(direction) {
-            let (filter, topic) = (rule.subscription(), &rule.topic);
+            let filter = rule.subscription();
+            let topic = &rule.topic;
             match filters.iter_mut().find(|(known, _)| *known == filter) {
                 Some((_, qos)) => *qos = topic.qos.max(*qos),
                 None => filters.push((filter, topic.qos)),
@@ -269,7 +270,8 @@ mod tests {
         #[test]
         fn a_two_way_mapping_is_its_own_inverse(local in "([ab]/){0,2}", remote in "([ab]/){0,2}", rest in "[ab/]{1,6}") {
             let topics = topics(Direction::Both, "#", (&local, &remote));
-            let (here, there) = (format!("{local}{rest}"), format!("{remote}{rest}"));
+            let here = format!("{local}{rest}");
+            let there = format!("{remote}{rest}");
             assert_eq!(topics.retained_target(&here).as_ref(), Some(&there));
             assert_eq!(topics.retained_source(&here), Some((there, 1)));
         }

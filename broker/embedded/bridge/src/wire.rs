@@ -90,7 +90,8 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
     let Some((length, body)) = varint(input.get(1..).unwrap_or_default())? else {
         return Ok(None);
     };
-    let (first, size) = (input[0], input.len() - body.len() + length);
+    let first = input[0];
+    let size = input.len() - body.len() + length;
     let Some(body) = body.get(..length) else {
         return Ok(None);
     };

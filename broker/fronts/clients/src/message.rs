@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_full_inbox_drops_only_live_messages() {
-        let (inbox, payload) = (Inbox::default(), Bytes::from(vec![0; BUFFER_BYTES]));
+        let inbox = Inbox::default();
+        let payload = Bytes::from(vec![0; BUFFER_BYTES]);
         for tag in [None, None, Some(1)] {
             inbox.push(Message {
                 payload: payload.clone(),

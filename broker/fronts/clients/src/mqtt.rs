@@ -260,7 +260,8 @@ impl Client {
     }
 
     fn deliver(&mut self, publish: v5::Publish) {
-        let (properties, mut subject) = (publish.properties.unwrap_or_default(), Vec::new());
+        let properties = publish.properties.unwrap_or_default();
+        let mut subject = Vec::new();
         address::to_subject(&publish.topic, &mut subject);
         let mut message = Message {
             address: text(&publish.topic),

@@ -138,12 +138,10 @@ impl Client {
                 address::dotted_to_subject(topic.as_bytes(), &mut subject);
                 subject
             });
-        let (reply, redelivered) = (
-            frame.take_header("reply-to"),
-            frame
-                .take_header("redelivered")
-                .is_some_and(|value| value == "true"),
-        );
+        let reply = frame.take_header("reply-to");
+        let redelivered = frame
+            .take_header("redelivered")
+            .is_some_and(|value| value == "true");
         frame
             .headers
             .retain(|(name, _)| !matches!(&**name, "subscription" | "message-id"));
@@ -207,7 +205,8 @@ impl Frame {
     fn parse(input: &[u8]) -> Option<Self> {
         let start = input.iter().position(|byte| *byte != b'\n')?;
         let end = start + input[start..].windows(2).position(|pair| pair == b"\n\n")?;
-        let (head, rest) = (text(&input[start..end]), &input[end + 2..]);
+        let head = text(&input[start..end]);
+        let rest = &input[end + 2..];
         let mut lines = head.split('\n');
         let command = lines.next()?.to_owned();
         let headers = lines

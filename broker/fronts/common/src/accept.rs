@@ -87,7 +87,8 @@ pub(crate) fn on_worker<S: Session>(
     start: impl FnOnce(&Rc<Local<S>>) + Send + 'static,
 ) {
     front.connection_count().increment();
-    let (front, node) = (Arc::clone(front), front.node());
+    let node = front.node();
+    let front = Arc::clone(front);
     node.call(node.assign_worker(), move |worker| match Local::<S>::current() {
         Some(local) => start(&local),
         None => {
@@ -121,7 +122,8 @@ pub async fn close_some<S: Session>(front: &S::Front, count: usize, reason: &S::
 where
     S::Close: Sync,
 {
-    let (left, reason) = (AtomicUsize::new(count), reason.clone());
+    let left = AtomicUsize::new(count);
+    let reason = reason.clone();
     let close = move |_: &_| {
         let mut closed = 0;
         for pair in open_pairs::<S>() {

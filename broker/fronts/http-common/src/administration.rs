@@ -155,7 +155,8 @@ async fn serve(
     request: Request,
     entry: &mut AuditEntry,
 ) -> Result<Response, Rejection> {
-    let (front, (mut head, body)) = (&client.front, request.into_parts());
+    let front = &client.front;
+    let (mut head, body) = request.into_parts();
     let users = front.access.users();
     if !users.is_required() {
         origin::check_loopback(config, client.peer.ip(), &head.headers)?;
@@ -230,7 +231,9 @@ async fn serve(
         .acquire_owned()
         .await
         .map_err(Rejection::unavailable)?;
-    let (app, access, entry) = (Arc::clone(app), Arc::clone(&front.access), entry.clone());
+    let app = Arc::clone(app);
+    let access = Arc::clone(&front.access);
+    let entry = entry.clone();
     let change = tokio::spawn(async move {
         let response = dispatch(&app, caller, request)
             .await

@@ -54,7 +54,8 @@ pub(crate) async fn read(
     config: &HttpConfig,
     charge: &mut Charge,
 ) -> Result<Bytes, Rejection> {
-    let (section, limit) = (config.api.section(), config.max_body_bytes);
+    let section = config.api.section();
+    let limit = config.max_body_bytes;
     let reading = async {
         let mut buffer = Vec::new();
         loop {

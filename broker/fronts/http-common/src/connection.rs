@@ -83,7 +83,8 @@ async fn serve(
     drain_end: &mut watch::Receiver<()>,
     is_excess: bool,
 ) -> hyper::Result<()> {
-    let (config, has_request) = (client.front.config.load_full(), AtomicBool::new(false));
+    let config = client.front.config.load_full();
+    let has_request = AtomicBool::new(false);
     let cutoff = &Notify::new();
     let service = service_fn(|request: Request<Incoming>| {
         has_request.store(true, Relaxed);
@@ -156,12 +157,12 @@ async fn respond(
     request: Request,
     is_excess: bool,
 ) -> Response {
-    let (front, started) = (&client.front, Instant::now());
-    let (config, app) = (front.config.load_full(), front.app.load_full());
-    let (origin, has_body) = (
-        origin::allowed_origin(&config, request.headers()),
-        !request.body().is_end_stream(),
-    );
+    let front = &client.front;
+    let started = Instant::now();
+    let config = front.config.load_full();
+    let app = front.app.load_full();
+    let origin = origin::allowed_origin(&config, request.headers());
+    let has_body = !request.body().is_end_stream();
     let events = EventStreamRequest::from_request(&request).filter(|_| config.api == Api::Gateway);
     let is_safe = request.method().is_safe();
     let probe_delay = (!(app.consumes_messages)(&request)).then_some(PROBE_DELAY);

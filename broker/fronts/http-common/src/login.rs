@@ -45,7 +45,8 @@ impl Client {
         config: &HttpConfig,
         authorization: Option<&[u8]>,
     ) -> Result<Caller, Rejection> {
-        let (access, endpoint) = (&self.front.access, self.endpoint(config));
+        let access = &self.front.access;
+        let endpoint = self.endpoint(config);
         let generation = access.generation();
         let principal = match authorization {
             None => endpoint

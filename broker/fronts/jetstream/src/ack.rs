@@ -38,7 +38,8 @@ impl<'a> AckSubject<'a> {
             _ => return None,
         };
         let mut tokens = subject.split('.').skip(skipped);
-        let (stream, consumer) = (tokens.next()?, tokens.next()?);
+        let stream = tokens.next()?;
+        let consumer = tokens.next()?;
         // As in nats-server, a non-numeric token becomes a number that matches no delivery.
         let mut number = || Some(tokens.next()?.parse().unwrap_or(u64::MAX));
         Some(Self {
@@ -104,7 +105,8 @@ fn push_number(out: &mut Vec<u8>, number: u64) {
 
 /// Rebuilds the subject of a parsed acknowledgement, for forwarding. The last two tokens are 0, as [`AckSubject`] ignores them.
 pub(crate) fn format_subject(consumer: &ConsumerRef, ack: &Ack) -> String {
-    let (stream, name) = (consumer.stream().name(), consumer.name());
+    let stream = consumer.stream().name();
+    let name = consumer.name();
     let Ack {
         delivered,
         stream_seq,
@@ -214,7 +216,8 @@ mod tests {
             replies.build(&delivery),
             b"$JS.ACK.S.c.1.2.3.1790000000000000000.4"
         );
-        let (stream_seq, pending) = (10, 0);
+        let stream_seq = 10;
+        let pending = 0;
         let same_timestamp = Delivery {
             stream_seq,
             pending,

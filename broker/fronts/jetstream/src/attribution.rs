@@ -145,9 +145,11 @@ impl<'a> AttributedRun<'a> {
             return None;
         }
         let prefix = user_header_block(&conn.user()?, names.into_iter().flatten());
-        let (mut buffer, mut entries) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut entries = Vec::new();
         for entry in run.entries {
-            let ((block, payload), start) = (parts(entry), buffer.len());
+            let (block, payload) = parts(entry);
+            let start = buffer.len();
             let lines = block
                 .splitn(2, |&byte| byte == b'\n')
                 .nth(1)

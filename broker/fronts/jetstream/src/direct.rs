@@ -80,7 +80,9 @@ async fn run_read_barriers<'a>(
     // Run the barriers concurrently, so that leaderless streams delay the batch by at most one election.
     let mut barriers = JoinSet::new();
     for (index, (account, stream)) in all.iter().enumerate() {
-        let (streams, account, stream) = (Arc::clone(&streams), (*account).to_owned(), (*stream).to_owned());
+        let streams = Arc::clone(&streams);
+        let account = (*account).to_owned();
+        let stream = (*stream).to_owned();
         barriers.spawn(async move { (index, streams.catch_up(&account, &stream).await) });
     }
     while let Some(joined) = barriers.join_next().await {
@@ -257,7 +259,8 @@ async fn get_by_request(
     if !get.has_selector() {
         return Err(Refusal::Status(408, "Empty Request"));
     }
-    let (last, multi) = (!get.last_by_subj.is_empty(), !get.multi_last.is_empty());
+    let last = !get.last_by_subj.is_empty();
+    let multi = !get.multi_last.is_empty();
     let has_both_bounds = get.up_to_seq > 0 && get.up_to_time.is_some();
     let next = !get.next_by_subj.is_empty();
     if get.is_contradictory() || (last && (get.batch > 0 || multi)) || (next && multi) || has_both_bounds {

@@ -193,13 +193,15 @@ fn body_bytes(delivery: &Delivery<'_>) -> usize {
 
 /// The API subject for the consumer's pull requests.
 fn pull_subject(consumer: &ConsumerRef) -> String {
-    let (stream, name) = (consumer.stream().name(), consumer.name());
+    let stream = consumer.stream().name();
+    let name = consumer.name();
     format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}")
 }
 
 /// The reply subject of a flow control request.
 fn flow_control_subject(consumer: &ConsumerRef, id: u64) -> String {
-    let (stream, name) = (consumer.stream().name(), consumer.name());
+    let stream = consumer.stream().name();
+    let name = consumer.name();
     format!("$JS.FC.{stream}.{name}.{id}")
 }
 
@@ -230,7 +232,8 @@ fn push_delivery(injection: &mut Injection, route: &[u8], reply: &[u8], delivery
 
 /// Returns headers and payload as one slice of the frame, if they are adjacent and at least `MIN_SHARED_BYTES` long.
 fn shared_body(delivery: &Delivery<'_>) -> Option<Bytes> {
-    let (headers, payload) = (delivery.headers, delivery.payload);
+    let headers = delivery.headers;
+    let payload = delivery.payload;
     let len = body_bytes(delivery);
     if len < MIN_SHARED_BYTES {
         return None;

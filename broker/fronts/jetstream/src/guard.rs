@@ -328,7 +328,8 @@ fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamC
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect::<Vec<_>>()
     };
-    let (after, before) = (stored_subjects(new), old.map(stored_subjects).unwrap_or_default());
+    let after = stored_subjects(new);
+    let before = old.map(stored_subjects).unwrap_or_default();
     let reroutes =
         routing(new) != old.map(routing).unwrap_or_default() || (is_managed(&new.name) && after != before);
     // Removed subjects are checked too: their messages stay, and later checks could not tell that from the configuration.
@@ -400,7 +401,8 @@ mod tests {
 
     #[test]
     fn requests_cannot_reach_what_is_denied() {
-        let (principal, catalog) = (restricted(), Fixture { has_streams: true });
+        let principal = restricted();
+        let catalog = Fixture { has_streams: true };
         for (is_permitted, subject, body) in [
             (true, "API.STREAM.LIST", ""),
             (false, "hub.API.STREAM.DELETE.news", ""),

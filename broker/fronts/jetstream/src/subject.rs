@@ -344,7 +344,8 @@ mod tests {
                 filter,
             })
         };
-        let (stream, consumer) = ("S", "C");
+        let stream = "S";
+        let consumer = "C";
         let table = [
             ("INFO", Op::AccountInfo),
             ("STREAM.CREATE.S", Op::StreamCreate { stream }),

@@ -282,7 +282,8 @@ impl ApiTap {
     /// Finds the node that serves a pull or direct get. Pulls need the leader, while any replica can serve a direct get after
     /// catching up.
     fn locate(&self, op: &Op<'_>) -> Option<LeaderLocation> {
-        let (streams, stream) = (self.streams()?, op.stream()?);
+        let streams = self.streams()?;
+        let stream = op.stream()?;
         let is_pull = matches!(op, Op::Next { .. });
         if !is_pull && streams.has_replica(&self.account.name, stream) {
             return Some(LeaderLocation::Local);
@@ -473,7 +474,9 @@ pub(super) fn stream_of(subject: &[u8]) -> Option<&str> {
 /// Parses `$JS.FC.<stream>.<consumer>.<id>`. The newer form has a domain and an account hash before the stream.
 fn parse_flow_control_subject(subject: &[u8]) -> Option<(&str, &str, u64)> {
     let mut tokens = std::str::from_utf8(subject).ok()?.rsplitn(4, '.');
-    let (id, consumer, stream) = (tokens.next()?, tokens.next()?, tokens.next()?);
+    let id = tokens.next()?;
+    let consumer = tokens.next()?;
+    let stream = tokens.next()?;
     Some((stream, consumer, id.parse().ok()?))
 }
 

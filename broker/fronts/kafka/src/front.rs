@@ -126,7 +126,8 @@ impl Front {
 
     /// Handles a request from another node.
     pub fn handle_peer_request(self: &Arc<Self>, request: Bytes) -> CallResponse {
-        let (topics, address) = (self.topics(), self.advertised());
+        let topics = self.topics();
+        let address = self.advertised();
         Box::pin(async move { calls::handle_peer_request(topics.as_deref(), &address, &request).await })
     }
 }

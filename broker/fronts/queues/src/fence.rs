@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_new_message_of_a_lower_term_lifts_the_fence() {
-        let (mut fence, lead) = (Fence::default(), |term| Leadership { group: 16, term });
+        let mut fence = Fence::default();
+        let lead = |term| Leadership { group: 16, term };
         assert!(fence.admits(lead(5), || Instant::now() - 5 * CLOCK_SKEW));
         for (timestamp_ns, is_admitted) in [(0, false), (u64::MAX, true)] {
             fence.detect_restart(lead(1), timestamp_ns);
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn earlier_leader_of_the_same_group_is_fenced_temporarily() {
-        let (mut fence, begin) = (Fence::default(), Instant::now());
+        let mut fence = Fence::default();
+        let begin = Instant::now();
         let mut admits = |group, term, after| fence.admits(Leadership { group, term }, || begin + after);
         assert!(admits(16, 4, Duration::ZERO) && admits(16, 5, Duration::ZERO));
         assert!(admits(0, 0, Duration::ZERO), "of an older version");

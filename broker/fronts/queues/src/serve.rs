@@ -77,7 +77,8 @@ fn reload_worker<P: Protocol>() {
 }
 
 fn recheck<P: Protocol>(ConnectionPair { connection, conn }: &ConnectionPair<P>) -> Result<(), String> {
-    let (local, config) = (&connection.local, connection.local.front.config.load());
+    let local = &connection.local;
+    let config = connection.local.front.config.load();
     let endpoint = P::endpoint(&config, &connection.info);
     let renewed = connection.session.borrow_mut().connected().map(|connected| {
         endpoint

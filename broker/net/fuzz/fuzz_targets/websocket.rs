@@ -28,7 +28,8 @@ fuzz_target!(|input: (u8, u8, &[u8])| {
 
 fn decode(options: WsOptions, raw: &[u8], piece_bytes: usize) -> Outcome {
     let mut ws = WebSocket::new(options);
-    let (mut plain, mut wire) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut wire = Vec::new();
     for piece in raw.chunks(piece_bytes.max(1)) {
         let mut rest = piece;
         loop {

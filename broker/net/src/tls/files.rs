@@ -53,7 +53,8 @@ pub(super) fn certified_key(
         };
         unusable(Role::Key, key, reason)
     })?;
-    let (cert, key) = (cert.to_owned(), key.to_owned());
+    let cert = cert.to_owned();
+    let key = key.to_owned();
     match chain
         .iter()
         .position(|certificate| matches_key(certificate, &*signer))

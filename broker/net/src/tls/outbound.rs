@@ -98,10 +98,8 @@ impl CaFileVerifier {
     }
 
     fn is_signed_by(&self, certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
-        let (signed, signature) = (
-            certificate.tbs_certificate.as_ref(),
-            &certificate.signature_value.data,
-        );
+        let signed = certificate.tbs_certificate.as_ref();
+        let signature = &certificate.signature_value.data;
         self.algorithms.all.iter().any(|algorithm| {
             der_field(certificate.as_raw(), 1) == Some(algorithm.signature_alg_id().as_ref())
                 && is_valid_signature(*algorithm, issuer, signed, signature)

@@ -117,7 +117,9 @@ pub fn peer_names(connection: &ServerConnection) -> Vec<String> {
 
 fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
-    let (mut addresses, mut hosts, mut uris) = (Vec::new(), Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut hosts = Vec::new();
+    let mut uris = Vec::new();
     for name in extension.iter().flat_map(|names| &names.value.general_names) {
         match *name {
             GeneralName::RFC822Name(address) => addresses.push(address.to_owned()),

@@ -80,7 +80,8 @@ impl Inflater {
         let mut part = part;
         while !self.ended {
             plain.reserve(MIN_SPARE_BYTES);
-            let (used_before, len_before) = (self.state.total_in(), plain.len());
+            let used_before = self.state.total_in();
+            let len_before = plain.len();
             let outcome = self
                 .state
                 .decompress_vec(part, plain, FlushDecompress::None)

@@ -197,10 +197,8 @@ impl Authority {
             dns: &["localhost"],
             email: None,
         });
-        let (cert_file, key_file) = (
-            self.dir.path().join("server.pem"),
-            self.dir.path().join("server.key"),
-        );
+        let cert_file = self.dir.path().join("server.pem");
+        let key_file = self.dir.path().join("server.key");
         std::fs::write(&cert_file, pem).unwrap();
         std::fs::write(&key_file, key.serialize_pem()).unwrap();
         TlsConfig {

@@ -27,7 +27,8 @@ impl Server {
         let body = request.to_string().into();
         let subject = format!("{prefix}{verb}");
         self.client.publish_with_reply(subject, inbox, body).await?;
-        let (mut all, mut timeout) = (Vec::new(), self.timeout);
+        let mut all = Vec::new();
+        let mut timeout = self.timeout;
         while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
             all.push(parse_response(&response)?);
             let nodes = all

@@ -53,9 +53,11 @@ impl Restore {
     /// Reads the whole archive, and returns its summary.
     fn verify(&self) -> Result<Value> {
         let read = || -> Result<Value> {
-            let (mut file, mut verifier) = (File::open(&self.file)?, Verifier::default());
-            let (mut progress, mut done, total) =
-                (Progress::new("Verifying", "bytes"), 0, file.metadata()?.len());
+            let mut file = File::open(&self.file)?;
+            let mut verifier = Verifier::default();
+            let mut progress = Progress::new("Verifying", "bytes");
+            let mut done = 0;
+            let total = file.metadata()?.len();
             ensure!(file.metadata()?.is_file(), "not a regular file");
             while let Some(chunk) = read_chunk(&mut file, CHUNK_BYTES)? {
                 verifier.write(&chunk)?;
@@ -83,8 +85,8 @@ impl Server {
             !args.file.exists() || args.force,
             "{path} exists; --force replaces it"
         );
-        let (mut interrupt, mut terminate) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         let mut partial =
             PartialArchive::create(&args.file).with_context(|| format!("cannot create {path}"))?;
         let (summary, response) = tokio::select! {
@@ -106,7 +108,8 @@ impl Server {
         let response = self
             .transfer_request("$JS.API.BACKUP.CREATE", request.to_string().into())
             .await?;
-        let (mut verifier, mut progress) = (Verifier::default(), Progress::new("Backing up", "messages"));
+        let mut verifier = Verifier::default();
+        let mut progress = Progress::new("Backing up", "messages");
         loop {
             let chunk = timeout(self.timeout + STEP_TIMEOUT, chunks.next())
                 .await
@@ -133,7 +136,8 @@ impl Server {
 
     pub(super) async fn restore(&self, args: Restore) -> Result<()> {
         // Verify on a separate thread, so that the connection keeps answering pings.
-        let ((verified, summary), copy) = (tokio::sync::oneshot::channel(), args.clone());
+        let (verified, summary) = tokio::sync::oneshot::channel();
+        let copy = args.clone();
         std::thread::Builder::new().spawn(move || drop(verified.send(copy.verify())))?;
         let summary = summary.await??;
         let response = self.while_connected(self.upload(File::open(&args.file)?)).await?;
@@ -146,8 +150,9 @@ impl Server {
             .await?;
         let subject = accepted["deliver_subject"].as_str().context("invalid response")?;
         let chunk_bytes = CHUNK_BYTES.min(self.client.server_info().max_payload);
-        let (mut progress, mut done, total) =
-            (Progress::new("Restoring", "bytes"), 0, file.metadata()?.len());
+        let mut progress = Progress::new("Restoring", "bytes");
+        let mut done = 0;
+        let total = file.metadata()?.len();
         while let Some(chunk) = read_chunk(&mut file, chunk_bytes)? {
             done += chunk.len() as u64;
             self.transfer_request(subject, chunk).await?;

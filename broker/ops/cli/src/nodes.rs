@@ -59,7 +59,8 @@ impl ProgressReporter {
 
 /// Describes how many replicas remain on a node, and which ones no other node can host.
 fn describe_progress(node: &str, member: &Value) -> String {
-    let (state, left) = (print::text(&member["state"]), &member["replicas"]);
+    let state = print::text(&member["state"]);
+    let left = &member["replicas"];
     let left = format!("{node} is {state}: {left} replicas are left");
     if member["stuck"].is_array() {
         format!(

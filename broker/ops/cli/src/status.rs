@@ -214,7 +214,8 @@ fn update_group(group: &mut Group, view: &Value, display_names: &BTreeMap<String
 /// Adds each node's membership state, from the metadata leader's node list.
 pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
     for member in nodes {
-        let (name, id) = (print::text(&member["name"]), print::text(&member["id"]));
+        let name = print::text(&member["name"]);
+        let id = print::text(&member["id"]);
         let found = status
             .nodes
             .iter_mut()

@@ -103,7 +103,8 @@ impl Server {
             return Ok(());
         }
         let rows = all.iter().map(|info| {
-            let (config, state) = (&info["config"], &info["state"]);
+            let config = &info["config"];
+            let state = &info["state"];
             vec![
                 print::text(&config["name"]),
                 print::text(&config["storage"]),
@@ -121,7 +122,8 @@ impl Server {
         if self.as_json {
             return print::json(info);
         }
-        let (config, state) = (&info["config"], &info["state"]);
+        let config = &info["config"];
+        let state = &info["state"];
         let limit = |value: &Value, show: fn(&Value) -> String| match value.as_i64() {
             None | Some(-1 | 0) => "none".to_owned(),
             _ => show(value),

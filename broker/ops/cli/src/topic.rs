@@ -167,7 +167,8 @@ impl Server {
                     .unwrap_or_default()
             }))
         };
-        let (mut next, ends) = (offsets(if from_end { "end" } else { "start" }), offsets("end"));
+        let mut next = offsets(if from_end { "end" } else { "start" });
+        let ends = offsets("end");
         let mut turn = 0;
         while count > 0 {
             let wanted = |partition: usize, offset: i64| follow || ends.get(partition) > Some(&offset);
@@ -183,11 +184,10 @@ impl Server {
             // A busy partition must not starve the others.
             turn = (turn + 1) % cursors.len();
             cursors.rotate_left(turn);
-            let (response, before) = (
-                self.topic_request("FETCH", &json!({"topic": topic, "cursors": cursors}))
-                    .await?,
-                next.clone(),
-            );
+            let response = self
+                .topic_request("FETCH", &json!({"topic": topic, "cursors": cursors}))
+                .await?;
+            let before = next.clone();
             for ((partition, offset), fetched) in cursors.into_iter().zip(items(&response["fetched"])) {
                 let records = items(&fetched["records"])
                     .filter(|record| wanted(partition, record["offset"].as_i64().unwrap_or_default()));
@@ -212,7 +212,8 @@ impl Server {
                 .map(|text| BASE64_STANDARD.decode(text))
                 .transpose()
         };
-        let (key, offset) = (decode("key")?, &record["offset"]);
+        let key = decode("key")?;
+        let offset = &record["offset"];
         let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record["timestamp_ms"], "headers": record["headers"]});
         // An older node sends the headers only as text.
         if let Some(headers) = record.get("exact_headers") {

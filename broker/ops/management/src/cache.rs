@@ -38,7 +38,8 @@ impl<T: Send + Sync + 'static> Cache<T> {
         let value = Arc::new(value);
         if items >= MIN_CACHED_ITEMS {
             self.0.lock().insert(account.to_owned(), Arc::clone(&value));
-            let (all, kept) = (Arc::clone(&self.0), Arc::downgrade(&value));
+            let all = Arc::clone(&self.0);
+            let kept = Arc::downgrade(&value);
             tokio::spawn(async move {
                 tokio::time::sleep(TTL_PER_ITEM.mul_f64(items as f64).min(MAX_TTL)).await;
                 all.lock().retain(|_, value| Arc::as_ptr(value) != kept.as_ptr());

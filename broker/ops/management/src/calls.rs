@@ -110,7 +110,8 @@ impl Service {
 
     pub(crate) fn cluster_query(&self) -> Result<ClusterQuery<'_>> {
         let store = self.store()?;
-        let (own, mut nodes) = (store.streams.node_id(), store.streams.roster());
+        let own = store.streams.node_id();
+        let mut nodes = store.streams.roster();
         if let Some(node) = nodes.iter_mut().find(|node| node.id == own) {
             node.name.clone_from(&self.node_name);
         }
@@ -135,7 +136,8 @@ pub(crate) struct ClusterQuery<'a> {
 
 impl ClusterQuery<'_> {
     pub(crate) async fn call_all<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
-        let (service, own_node_id) = (self.service, self.own_node_id);
+        let service = self.service;
+        let own_node_id = self.own_node_id;
         let call_one = |node: u64| async move {
             // The local node may be slow but is never unreachable, so give it more time.
             let limit = if node == own_node_id {

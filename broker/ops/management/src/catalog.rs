@@ -62,7 +62,8 @@ pub(crate) struct CatalogEntry {
 impl CatalogEntry {
     /// Classifies a stream. Returns `None` for a topic partition other than the first.
     fn new(store: &Store, account: &str, stream: StreamDefinition) -> Option<Self> {
-        let (class, mut other_partitions) = (EntryClass::of(&stream.config), Vec::new());
+        let class = EntryClass::of(&stream.config);
+        let mut other_partitions = Vec::new();
         let name = match class {
             EntryClass::Stream | EntryClass::Internal => stream.config.name.to_string(),
             EntryClass::Bucket(kind) => stream.config.name[kind.prefix().len()..].to_owned(),
@@ -160,17 +161,13 @@ impl Service {
         is_wanted: impl Fn(&CatalogEntry) -> bool,
         show: impl Fn(&CatalogEntry, &StatsByStream) -> T,
     ) -> Result<Page<T>> {
-        let (store, account, key) = (
-            self.store()?,
-            &actor.account().name,
-            query.sort_key(&["name", "messages", "bytes"])?,
-        );
+        let store = self.store()?;
+        let account = &actor.account().name;
+        let key = query.sort_key(&["name", "messages", "bytes"])?;
         store.refresh().await;
-        let (catalog, matcher, mut cluster) = (
-            self.catalog(&store, account).await,
-            query.matcher(),
-            self.cluster_query()?,
-        );
+        let catalog = self.catalog(&store, account).await;
+        let matcher = query.matcher();
+        let mut cluster = self.cluster_query()?;
         let mut entries: Vec<&CatalogEntry> = catalog
             .entries
             .iter()
@@ -335,7 +332,8 @@ async fn queue_counts(
         return Some(stored);
     }
     let consumer = store.streams.local_consumer_info(id, CONSUMER).await?;
-    let (counts, delivered) = (Counts::from_consumer_info(&consumer), consumer.delivered);
+    let counts = Counts::from_consumer_info(&consumer);
+    let delivered = consumer.delivered;
     Some(QueueCounts {
         ready: counts.ready,
         unacknowledged: counts.unacked,

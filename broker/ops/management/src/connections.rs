@@ -53,7 +53,8 @@ impl Service {
         filter: &ConnectionFilter,
     ) -> Result<Page<Connection>> {
         query.sort_key(&SORT_KEYS)?;
-        let (account, mut cluster) = (self.client_scope(actor), self.cluster_query()?);
+        let account = self.client_scope(actor);
+        let mut cluster = self.cluster_query()?;
         let replies = cluster
             .call_all(&ListConnections {
                 account: account.clone(),
@@ -192,7 +193,9 @@ impl NodeCall for ListConnections {
                     ..
                 },
         } = self;
-        let (sort, matcher, process) = (query.sort_key(&SORT_KEYS)?, query.matcher(), service.process_id);
+        let sort = query.sort_key(&SORT_KEYS)?;
+        let matcher = query.matcher();
+        let process = service.process_id;
         let key = move |client: &Client<'_>| {
             let consumes = |queue: &String| {
                 (client.subscriptions)(usize::MAX)
@@ -244,7 +247,8 @@ impl NodeCall for DescribeConnections {
     type Reply = Vec<Connection>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
-        let (process, subscriptions) = (service.process_id, self.subscriptions);
+        let process = service.process_id;
+        let subscriptions = self.subscriptions;
         let numbers: Vec<u64> = self
             .ids
             .iter()
@@ -253,7 +257,8 @@ impl NodeCall for DescribeConnections {
             .collect();
         let mut found = Vec::new();
         for &(protocol, ref source) in &service.connection_sources {
-            let (account, node) = (self.account.clone(), service.node_name.clone());
+            let account = self.account.clone();
+            let node = service.node_name.clone();
             let show = move |client: &Client<'_>| {
                 is_in_account(client, account.as_deref())
                     .then(|| describe(client, protocol, (&node, process), subscriptions))

@@ -26,7 +26,8 @@ impl Service {
         query: &ListQuery,
         stream: Option<&str>,
     ) -> Result<Page<Consumer>> {
-        let (key, mut cluster) = (query.sort_key(&SORT_KEYS)?, self.cluster_query()?);
+        let key = query.sort_key(&SORT_KEYS)?;
+        let mut cluster = self.cluster_query()?;
         let call = ListConsumers {
             account: actor.account().name.clone(),
             stream: stream.map(str::to_owned),
@@ -114,8 +115,10 @@ impl NodeCall for ListConsumers {
         let Ok(store) = service.store() else {
             return Ok((0, Vec::new()));
         };
-        let (query, mut names) = (&self.query, Vec::new());
-        let (key, matcher) = (query.sort_key(&SORT_KEYS)?, query.matcher());
+        let query = &self.query;
+        let mut names = Vec::new();
+        let key = query.sort_key(&SORT_KEYS)?;
+        let matcher = query.matcher();
         store.streams.visit_led_streams(&self.account, |stream| {
             if self
                 .stream
@@ -136,7 +139,8 @@ impl NodeCall for ListConsumers {
             self.name.as_deref().is_none_or(|wanted| wanted == &**name)
                 && (matcher.matches(name) || matcher.matches(&stream.name))
         });
-        let (total, mut found) = (names.len(), Vec::new());
+        let total = names.len();
+        let mut found = Vec::new();
         if key == "name" {
             query.sort_and_truncate(&mut names, |one, other| {
                 query.apply_direction((&one.0, &one.1.name).cmp(&(&other.0, &other.1.name)))

@@ -50,7 +50,8 @@ impl Service {
 
     /// Lists exchanges, except the default exchange.
     pub async fn exchanges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Exchange>> {
-        let (by_type, matcher) = (query.sort_key(&["name", "type"])? == "type", query.matcher());
+        let by_type = query.sort_key(&["name", "type"])? == "type";
+        let matcher = query.matcher();
         let (topology, missing) = self.topology_or_last_known(actor).await?;
         let mut all = topology.exchanges();
         all.retain(|(name, _)| matcher.matches(name));
@@ -118,10 +119,8 @@ impl Service {
         query: &ListQuery,
         filter: &BindingFilter,
     ) -> Result<Page<Binding>> {
-        let (by_source, matcher) = (
-            query.sort_key(&["source", "destination"])? == "source",
-            query.matcher(),
-        );
+        let by_source = query.sort_key(&["source", "destination"])? == "source";
+        let matcher = query.matcher();
         let is_wanted = |(_, found): &(RowRef, topology::Binding)| {
             filter
                 .source
@@ -139,7 +138,8 @@ impl Service {
                     || matcher.matches(&String::from_utf8_lossy(&found.key)))
         };
         let (topology, missing) = self.topology_or_last_known(actor).await?;
-        let (mut all, mut step) = (Vec::new(), topology.bindings(None, BINDINGS_PER_READ));
+        let mut all = Vec::new();
+        let mut step = topology.bindings(None, BINDINGS_PER_READ);
         while let Some(&(last, _)) = step.last() {
             all.extend(step.into_iter().filter(is_wanted));
             tokio::task::yield_now().await;
@@ -147,10 +147,8 @@ impl Service {
         }
         let total = all.len();
         query.sort_and_truncate(&mut all, |(row_ref, one), (other_row_ref, other)| {
-            let (source, destination) = (
-                one.source.cmp(&other.source),
-                one.destination.cmp(&other.destination),
-            );
+            let source = one.source.cmp(&other.source);
+            let destination = one.destination.cmp(&other.destination);
             query
                 .apply_direction(if by_source {
                     source.then(destination)
@@ -262,7 +260,8 @@ impl Binding {
 
 fn find_binding(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {
     let (source, row) = id.split_once('-')?;
-    let (source, row): (u64, u64) = (source.parse().ok()?, row.parse().ok()?);
+    let source: u64 = source.parse().ok()?;
+    let row: u64 = row.parse().ok()?;
     let next = topology
         .bindings(Some((source, row.checked_sub(1)?).into()), 1)
         .pop();

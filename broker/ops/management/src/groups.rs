@@ -18,11 +18,9 @@ const OFFSETS_STREAM: &str = reserved::KAFKA_OFFSETS;
 impl Service {
     /// Lists consumer groups. Topics that the actor may neither read nor write are omitted from each group.
     pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
-        let (by_lag, matcher, mut cluster) = (
-            query.sort_key(&["name", "lag"])? == "lag",
-            query.matcher(),
-            self.cluster_query()?,
-        );
+        let by_lag = query.sort_key(&["name", "lag"])? == "lag";
+        let matcher = query.matcher();
+        let mut cluster = self.cluster_query()?;
         let mut groups = self.groups_with_offsets(&mut cluster, actor, None).await?;
         groups.retain(|group| {
             matcher.matches(&group.name)
@@ -71,7 +69,9 @@ impl Service {
     /// Deletes the offsets of a group without members.
     pub async fn delete_group(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
-            let (store, principal, account) = (self.store()?, actor.principal(), &actor.account().name);
+            let store = self.store()?;
+            let principal = actor.principal();
+            let account = &actor.account().name;
             let user = if principal.is_restricted() {
                 Some(
                     principal
@@ -113,10 +113,8 @@ impl Service {
                 name: name.map(str::to_owned),
             })
             .await;
-        let (store, mut groups) = (
-            self.store()?,
-            replies.into_iter().max_by_key(Vec::len).unwrap_or_default(),
-        );
+        let store = self.store()?;
+        let mut groups = replies.into_iter().max_by_key(Vec::len).unwrap_or_default();
         let scope = store.topics.scope(actor.principal());
         for group in &mut groups {
             let mut topics: BTreeSet<_> = group
@@ -231,10 +229,8 @@ impl NodeCall for DeleteGroup {
     type Reply = ();
 
     async fn run(self, service: &Service) -> Result<()> {
-        let (store, account) = (
-            service.store()?,
-            service.node.accounts.get_or_create(&self.account),
-        );
+        let store = service.store()?;
+        let account = service.node.accounts.get_or_create(&self.account);
         let principal = match &self.user {
             Some(user) => service
                 .access

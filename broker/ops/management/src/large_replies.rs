@@ -28,7 +28,9 @@ impl LargeReplies {
         if reply.len() <= CHUNK_BYTES {
             return reply;
         }
-        let (id, length, stored) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
+        let id = rand::random::<u64>();
+        let length = reply.len();
+        let stored = Arc::clone(&self.0);
         stored.lock().insert(id, reply);
         tokio::spawn(async move {
             tokio::time::sleep(UNFETCHED_REPLY_TTL).await;

@@ -84,7 +84,8 @@ impl Service {
     ) -> Result<u64> {
         let work = async {
             permissions::delete_queue(actor.principal(), &QueueDeclaration::named(require_name(name)?))?;
-            let (store, requester) = (self.store()?, QueueRequester::operator(actor.principal()));
+            let store = self.store()?;
+            let requester = QueueRequester::operator(actor.principal());
             // In AMQP, deleting a missing queue succeeds. Report it here, because an operator has probably mistyped the name.
             requester.find(&store.backend, name).await?;
             Ok(operations::delete_queue(&requester, &store.backend, name, (if_unused, if_empty)).await?)
@@ -101,7 +102,8 @@ impl Service {
     pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
         let name = policy.name.clone();
         let work = async {
-            let (queues, principal) = (Arc::clone(&self.store()?.queues), actor.principal().clone());
+            let queues = Arc::clone(&self.store()?.queues);
+            let principal = actor.principal().clone();
             run_detached(async move { queues.set_policy(&principal, &policy).await }).await
         };
         actor.change(Role::Administrator, "policy.set", &name, work).await
@@ -109,11 +111,9 @@ impl Service {
 
     pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
-            let (queues, principal, owned) = (
-                Arc::clone(&self.store()?.queues),
-                actor.principal().clone(),
-                require_name(name)?.to_owned(),
-            );
+            let queues = Arc::clone(&self.store()?.queues);
+            let principal = actor.principal().clone();
+            let owned = require_name(name)?.to_owned();
             let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
             existed
                 .then_some(())
@@ -185,10 +185,8 @@ pub(crate) fn declaration_of(new: &NewQueue) -> Result<QueueDeclaration> {
 
 /// Describes a queue from its stream configuration, without statistics.
 pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
-    let (life, arguments) = (
-        Lifetime::from_metadata(&config.metadata),
-        Arguments::from_metadata(&config.metadata).unwrap_or_default(),
-    );
+    let life = Lifetime::from_metadata(&config.metadata);
+    let arguments = Arguments::from_metadata(&config.metadata).unwrap_or_default();
     let json = |value: &Argument| match value {
         Argument::Text(text) => Value::from(&**text),
         Argument::Integer(integer) => Value::from(*integer),

@@ -36,7 +36,9 @@ impl Service {
         connected: Option<bool>,
     ) -> Result<Page<MqttSession>> {
         query.sort_key(&["name"])?;
-        let (account, matcher, mut cluster) = (&actor.account().name, query.matcher(), self.cluster_query()?);
+        let account = &actor.account().name;
+        let matcher = query.matcher();
+        let mut cluster = self.cluster_query()?;
         let directory = self.session_directory(&mut cluster, account).await;
         let mut names: Vec<_> = directory
             .names
@@ -48,7 +50,8 @@ impl Service {
         if query.is_descending() {
             names.reverse();
         }
-        let (total, mut items) = (names.len(), Vec::new());
+        let total = names.len();
+        let mut items = Vec::new();
         for batch in query.take_page(names).chunks(MAX_LIMIT) {
             let call = DescribeSessions {
                 account: account.clone(),
@@ -68,14 +71,12 @@ impl Service {
     }
 
     pub async fn mqtt_session(&self, actor: &Actor, name: &str) -> Result<MqttSession> {
-        let (mut cluster, call) = (
-            self.cluster_query()?,
-            DescribeSessions {
-                account: actor.account().name.clone(),
-                names: vec![name.to_owned()],
-                in_full: true,
-            },
-        );
+        let mut cluster = self.cluster_query()?;
+        let call = DescribeSessions {
+            account: actor.account().name.clone(),
+            names: vec![name.to_owned()],
+            in_full: true,
+        };
         call.gather(&mut cluster)
             .await
             .pop()
@@ -86,7 +87,8 @@ impl Service {
     pub async fn delete_mqtt_session(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
             may_disconnect(actor.principal())?;
-            let (account, mut cluster) = (&actor.account().name, self.cluster_query()?);
+            let account = &actor.account().name;
+            let mut cluster = self.cluster_query()?;
             let end = EndSession {
                 account: account.clone(),
                 name: name.to_owned(),
@@ -208,10 +210,8 @@ impl NodeCall for DescribeSessions {
 }
 
 fn session(service: &Service, client: ClientInfo) -> MqttSession {
-    let (connected, subscriptions) = (
-        client.state == State::Connected,
-        client.subscriptions_list.into_iter().flatten(),
-    );
+    let connected = client.state == State::Connected;
+    let subscriptions = client.subscriptions_list.into_iter().flatten();
     MqttSession {
         name: client.client_id,
         connected,

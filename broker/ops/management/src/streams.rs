@@ -207,7 +207,8 @@ impl Service {
 
 /// The stream configuration that NATS clients expect of a bucket.
 fn bucket_config(new: &NewBucket) -> Result<Value> {
-    let (name, history) = (&new.name, new.history.unwrap_or(1));
+    let name = &new.name;
+    let history = new.history.unwrap_or(1);
     if name.is_empty()
         || !name
             .bytes()

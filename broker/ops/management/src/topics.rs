@@ -102,7 +102,8 @@ impl Service {
     /// Deletes all records of a topic. Offsets are not reset.
     pub async fn purge_topic(&self, actor: &Actor, name: &str) -> Result<u64> {
         let work = async {
-            let (store, entry) = (self.store()?, self.topic_entry(actor, name).await?);
+            let store = self.store()?;
+            let entry = self.topic_entry(actor, name).await?;
             let streams: Vec<_> = (0..=entry.other_partitions.len() as u32)
                 .map(|partition| stream_of(name, partition))
                 .collect();

@@ -162,7 +162,8 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
             EnvFilter::try_new(aliases::expand(filter)).map_err(|_| LogError::Filter(filter.clone()))?;
         return Ok(filter.boxed());
     }
-    let (debug, trace) = (options.debug, options.trace);
+    let debug = options.debug;
+    let trace = options.trace;
     let max_level = match options.level {
         LogLevel::Error => Level::ERROR,
         LogLevel::Warn => Level::WARN,

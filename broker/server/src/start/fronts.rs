@@ -53,7 +53,9 @@ impl Frontends {
         let mqtt = front_mqtt::Front::new(node(), options.mqtt.clone(), access());
         let stomp = front_stomp::Front::new(node(), options.stomp.clone(), access());
         let amqp = front_amqp::Front::new(node(), options.amqp.clone(), access());
-        let (mqtt, stomp, amqp) = (Serving::new(mqtt), Serving::new(stomp), Serving::new(amqp));
+        let mqtt = Serving::new(mqtt);
+        let stomp = Serving::new(stomp);
+        let amqp = Serving::new(amqp);
         let fronts = (
             Arc::clone(&mqtt.front),
             Arc::clone(&amqp.front),

@@ -21,7 +21,8 @@ pub(super) fn attach(
     service: &Arc<Service>,
 ) {
     let relay = Relay::start(streams, &nats.node, &nats.access);
-    let ([_, rest, registry, console, management], kafka) = (fronts, Arc::clone(kafka));
+    let [_, rest, registry, console, management] = fronts;
+    let kafka = Arc::clone(kafka);
     console.mount(console_app(service, mainstem_console::router()));
     management.mount(rabbitmq::app(service));
     if let Some(topics) = kafka.topics() {

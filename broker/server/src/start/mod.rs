@@ -207,7 +207,8 @@ impl Broker {
         }
         let permits = open_files.permits();
         let bind = {
-            let (nats, permits) = (options.nats.clone(), Arc::clone(&permits));
+            let nats = options.nats.clone();
+            let permits = Arc::clone(&permits);
             move || front_nats::bind(&nats, &permits)
         };
         // With a new store, bind first: launchers wait for the port, and creating a store on a busy disk is slow, so early
@@ -224,7 +225,8 @@ impl Broker {
         frontends.bind(&options, admits_anonymous, &permits)?;
         let (stop_workers, stopping) = watch::channel(false);
         let workers = {
-            let (front, install_frontends) = (Arc::clone(&front), frontends.installer());
+            let front = Arc::clone(&front);
+            let install_frontends = frontends.installer();
             let install = move |worker: &_| {
                 Local::install(worker, &front);
                 install_frontends(worker);
@@ -296,7 +298,8 @@ impl Broker {
     /// Resolves when the process must restart: its store has to be reopened, or damage is detected and peers have copies of the
     /// lost data. A node without peers keeps serving reads instead.
     fn wait_until_restart_needed(&self) -> impl Future<Output = StartError> + use<> {
-        let (current_streams, options) = (self.current_streams.clone(), self.options.clone());
+        let current_streams = self.current_streams.clone();
+        let options = self.options.clone();
         let is_clustered = self.cluster.is_some();
         async move { damage::wait_for_restart_cause(&current_streams, &options, is_clustered).await }
     }

@@ -255,7 +255,8 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
     if old.streams.enabled && new.streams.enabled {
         pending.revert_if_changed("the data directory", &old.data_dir, &mut new.data_dir);
         // The store's caches and the API's domain are fixed when streams start.
-        let (old_api, new_api) = (&old.streams, &mut new.streams);
+        let old_api = &old.streams;
+        let new_api = &mut new.streams;
         pending.revert_if_changed("streams.domain", &old_api.domain, &mut new_api.domain);
         pending.revert_if_changed("streams.strict", &old_api.strict, &mut new_api.strict);
         pending.revert_if_changed(

@@ -100,7 +100,8 @@ async fn main() {
     storage.close().unwrap();
     let storage = open();
     let node = Node::start(storage.log.clone(), storage.state.clone(), None).await;
-    let (began, before) = (Instant::now(), resident_mib());
+    let began = Instant::now();
+    let before = resident_mib();
     let topology = node.topology().await;
     println!(
         "read anew: {:?}, {} MiB",

@@ -88,7 +88,8 @@ async fn request_lease_on_demand(topology: Weak<Topology>, delay: Duration) -> R
 
 /// Applies rows until a full reload is needed, and returns the reason.
 async fn follow(weak: &Weak<Topology>, first: LeaseGrant) -> Error {
-    let (stream, mut complete_at_ns) = (first.position.stream, first.position.now_ns);
+    let stream = first.position.stream;
+    let mut complete_at_ns = first.position.now_ns;
     let mut awaited = Some(first);
     let mut renewal = Box::pin(request_lease_on_demand(Weak::clone(weak), RENEWAL_INTERVAL));
     let mut next = 0;

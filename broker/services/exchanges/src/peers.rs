@@ -26,7 +26,8 @@ pub(crate) async fn wait_for_peers(topology: &Topology, seq: u64) {
 }
 
 async fn wait_for_peer(topology: &Topology, node: u64, seq: u64) {
-    let (shared, account) = (&topology.shared, &topology.account);
+    let shared = &topology.shared;
+    let account = &topology.account;
     loop {
         let request = TopologyRequest::WaitApplied { seq }.encode(account);
         let response = shared.streams.call_frontend(node, request);

@@ -40,7 +40,8 @@ impl TopologyRequest {
         let (SERVICE_TAG, VERSION, kind) = (reader.u8()?, reader.u8()?, reader.u8()?) else {
             return Err(Truncated);
         };
-        let (account, number) = (read_str(&mut reader)?, reader.varint()?);
+        let account = read_str(&mut reader)?;
+        let number = reader.varint()?;
         let request = match kind {
             0 => Self::WaitApplied { seq: number },
             1 => Self::RenewLease { node: number },

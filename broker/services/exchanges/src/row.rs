@@ -198,7 +198,8 @@ impl<'a> Row<'a> {
             REMOVAL => {
                 let mut row_refs = Vec::new();
                 for _ in 0..reader.varint()? {
-                    let (source, seq) = (reader.varint()?, reader.varint()?);
+                    let source = reader.varint()?;
+                    let seq = reader.varint()?;
                     row_refs.push(RowRef { source, seq });
                 }
                 Self::Removal(row_refs)

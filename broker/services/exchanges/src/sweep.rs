@@ -122,7 +122,8 @@ impl Topology {
         for seqs in seqs.chunks(DELETE_CONCURRENCY) {
             try_join_all(seqs.iter().map(|seq| table.remove(*seq))).await?;
         }
-        let (last, deleted_ns) = (fresh.last().map_or(0, |last| last.seq), streams.wall_ns());
+        let last = fresh.last().map_or(0, |last| last.seq);
+        let deleted_ns = streams.wall_ns();
         let mut garbage = self.garbage();
         garbage.0.retain(is_kept);
         for tombstone in &mut garbage.0 {

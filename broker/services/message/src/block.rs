@@ -92,7 +92,8 @@ impl<'a> Line<'a> {
     }
 
     pub(crate) fn decode(self) -> Header<'a> {
-        let (name, value) = (self.name, self.raw_value());
+        let name = self.name;
+        let value = self.raw_value();
         let (tag, name, value) = match self.tag() {
             Tag::Plain if name.starts_with(ESCAPED_MQTT) => {
                 let name = [b"M", &*escape::decode_plain(&name[3..])].concat();

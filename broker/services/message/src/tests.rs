@@ -108,7 +108,8 @@ fn stomp_header(block: &[u8], name: &str) -> Option<String> {
 }
 
 fn assert_sets_no_protected_property(block: &[u8]) {
-    let (mqtt, amqp) = (mqtt::decode(block, b""), DecodedMessage::read(block, "q"));
+    let mqtt = mqtt::decode(block, b"");
+    let amqp = DecodedMessage::read(block, "q");
     let properties = Properties::parse(&amqp.properties).unwrap();
     assert!(!is_stored_for_sessions(block));
     assert_eq!((mqtt.envelope, mqtt.expiry_s), (Envelope::default(), None));

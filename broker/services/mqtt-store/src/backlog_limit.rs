@@ -66,7 +66,8 @@ impl Store {
             return Ok(0);
         }
         // Binary search: the backlog from `over_limit` on is too large, and from `within_limit` on it is not.
-        let (mut over_limit, mut within_limit) = (record.cursor, end + 1);
+        let mut over_limit = record.cursor;
+        let mut within_limit = end + 1;
         while within_limit - over_limit > 1 {
             let middle = over_limit + (within_limit - over_limit) / 2;
             if count_backlog(self, account, &filters, middle).await? > max {

@@ -87,7 +87,8 @@ impl Store {
     /// Removes one batch of tombstones (the empty messages that deleted retained ones) and expired fences. Returns whether there
     /// may be more.
     async fn remove_tombstones(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
-        let (now_ms, lifetime_ms) = (now_ms(), fence::LIFETIME.as_millis() as u64);
+        let now_ms = now_ms();
+        let lifetime_ms = fence::LIFETIME.as_millis() as u64;
         if let Some((seq, _)) = cursor.skipped_fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
             cursor.next_seq = seq;
         }
@@ -110,7 +111,8 @@ impl Store {
                 cursor.skipped_fence.get_or_insert((seq, now_ms + lifetime_ms));
                 continue;
             }
-            let (store, account) = (Arc::clone(self), account.to_owned());
+            let store = Arc::clone(self);
+            let account = account.to_owned();
             removing.spawn(async move {
                 store
                     .streams

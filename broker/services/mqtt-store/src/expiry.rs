@@ -66,8 +66,9 @@ impl Store {
         for seqs in due.chunks(MAX_CONCURRENT_WRITES) {
             let mut reviews = JoinSet::new();
             for &seq in seqs {
-                let (store, account_streams, living) =
-                    (Arc::clone(self), Arc::clone(account_streams), living.clone());
+                let store = Arc::clone(self);
+                let account_streams = Arc::clone(account_streams);
+                let living = living.clone();
                 reviews.spawn(async move {
                     if let Some((stored, record)) =
                         store.session_at(&account_streams.account.name, seq).await?
@@ -157,11 +158,9 @@ impl Store {
         let original = record.will.is_some().then(|| record.clone());
         if is_orphan && record.conn != 0 {
             // The connection's node may only be paused, and the next connection will no longer find this one in the record.
-            let (fence, store, account_streams) = (
-                Fence::new(self, (record.attached_process, record.conn)),
-                Arc::clone(self),
-                Arc::clone(account_streams),
-            );
+            let fence = Fence::new(self, (record.attached_process, record.conn));
+            let store = Arc::clone(self);
+            let account_streams = Arc::clone(account_streams);
             self.runtime
                 .spawn(async move { fence.raise(&store, &account_streams).await });
         }
@@ -199,8 +198,9 @@ impl Store {
         let mut wills = self.wills_in_flight.lock();
         if wills.len() < MAX_CONCURRENT_WILLS && wills.insert(key) {
             // Publish in a separate task, so that an unavailable destination does not hold up other sessions.
-            let (store, account_streams, stored) =
-                (Arc::clone(self), Arc::clone(account_streams), stored.clone());
+            let store = Arc::clone(self);
+            let account_streams = Arc::clone(account_streams);
+            let stored = stored.clone();
             self.runtime.spawn(async move {
                 if store
                     .publish_stored_will(&account_streams, &stored, &original)

@@ -68,7 +68,8 @@ impl Index {
     /// Applies the session rows that were written or removed since the last call. After an error, the index must not be used
     /// until a refresh succeeds.
     pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
-        let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
+        let streams = &store.streams;
+        let table = store.table(account, &SESSIONS);
         let stream = streams.find(account, SESSIONS.name)?.id();
         let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_format_version() >= 5;
         let lifetime = if sees_removals && !self.has_gaps {
@@ -115,10 +116,8 @@ impl Index {
             }
             for row in page.messages {
                 self.journals.add(&row);
-                let (seq, key) = (
-                    row.seq,
-                    [0_u8, 1].map(|half| self.by_key.hasher().hash_one((half, &row.subject))),
-                );
+                let seq = row.seq;
+                let key = [0_u8, 1].map(|half| self.by_key.hasher().hash_one((half, &row.subject)));
                 let resolved = journal::resolve(table, row).await?;
                 self.insert(seq, key, resolved.and_then(|row| Record::decode(&row.payload)));
             }
@@ -133,7 +132,8 @@ impl Index {
     /// Drops the rows that were removed from the stream, which leave no trace there. While the stream has fewer rows than the
     /// index, checks the due ones and then the newest. Returns whether it dropped any.
     async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
-        let (before, mut below) = (self.rows.len(), self.position);
+        let before = self.rows.len();
+        let mut below = self.position;
         let mut seqs: Vec<u64> = self.due_sessions(now_ms()).take(REMOVAL_BATCH_SIZE).collect();
         loop {
             let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
@@ -279,7 +279,8 @@ impl Index {
 
     /// The sessions attached to processes that are not in `living`.
     pub(super) fn orphans(&self, living: &HashSet<u64>) -> Vec<u64> {
-        let (mut orphans, mut from) = (Vec::new(), (0, 0));
+        let mut orphans = Vec::new();
+        let mut from = (0, 0);
         while let Some(&(process, seq)) = self.attached.range(from..).next() {
             from = (process, u64::MAX);
             if !living.contains(&process) {

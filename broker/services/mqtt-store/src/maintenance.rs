@@ -29,7 +29,8 @@ struct Maintenance {
 
 /// Runs until the account's streams are reopened or the store is dropped.
 pub(super) async fn run(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
-    let (mut maintenance, mut delay) = (Maintenance::default(), FIRST_TICK_DELAY);
+    let mut maintenance = Maintenance::default();
+    let mut delay = FIRST_TICK_DELAY;
     loop {
         tokio::time::sleep(delay).await;
         let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {

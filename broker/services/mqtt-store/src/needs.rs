@@ -168,7 +168,8 @@ impl RetentionNeeds {
 
     /// The matching patterns, each with its lowest floor.
     pub(super) fn matching(&self, subject: &[u8]) -> impl Iterator<Item = (Pattern, u64)> {
-        let (len, is_system) = (subject::tokens(subject).count(), subject.starts_with(b"$"));
+        let len = subject::tokens(subject).count();
+        let is_system = subject.starts_with(b"$");
         self.by_shape.keys().filter_map(move |shape| {
             let rest = len.checked_sub(shape.len.into())?;
             if shape.has_tail != (rest > 0) || (is_system && shape.skips_system) {
@@ -238,7 +239,8 @@ mod tests {
     #[test]
     fn long_filters_match() {
         for len in 30..36 {
-            let (mut needs, subject) = (RetentionNeeds::default(), vec!["a"; len].join("."));
+            let mut needs = RetentionNeeds::default();
+            let subject = vec!["a"; len].join(".");
             needs.insert(1, &[RetentionNeed::new(subject.as_bytes(), 5)]);
             assert_eq!(needs.floor(subject.as_bytes()), 5);
         }
@@ -250,7 +252,9 @@ mod tests {
             filters in prop::collection::vec(("([ab*][.]){0,3}[ab*>]", 0..9_u64, any::<bool>()), 0..20),
             subject in "([ab][.]){0,4}[ab]",
         ) {
-            let (mut needs, mut lowest, mut expected) = (RetentionNeeds::default(), u64::MAX, u64::MAX);
+            let mut needs = RetentionNeeds::default();
+            let mut lowest = u64::MAX;
+            let mut expected = u64::MAX;
             for (owner, (filter, floor, is_removed)) in (0..).zip(filters) {
                 let repeated = [RetentionNeed::new(filter.as_bytes(), floor); 2];
                 needs.insert(owner, &repeated);

@@ -182,7 +182,9 @@ impl Record {
             record.subscriptions.push((filter, options));
         }
         for _ in 0..reader.varint()? {
-            let (id, seq, bits) = (read_number(reader)?, reader.u64()?, reader.u8()?);
+            let id = read_number(reader)?;
+            let seq = reader.u64()?;
+            let bits = reader.u8()?;
             record.in_flight.push(InFlightDelivery {
                 id,
                 seq,

@@ -195,7 +195,8 @@ impl Store {
             }
             MqttPeerRequest::FindRemoved { account, end, seqs } => {
                 let found = self.streams.removed_among(&account, SESSIONS.name, &seqs, end);
-                let ((removed, count), mut out) = (found.await.ok()?, Vec::new());
+                let (removed, count) = found.await.ok()?;
+                let mut out = Vec::new();
                 put_seqs(&mut out, &removed);
                 out.put_varint(count);
                 Some(out.into())

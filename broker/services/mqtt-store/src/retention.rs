@@ -195,7 +195,8 @@ impl Sweep {
                 && subject::is_literal(&stored)
                 && let Ok(filter) = String::from_utf8(stored.into_vec())
             {
-                let (store, account_streams) = (Arc::clone(store), Arc::clone(account_streams));
+                let store = Arc::clone(store);
+                let account_streams = Arc::clone(account_streams);
                 tasks.spawn(async move {
                     store
                         .purge_below(&account_streams, Some(filter.into()), floor)
@@ -224,7 +225,8 @@ impl Sweep {
             } else if let Some(seq) = self.sessions_to_limit.pop_first()
                 && index.has_limitable_backlog(seq)
             {
-                let (store, account_streams) = (Arc::clone(store), Arc::clone(account_streams));
+                let store = Arc::clone(store);
+                let account_streams = Arc::clone(account_streams);
                 tasks.spawn(async move { store.limit_stored_backlog(&account_streams, seq, last_seq).await });
             }
         }

@@ -116,7 +116,9 @@ pub(crate) fn encode_page(page: &Page) -> Bytes {
 
 fn decode_page(response: &Bytes) -> Result<Page, Truncated> {
     let mut reader = Reader::new(response);
-    let (next, last_seq, is_cut) = (reader.varint()?, reader.varint()?, reader.u8()? != 0);
+    let next = reader.varint()?;
+    let last_seq = reader.varint()?;
+    let is_cut = reader.u8()? != 0;
     let mut messages = Vec::new();
     for _ in 0..reader.varint()? {
         messages.push(StoredMessage {

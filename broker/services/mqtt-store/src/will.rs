@@ -131,7 +131,9 @@ impl Will {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
-        let (topic, payload, headers) = (read_text(reader)?, reader.bytes()?.into(), reader.bytes()?.into());
+        let topic = read_text(reader)?;
+        let payload = reader.bytes()?.into();
+        let headers = reader.bytes()?.into();
         let bits = reader.u8()?;
         Ok(Self {
             topic,

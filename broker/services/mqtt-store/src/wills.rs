@@ -131,9 +131,11 @@ impl Store {
         record_ref: RecordRef<'_>,
         conditions: Conditions<'_>,
     ) -> Result<(), Error> {
-        let (will, deadline) = (authorized.will(), Instant::now() + RETRY_TIMEOUT);
+        let will = authorized.will();
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         // Any other node that publishes this will uses the same deduplication ID.
-        let (subject, id) = (will.subject(), format!("mqtt-will/{}", record_ref.1));
+        let subject = will.subject();
+        let id = format!("mqtt-will/{}", record_ref.1);
         let message = authorized.message(&subject, id.as_bytes());
         // Retain first, so that a client that sees the will and then subscribes also gets the retained value.
         let mut retained = self.retain_will(account_streams, will, conditions).await;

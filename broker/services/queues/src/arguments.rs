@@ -236,12 +236,14 @@ impl Arguments {
         let arguments = Self::new_partial(given)?;
         let has = |name| arguments.0.contains_key(name);
         if has(DEAD_LETTER_ROUTING_KEY) && !has(DEAD_LETTER_EXCHANGE) {
-            let (name, needed) = (DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_EXCHANGE);
+            let name = DEAD_LETTER_ROUTING_KEY;
+            let needed = DEAD_LETTER_EXCHANGE;
             return Err(ArgumentError::MissingPrerequisite { name, needed });
         }
         let is_stream = arguments.is_stream();
         if has(MAX_AGE) && !is_stream {
-            let (name, needed) = (MAX_AGE, "x-queue-type: stream");
+            let name = MAX_AGE;
+            let needed = "x-queue-type: stream";
             return Err(ArgumentError::MissingPrerequisite { name, needed });
         }
         if let Some(name) = INVALID_FOR_STREAMS
@@ -273,7 +275,8 @@ impl Arguments {
             let unknown = || ArgumentError::Unknown(name.as_ref().into());
             let &(name, kind) = find_known_argument(name.as_ref()).ok_or_else(unknown)?;
             if !kind.accepts(&value) {
-                let (received, wanted) = (value, kind.expectation());
+                let received = value;
+                let wanted = kind.expectation();
                 return Err(ArgumentError::Invalid {
                     name,
                     received,

@@ -46,14 +46,17 @@ impl Backend {
                 .pending_deletions
                 .begin(queue.account(), &names::name_of(queue)),
         );
-        let (this, queue, left) = (self.clone(), queue.clone(), Instant::now());
+        let this = self.clone();
+        let queue = queue.clone();
+        let left = Instant::now();
         let (needed, spare) = if self.streams.is_clustered() {
             (UNUSED_CHECKS, STALE_CHECKS)
         } else {
             (1, 2)
         };
         self.runtime.spawn(async move {
-            let (account, mut unused) = (this.node.accounts.get_or_create(queue.account()), 0);
+            let account = this.node.accounts.get_or_create(queue.account());
+            let mut unused = 0;
             // The time at which the consumer left, on each leader's clock. Network delay can only make the estimate too early,
             // so a later declaration always keeps the queue.
             let mut left_us: HashMap<u64, u64> = HashMap::new();
@@ -93,10 +96,8 @@ impl Backend {
         if self.queues.lifetime_of(&queue).owner.as_deref() != Some(owner) {
             return;
         }
-        let (queues, pending_deletion) = (
-            self.queues.clone(),
-            self.queues.pending_deletions.begin(account, name),
-        );
+        let queues = self.queues.clone();
+        let pending_deletion = self.queues.pending_deletions.begin(account, name);
         self.runtime.spawn(async move {
             if let Err(error) = queues.expire(&queue).await {
                 tracing::warn!("failed to delete {queue:?} after its connection closed: {error}");

@@ -96,7 +96,8 @@ impl Queues {
     /// # Errors
     /// The queue was deleted, or another node leads it.
     pub async fn local_counts(&self, stream: &StreamRef) -> Result<Counts, Error> {
-        let (account, name) = (stream.account(), stream.name());
+        let account = stream.account();
+        let name = stream.name();
         let consumers = self.streams()?.local_consumer_list(account, name, 0, 1).await?;
         let consumer = consumers.items.first();
         Ok(consumer.map_or_else(Counts::default, Counts::from_consumer_info))

@@ -198,7 +198,8 @@ impl Queues {
             return done;
         };
         let mut cache = HashMap::new();
-        let (mut batch, mut stored) = (PublishBatch::for_front(FrontId::QUEUES), Vec::new());
+        let mut batch = PublishBatch::for_front(FrontId::QUEUES);
+        let mut stored = Vec::new();
         let mut routed = Vec::new();
         for letter in letters {
             routed.push(if delays::is_delay_queue(queue) {
@@ -207,7 +208,8 @@ impl Queues {
                 self.route_dead_letter(&streams, &route, letter, &mut cache).await
             });
         }
-        let (routes, mut copied_bytes) = (self.routes(&route.account), 0);
+        let routes = self.routes(&route.account);
+        let mut copied_bytes = 0;
         for (letter, routed) in letters.iter().zip(&routed) {
             let routed = match routed {
                 Some(routed) => routed,
@@ -216,7 +218,8 @@ impl Queues {
                 None => break,
             };
             let id = format!("{id_prefix}.{}.{}", queue.id().0, letter.seq);
-            let (mut publications, mut is_done) = (Vec::new(), true);
+            let mut publications = Vec::new();
+            let mut is_done = true;
             for message in routed.messages(letter) {
                 let id = topics::message_id(id.as_bytes(), &message);
                 let mut publication = routes.send(&Message { id: &id, ..message });

@@ -124,7 +124,8 @@ impl Queues {
     /// Deletes an auto-delete queue unless a client on any node has declared it since `since_us` (on the leader's clock), and so
     /// may have published to it.
     pub(crate) async fn expire_unless_declared(&self, queue: &StreamRef, since_us: u64) -> Result<(), Error> {
-        let (id, since_us) = (queue.id().0.to_string(), since_us.to_string());
+        let id = queue.id().0.to_string();
+        let since_us = since_us.to_string();
         match self
             .call_with(queue, QueueCommand::Delete, &[id.as_bytes(), since_us.as_bytes()])
             .await
@@ -228,7 +229,8 @@ impl Queues {
         arguments: &Table<'_>,
         owner: Option<&str>,
     ) -> Result<(), QueueError> {
-        let (topology, key) = (self.topology(account).await?, link.key.unwrap_or_default());
+        let topology = self.topology(account).await?;
+        let key = link.key.unwrap_or_default();
         Ok(topology
             .bind(link.source, link.destination, key, arguments, owner)
             .await?)
@@ -241,10 +243,8 @@ impl Queues {
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
         permissions::unbind(principal, link)?;
-        let (topology, key) = (
-            self.topology(&principal.account().name).await?,
-            link.key.unwrap_or_default(),
-        );
+        let topology = self.topology(&principal.account().name).await?;
+        let key = link.key.unwrap_or_default();
         Ok(topology
             .unbind(link.source, link.destination, key, arguments)
             .await?)

@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn any_delay_needs_few_steps() {
         assert_eq!([1, 7, 8, 1000, 5000].map(step_ms), [1, 7, 8, 896, 4096]);
-        let (mut left_ms, mut steps) = (u64::from(u32::MAX), 0);
+        let mut left_ms = u64::from(u32::MAX);
+        let mut steps = 0;
         while left_ms > 16 {
             assert!(step_ms(left_ms) > left_ms / 4 * 3);
             left_ms -= step_ms(left_ms);

@@ -61,7 +61,8 @@ impl InboxNotice {
             Self::RequestEnded => return out.extend_from_slice(b"again"),
             Self::NoConsumer => return out.extend_from_slice(b"gone"),
         };
-        let (group, term) = (delivery_id.leadership.group.into(), delivery_id.leadership.term);
+        let group = delivery_id.leadership.group.into();
+        let term = delivery_id.leadership.term;
         let numbers = [
             delivery_id.seq,
             delivery_id.consumer_seq,
@@ -89,8 +90,11 @@ impl InboxNotice {
             let reply = std::str::from_utf8(reply).ok()?;
             let mut numbers = reply.rsplit('.').map(str::parse);
             let mut next = || numbers.next()?.ok();
-            let (remaining, timestamp_ns) = (next()?, next()?);
-            let (consumer_seq, seq, delivered) = (next()?, next()?, next()?);
+            let remaining = next()?;
+            let timestamp_ns = next()?;
+            let consumer_seq = next()?;
+            let seq = next()?;
+            let delivered = next()?;
             let delivery_id = DeliveryId {
                 seq,
                 consumer_seq,
@@ -105,7 +109,10 @@ impl InboxNotice {
         }
         let mut numbers = reply.split(|&byte| byte == b'.').map(parse_decimal);
         let mut next = || numbers.next()?;
-        let (seq, consumer_seq, delivered, timestamp_ns) = (next()?, next()?, next()?, next()?);
+        let seq = next()?;
+        let consumer_seq = next()?;
+        let delivered = next()?;
+        let timestamp_ns = next()?;
         // Older nodes omit these fields.
         let [remaining, group, term] = [(); 3].map(|()| next().unwrap_or_default());
         let lead = Leadership {

@@ -100,7 +100,9 @@ fn parse_confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64,
         return None;
     }
     let mut tokens = std::str::from_utf8(subject).ok()?.rsplit('.');
-    let (number, _reader, conn) = (tokens.next()?, tokens.next()?, tokens.next()?);
+    let number = tokens.next()?;
+    let _reader = tokens.next()?;
+    let conn = tokens.next()?;
     Some((conn.parse().ok()?, number.parse().ok()?))
 }
 

@@ -57,7 +57,9 @@ impl Queues {
             Err(error) => self.in_flight.complete(number, Err(error)),
         }
         batch.send();
-        let (queues, stream, ticket) = (Arc::clone(self), stream.clone(), ticket.to_vec());
+        let queues = Arc::clone(self);
+        let stream = stream.clone();
+        let ticket = ticket.to_vec();
         runtime.spawn(async move {
             let outcome = outcome.await.unwrap_or(Err(Error::OutcomeUnknown));
             if let Err(Error::StoreFailed(_)) = &outcome {

@@ -39,7 +39,8 @@ async fn remove_orphaned_bindings(store: &Backend) {
         let Ok(topology) = store.topologies.load(&account).await else {
             continue;
         };
-        let (mut lost, mut after) = (HashSet::new(), None);
+        let mut lost = HashSet::new();
+        let mut after = None;
         loop {
             let page = topology.bindings(after, PAGE_SIZE);
             let Some((last, _)) = page.last() else { break };

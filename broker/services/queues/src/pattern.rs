@@ -49,7 +49,9 @@ impl Pattern {
     }
 
     fn with_assertions(text: &str) -> Option<Self> {
-        let (mut steps, mut from, mut anchor) = (Vec::new(), 0, "");
+        let mut steps = Vec::new();
+        let mut from = 0;
+        let mut anchor = "";
         for (open, close) in top_level_groups(text)? {
             let group = &text[open..close];
             let Some(&(opening, looks_behind, expected)) =
@@ -111,8 +113,10 @@ impl Pattern {
 
 /// The positions of the outermost parentheses; `None` if the expression is an alternation.
 fn top_level_groups(text: &str) -> Option<Vec<(usize, usize)>> {
-    let (mut groups, mut open, mut in_class, mut chars) =
-        (Vec::new(), Vec::new(), false, text.char_indices());
+    let mut groups = Vec::new();
+    let mut open = Vec::new();
+    let mut in_class = false;
+    let mut chars = text.char_indices();
     while let Some((at, char)) = chars.next() {
         match char {
             '\\' => _ = chars.next(),

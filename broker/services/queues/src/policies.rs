@@ -362,7 +362,8 @@ impl Queues {
     }
 
     async fn apply_policies_to_all(&self, policies: &StreamRef) -> Result<(), Error> {
-        let (streams, account) = (self.streams()?, policies.account());
+        let streams = self.streams()?;
+        let account = policies.account();
         // Every node routes by the exchange policies, so wait for all of them. This node also learns of all existing queues.
         streams.enforce(policies.id(), Instant::now()).await;
         let is_fresh = {

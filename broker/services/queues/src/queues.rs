@@ -283,7 +283,8 @@ impl Queues {
     /// Implements [`StreamEvents::on_queue_unused`](mainstem_streams::StreamEvents::on_queue_unused): deletes the queue and its
     /// messages.
     pub fn on_unused(self: &Arc<Self>, stream: &StreamRef) {
-        let (queues, stream) = (Arc::clone(self), stream.clone());
+        let queues = Arc::clone(self);
+        let stream = stream.clone();
         tokio::spawn(async move {
             if let Err(error) = queues.expire(&stream).await {
                 tracing::warn!("failed to delete unused queue {stream:?}: {error}");
@@ -359,7 +360,8 @@ impl Queues {
         command: QueueCommand,
         rest: &[&[u8]],
     ) -> Result<Bytes, Error> {
-        let (streams, deadline) = (self.streams()?, Instant::now() + LEADER_CHANGE_TIMEOUT);
+        let streams = self.streams()?;
+        let deadline = Instant::now() + LEADER_CHANGE_TIMEOUT;
         let request = commands::encode_request(stream.account(), stream.name(), command, rest);
         loop {
             match self.call_leader_once(&streams, stream, request.clone()).await {
@@ -392,7 +394,8 @@ impl Queues {
 
     #[crate::boxed]
     async fn execute<'a>(&'a self, request: QueueRequest<'a>) -> Result<Bytes, Error> {
-        let (account, stream) = (request.account, request.stream);
+        let account = request.account;
+        let stream = request.stream;
         match request.command {
             QueueCommand::CreateConsumer if self.is_stream_queue_by_name(account, stream) => {}
             QueueCommand::CreateConsumer if request.name.is_some() => {

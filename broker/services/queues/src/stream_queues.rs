@@ -104,7 +104,8 @@ pub(crate) fn mark_as_stream_queue(metadata: &mut Metadata) {
 /// Parses an interval such as `7D` into nanoseconds. The units are `Y`, `M` (30 days), `D`, `h`, `m` and `s`.
 pub(crate) fn interval_ns(text: &str) -> Option<u64> {
     const DAY: u64 = 24 * 3600;
-    let (unit, number) = (text.chars().last()?, text.get(..text.len().checked_sub(1)?)?);
+    let unit = text.chars().last()?;
+    let number = text.get(..text.len().checked_sub(1)?)?;
     let seconds = match unit {
         'Y' => 365 * DAY,
         'M' => 30 * DAY,
@@ -237,7 +238,8 @@ impl CursorTask {
         offset: Offset,
         next_seq: Option<u64>,
     ) -> Result<Tail, Error> {
-        let (account, name) = (self.stream.account(), self.stream.name());
+        let account = self.stream.account();
+        let name = self.stream.name();
         if streams.look_up(account, name).await?.id() != self.stream.id() {
             return Err(Error::StreamNotFound);
         }

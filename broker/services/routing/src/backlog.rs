@@ -59,7 +59,9 @@ impl BufferedMessage {
     /// Replaces a duplicate with the message that its stream stored, since their contents may differ. Returns `None` if this
     /// node cannot read it.
     async fn replace_with_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
-        let (streams, account, name) = (self.routes.shared.streams()?, stream.account(), stream.name());
+        let streams = self.routes.shared.streams()?;
+        let account = stream.account();
+        let name = stream.name();
         if streams.bounds(account, name).ok()?.last_seq < seq {
             streams.catch_up(account, name).await.ok()?;
         }

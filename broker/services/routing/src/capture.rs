@@ -183,7 +183,8 @@ impl Ingest {
                 run.body_bytes() as usize + count * run.subject.len(),
             );
             for entry in run.entries {
-                let (message, reply) = (message_of_entry(run, entry), run.reply(entry));
+                let message = message_of_entry(run, entry);
+                let reply = run.reply(entry);
                 let stripped = without_status(message.headers);
                 let message = Message {
                     headers: stripped.as_deref().unwrap_or(message.headers),
@@ -306,7 +307,8 @@ impl Tap for RouteTap {
             .iter()
             .filter(|entry| !entry.reply.is_empty())
             .any(|entry| {
-                let (table, request) = (self.0.table.load(), message_of_entry(run, entry));
+                let table = self.0.table.load();
+                let request = message_of_entry(run, entry);
                 table
                     .destinations(run.subject)
                     .iter()

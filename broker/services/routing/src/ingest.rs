@@ -106,7 +106,8 @@ impl Ingest {
         on_refusal: OnRefusal,
         done: impl FnOnce(Vec<Receipt>) + Send + 'static,
     ) -> Result<(), Error> {
-        let (shared, count) = (&self.routes.shared, messages.len());
+        let shared = &self.routes.shared;
+        let count = messages.len();
         let timed = messages.iter().take_while(|_| self.stream.is_timed());
         let prepared = timed
             .map(|(message, _)| self.prepare(message))

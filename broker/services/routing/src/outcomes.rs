@@ -544,10 +544,8 @@ mod tests {
 
     #[test]
     fn only_a_task_skips_oversized_copies() {
-        let (large, retrying) = (
-            || Err(Error::MessageTooLarge),
-            || Waiter::Task(oneshot::channel().0),
-        );
+        let large = || Err(Error::MessageTooLarge);
+        let retrying = || Waiter::Task(oneshot::channel().0);
         assert_eq!(joined(Waiter::None, [large(), Ok(SUCCESS)]), large());
         assert_eq!(joined(retrying(), [large(), Ok(SUCCESS)]), Ok(SUCCESS));
         assert_eq!(

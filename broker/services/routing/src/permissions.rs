@@ -49,7 +49,8 @@ pub fn stored_subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
         .as_ref()
         .map(|transform| transform.output_filter().into_bytes());
     if stream.metadata.contains_key(CAPTURES_KEY) {
-        let (topic, mut subject) = (stream.name.split(':').next().unwrap_or_default(), Vec::new());
+        let topic = stream.name.split(':').next().unwrap_or_default();
+        let mut subject = Vec::new();
         address::dotted_to_subject(topic.replace('=', ".").as_bytes(), &mut subject);
         subjects.push(subject);
         let captured = stream

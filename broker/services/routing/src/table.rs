@@ -106,7 +106,8 @@ impl Table {
 
     /// Returns the copies of a message, one per destination stream, and the first refusal of a destination.
     pub(crate) fn resolve(&self, message: &Message<'_>) -> (Vec<Target>, Result<(), Error>) {
-        let (mut targets, mut result) = (Vec::new(), Ok(()));
+        let mut targets = Vec::new();
+        let mut result = Ok(());
         let subject = message.subject;
         // MQTT's own messages are always stored, so that its subscriptions do not depend on a route.
         let is_mqtt = message.origin == Origin::MQTT;
@@ -173,10 +174,8 @@ mod tests {
     }
 
     fn table(filters: &[&str]) -> (Table, Arc<dyn Destination>) {
-        let (mut table, destination) = (
-            Table::default(),
-            Arc::new(RefusingDestination) as Arc<dyn Destination>,
-        );
+        let mut table = Table::default();
+        let destination = Arc::new(RefusingDestination) as Arc<dyn Destination>;
         filters
             .iter()
             .for_each(|filter| table.add(filter.as_bytes(), &destination));

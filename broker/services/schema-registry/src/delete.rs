@@ -104,10 +104,8 @@ fn delete_subject(state: &State, name: &str, permanent: bool) -> Plan<Vec<u32>> 
 
 fn delete_version(state: &State, name: &str, version: VersionId, permanent: bool) -> Plan<u32> {
     let found = state.version(name, version, true)?;
-    let (version, label) = (
-        found.version,
-        format!("Subject '{name}' Version {}", found.version),
-    );
+    let version = found.version;
+    let label = format!("Subject '{name}' Version {}", found.version);
     state.check_writable(name)?;
     match (permanent, found.deleted) {
         (true, false) => Err(Code::VersionNotSoftDeleted.with_message(format!(

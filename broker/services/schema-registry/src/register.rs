@@ -133,11 +133,10 @@ impl<'a> Candidate<'a> {
     /// versions that the level requires.
     pub fn conflicts(&self, only: Option<u32>) -> Result<Vec<String>, Error> {
         self.schema.check_names()?;
-        let (config, started) = (self.state.config(self.subject), Instant::now());
-        let (level, policy) = (
-            config.compatibility.unwrap_or_default(),
-            config.policy.unwrap_or_default(),
-        );
+        let config = self.state.config(self.subject);
+        let started = Instant::now();
+        let level = config.compatibility.unwrap_or_default();
+        let policy = config.policy.unwrap_or_default();
         let group = |definition: &Definition| {
             let (key, metadata) = config.group.as_ref().zip(definition.metadata.as_ref())?;
             serde_json::from_str::<Value>(metadata).ok()?["properties"]
@@ -195,7 +194,8 @@ impl<'a> Candidate<'a> {
             return Err(Code::InvalidSubject.with_message("The subject is empty"));
         }
         self.check_registrable(id.is_some())?;
-        let (version, id) = (self.assign_version(version, id)?, self.assign_id(id)?);
+        let version = self.assign_version(version, id)?;
+        let id = self.assign_id(id)?;
         let prefixes = self
             .schema
             .names()

@@ -74,7 +74,8 @@ impl Scope {
 
     /// Adds a version, or returns the one that already has this schema.
     pub async fn register(&self, subject: &str, submission: impl Into<Submission>) -> Result<Version, Error> {
-        let (principal, submission) = (self.principal.clone(), submission.into());
+        let principal = self.principal.clone();
+        let submission = submission.into();
         let subject = Right::Register.check(&principal, subject)?.to_owned();
         // IDs are shared by all subjects, so choosing one needs the registry-wide permission.
         if submission.id.is_some() {

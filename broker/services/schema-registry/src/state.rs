@@ -186,7 +186,8 @@ impl State {
 
     /// Returns the versions that reference `version` of a subject or, if `None`, any of its versions.
     pub fn referrers(&self, subject: &str, version: Option<u32>) -> Vec<(&str, &VersionEntry)> {
-        let (mut found, simple) = (Vec::new(), split_context(subject).1);
+        let mut found = Vec::new();
+        let simple = split_context(subject).1;
         for (name, context) in &self.contexts {
             for (id, stored) in &context.schemas {
                 let refers = stored

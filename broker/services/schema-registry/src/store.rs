@@ -203,11 +203,13 @@ impl Store {
         self: &Arc<Self>,
         plan: impl Fn(&State) -> Plan<T> + Send + Sync + 'static,
     ) -> Result<T, Error> {
-        let (plan, mut writer_guard) = (Arc::new(plan), None);
+        let plan = Arc::new(plan);
+        let mut writer_guard = None;
         let attempts = async move {
             loop {
                 let state = self.current().await?;
-                let (plan, planned) = (Arc::clone(&plan), Arc::clone(&state));
+                let plan = Arc::clone(&plan);
+                let planned = Arc::clone(&state);
                 let (rows, result) = compute(move || plan(&planned)).await??;
                 if rows.is_empty() {
                     return Ok(result);
@@ -250,10 +252,8 @@ impl Store {
             metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
             ..StreamConfig::default()
         };
-        let (stream, mut last_seq) = (
-            streams.get_or_create(&self.account, &config).await?,
-            state.last_seq,
-        );
+        let stream = streams.get_or_create(&self.account, &config).await?;
+        let mut last_seq = state.last_seq;
         if state.stream != Some(stream.id()) || self.state.load().last_seq != last_seq {
             return Ok(false);
         }

@@ -117,10 +117,8 @@ impl Scope<'_> {
             settings: spec.settings.clone(),
             ..ConfigChange::default()
         };
-        let (partitions, mut config) = (
-            planned.partitions,
-            self.check_change(&planned, &mut change, validate_only).await?,
-        );
+        let partitions = planned.partitions;
+        let mut config = self.check_change(&planned, &mut change, validate_only).await?;
         if validate_only {
             // Without an explicit replication factor, validate with one replica, which is what the default can fall back to.
             let num_replicas = spec.replicas.map_or(1, |_| config.num_replicas);
@@ -214,7 +212,8 @@ impl Scope<'_> {
         change.apply(&topic.config)?;
         self.check_quota(name, topic.partitions..partitions)?;
         if validate_only {
-            let (streams, added) = (&self.store.streams, partitions - topic.partitions);
+            let streams = &self.store.streams;
+            let added = partitions - topic.partitions;
             let config = StreamConfig {
                 name: topic::stream_of(name, topic.partitions).into(),
                 ..(*topic.config).clone()
@@ -328,7 +327,8 @@ impl Scope<'_> {
 
     /// Rejects partitions that would exceed the account's `max_streams` partway.
     fn check_quota(&self, name: &str, partitions: Range<u32>) -> Result<(), Refused> {
-        let (streams, account) = (&self.store.streams, self.account());
+        let streams = &self.store.streams;
+        let account = self.account();
         let new = partitions
             .filter(|partition| {
                 streams
@@ -383,7 +383,8 @@ impl Scope<'_> {
     }
 
     async fn create_partition(&self, topic: &Topic, partition: u32) -> Result<(), Refused> {
-        let (streams, account) = (&self.store.streams, self.account());
+        let streams = &self.store.streams;
+        let account = self.account();
         let mut config = (*topic.config).clone();
         config.name = topic::stream_of(&topic.name, partition).into();
         config.metadata.remove(PARTITIONS_KEY);
@@ -435,7 +436,9 @@ impl Scope<'_> {
 
     /// The partitions from `first` on, in order, including any beyond the topic's count or left by an earlier topic of this name.
     fn existing_partitions(&self, name: &str, first: u32) -> Vec<MarkedStream> {
-        let (streams, account, prefix) = (&self.store.streams, self.account(), topic::stream_of(name, 0));
+        let streams = &self.store.streams;
+        let account = self.account();
+        let prefix = topic::stream_of(name, 0);
         let marked = |stream: &str| {
             let (topic_name, partition) = topic::partition_of(stream)?;
             let mark = topic::mark(&*streams.config(account, stream)?).map(str::to_owned);

@@ -98,7 +98,9 @@ pub async fn handle_peer_request(
             .then(|| advertised.encode()),
         COMMAND_REQUEST => {
             let mut next = || read_text(&mut reader).ok();
-            let (account, stream, mark) = (next()?, next()?, next()?);
+            let account = next()?;
+            let stream = next()?;
+            let mark = next()?;
             let command = PartitionCommand::decode(&mut reader).ok()?;
 
             let mark = Some(&*mark).filter(|mark| !mark.is_empty());

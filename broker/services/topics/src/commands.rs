@@ -59,7 +59,9 @@ impl PartitionCommand {
         stream: &StreamRef,
         mark: Option<&str>,
     ) -> Result<(), Refused> {
-        let (streams, account, name) = (&store.streams, stream.account(), stream.name());
+        let streams = &store.streams;
+        let account = stream.account();
+        let name = stream.name();
         match streams
             .call_leader(stream, calls::command_request(account, name, mark, self))
             .await
@@ -128,7 +130,8 @@ impl PartitionCommand {
             settings: Vec::new(),
         };
         for _ in 0..reader.varint()? {
-            let (name, has_value) = (read_text(reader)?, reader.u8()? != 0);
+            let name = read_text(reader)?;
+            let has_value = reader.u8()? != 0;
             let value = read_text(reader)?;
             change.settings.push((name, has_value.then_some(value)));
         }

@@ -90,10 +90,8 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
         })?;
         Ok(by_ids)
     });
-    let (mut invalid, validator) = (
-        by_ids.await??,
-        scope.store.schema_registry().validator(scope.account()),
-    );
+    let mut invalid = by_ids.await??;
+    let validator = scope.store.schema_registry().validator(scope.account());
     // Producers retry after `NOT_ENOUGH_REPLICAS`.
     let unavailable =
         |error: mainstem_schema_registry::Error| Refusal::new(ErrorCode::NOT_ENOUGH_REPLICAS, error.message);
@@ -139,10 +137,8 @@ impl CaptureCheck {
     }
 
     pub(crate) fn check(&self, headers: &[u8], payload: &[u8]) -> Result<(), Error> {
-        let (record, is_loaded) = (
-            mainstem_message::kafka::decode(headers),
-            self.follower.is_loaded(),
-        );
+        let record = mainstem_message::kafka::decode(headers);
+        let is_loaded = self.follower.is_loaded();
         let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
         if self.rules.accept(
             &self.follower,

@@ -121,7 +121,9 @@ impl Topics {
 
     /// Starts the background tasks on the current runtime. They run until the result is dropped.
     pub fn start(self: &Arc<Self>) -> JoinSet<()> {
-        let (mut tasks, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
+        let mut tasks = JoinSet::new();
+        let one = Arc::clone(self);
+        let other = Arc::clone(self);
         tasks.spawn(async move {
             loop {
                 tokio::time::sleep(TRANSACTION_CHECK_INTERVAL).await;

@@ -91,7 +91,8 @@ impl DeadLetters {
 impl Drop for DeadLetters {
     fn drop(&mut self) {
         let (inbox, key) = &self.reply_to;
-        let (key, settled) = (*key, std::mem::take(&mut self.settled));
+        let key = *key;
+        let settled = std::mem::take(&mut self.settled);
         inbox.run(move |engine| engine.on_dead_letters_complete(key, &settled));
     }
 }

@@ -54,7 +54,8 @@ impl StreamIngress {
     /// Returns the current proposal queue and the epoch of this lookup. The stream may be redirected before the caller submits.
     pub(crate) fn lookup(&self) -> (Guard<Arc<ProposalQueue>>, RedirectEpoch<&Arc<RedirectLock>>) {
         let _guard = self.lock.block_redirects();
-        let (lock, redirects) = (&self.lock, self.lock.redirects.load(Ordering::SeqCst));
+        let lock = &self.lock;
+        let redirects = self.lock.redirects.load(Ordering::SeqCst);
         (self.proposals(), RedirectEpoch { lock, redirects })
     }
 

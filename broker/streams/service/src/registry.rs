@@ -114,7 +114,8 @@ impl Registry {
 
     pub(crate) fn insert(&self, stream: &StreamRef) {
         let _guard = self.write_lock.lock();
-        let (account, name) = (stream.account(), stream.name());
+        let account = stream.account();
+        let name = stream.name();
         update_shard(&self.by_name[name_shard(account, name)], |names| {
             names.insert((Arc::clone(account), Arc::clone(name)), stream.clone());
         });

@@ -101,7 +101,8 @@ impl<'a> Run<'a> {
         entries: u64,
         subject: impl Fn(u64) -> (StreamId, String),
     ) -> BenchResult {
-        let (before, mut spent_ns) = (self.rows_bytes, 0);
+        let before = self.rows_bytes;
+        let mut spent_ns = 0;
         for number in 0..entries {
             let mut entry = EntryBuilder::new(number * 1_000_000);
             for _ in 0..PUBLISHES_PER_ENTRY {
@@ -168,7 +169,9 @@ fn main() -> BenchResult {
 
 fn measure_reads(run: &Run<'_>) -> BenchResult {
     let start = cpu_ns()?;
-    let (mut from, mut messages, mut positions) = (1, 0_u64, Vec::new());
+    let mut from = 1;
+    let mut messages = 0_u64;
+    let mut positions = Vec::new();
     loop {
         positions.clear();
         run.machine

@@ -80,7 +80,10 @@ impl Group<'_> {
 
     /// Repeats a command until it removes no more messages, and prints the timings.
     fn remove(&self, label: &str, command: &Command) -> Result {
-        let (mut removed, mut longest, mut times, started) = (0, Duration::ZERO, 0, Instant::now());
+        let mut removed = 0;
+        let mut longest = Duration::ZERO;
+        let mut times = 0;
+        let started = Instant::now();
         loop {
             let (outcome, elapsed) = self.command(command)?;
             longest = longest.max(elapsed);

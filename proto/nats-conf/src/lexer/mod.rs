@@ -326,7 +326,8 @@ impl<'t> Lexer<'t> {
     fn emit(&mut self, kind: TokenKind) -> Result<(), String> {
         let mut bytes = self.unescaped.take().unwrap_or_default();
         bytes.extend_from_slice(self.cursor.token());
-        let (line, column) = (self.cursor.line, self.cursor.token_column(bytes.len()));
+        let line = self.cursor.line;
+        let column = self.cursor.token_column(bytes.len());
         let text = String::from_utf8(bytes).map_err(|_| "String is not valid UTF-8.")?;
         self.ready.push_back(Token {
             kind,

@@ -95,7 +95,8 @@ impl Comparison<'_> {
 
     fn compare_names(&self, reader: &Name, writer: &Name) -> Outcome {
         self.charge_for_aliases(&reader.aliases)?;
-        let ((namespace, simple), written) = (split_name(&reader.full, ""), split_name(&writer.full, ""));
+        let (namespace, simple) = split_name(&reader.full, "");
+        let written = split_name(&writer.full, "");
         ensure(
             simple == written.1
                 || reader

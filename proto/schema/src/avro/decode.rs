@@ -28,7 +28,8 @@ impl<'a> Decoder<'a> {
     fn value(&mut self, id: TypeId, depth: usize) -> Outcome<Value> {
         self.budget.exhaust_unless(depth <= MAX_DATA_DEPTH)?;
         self.budget.spend(2 * STEP_COST)?;
-        let (types, mut object) = (self.types, Map::new());
+        let types = self.types;
+        let mut object = Map::new();
         Ok(match &types[id] {
             Type::Null => Value::Null,
             Type::Boolean => (self.read_array()? != [0]).into(),

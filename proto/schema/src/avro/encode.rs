@@ -27,7 +27,8 @@ pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>
 
 impl Encoder<'_> {
     fn value(&mut self, id: TypeId, value: &Value) -> Outcome {
-        let (budget, types) = (self.budget, self.types);
+        let budget = self.budget;
+        let types = self.types;
         budget.spend(value.as_str().map_or(0, str::len))?;
         budget.descend(|| self.encode_typed(&types[id], value))
     }
@@ -111,7 +112,9 @@ impl Encoder<'_> {
 
     /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Outcome {
-        let (types, budget, start) = (self.types, self.budget, self.out.len());
+        let types = self.types;
+        let budget = self.budget;
+        let start = self.out.len();
         budget.spend(STEP_COST * branches.len())?;
         let wrapped = value
             .as_object()

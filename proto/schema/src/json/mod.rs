@@ -154,7 +154,8 @@ fn canonical(value: &Value) -> String {
 
 /// Removes whitespace from valid JSON and keeps the order of keys.
 pub fn minify(text: &str) -> String {
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     let is_significant = |c: &char| {
         in_string ^= *c == '"' && !is_escaped;
         is_escaped = *c == '\\' && !is_escaped;

@@ -143,7 +143,8 @@ impl<'a> Parser<'a> {
     }
 
     fn compile_type_constraints(&mut self, schema: &'a Value) -> Result<Option<TypeConstraints>, Error> {
-        let (declared, bounds) = (read_keyword(schema, "type", types)?, bounds(schema)?);
+        let declared = read_keyword(schema, "type", types)?;
+        let bounds = bounds(schema)?;
         let keywords = schema
             .as_object()
             .into_iter()

@@ -53,7 +53,9 @@ impl Pattern {
 /// Translates an ECMA-262 pattern to the regex crate's syntax. In ECMA-262, `\d` and `\w` are ASCII, classes have no nesting or
 /// set operators, and there are no inline flags.
 fn translate(text: &str) -> String {
-    let (mut out, mut chars, mut in_class) = (String::new(), text.chars(), false);
+    let mut out = String::new();
+    let mut chars = text.chars();
+    let mut in_class = false;
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {

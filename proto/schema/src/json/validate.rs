@@ -164,7 +164,8 @@ impl Validator<'_> {
     }
 
     fn check_array(&self, typed: &TypeConstraints, items: &[Value], seen: &mut Evaluated) -> Outcome {
-        let (mut distinct, mut contained) = (HashSet::new(), 0.0);
+        let mut distinct = HashSet::new();
+        let mut contained = 0.0;
         for (index, item) in items.iter().enumerate() {
             self.budget.spend(STEP_COST)?;
             ensure(

@@ -16,7 +16,8 @@ pub fn compare(reader: &FileDescriptor, writer: &FileDescriptor, budget: &Budget
         reader.package_name() == writer.package_name(),
         "PACKAGE_CHANGED: the packages differ",
     )?;
-    let (mut pending, mut seen) = (Pending::new(), HashSet::new());
+    let mut pending = Pending::new();
+    let mut seen = HashSet::new();
     for written in messages(writer) {
         let read = reader.parent_pool().get_message_by_name(written.full_name());
         let read = read.filter(|message| message.parent_file() == *reader);
@@ -45,7 +46,8 @@ fn compare_messages(
     let is_optional = |field: &FieldDescriptor| field.cardinality() != Cardinality::Required;
     // For each oneof of the reader, the writer's oneof or plain field that its members come from. They must already have been
     // mutually exclusive in the writer.
-    let (mut origins, mut kept_oneofs) = (HashMap::new(), HashSet::new());
+    let mut origins = HashMap::new();
+    let mut kept_oneofs = HashSet::new();
     for read in reader.fields() {
         let Some(written) = writer.get_field(read.number()) else {
             ensure(

@@ -35,7 +35,8 @@ pub fn normalize(file: &FileDescriptor) -> Result<String, Error> {
 
 /// The declared messages, top-level ones first.
 pub fn messages(file: &FileDescriptor) -> Vec<MessageDescriptor> {
-    let (mut all, mut next): (Vec<_>, _) = (file.messages().collect(), 0);
+    let mut all: Vec<_> = file.messages().collect();
+    let mut next = 0;
     while let Some(message) = all.get(next).cloned() {
         all.extend(message.child_messages().filter(|child| !child.is_map_entry()));
         next += 1;

@@ -270,10 +270,8 @@ impl Printer {
         {
             options.push(format!("json_name = {}", quote(name.as_bytes())));
         }
-        let (name, tail) = (
-            field.name(),
-            format!("= {}{}", field.number(), bracketed(&options)),
-        );
+        let name = field.name();
+        let tail = format!("= {}{}", field.number(), bracketed(&options));
         // Each inline message is printed once, however many fields claim it.
         match nested
             .declared_by(field)

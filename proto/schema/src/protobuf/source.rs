@@ -41,9 +41,13 @@ pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
 
 /// Checks the nesting, and removes comments so that the parser sees exactly the brackets that were checked.
 fn strip_comments_and_check_nesting(text: &str) -> Result<String, Error> {
-    let (mut out, mut chars, mut open, mut blocks) = (String::new(), text.chars(), Vec::new(), 0);
+    let mut out = String::new();
+    let mut chars = text.chars();
+    let mut open = Vec::new();
+    let mut blocks = 0;
     // The parser copies the options of `extensions 1, 2 [..]` for each range, so count the bytes that it would copy.
-    let (mut commas, mut copied) = (0, 0);
+    let mut commas = 0;
+    let mut copied = 0;
     while let Some(c) = chars.next() {
         let rest = chars.as_str();
         if c == '#' || (c == '/' && rest.starts_with('/')) {

@@ -72,7 +72,8 @@ fn reference_chains_are_bounded() {
             links.insert(length.to_string(), json!({"type": "null"}));
             parse(&json!({"$ref": "#/$defs/0", "$defs": links}))
         };
-        let (doubling, long) = (chain(60, 2), chain(2000, 1));
+        let doubling = chain(60, 2);
+        let long = chain(2000, 1);
         assert_compatibility(&doubling, &doubling, "");
         assert_eq!(
             long.incompatibility(&long, Policy::Strict),
@@ -135,7 +136,8 @@ proptest! {
 
     #[test]
     fn a_compatible_reader_accepts_what_the_writer_does(reader in schema(), writer in schema()) {
-        let (reader, writer) = (parse(&reader), parse(&writer));
+        let reader = parse(&reader);
+        let writer = parse(&writer);
         assert_compatibility(&reader, &reader, "");
         if reader.incompatibility(&writer, Policy::Strict) == Ok(None) {
             for leaf in [json!(null), json!(0), json!(0.5), json!(1), json!(2), json!("a")] {

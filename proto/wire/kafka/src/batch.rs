@@ -73,7 +73,8 @@ impl<'a> Batch<'a> {
         if crc32c::crc32c(&self.bytes[CHECKSUMMED_FROM..]) != checksum {
             return Err(InvalidBatch::Checksum);
         }
-        let (count, last) = (self.count(), self.last_offset_delta());
+        let count = self.count();
+        let last = self.last_offset_delta();
         if count < 1 || last != count - 1 {
             return Err(InvalidBatch::Count { count, last });
         }

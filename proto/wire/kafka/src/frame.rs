@@ -37,7 +37,8 @@ impl<'a> Request<'a> {
     /// The header is truncated or malformed.
     pub fn read(frame: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(frame, 0, false);
-        let (key, version) = (i16::read(&mut reader)?, i16::read(&mut reader)?);
+        let key = i16::read(&mut reader)?;
+        let version = i16::read(&mut reader)?;
         let correlation_id = i32::read(&mut reader)?;
         let api = Api::from_key(key).filter(|api| api.supports(version));
         let Some(api) = api else {

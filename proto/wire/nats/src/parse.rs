@@ -138,7 +138,8 @@ fn split_subject_and_reply(names: &[u8]) -> Option<(&[u8], &[u8])> {
         None if names.is_empty() => None,
         None => Some((names, b"")),
         Some(at) => {
-            let (subject, reply) = (&names[..at], &names[at + 1..]);
+            let subject = &names[..at];
+            let reply = &names[at + 1..];
             let plain = names[at] == b' '
                 && !subject.is_empty()
                 && !reply.is_empty()

@@ -182,7 +182,8 @@ impl Cluster {
             seed: self.simulated.as_ref().map(|simulated| simulated.seed),
             ..self.options
         };
-        let (log, state) = (Arc::new(disk.clone()), Arc::new(disk.clone()));
+        let log = Arc::new(disk.clone());
+        let state = Arc::new(disk.clone());
         let groups = Groups::new(log, state, options, Some(transport.clone())).unwrap();
         let stop = self.listen(id, &transport).await;
         transport.set_peers(self.peers());
@@ -210,7 +211,8 @@ impl Cluster {
 
     async fn listen(&self, id: u64, transport: &Arc<Transport>) -> watch::Sender<bool> {
         let (stop, stopped) = watch::channel(false);
-        let (listens, address) = (transport.clone(), self.addresses[&id]);
+        let listens = transport.clone();
+        let address = self.addresses[&id];
         match &self.simulated {
             Some(simulated) => {
                 let connections = simulated.net.listen(address);
@@ -244,7 +246,8 @@ impl Cluster {
 
     /// Removes a node's replica and reopens it empty, without restarting the node.
     pub async fn reopen_replica(&mut self, id: u64) {
-        let (durability, members) = (self.durability, self.members());
+        let durability = self.durability;
+        let members = self.members();
         let node = self.nodes.get_mut(&id).unwrap();
         node.group.shutdown().await;
         node.groups.remove(GROUP, durability).await.unwrap();

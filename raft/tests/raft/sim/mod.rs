@@ -439,7 +439,8 @@ impl LogStore for Disk {
         max_bytes: usize,
     ) -> Result<LiveEntries, StorageError> {
         let state = self.state();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (index, data) in state.logs[&group].entries.range(range.clone()) {
             if bytes >= max_bytes.min(500) {
                 return Ok(LiveEntries {

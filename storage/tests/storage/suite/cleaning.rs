@@ -101,7 +101,8 @@ pub fn cleaning_keeps_live_entries(mut store: Box<dyn StoreFactory>) {
     append(log, A, 2000, 200);
     append(log, B, 10, 200);
     append(log, A, 5000, 200);
-    let (bytes, dead) = (log.bytes(A, 0..4900), log.dead_bytes(A, 0..4900));
+    let bytes = log.bytes(A, 0..4900);
+    let dead = log.dead_bytes(A, 0..4900);
     // The upper bound allows for one frame per entry.
     assert!((980_000..1_400_000).contains(&bytes), "{bytes}");
     let live = needed.iter().filter(|index| **index < 4900).count() as u64 * 200;

@@ -22,7 +22,8 @@ pub(super) fn is_missing(log: &dyn LogStore, index: u64) -> bool {
 
 /// Collects all pages of `live_entries` for a range.
 pub(super) fn read_live(log: &dyn LogStore, group: GroupId, range: Range<u64>) -> BTreeMap<u64, Bytes> {
-    let (mut found, mut next) = (BTreeMap::new(), range.start);
+    let mut found = BTreeMap::new();
+    let mut next = range.start;
     while next < range.end {
         let page = log.live_entries(group, next..range.end, 3000).unwrap();
         assert!(page.next > next && page.next <= range.end);
@@ -298,7 +299,8 @@ pub fn scan_reads_a_snapshot_of_the_rows(mut store: Box<dyn StoreFactory>) {
         (0..100u8).for_each(|n| batch.put([group, n], vec![n; 50]));
     }
     state.write(batch).unwrap();
-    let (mut found, mut chunks) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut chunks = 0;
     scan(state, vec![2]..vec![3], 1000, &mut |chunk| {
         // The scan does not see concurrent writes.
         let mut batch = Batch::default();

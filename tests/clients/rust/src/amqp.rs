@@ -6,11 +6,9 @@ use lapin::{BasicProperties, Connection, ExchangeKind};
 
 pub async fn work(url: &str) -> Result<()> {
     let connection = Connection::connect(url, Default::default()).await?;
-    let (channel, none, queues) = (
-        connection.create_channel().await?,
-        FieldTable::default,
-        ["rs.a", "rs.b"],
-    );
+    let channel = connection.create_channel().await?;
+    let none = FieldTable::default;
+    let queues = ["rs.a", "rs.b"];
     channel.confirm_select(Default::default()).await?;
     channel.basic_qos(1, Default::default()).await?;
     channel

@@ -234,7 +234,8 @@ impl Client for Kafka {
     }
 
     fn poll(&mut self, wait: Duration) -> Result<Option<Message>> {
-        let (deadline, topic) = (Instant::now() + wait, self.topic.clone());
+        let deadline = Instant::now() + wait;
+        let topic = self.topic.clone();
         let wait = wait.min(self.endpoint.timeout / 2);
         while self.pending.is_empty() && Instant::now() < deadline {
             self.at_leader(&topic, |client| client.fetch(wait))?;
@@ -300,19 +301,22 @@ fn parse_leader_address(response: &[u8]) -> Result<SocketAddr> {
     let mut input = skip(response, 4)?;
     let mut brokers = Vec::new();
     for _ in 0..input.number(4)? {
-        let (id, host, port, _rack) = (
-            input.number(4)?,
-            input.bytes(2)?,
-            input.number(4)?,
-            input.bytes(2)?,
-        );
+        let id = input.number(4)?;
+        let host = input.bytes(2)?;
+        let port = input.number(4)?;
+        let _rack = input.bytes(2)?;
         brokers.push((id, SocketAddr::new(text(host).parse()?, port as u16)));
     }
-    let (_cluster, _controller, _topics) = (input.bytes(2)?, input.take(4)?, input.take(4)?);
+    let _cluster = input.bytes(2)?;
+    let _controller = input.take(4)?;
+    let _topics = input.take(4)?;
     check_error_code(&mut input)?;
-    let (_name, _is_internal, _partitions) = (input.bytes(2)?, input.take(1)?, input.take(4)?);
+    let _name = input.bytes(2)?;
+    let _is_internal = input.take(1)?;
+    let _partitions = input.take(4)?;
     check_error_code(&mut input)?;
-    let (_index, leader) = (input.take(4)?, input.number(4)?);
+    let _index = input.take(4)?;
+    let leader = input.number(4)?;
     let found = brokers.into_iter().find(|(id, _)| *id == leader);
     found.map(|(_, address)| address).context(Retriable(5))
 }

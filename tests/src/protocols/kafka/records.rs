@@ -36,13 +36,17 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
 
 /// Decodes complete batches into messages with their offsets.
 pub(super) fn decode(batches: &[u8]) -> Result<Vec<(u64, Message)>> {
-    let (mut input, mut messages) = (Cursor(batches), Vec::new());
+    let mut input = Cursor(batches);
+    let mut messages = Vec::new();
     while !input.0.is_empty() {
-        let (base, mut batch) = (input.number(8)?, Cursor(input.bytes(4)?));
+        let base = input.number(8)?;
+        let mut batch = Cursor(input.bytes(4)?);
         batch.take(BATCH_HEADER_BYTES)?;
         for _ in 0..batch.number(4)? {
             let mut record = Cursor(batch.var_bytes()?);
-            let (_attributes, _time, delta) = (record.take(1)?, record.varint()?, record.varint()?);
+            let _attributes = record.take(1)?;
+            let _time = record.varint()?;
+            let delta = record.varint()?;
             let key = record.var_bytes()?;
             let mut message = Message::new(text(record.var_bytes()?)).with(Property::Key, key);
             for _ in 0..record.varint()? {

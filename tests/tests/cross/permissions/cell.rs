@@ -41,7 +41,8 @@ impl fmt::Display for Refused {
 
 impl<'a> Cell<'a> {
     pub fn run(brokers: &'a Brokers, case: &'a Case<'a>, turn: TurnChannel) -> Result<()> {
-        let (permitted_name, user) = (&case.permitted_name, &case.user);
+        let permitted_name = &case.permitted_name;
+        let user = &case.user;
         turn.wait();
         let cell = Self {
             brokers,
@@ -178,7 +179,8 @@ impl<'a> Cell<'a> {
         }
         // Observe both delivery paths: a NATS subscriber gets live messages, and an MQTT subscriber gets messages that were
         // stored first.
-        let (mut live, mut stored) = (Nats::connect(&self.admin)?, Mqtt::connect(&self.admin)?);
+        let mut live = Nats::connect(&self.admin)?;
+        let mut stored = Mqtt::connect(&self.admin)?;
         live.subscribe(&self.subject)?;
         stored.subscribe(&self.subject)?;
         self.finish_attempt(send(self.set_up(prepare)?))?;
@@ -208,7 +210,8 @@ impl<'a> Cell<'a> {
 
     /// Returns whether a response contains the probe, as text or in base64.
     pub fn reveals_probe(&self, response: Result<impl ToString>) -> Result<bool> {
-        let (response, probe) = (self.allow_refusal(response)?.to_string(), &self.probe.body);
+        let response = self.allow_refusal(response)?.to_string();
+        let probe = &self.probe.body;
         Ok(response.contains(probe) || response.contains(&data_encoding::BASE64.encode(probe.as_bytes())))
     }
 }

@@ -69,7 +69,8 @@ struct TurnChannel(SyncSender<()>, Receiver<()>);
 
 impl TurnChannel {
     fn pair() -> (Self, Self) {
-        let (to_cell, to_scheduler) = (sync_channel(1), sync_channel(1));
+        let to_cell = sync_channel(1);
+        let to_scheduler = sync_channel(1);
         (Self(to_cell.0, to_scheduler.1), Self(to_scheduler.0, to_cell.1))
     }
 

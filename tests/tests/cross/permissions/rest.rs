@@ -92,10 +92,8 @@ fn produce<T, U>(
 }
 
 fn consume(cell: &Cell, route: &str, source: &Value) -> Result<bool> {
-    let (mut admin, group) = (
-        Kafka::connect(&cell.admin)?,
-        format!("/consumers/{}", cell.permitted_name),
-    );
+    let mut admin = Kafka::connect(&cell.admin)?;
+    let group = format!("/consumers/{}", cell.permitted_name);
     admin.create_topic(&cell.subject, &[])?;
     cell.set_up(|_| {
         cell.rest

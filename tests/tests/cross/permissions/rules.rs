@@ -86,7 +86,8 @@ impl<'a> Case<'a> {
             for &rule in rules {
                 for timing in [Timing::BeforeReload, Timing::AfterReload] {
                     let number = first_number + cases.len();
-                    let (user, permitted_name) = (format!("user{number}"), format!("own{number}"));
+                    let user = format!("user{number}");
+                    let permitted_name = format!("own{number}");
                     cases.push(Self {
                         path,
                         timing,
@@ -131,7 +132,9 @@ impl<'a> Case<'a> {
     }
 
     fn user_with(&self, rule: Rule) -> Option<Value> {
-        let (name, permitted_name, resource) = (&self.user, &self.permitted_name[..], self.path.resource);
+        let name = &self.user;
+        let permitted_name = &self.permitted_name[..];
+        let resource = self.path.resource;
         let prefix = match resource {
             Resource::Subject => permitted_name,
             Resource::Queue => "$QUEUE",

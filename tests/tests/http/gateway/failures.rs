@@ -21,7 +21,8 @@ fn idempotency_keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()
     )?;
     let info = native.call("STREAM.INFO.failover", &json!({}))?;
     let leader: usize = text(&info["cluster"]["leader"])[1..].parse()?;
-    let (victim, survivor) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+    let victim = &nodes[leader];
+    let survivor = &nodes[(leader + 1) % 3];
     gateway.request_ok("DELETE mqtt/sessions/failover?discard=false", "")?;
     for (publish, read) in &destinations {
         send(victim, &format!("POST {publish}"), "1")?.ok()?;
@@ -30,10 +31,8 @@ fn idempotency_keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()
             "1"
         );
     }
-    let (mut replay, live) = (
-        EventStream::open(victim, "nats/failover.a?replay=all", "")?,
-        EventStream::open(victim, "nats/live", "")?,
-    );
+    let mut replay = EventStream::open(victim, "nats/failover.a?replay=all", "")?;
+    let live = EventStream::open(victim, "nats/live", "")?;
     replay.expect("1")?;
     // Simulate a crash between storing the messages and recording their idempotency keys.
     native.call("STREAM.PURGE.$MAINSTEM_http_keys", &json!({}))?;

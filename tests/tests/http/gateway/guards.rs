@@ -15,11 +15,9 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 fn check_bad_input(gateway: &TestGateway) -> Result<()> {
-    let (deep, large, long) = (
-        "[".repeat(10_000),
-        "x".repeat(5 << 20),
-        format!("PUT amqp/queues/{}", "q".repeat(256)),
-    );
+    let deep = "[".repeat(10_000);
+    let large = "x".repeat(5 << 20);
+    let long = format!("PUT amqp/queues/{}", "q".repeat(256));
     for (status, request, body) in [
         (400, "POST acks", "{"),
         (400, "POST acks", &deep),
@@ -113,10 +111,8 @@ fn check_openapi_document(gateway: &TestGateway) -> Result<()> {
 #[test]
 fn cross_origin_request_can_neither_publish_nor_consume() -> Result<()> {
     let brokers = Brokers::start(1, &json!({}))?;
-    let (gateway, anonymous) = (
-        TestGateway::new(&brokers),
-        Client::new(brokers.gateway_address(0)),
-    );
+    let gateway = TestGateway::new(&brokers);
+    let anonymous = Client::new(brokers.gateway_address(0));
     send(&anonymous, "POST stomp/queue/q", "1")?.ok()?;
     for (name, value) in [
         ("origin", "https://other.example"),
@@ -165,10 +161,8 @@ fn a_reload_applies_to_buffered_messages_and_open_streams() -> Result<()> {
     let gateway = TestGateway::new(&brokers);
     let reader = gateway.client().login("reader", "reader");
     let kept = send(&reader, "GET nats/a.*?wait=0&keep=1m", "")?.ok()?;
-    let (mut literal, mut wildcard) = (
-        EventStream::open(&reader, "nats/a.secret", "")?,
-        EventStream::open(&reader, "nats/a.*", "")?,
-    );
+    let mut literal = EventStream::open(&reader, "nats/a.secret", "")?;
+    let mut wildcard = EventStream::open(&reader, "nats/a.*", "")?;
     let start = wildcard.last_event_id.clone();
     gateway.request_ok("POST nats/a.secret", "secret")?;
     literal.expect("secret")?;

@@ -149,7 +149,8 @@ impl EventStream {
 
     /// Returns the type and data of the next event.
     fn next(&mut self) -> Result<(String, Value)> {
-        let (mut kind, mut data) = (String::new(), Value::Null);
+        let mut kind = String::new();
+        let mut data = Value::Null;
         loop {
             let Some(end) = self.buffer.find('\n') else {
                 self.buffer += str::from_utf8(&self.connection.read_chunk()?.context("the stream ended")?)?;
@@ -186,10 +187,8 @@ fn start(nodes: usize) -> Result<Brokers> {
 }
 
 fn run_all_scenarios(nodes: usize) -> Result<()> {
-    let (brokers, scenarios) = (
-        start(nodes)?,
-        [protocols::SCENARIOS, reads::SCENARIOS, guards::SCENARIOS].concat(),
-    );
+    let brokers = start(nodes)?;
+    let scenarios = [protocols::SCENARIOS, reads::SCENARIOS, guards::SCENARIOS].concat();
     let results = in_parallel(&scenarios, |(_, run)| run(&TestGateway::new(&brokers)));
     brokers.report(
         scenarios

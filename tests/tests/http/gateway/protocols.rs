@@ -92,7 +92,8 @@ fn check_shared_subscriptions(gateway: &TestGateway) -> Result<()> {
     ] {
         let poll =
             |cursor: &str| gateway.request_ok(&format!("GET {read}&keep=1m&wait=200ms&after={cursor}"), "");
-        let (mut members, mut seen) = ([poll("")?, poll("")?], Vec::new());
+        let mut members = [poll("")?, poll("")?];
+        let mut seen = Vec::new();
         gateway.brokers.propagate_interest()?;
         for payload in ["1", "2", "3", "4"] {
             gateway.request_ok(&format!("POST {publish}"), payload)?;

@@ -70,7 +70,8 @@ fn check_event_stream_resumption(gateway: &TestGateway) -> Result<()> {
         ("nats/feed.a", "replay=new"),
         ("amqp/queues/feed", "offset=first"),
     ] {
-        let (read, publish) = (format!("{path}?{query}"), format!("POST {path}"));
+        let read = format!("{path}?{query}");
+        let publish = format!("POST {path}");
         let mut events = gateway.open_event_stream(&read, "")?;
         gateway.request_ok(&publish, "1\r\nid: forged\n\n")?;
         events.expect("1\r\nid: forged\n\n")?;

@@ -103,7 +103,8 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
         .iter()
         .position(|address| broker["port"] == address.port());
     drop(nodes.remove(index.context("no coordinator")?));
-    let (mut values, mut turn) = (std::collections::BTreeSet::new(), 0);
+    let mut values = std::collections::BTreeSet::new();
+    let mut turn = 0;
     retry(WAIT_TIMEOUT, || {
         turn += 1;
         values.extend(

@@ -93,10 +93,8 @@ fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
         );
         assert!(code.to_string().starts_with(&response.status.to_string()));
     }
-    let (records, avro) = (
-        format!("{instance}/records"),
-        client.with_header("accept", "application/vnd.kafka.avro.v2+json"),
-    );
+    let records = format!("{instance}/records");
+    let avro = client.with_header("accept", "application/vnd.kafka.avro.v2+json");
     assert_eq!(avro.get(&records)?.json()?["error_code"], 40601);
     assert_eq!(client.open("HEAD", &records, b"")?.read_head()?.status, 405);
     assert_eq!(client.get("/topics/none")?.json()?["error_code"], 40403);

@@ -145,10 +145,8 @@ fn check_embedded_formats([a, b, c]: &[Client; 3]) -> Result<()> {
             json!([{"s": "é"}]),
         ),
     ] {
-        let (values, path) = (
-            values.as_array().context("no array")?,
-            format!("/topics/{format}"),
-        );
+        let values = values.as_array().context("no array")?;
+        let path = format!("/topics/{format}");
         let records: Value = values
             .iter()
             .map(|value| json!({"key": value, "value": value}))

@@ -9,7 +9,8 @@ use super::{cluster_path, create_subscribed_instance, create_topic, field_values
 
 pub fn check_v3_resources([a, b, c]: &[Client; 3]) -> Result<()> {
     let follow = |link: &Value| c.get(&path_of(&link["related"])?)?.ok();
-    let (cluster, topic) = (cluster_path(a)?, create_topic(a, "v3", 1)?);
+    let cluster = cluster_path(a)?;
+    let topic = create_topic(a, "v3", 1)?;
     assert!(
         field_values(&b.get(&format!("{cluster}/topics"))?.ok()?["data"], "topic_name")
             .contains(&json!("v3"))

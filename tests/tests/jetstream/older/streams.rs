@@ -122,7 +122,8 @@ pub async fn check_numbered_messages(
     let expected = sequences
         .into_iter()
         .map(|sequence| (sequence, sequence.to_string()));
-    let (messages, expected): (Vec<_>, Vec<_>) = (messages.collect(), expected.collect());
+    let messages: Vec<_> = messages.collect();
+    let expected: Vec<_> = expected.collect();
     ensure!(messages == expected, "{stream} has {messages:?}");
     Ok(())
 }

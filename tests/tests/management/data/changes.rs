@@ -14,7 +14,8 @@ const DEAD_QUEUE_QUERY: &str = "kind=queue&name=dead&limit=1000";
 #[test]
 fn publishing_needs_a_role_and_a_permission() -> Result<()> {
     let (server, admin) = start()?;
-    let (limited, viewer) = (User::new(&server, "limited")?, User::new(&server, "viewer")?);
+    let limited = User::new(&server, "limited")?;
+    let viewer = User::new(&server, "viewer")?;
     admin.create_stream("a", json!({}))?;
     admin.create_topic("secret", 1, json!({}))?;
     admin.declare_dead_lettering_queue("secret")?;
@@ -181,10 +182,8 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
             &Message::new(number.repeat(50_000)).with(Property::Expiry, "1"),
         )?;
     }
-    let (dead, jobs) = (
-        "kind=queue&name=dead&max_bytes=2",
-        "kind=queue&name=jobs&max_bytes=2",
-    );
+    let dead = "kind=queue&name=dead&max_bytes=2";
+    let jobs = "kind=queue&name=jobs&max_bytes=2";
     admin.await_messages(dead, &numbers.join(" "))?;
     admin.await_messages(jobs, "")?;
     let _replay = admin.http.with_header("content-type", "application/json").open(

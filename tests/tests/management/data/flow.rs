@@ -23,7 +23,8 @@ fn await_flow(user: &User, query: &str, expected: &[&str]) -> Result<Value> {
                 .unwrap_or(&Value::Null)
         };
         let line = |edge: &Value| {
-            let (from, to) = (node(&edge["from"]), node(&edge["to"]));
+            let from = node(&edge["from"]);
+            let to = node(&edge["to"]);
             let name = if to["kind"] == "subscriber" {
                 "protocol"
             } else {
@@ -81,10 +82,8 @@ fn a_flow_shows_every_destination_of_a_published_message() -> Result<()> {
         .connect(Protocol::Mqtt)?
         .create_durable("member", "$share.pool.a.>")?;
     let _consumer = admin.endpoint.resume(Protocol::Amqp, "bound", "")?;
-    let (mut mqtt, mut stomp) = (
-        Mqtt::session(&admin.endpoint, "online")?,
-        admin.endpoint.connect(Protocol::Stomp)?,
-    );
+    let mut mqtt = Mqtt::session(&admin.endpoint, "online")?;
+    let mut stomp = admin.endpoint.connect(Protocol::Stomp)?;
     mqtt.subscribe("out.>")?;
     stomp.subscribe("again.>")?;
     nats.join_queue_group("a.*", "workers")?;

@@ -158,7 +158,8 @@ impl CrossingHistory {
     pub fn check_delivery(&self, name: &str, received: &ReaderHistory, findings: &Findings) {
         for (&writer, sent) in &self.writers {
             if let Some((first, at_ms)) = self.missing(writer, received).last() {
-                let (lost, all) = (self.missing(writer, received).count(), sent.acknowledged.len());
+                let lost = self.missing(writer, received).count();
+                let all = sent.acknowledged.len();
                 let description = format!(
                     "{writer} to {name}: {lost} of {all}; the first is {first}, acknowledged at {at_ms} ms"
                 );
@@ -256,7 +257,8 @@ mod tests {
     }
 
     fn check(history: &CrossingHistory, messages: &[&Message]) -> Vec<Violation> {
-        let (mut received, findings) = (ReaderHistory::default(), Findings::default());
+        let mut received = ReaderHistory::default();
+        let findings = Findings::default();
         messages.iter().for_each(|message| received.add(message, 0));
         history.check_delivery("test", &received, &findings);
         received.check_duplicates("test", &findings);
@@ -278,8 +280,10 @@ mod tests {
     #[test]
     fn only_acknowledged_messages_must_arrive() {
         let mut history = CrossingHistory::new(&[Mqtt, Kafka]);
-        let (first, other) = (store(&mut history, Mqtt), store(&mut history, Kafka));
-        let (unanswered, last) = (Message::new(history.next_body(Mqtt)), store(&mut history, Mqtt));
+        let first = store(&mut history, Mqtt);
+        let other = store(&mut history, Kafka);
+        let unanswered = Message::new(history.next_body(Mqtt));
+        let last = store(&mut history, Mqtt);
         assert_eq!(check(&history, &[&first, &other, &last]), []);
         assert_eq!(check(&history, &[&first, &other, &last, &unanswered]), []);
         assert_eq!(check(&history, &[&other, &unanswered, &last]), [Violation::Lost]);
@@ -333,7 +337,8 @@ mod tests {
     fn one_writer_does_not_hide_the_stall_of_another() {
         let mut history = CrossingHistory::new(&[Mqtt, Kafka]);
         let mark = history.mark(0);
-        let (message, record) = (store(&mut history, Mqtt), store(&mut history, Kafka));
+        let message = store(&mut history, Mqtt);
+        let record = store(&mut history, Kafka);
         for (reader, message) in [(Mqtt, &message), (Kafka, &message), (Kafka, &record)] {
             history.record_poll(reader, Some(message), 0);
         }

@@ -51,7 +51,8 @@ impl CrossProtocolWorkload {
             replicas: nodes.len().min(5),
             timeout: RESPONSE_TIMEOUT,
         };
-        let (mut protocols, mut setup_errors) = (Vec::new(), Vec::new());
+        let mut protocols = Vec::new();
+        let mut setup_errors = Vec::new();
         for protocol in Protocol::ALL {
             let node = Endpoint {
                 timeout: STALL_TIMEOUT,
@@ -89,7 +90,8 @@ impl CrossProtocolWorkload {
 
     /// Checks that every reader receives a new message from every writer. Call this once the cluster has healed.
     pub async fn check_progress(&self) {
-        let (shared, start) = (&self.shared, Instant::now());
+        let shared = &self.shared;
+        let start = Instant::now();
         let mark = shared.history().mark(shared.world.now_ms());
         while !shared.history().find_stalls(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
             shared.world.sleep_before_retry().await;
@@ -207,7 +209,8 @@ impl Shared {
         while !self.history().is_stopped() {
             pause(POLL_TIMEOUT);
         }
-        let (name, findings) = (format!("{protocol}-offline"), &self.world.findings);
+        let name = format!("{protocol}-offline");
+        let findings = &self.world.findings;
         let mut received = ReaderHistory::default();
         let drained = retry(STALL_TIMEOUT, || {
             received.reconnect();

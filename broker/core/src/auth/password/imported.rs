@@ -85,7 +85,8 @@ impl ImportedHash {
             }
             _ => return None,
         };
-        let (salt, digest) = (STANDARD.decode(salt).ok()?, STANDARD.decode(digest).ok()?);
+        let salt = STANDARD.decode(salt).ok()?;
+        let digest = STANDARD.decode(digest).ok()?;
         let is_valid = (1..=MAX_SALT_BYTES).contains(&salt.len()) && digest.len() == 64;
         is_valid.then_some(Self {
             algorithm,
@@ -109,7 +110,8 @@ impl ImportedHash {
     }
 
     pub(super) fn verify(&self, password: &str) -> bool {
-        let (salt, password) = (self.salt.as_slice(), password.as_bytes());
+        let salt = self.salt.as_slice();
+        let password = password.as_bytes();
         let digest: Vec<u8> = match self.algorithm {
             Algorithm::MosquittoSha512 => Sha512::digest([password, salt].concat()).to_vec(),
             Algorithm::MosquittoPbkdf2 { iterations } => {

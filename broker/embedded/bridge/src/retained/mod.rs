@@ -62,7 +62,9 @@ impl Relay<'_> {
         filters: &[String],
         keep: fn(Publish) -> T,
     ) -> Result<HashMap<String, (LocalRetained, T)>> {
-        let (via, mapping, mut found) = (self.via, &self.bridge.topics, HashMap::new());
+        let via = self.via;
+        let mapping = &self.bridge.topics;
+        let mut found = HashMap::new();
         let mut visit = |seq, packet: &[u8]| {
             if found.len() < MAX_TOPICS
                 && let Ok(Some(Packet::Publish(mut message))) = read(Version::V5, &mut BytesMut::from(packet))
@@ -182,10 +184,8 @@ impl Relay<'_> {
         }
         let mut obsolete = Vec::new();
         for (topic, (local, ())) in values {
-            let (is_outbound, is_shared) = (
-                self.outbound_topic(&topic).is_some(),
-                self.is_bidirectional(&topic),
-            );
+            let is_outbound = self.outbound_topic(&topic).is_some();
+            let is_shared = self.is_bidirectional(&topic);
             let tracker = &mut self.peer_state.tracker;
             let is_own = is_outbound && local.digest != ABSENT_DIGEST && !local.is_from_peer;
             if bridge.config.resend_retained && is_own && !tracker.is_in_transit(&topic) {
@@ -241,7 +241,8 @@ impl Relay<'_> {
             return Ok(Vec::new());
         };
         self.wait_for_empty_queue(Duration::MAX).await?;
-        let (mapping, mut probes) = (&self.bridge.topics, Vec::new());
+        let mapping = &self.bridge.topics;
+        let mut probes = Vec::new();
         let mut values = self.read_local_retained(store, topics, drop).await?;
         for topic in topics {
             let (local, ()) = values.remove(topic).unwrap_or_default();
@@ -316,7 +317,8 @@ impl Relay<'_> {
         };
         self.relay_until(|relay| !relay.peer_state.tracker.changes.is_empty())
             .await?;
-        let (bridge, mut topics) = (self.bridge, self.peer_state.tracker.begin_round());
+        let bridge = self.bridge;
+        let mut topics = self.peer_state.tracker.begin_round();
         for topic in topics.extract_if(.., |topic| bridge.topics.retained_target(topic).is_none()) {
             self.peer_state.tracker.changes.remove(&topic);
         }
@@ -336,7 +338,9 @@ impl Relay<'_> {
         // If a value that was just read is still queued for the peer, delivering it marks its topic as no longer quiet.
         self.await_delivery(store).await?;
         self.flush(FlowDirection::Out).await?;
-        let (mut saved, mut removed, mut unseen) = (Vec::new(), Vec::new(), Vec::new());
+        let mut saved = Vec::new();
+        let mut removed = Vec::new();
+        let mut unseen = Vec::new();
         for topic in topics {
             let (local, message) = values.remove(topic).unwrap_or_default();
             match (

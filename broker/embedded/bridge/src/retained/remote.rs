@@ -63,7 +63,8 @@ impl Relay<'_> {
     /// Returns the filters to read on the snapshot connection. QoS 0 filters are omitted: reading them on the session puts no
     /// acknowledged message at risk.
     pub(super) fn snapshot_filters(&self) -> Vec<String> {
-        let (bridge, granted) = (self.bridge, &self.peer_state.subscriptions.granted);
+        let bridge = self.bridge;
+        let granted = &self.peer_state.subscriptions.granted;
         if !bridge.config.snapshot_connection || self.store.is_none() {
             return Vec::new();
         }
@@ -267,10 +268,8 @@ impl Relay<'_> {
             .as_mut()
             .take_output()
             .unwrap_or(Err(BridgeError::Timeout("CONNECT")));
-        let (second, failures) = (
-            second.map(|(link, _)| RetainedReader::new(link)),
-            &mut self.peer_state.snapshot_failures,
-        );
+        let second = second.map(|(link, _)| RetainedReader::new(link));
+        let failures = &mut self.peer_state.snapshot_failures;
         let Some(ended) = ended else {
             failures.takeover_score = 0;
             second

@@ -111,7 +111,9 @@ pub(crate) async fn load(
     bridge: &Bridge,
     store: &BridgeStore,
 ) -> Result<(HashMap<String, SyncRecord>, Filters), StoreError> {
-    let (mut rows, mut filters, mut obsolete) = (HashMap::new(), Filters::new(), Vec::new());
+    let mut rows = HashMap::new();
+    let mut filters = Filters::new();
+    let mut obsolete = Vec::new();
     let mut visit = |version, bytes: &[u8]| match SyncRecord::decode(bytes) {
         Some((row, topic, to)) if destination_digest(bridge, topic) == Some(to) => {
             rows.insert(topic.to_owned(), SyncRecord { version, ..row });

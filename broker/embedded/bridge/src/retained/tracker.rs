@@ -339,7 +339,8 @@ mod tests {
     #[test]
     fn a_repair_waits_for_the_message_of_a_stored_value() {
         for (is_routed, expected) in [(true, Action::Save), (false, Action::Push)] {
-            let (mut tracker, start) = (RetainedTracker::default(), Instant::now());
+            let mut tracker = RetainedTracker::default();
+            let start = Instant::now();
             let message = |payload| Publish::new("a", QoS::ExactlyOnce, payload, None);
             let stored = LocalRetained {
                 seq: 2,

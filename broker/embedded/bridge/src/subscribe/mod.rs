@@ -187,7 +187,8 @@ impl Relay<'_> {
     /// Subscribes to get the retained messages of `filters`. The `permanent` ones are immediately subscribed again without the
     /// subscription identifier, so that live messages lack it. Returns the number of SUBSCRIBE packets written.
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
-        let (writer, has_ids) = (&mut self.peer.outbox.writer, self.outward.limits.subscription_ids);
+        let writer = &mut self.peer.outbox.writer;
+        let has_ids = self.outward.limits.subscription_ids;
         self.peer_state.tracker.peer_sends_subscription_ids &= has_ids;
         writer.subscribe(
             filters,
@@ -232,10 +233,8 @@ impl Relay<'_> {
         read: &HashMap<String, usize>,
         is_new_session: bool,
     ) -> Result<Vec<String>> {
-        let (wanted, known) = (
-            self.bridge.topics.filters(FlowDirection::In),
-            &mut self.peer_state.subscriptions,
-        );
+        let wanted = self.bridge.topics.filters(FlowDirection::In);
+        let known = &mut self.peer_state.subscriptions;
         known.confirmed.retain_valid(
             &wanted,
             |filter| known.working.contains(filter),
@@ -266,8 +265,11 @@ impl Relay<'_> {
 
     /// Subscribes to the inbound filters. Returns those whose retained values are being compared.
     async fn subscribe(&mut self, round: Round<'_>) -> Result<Vec<String>> {
-        let (bridge, mut mirrored) = (self.bridge, Vec::new());
-        let (start, is_v5, mut has_requested) = (Instant::now(), bridge.config.version == Version::V5, false);
+        let bridge = self.bridge;
+        let mut mirrored = Vec::new();
+        let start = Instant::now();
+        let is_v5 = bridge.config.version == Version::V5;
+        let mut has_requested = false;
         for (filter, qos) in bridge.topics.filters(FlowDirection::In) {
             let is_mirrored = self.store.is_some() && bridge.topics.reconciles_retained(&filter);
             let known = &self.peer_state.subscriptions;
@@ -296,10 +298,8 @@ impl Relay<'_> {
                 }
                 Round::Compare { .. } => known.may_be_lost && !known.working.contains(&filter),
             };
-            let (known, is_compared) = (
-                &mut self.peer_state.subscriptions,
-                is_mirrored && round != Round::Early,
-            );
+            let known = &mut self.peer_state.subscriptions;
+            let is_compared = is_mirrored && round != Round::Early;
             let refusal = if !is_filter(&filter) {
                 Some("prefix and filter do not form a valid filter".to_owned())
             } else if known.has_failed_repeatedly(&filter) {
@@ -351,7 +351,8 @@ impl Relay<'_> {
     /// Requests the retained messages of single topics, by subscribing to them briefly. Returns the topics whose subscription
     /// was granted.
     pub(crate) async fn request_topic_values(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
-        let (wanted, mut granted) = (self.bridge.topics.filters(FlowDirection::In), Vec::new());
+        let wanted = self.bridge.topics.filters(FlowDirection::In);
+        let mut granted = Vec::new();
         for (index, chunk) in topics.chunks(FILTERS_PER_PACKET).enumerate() {
             if self.peer_state.subscriptions.has_failed_repeatedly(PROBE_KEY) {
                 break;
@@ -359,7 +360,9 @@ impl Relay<'_> {
             if index > 0 && !self.peer_state.tracker.peer_sends_subscription_ids {
                 self.wait_for_empty_queue(MAX_PROBE_WAIT).await?;
             }
-            let (mut filters, mut kept, mut temporary) = (Vec::new(), Vec::new(), Vec::new());
+            let mut filters = Vec::new();
+            let mut kept = Vec::new();
+            let mut temporary = Vec::new();
             for request_topic_values @ (topic, _) in chunk {
                 let permanent = wanted.iter().find(|(filter, _)| filter == topic);
                 filters.push(permanent.unwrap_or(request_topic_values).clone());
@@ -413,7 +416,8 @@ impl Relay<'_> {
     /// Waits, for at most `limit`, until the peer has no messages queued for the bridge. It has some only while its in-flight
     /// window is full; the window's size is unknown, but a ping shows how much of it is in use.
     pub(crate) async fn wait_for_empty_queue(&mut self, limit: Duration) -> Result<()> {
-        let (start, mut peak) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut peak = 0;
         while start.elapsed() < limit {
             let in_use = self.measure_inflight().await?;
             // Mosquitto exceeds its in-flight window after a reconnect, so a drop from a high peak does not at first prove that

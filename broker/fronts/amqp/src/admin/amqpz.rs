@@ -71,7 +71,8 @@ struct ConnectionQuery {
 pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     let front = Arc::clone(front);
     of_function(move |request| {
-        let (front, node) = (Arc::clone(&front), node.clone());
+        let front = Arc::clone(&front);
+        let node = node.clone();
         async move {
             let options = match parse_query(&request) {
                 Ok(options) => options,

@@ -96,7 +96,8 @@ pub(crate) fn process(
 }
 
 fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progress, CloseReason> {
-    let (mut used, mut needs) = (0, 0);
+    let mut used = 0;
+    let mut needs = 0;
     while used < data.len() && !conn.is_closed() && !connection.is_closing() {
         let (has_protocol_header, is_busy, max_frame_bytes) = {
             let session = connection.session.borrow();

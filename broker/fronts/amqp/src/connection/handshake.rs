@@ -45,7 +45,8 @@ const CAPABILITIES: [&str; 9] = [
 
 /// Sends `connection.start` after a valid protocol header.
 pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
-    let (mut capabilities, mut properties) = (Vec::new(), Vec::new());
+    let mut capabilities = Vec::new();
+    let mut properties = Vec::new();
     let capabilities = Table::build(
         &mut capabilities,
         CAPABILITIES.map(|name| (name, Value::Bool(true))),

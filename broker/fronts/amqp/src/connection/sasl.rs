@@ -75,7 +75,8 @@ pub(crate) fn authenticate(
     login: &Login,
     then: impl FnOnce(&Connection, &Rc<Conn>, Option<Principal>) -> Result<(), CloseReason> + 'static,
 ) -> Result<(), CloseReason> {
-    let (front, config) = (&connection.local.front, connection.local.front.config.load());
+    let front = &connection.local.front;
+    let config = connection.local.front.config.load();
     let mut credentials = Credentials::password(&login.user, &login.password);
     if login.is_external {
         credentials.certificate = Certificate::UnknownUser;

@@ -94,7 +94,8 @@ pub(crate) fn get(
     let requester = queue::requester_of(connection, conn)?;
     requester.check_permission(|principal| permissions::read_queue(principal, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (no_ack, queue_name) = (get.no_ack, name.clone());
+    let no_ack = get.no_ack;
+    let queue_name = name.clone();
     let work = async move {
         let stream = requester.find(&store, &queue_name).await?;
         if store.queues.is_stream_queue(&stream) {

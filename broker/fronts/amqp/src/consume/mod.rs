@@ -98,7 +98,8 @@ pub(crate) fn consume(
             Ok((stream, is_stream_queue))
         }
     };
-    let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
+    let no_ack = consume.no_ack;
+    let no_wait = consume.no_wait;
     run_task(
         connection,
         (number, method),
@@ -218,7 +219,8 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
 pub(crate) fn on_queue_deleted(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     let to_notify = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;
-        let (channel_number, kind) = (reader.channel, reader.kind.clone());
+        let channel_number = reader.channel;
+        let kind = reader.kind.clone();
         let channel = client.channels.get_mut(&channel_number)?;
         channel.getters.retain(|_, reader| *reader != number);
         match kind {

@@ -74,7 +74,8 @@ mod tests {
     use super::*;
 
     fn written_confirms(confirms: &mut Confirms) -> Vec<(u64, bool, bool)> {
-        let (mut out, mut frames) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut frames = Vec::new();
         confirms.write(&mut out, 1);
         let mut rest = &out[..];
         while let Ok(Parsed::Frame(frame, len)) = parse(rest, 4096) {

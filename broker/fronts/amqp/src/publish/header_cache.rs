@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn cached_results_equal_uncached_ones() {
-        let (mut written, mut read) = (EncodeCache::default(), DecodeCache::default());
+        let mut written = EncodeCache::default();
+        let mut read = DecodeCache::default();
         let addresses: [ExchangeRoute<'_>; 4] =
             [None, Some(("e", b"k")), Some(("e", b"l")), Some(("f", b"l"))];
         for address in addresses {

@@ -117,7 +117,8 @@ fn extract_extra_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> 
     let Some(table) = properties.headers else {
         return Ok(Vec::new());
     };
-    let (mut more, mut bytes) = (Vec::new(), 0);
+    let mut more = Vec::new();
+    let mut bytes = 0;
     for name in [CC, BCC] {
         let bad = || Refusal::precondition(format!("header '{name}' is not a list of routing keys"));
         match table.get(name) {
@@ -143,7 +144,8 @@ fn extract_extra_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> 
             .filter(|(name, _)| name.0 != BCC.as_bytes())
             .map(|(name, value)| (String::from_utf8_lossy(name.0), value))
             .collect();
-        let (mut buffer, mut raw) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut raw = Vec::new();
         let fields = fields.iter().map(|(name, value)| (&**name, *value));
         let headers = Some(Table::build(&mut buffer, fields));
         encode::properties(
@@ -247,7 +249,8 @@ fn send_to_queues(
     (store, names): (Arc<Backend>, Vec<Box<str>>),
 ) -> Result<(), Refusal> {
     let account = queue::account(connection);
-    let (mut queues, mut missing) = (Vec::new(), Vec::new());
+    let mut queues = Vec::new();
+    let mut missing = Vec::new();
     for name in &names {
         let stream = stream_name_of(name);
         match store.streams.find(&account, &stream) {

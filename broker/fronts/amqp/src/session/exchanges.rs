@@ -102,7 +102,8 @@ pub(crate) fn delete(
     method: MethodId,
 ) -> Result<(), Refusal> {
     check_not_default(delete.exchange)?;
-    let (name, if_unused): (Box<str>, _) = (delete.exchange.into(), delete.if_unused);
+    let name: Box<str> = delete.exchange.into();
+    let if_unused = delete.if_unused;
     let work = async move |store: Arc<Backend>, requester: QueueRequester| {
         let deleted = store
             .queues

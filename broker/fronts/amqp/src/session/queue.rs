@@ -158,7 +158,8 @@ pub(crate) fn declare(
         ..QueueDeclaration::default()
     };
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (no_wait, creates) = (declare.no_wait, declaration.create_if_missing);
+    let no_wait = declare.no_wait;
+    let creates = declaration.create_if_missing;
     let work = async move {
         let stream = declare_queue(&requester, &store, &declaration).await?;
         let counts = counts(&store, &stream).await;
@@ -239,7 +240,8 @@ pub(crate) fn delete(
     let name = resolve_queue_name(connection, number, delete.queue)?;
     let requester = requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (conditions, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
+    let conditions = (delete.if_unused, delete.if_empty);
+    let no_wait = delete.no_wait;
     let queue_name = name.clone();
     let work = async move { Ok(delete_queue(&requester, &store, &queue_name, conditions).await?) };
     run_task(

@@ -132,13 +132,13 @@ impl Client {
 
     /// Adds or removes a binding.
     pub async fn set_binding(&mut self, binding: &Binding<'_>, exists: bool) -> Result<()> {
-        let (source, destination, routing_key) = (
-            check_short_string(binding.source)?,
-            check_short_string(binding.destination)?,
-            check_short_string(binding.key)?,
-        );
+        let source = check_short_string(binding.source)?;
+        let destination = check_short_string(binding.destination)?;
+        let routing_key = check_short_string(binding.key)?;
         let encoded = table(binding.arguments)?;
-        let (ticket, no_wait, arguments) = (0, false, Table::new(&encoded)?);
+        let ticket = 0;
+        let no_wait = false;
+        let arguments = Table::new(&encoded)?;
         self.call(match (binding.to_exchange, exists) {
             (true, true) => ExchangeBind {
                 ticket,

@@ -14,7 +14,8 @@ pub fn table(fields: &Map<String, Value>) -> Result<Vec<u8>> {
 fn encode_table(fields: &Map<String, Value>, depth: usize) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for (name, value) in fields {
-        let (mut entry, mut nested) = (Vec::new(), Vec::new());
+        let mut entry = Vec::new();
+        let mut nested = Vec::new();
         out.extend(
             Table::build(
                 &mut entry,

@@ -78,7 +78,8 @@ impl Client {
             state,
         };
         client.link.pipe.write(wire::PROTOCOL_HEADER);
-        let (mut inner, mut outer) = (Vec::new(), Vec::new());
+        let mut inner = Vec::new();
+        let mut outer = Vec::new();
         let capabilities = Table::build(
             &mut inner,
             ["authentication_failure_close", "consumer_cancel_notify"]
@@ -127,17 +128,16 @@ impl Client {
 
     /// Sends a message without waiting for its [confirmation](Self::confirm).
     pub async fn publish(&mut self, message: &Publish<'_>) -> Result<()> {
-        let (exchange, routing_key) = (
-            ShortBytes(check_short_string(message.exchange)?.as_bytes()),
-            ShortBytes(check_short_string(message.key)?.as_bytes()),
-        );
+        let exchange = ShortBytes(check_short_string(message.exchange)?.as_bytes());
+        let routing_key = ShortBytes(check_short_string(message.key)?.as_bytes());
         self.wait(MAX_UNCONFIRMED).await?;
         self.link.writable().await?;
         if self.state.published == 0 {
             self.send_request(PUBLISH_CHANNEL, wire::ChannelOpen { out_of_band: "" }.into());
             self.send_request(PUBLISH_CHANNEL, wire::ConfirmSelect { no_wait: false }.into());
         }
-        let (mut out, mut properties) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut properties = Vec::new();
         encode::properties(&mut properties, &message.properties);
         let method = wire::BasicPublish {
             ticket: 0,
@@ -175,7 +175,8 @@ impl Client {
         prefetch_count: u16,
         arguments: &Map<String, Value>,
     ) -> Result<()> {
-        let (queue, arguments) = (check_short_string(queue)?, table(arguments)?);
+        let queue = check_short_string(queue)?;
+        let arguments = table(arguments)?;
         self.send_request(
             MAIN_CHANNEL,
             wire::BasicQos {

@@ -111,10 +111,8 @@ impl Encoder for NoFrames {
 }
 
 fn decode(run: &Run<'_>, entry: &Entry) -> Message {
-    let ((block, payload), to) = (
-        run.body(entry).split_at(entry.header_len as usize),
-        run.reply(entry),
-    );
+    let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
+    let to = run.reply(entry);
     let headers = nats::decode(block);
     let mut message = Message {
         address: text(run.subject),

@@ -86,20 +86,21 @@ impl Drop for PendingResponse {
 
 impl Client {
     pub fn connect(clients: &Arc<Clients>, principal: &Principal) -> Self {
-        let (node, reloads) = (&clients.node, clients.access.reloads());
+        let node = &clients.node;
+        let reloads = clients.access.reloads();
         let principal = clients
             .access
             .renew(principal)
             .unwrap_or_else(|_| Principal::unauthenticated(Arc::clone(principal.account())));
-        let (handle, shared) = (
-            ConnHandle {
-                node: Arc::clone(node),
-                worker: node.assign_worker(),
-                conn: node.next_conn_id(),
-            },
-            Arc::default(),
-        );
-        let (id, io, conn_principal) = (handle.conn, ClientIo(Arc::clone(&shared)), principal.clone());
+        let handle = ConnHandle {
+            node: Arc::clone(node),
+            worker: node.assign_worker(),
+            conn: node.next_conn_id(),
+        };
+        let shared = Arc::default();
+        let id = handle.conn;
+        let io = ClientIo(Arc::clone(&shared));
+        let conn_principal = principal.clone();
         node.call(handle.worker, move |worker| {
             let conn = Conn::new(id, conn_principal.account().id, &NoFrames, Box::new(io));
             conn.set_filters_runs(true);
@@ -126,11 +127,9 @@ impl Client {
     /// Subscribes, and unsubscribes automatically after `limit` messages. 0 means no limit.
     pub async fn subscribe_up_to(&mut self, filter: &str, queue: Option<&str>, limit: u64) -> Result<()> {
         self.authorize_filter(filter, queue)?;
-        let (id, filter, queue) = (
-            subscription_id(LIVE_PREFIX, filter),
-            filter.to_owned(),
-            queue.map(str::to_owned),
-        );
+        let id = subscription_id(LIVE_PREFIX, filter);
+        let filter = filter.to_owned();
+        let queue = queue.map(str::to_owned);
         self.on_worker(move |worker, conn| {
             worker.subscribe(conn, filter.as_bytes(), queue.as_deref().map(str::as_bytes), &id)?;
             conn.subscription(&id)
@@ -221,7 +220,8 @@ impl Client {
     }
 
     async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<PendingResponse> {
-        let (inbox, (response, receiver)) = (self.new_inbox(), oneshot::channel());
+        let inbox = self.new_inbox();
+        let (response, receiver) = oneshot::channel();
         self.shared.requests.lock().insert(
             inbox.clone().into_bytes(),
             Request {

@@ -43,10 +43,8 @@ impl Client {
     /// Sends a core NATS publish. Durable destinations receive it, but nothing is confirmed.
     pub async fn send(&self, message: &Publish<'_>) -> Result<()> {
         let (subject, block) = self.encode(message)?;
-        let (buffer, reply_len) = (
-            [message.reply.as_bytes(), &block, message.payload].concat(),
-            message.reply.len(),
-        );
+        let buffer = [message.reply.as_bytes(), &block, message.payload].concat();
+        let reply_len = message.reply.len();
         let mut is_stalled = self
             .on_worker(move |worker, conn| {
                 let (reply, body) = buffer.split_at(reply_len);
@@ -99,7 +97,8 @@ impl Client {
             return self.publish_to_stream(message).await;
         }
         let headers = with_reply(&block, message.reply.as_bytes()).into_owned();
-        let (payload, id) = (message.payload.to_vec(), message.id.to_owned());
+        let payload = message.payload.to_vec();
+        let id = message.id.to_owned();
         let outcome = self
             .on_worker(move |worker, conn| {
                 let sender = Sender::new(worker, conn, routes.as_ref());
@@ -177,12 +176,11 @@ impl Client {
             [] => header_block(message.headers)?,
             encoded => encoded.to_vec(),
         };
-        let (bytes, limit) = (
-            block.len() + message.payload.len(),
-            self.principal
-                .max_payload()
-                .min((self.clients.nats_max_payload)()),
-        );
+        let bytes = block.len() + message.payload.len();
+        let limit = self
+            .principal
+            .max_payload()
+            .min((self.clients.nats_max_payload)());
         if bytes > limit {
             return Err(Kind::TooLarge.with_message(format!(
                 "message size {bytes} exceeds max_payload of {limit} bytes"

@@ -67,7 +67,8 @@ struct Request {
 impl Client {
     /// Deletes a durable consumer of the stream that captures `filter`, or of the named one.
     pub async fn delete_durable(&mut self, filter: &str, stream: Option<&str>, durable: &str) -> Result<()> {
-        let (durable, stream) = (check_name(durable)?, self.resolve_stream(filter, stream).await?);
+        let durable = check_name(durable)?;
+        let stream = self.resolve_stream(filter, stream).await?;
         self.api(&format!("CONSUMER.DELETE.{stream}.{durable}"), &Value::Null)
             .await
             .map(drop)
@@ -143,12 +144,10 @@ impl Pull {
             expires: PULL_EXPIRY.min(Duration::from_nanos(limit("max_expires"))),
             ack_wait: (config["ack_policy"] != "none").then(|| Duration::from_nanos(limit("ack_wait"))),
         };
-        let (inbox, replay_position) = (
-            Inbox::default(),
-            info["delivered"]["stream_seq"]
-                .as_u64()
-                .filter(|_| durable.is_none()),
-        );
+        let inbox = Inbox::default();
+        let replay_position = info["delivered"]["stream_seq"]
+            .as_u64()
+            .filter(|_| durable.is_none());
         if matches!(start, Start::Sequence(first) if replay_position >= Some(*first)) {
             inbox.note_gap();
         }
@@ -177,7 +176,8 @@ impl Pull {
             self.client.subscribe_inbox(PULL_PREFIX, inbox.clone()).await?;
             self.reply = Some(inbox);
         }
-        let (waits, limits) = (self.is_drained, &self.limits);
+        let waits = self.is_drained;
+        let limits = &self.limits;
         let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
         let (body, timeout) = if waits {
             (

@@ -108,7 +108,9 @@ impl<S: Session> Connection<S> {
         greeting: Option<S::Greeting>,
         early: Vec<u8>,
     ) {
-        let (node, now, greeted) = (local.front.node(), info.start, greeting.is_some());
+        let node = local.front.node();
+        let now = info.start;
+        let greeted = greeting.is_some();
         let id = greeting
             .as_ref()
             .and_then(S::greeted_id)

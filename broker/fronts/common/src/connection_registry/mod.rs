@@ -140,7 +140,8 @@ impl<S: InspectSession> Local<S> {
     fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
         let visit_pair = |pair: &ConnectionPair<S>| {
             let ConnectionPair { conn, connection } = pair;
-            let (session, facts) = (connection.session.borrow(), &connection.info);
+            let session = connection.session.borrow();
+            let facts = &connection.info;
             if let Some(principal) = session.principal().filter(|_| !connection.is_closing()) {
                 visit(&Client {
                     id: conn.id(),

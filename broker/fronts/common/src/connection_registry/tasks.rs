@@ -66,7 +66,8 @@ impl Registry {
     /// Totals of one account, or of all accounts if `None`.
     pub fn totals(&self, account: Option<AccountId>) -> Totals {
         let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
-        let (connections, mut sum) = (self.0.lock(), Totals::default());
+        let connections = self.0.lock();
+        let mut sum = Totals::default();
         connections
             .closed_traffic
             .iter()

@@ -35,7 +35,8 @@ fn versions_using_schema<'a>(
     call: &RegistryRequest,
     view: &'a View,
 ) -> Result<impl Iterator<Item = Version> + use<'a>, Failure> {
-    let (id, deleted) = (schema_id_in_path(call)?, call.deleted_filter());
+    let id = schema_id_in_path(call)?;
+    let deleted = call.deleted_filter();
     let found = view.find(id, call.query("subject").unwrap_or_default())?;
     Ok(view
         .versions_with_schema(id, &found.subject)
@@ -44,7 +45,8 @@ fn versions_using_schema<'a>(
 
 pub async fn list(call: RegistryRequest) -> Reply {
     call.read(|call, view| {
-        let (deleted, is_latest_only) = (call.deleted_filter(), call.flag("latestOnly"));
+        let deleted = call.deleted_filter();
+        let is_latest_only = call.flag("latestOnly");
         let versions = view
             .subjects(call.query("subjectPrefix").unwrap_or_default(), deleted)
             .flat_map(|subject| {

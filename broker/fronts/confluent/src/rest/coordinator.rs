@@ -28,7 +28,9 @@ pub(crate) async fn route_to_coordinator(
     body: Bytes,
     next: Next,
 ) -> Result<Response> {
-    let (topics, scope, is_read) = (&context.proxy.topics, context.scope(), head.method == Method::GET);
+    let topics = &context.proxy.topics;
+    let scope = context.scope();
+    let is_read = head.method == Method::GET;
     head.headers
         .entry(IDEMPOTENCY_KEY)
         .or_insert_with(|| rand::random::<u64>().into());

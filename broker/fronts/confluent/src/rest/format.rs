@@ -252,7 +252,9 @@ fn minify(json: Bytes) -> Bytes {
     if json.starts_with(b"\"") || json.iter().copied().min() > Some(b' ') {
         return json;
     }
-    let (mut text, mut in_string, mut is_escaped) = (json.to_vec(), false, false);
+    let mut text = json.to_vec();
+    let mut in_string = false;
+    let mut is_escaped = false;
     text.retain(|byte| {
         in_string ^= *byte == b'"' && !is_escaped;
         is_escaped = *byte == b'\\' && !is_escaped;

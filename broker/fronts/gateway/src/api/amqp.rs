@@ -126,7 +126,8 @@ async fn send(call: &Call, exchange: &str, key: &str, mandatory: bool) -> Result
             .into_iter()
             .map(|(name, value)| (name, value.into())),
     );
-    let (headers, expiration) = (table(&headers)?, params.expiration.map(|ms| ms.to_string()));
+    let headers = table(&headers)?;
+    let expiration = params.expiration.map(|ms| ms.to_string());
     let properties = Properties {
         content_type: short_string(call.content_type()?)?,
         content_encoding: short_string(params.content_encoding.as_deref())?,

@@ -62,7 +62,9 @@ pub(crate) fn routes() -> (Router<Arc<Gateway>>, KnownQueryParams) {
         routes!(acks::settle),
         routes!(acks::ack),
     ];
-    let (mut router, mut document, mut known) = (Router::new(), base_document(), Vec::new());
+    let mut router = Router::new();
+    let mut document = base_document();
+    let mut known = Vec::new();
     for (schemas, paths, methods) in all {
         for (name, schema) in schemas {
             document["components"]["schemas"][name] = json!(schema);

@@ -49,7 +49,8 @@ struct PublishParams {
     )
 )]
 pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
-    let (mut params, call) = (call.query::<PublishParams>()?, &Arc::new(call));
+    let mut params = call.query::<PublishParams>()?;
+    let call = &Arc::new(call);
     if let Some(client_id) = &params.client_id
         && let Some(node) = session_owner(call, client_id).await
     {
@@ -59,7 +60,8 @@ pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
         let is_unconfirmed = params.qos == Some(0);
         match params.client_id.take() {
             Some(client_id) => {
-                let (session, call) = (sessions::find(call, &client_id).await?, Arc::clone(call));
+                let session = sessions::find(call, &client_id).await?;
+                let call = Arc::clone(call);
                 sessions::run_in_session(
                     &session,
                     Box::new(move |client| {
@@ -104,12 +106,11 @@ async fn send(client: &mut Client, call: &Call, topic: &str, params: &PublishPar
     let qos = params.qos.unwrap_or(client.max_qos.min(1));
     if qos == 0 {
         // Check the permission here: the MQTT frontend would silently drop a forbidden QoS 0 message.
-        let (principal, mut subject) = (
-            call.clients()
-                .access
-                .with_client_id(call.principal().clone(), &client.client_id)?,
-            Vec::new(),
-        );
+        let principal = call
+            .clients()
+            .access
+            .with_client_id(call.principal().clone(), &client.client_id)?;
+        let mut subject = Vec::new();
         address::to_subject(topic.as_bytes(), &mut subject);
         if !principal.may_publish(&subject) {
             return Err(Error::new(
@@ -161,7 +162,8 @@ struct SubscribeParams {
         content((Messages = "application/json"), (String = "text/event-stream"))))
 )]
 pub(super) async fn read(Path(topic): Path<String>, call: Call) -> Result {
-    let (mut params, filters) = (call.query::<SubscribeParams>()?, consume::filters(&call, topic)?);
+    let mut params = call.query::<SubscribeParams>()?;
+    let filters = consume::filters(&call, topic)?;
     let is_shared = filters.iter().any(|filter| filter.starts_with("$share/"));
     let read = Read::new(
         &call,

@@ -43,7 +43,8 @@ struct PublishParams {
     responses((status = 200, description = "Stored by every durable destination", body = Published))
 )]
 pub(super) async fn publish(Path(subject): Path<String>, call: Call) -> Result {
-    let (params, headers) = (call.query::<PublishParams>()?, call.headers_with_content_type()?);
+    let params = call.query::<PublishParams>()?;
+    let headers = call.headers_with_content_type()?;
     let message = Publish {
         subject: &subject,
         reply: params.reply_to.as_deref().unwrap_or_default(),
@@ -91,15 +92,11 @@ struct SubscribeParams {
         content((Messages = "application/json"), (String = "text/event-stream"))))
 )]
 pub(super) async fn read(Path(subject): Path<String>, call: Call) -> Result {
-    let (params, read, filters) = (
-        call.query::<SubscribeParams>()?,
-        Read::new(&call, AckMode::Manual)?,
-        consume::filters(&call, subject)?,
-    );
-    let (is_durable, is_replay) = (
-        params.durable.is_some(),
-        params.durable.is_none() && (params.replay.is_some() || params.stream.is_some()),
-    );
+    let params = call.query::<SubscribeParams>()?;
+    let read = Read::new(&call, AckMode::Manual)?;
+    let filters = consume::filters(&call, subject)?;
+    let is_durable = params.durable.is_some();
+    let is_replay = params.durable.is_none() && (params.replay.is_some() || params.stream.is_some());
     if !is_replay && let Some(response) = read.resume().await? {
         return Ok(response);
     }

@@ -51,11 +51,10 @@ struct SendParams {
     )
 )]
 pub(super) async fn send(Path(destination): Path<String>, call: Call) -> Result {
-    let (SendParams { receipt, transaction }, call) = (call.query()?, &call);
-    let (destination, headers) = (
-        absolute_destination(&destination),
-        call.headers_with_content_type()?,
-    );
+    let SendParams { receipt, transaction } = call.query()?;
+    let call = &call;
+    let destination = absolute_destination(&destination);
+    let headers = call.headers_with_content_type()?;
     if receipt
         .as_ref()
         .is_some_and(|receipt| receipt.chars().count() > 255)
@@ -108,11 +107,9 @@ struct SubscribeParams {
         content((Messages = "application/json"), (String = "text/event-stream"))))
 )]
 pub(super) async fn read(Path(destination): Path<String>, call: Call) -> Result {
-    let (params, read, destination) = (
-        call.query::<SubscribeParams>()?,
-        Read::new(&call, AckMode::Manual)?,
-        absolute_destination(&destination),
-    );
+    let params = call.query::<SubscribeParams>()?;
+    let read = Read::new(&call, AckMode::Manual)?;
+    let destination = absolute_destination(&destination);
     if let Some(response) = read.resume().await? {
         return Ok(response);
     }
@@ -156,7 +153,8 @@ fn is_live_subscription(destination: &str, params: &SubscribeParams) -> bool {
 }
 
 async fn subscribe(call: &Call, destination: &str, params: &SubscribeParams, window: u16) -> Result<Client> {
-    let (user_headers, window) = (call.user_headers()?, window.to_string());
+    let user_headers = call.user_headers()?;
+    let window = window.to_string();
     if queue_of(destination).is_some() && params.durable.is_some() {
         return Err(Error::invalid("durable applies to topics and exchanges"));
     }

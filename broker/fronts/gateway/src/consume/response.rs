@@ -69,7 +69,8 @@ pub(crate) struct Message {
 
 impl Batch {
     fn message(&self, delivery: &Delivery) -> Message {
-        let (message, mut headers) = (&delivery.message, BTreeMap::new());
+        let message = &delivery.message;
+        let mut headers = BTreeMap::new();
         for (name, value) in &message.headers {
             match headers.entry(name.clone()).or_default() {
                 first @ Value::Null => *first = value.as_str().into(),

@@ -65,10 +65,8 @@ pub(crate) async fn apply_on_owning_nodes(call: &Call, settlements: Vec<Settleme
             )
         })
         .buffer_unordered(MAX_CONCURRENT_SUBSCRIPTIONS);
-    let (mut failed, mut reason) = (
-        Vec::new(),
-        Error::not_found("a handle is unknown, already settled, or its lease has ended"),
-    );
+    let mut failed = Vec::new();
+    let mut reason = Error::not_found("a handle is unknown, already settled, or its lease has ended");
     while let Some((all, outcome)) = outcomes.next().await {
         let unsettled = outcome.unwrap_or_else(|error| {
             reason = error;

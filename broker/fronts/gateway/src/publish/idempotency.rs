@@ -46,7 +46,8 @@ pub(crate) fn message_id(call: &Call) -> Result<Option<String>> {
             "Idempotency-Key is longer than {MAX_KEY_BYTES} bytes"
         )));
     }
-    let (uri, mut digest) = (&call.head.uri, Context::new(&SHA256));
+    let uri = &call.head.uri;
+    let mut digest = Context::new(&SHA256);
     digest.update(
         json!([call.principal().user(), key, uri.path(), uri.query()])
             .to_string()
@@ -68,10 +69,8 @@ pub(crate) async fn publish_once<F: Future<Output = Result<Published>>>(
         (Some(id), Some(streams)) => (id, streams),
         (id, _) => return Ok(publish(id.unwrap_or_default()).await?.into_response()),
     };
-    let (account, key) = (
-        call.principal().account().name.clone(),
-        format!("{KEY_SUBJECT_PREFIX}{id}"),
-    );
+    let account = call.principal().account().name.clone();
+    let key = format!("{KEY_SUBJECT_PREFIX}{id}");
     if let Ok(Some(earlier)) = timeout(TABLE_TIMEOUT, look_up(call, &streams, &id)).await {
         return Ok(earlier.into_response());
     }

@@ -71,7 +71,8 @@ impl<T: Clone> Registry<T> {
         name: Option<String>,
         value: T,
     ) -> Result<Registration<T>> {
-        let (owner, mut state) = (owner(principal), self.0.lock());
+        let owner = owner(principal);
+        let mut state = self.0.lock();
         if state.count >= MAX_PER_NODE
             || state
                 .entries
@@ -97,7 +98,8 @@ impl<T: Clone> Registry<T> {
     }
 
     pub(crate) fn get(&self, principal: &Principal, id: u64) -> Option<T> {
-        let (owner, state) = (owner(principal), self.0.lock());
+        let owner = owner(principal);
+        let state = self.0.lock();
         let open = state.entries.get(&owner).and_then(|own| own.get(&id));
         open.or_else(|| state.retired.get(&(owner, id))).cloned()
     }
@@ -112,7 +114,8 @@ impl<T> Registration<T> {
     /// Keeps the entry available for lookup, but stops counting it towards the limits. The caller must drop the registration
     /// when the receiver resolves.
     pub(crate) fn retire(&self) -> oneshot::Receiver<()> {
-        let ((eviction, evicted), mut state) = (oneshot::channel(), self.registry.0.lock());
+        let (eviction, evicted) = oneshot::channel();
+        let mut state = self.registry.0.lock();
         if let Some(value) = state.remove(&self.owner, self.id) {
             state.retired.insert((self.owner.clone(), self.id), value);
         }
@@ -148,7 +151,8 @@ mod tests {
     fn retired_entries_do_not_count_and_are_bounded() {
         let registry = Registry::<()>::new();
         let register = |id: u64| {
-            let (owner, mut state) = ((AccountId(0), None::<String>), registry.0.lock());
+            let owner = (AccountId(0), None::<String>);
+            let mut state = registry.0.lock();
             state.count += 1;
             state.entries.entry(owner.clone()).or_default().insert(id, ());
             Registration {

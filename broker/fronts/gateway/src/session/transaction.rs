@@ -82,7 +82,8 @@ fn find(call: &Call, id: u64) -> Result<SharedTransaction> {
 }
 
 pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: Headers) -> Result<Published> {
-    let (mut guard, message_id) = (find(call, id)?.lock_owned().await, idempotency::message_id(call)?);
+    let mut guard = find(call, id)?.lock_owned().await;
+    let message_id = idempotency::message_id(call)?;
     let transaction = &mut *guard;
     let (client, _) = transaction.client.as_mut().map_err(|error| error.clone())?;
     let duplicate = message_id

@@ -67,7 +67,8 @@ impl Caller {
             .ok()
             .flatten()
             .ok_or(ForwardError::Unreachable)?;
-        let (config, (mut head, body)) = (self.config(), request.into_parts());
+        let config = self.config();
+        let (mut head, body) = request.into_parts();
         head.headers.remove(AUTHORIZATION);
         let request = HttpRequest {
             api: config.api.section().into(),
@@ -139,7 +140,9 @@ impl ForwardedExchange {
 impl Drop for ForwardedExchange {
     fn drop(&mut self) {
         if !self.has_ended {
-            let (streams, format, node) = (Arc::clone(&self.relay.streams), self.format, self.node);
+            let streams = Arc::clone(&self.relay.streams);
+            let format = self.format;
+            let node = self.node;
             let call = ForwardRequest {
                 exchange: self.id,
                 request: None,

@@ -98,7 +98,8 @@ impl Relay {
         {
             let front = self.fronts.lock().get(&*request.api)?.upgrade()?;
             let in_progress = front.forwarded.subscribe();
-            let (response, relay) = (self.run(front, request)?, Arc::clone(self));
+            let response = self.run(front, request)?;
+            let relay = Arc::clone(self);
             let (sender, pulls) = mpsc::channel(1);
             self.exchanges.lock().insert(id, sender);
             self.runtime.spawn(async move {
@@ -117,9 +118,11 @@ impl Relay {
         front: Arc<Front>,
         forwarded: HttpRequest,
     ) -> Option<impl Future<Output = Response> + use<>> {
-        let (generation, lifecycle, app) =
-            (self.access.generation(), front.lifecycle(), front.app.load_full());
-        let (principal, is_tls) = (self.principal(&forwarded.identity?), forwarded.tls);
+        let generation = self.access.generation();
+        let lifecycle = front.lifecycle();
+        let app = front.app.load_full();
+        let principal = self.principal(&forwarded.identity?);
+        let is_tls = forwarded.tls;
         let mut request = Request::builder()
             .method(&*forwarded.method)
             .uri(forwarded.uri)

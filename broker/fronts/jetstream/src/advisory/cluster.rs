@@ -9,7 +9,8 @@ use crate::json::info::ClusterInfo;
 
 impl JetStream {
     pub(crate) fn announce(&self, event: ClusterEvent<'_>) {
-        let (front, cluster) = (&self.front, self.front.cluster().unwrap_or_default());
+        let front = &self.front;
+        let cluster = self.front.cluster().unwrap_or_default();
         match event {
             ClusterEvent::Leadership {
                 stream,
@@ -54,7 +55,8 @@ impl JetStream {
         consumer: Option<&str>,
         group: &mainstem_streams::ClusterInfo,
     ) {
-        let (account, name): (&str, &str) = (stream.account(), stream.name());
+        let account: &str = stream.account();
+        let name: &str = stream.name();
         let (subject, kind) = match (consumer, &group.leader) {
             (None, Some(_)) => (format!("STREAM.LEADER_ELECTED.{name}"), "stream_leader_elected"),
             (None, None) => (format!("STREAM.QUORUM_LOST.{name}"), "stream_quorum_lost"),

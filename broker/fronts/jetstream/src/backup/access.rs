@@ -70,7 +70,8 @@ impl TransferRequester {
             .access
             .owner_principal(self.user().unwrap_or_default(), self.principal.account(), None)
             .ok_or_else(ApiError::denied)?;
-        let (principal, guard) = (&self.principal, ApiGuard(Arc::downgrade(&self.front)));
+        let principal = &self.principal;
+        let guard = ApiGuard(Arc::downgrade(&self.front));
         let permits = |subject: &String| {
             principal.may_publish(subject.as_bytes())
                 && guard.permits(principal, subject.as_bytes(), &self.body)

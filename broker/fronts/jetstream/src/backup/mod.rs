@@ -153,7 +153,9 @@ impl TransferSession {
     }
 
     fn log(&self, operation: &str, bytes: u64, error: Option<&ApiError>) {
-        let (account, stream, user) = (&*self.account.name, self.stream.as_deref(), self.requester.user());
+        let account = &*self.account.name;
+        let stream = self.stream.as_deref();
+        let user = self.requester.user();
         match error {
             None => tracing::info!(account, stream, user, bytes, "{operation} completed"),
             Some(error) => {

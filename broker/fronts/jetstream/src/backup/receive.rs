@@ -71,7 +71,8 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
         None => session.streams.backups().restore_cluster().await,
     };
     let restore = restore.map_err(restore_error)?;
-    let ((chunk, chunks), deliver_subject) = (mpsc::channel(QUEUED_CHUNKS), session.new_subject("RESTORE"));
+    let (chunk, chunks) = mpsc::channel(QUEUED_CHUNKS);
+    let deliver_subject = session.new_subject("RESTORE");
     session.listen(&deliver_subject, TransferTap::Chunks(request.source, chunk));
     session.publish_advisory("restore_create", json!({}));
     session.reply(

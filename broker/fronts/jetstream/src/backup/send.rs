@@ -45,7 +45,8 @@ fn snapshot_error(error: BackupError) -> ApiError {
 }
 
 pub(super) async fn start(mut session: TransferSession, request: &Request) -> Result<(), ApiError> {
-    let (streams, account) = (Arc::clone(&session.streams), &session.account.name);
+    let streams = Arc::clone(&session.streams);
+    let account = &session.account.name;
     if let Some(stream) = &session.stream {
         streams.look_up(account, stream).await?;
         streams.await_prior_publishes(account, stream).await;
@@ -86,7 +87,8 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
     };
     let chunk_bytes = size(options.chunk_size, 128 << 10, 1 << 20);
     let credit = (size(options.window_size, 8 << 20, 32 << 20) / chunk_bytes).max(1);
-    let ((ack, acks), ack_prefix) = (mpsc::channel(credit), session.new_subject("ACK"));
+    let (ack, acks) = mpsc::channel(credit);
+    let ack_prefix = session.new_subject("ACK");
     session.listen(&format!("{ack_prefix}.>"), TransferTap::Acks(ack));
     let created = json!({"state": response["state"]});
     session.reply(

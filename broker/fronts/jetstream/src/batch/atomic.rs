@@ -37,7 +37,8 @@ pub(super) struct BatchHeaders<'a> {
 impl<'a> BatchHeaders<'a> {
     /// Parses the batch headers. Returns `None` if there is no batch ID.
     pub(super) fn parse(block: &'a [u8]) -> Option<Self> {
-        let (mut found, mut id) = (Self::default(), None);
+        let mut found = Self::default();
+        let mut id = None;
         for (name, value) in headers::lines(block) {
             match name.strip_prefix(b"Nats-") {
                 Some(b"Batch-Id") => id = id.or(Some(value)),
@@ -175,10 +176,8 @@ impl Batches {
         seq: u64,
     ) -> Result<(), Rejection> {
         let is_end = headers.commit == Some(END_OF_BATCH);
-        let (count, max) = (
-            seq.saturating_sub(is_end.into()),
-            limit_or_default(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES),
-        );
+        let count = seq.saturating_sub(is_end.into());
+        let max = limit_or_default(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES);
         let Some(batch) = staging.open.get(stream, headers.id) else {
             return Err((
                 if count > max {
@@ -266,8 +265,11 @@ impl Batches {
                 ));
             }
         }
-        let (batches, ingest, count) = (Arc::clone(self), batch.ingest.clone(), messages.len() as u64);
-        let (id, reply) = (headers.id.to_vec(), reply.to_vec());
+        let batches = Arc::clone(self);
+        let ingest = batch.ingest.clone();
+        let count = messages.len() as u64;
+        let id = headers.id.to_vec();
+        let reply = reply.to_vec();
         let done = move |receipts: Vec<Receipt>| match receipts
             .into_iter()
             .reduce(Result::and)
@@ -291,7 +293,8 @@ impl Batches {
             };
             wait = self.timeout().saturating_sub(oldest.active_at.elapsed());
             if wait.is_zero() {
-                let (ingest, id) = (oldest.ingest.clone(), id.to_vec());
+                let ingest = oldest.ingest.clone();
+                let id = id.to_vec();
                 staging.remove(ingest.stream().id(), &id);
                 drop(staging);
                 self.publish_abandoned_advisory(&ingest, &id, "timeout");

@@ -84,7 +84,8 @@ impl Batches {
             operation: parsed.operation,
             requires_newer_api: block.is_some() && requires_newer_api_level(message.headers),
         });
-        let (stream, mut open) = (ingest.stream().id(), self.fast.lock());
+        let stream = ingest.stream().id();
+        let mut open = self.fast.lock();
         if parsed.seq == 1 && open.get(stream, parsed.id).is_none() {
             if open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
                 return Err(ApiError::new(429, 10211, "batch publish too many inflight"));
@@ -205,7 +206,8 @@ impl Batch {
 
     /// Stores the first item and those that follow it without a gap.
     async fn store(&self, items: &[Box<QueuedMessage>]) -> Vec<Outcome> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         for item in items {
             let is_next = item.seq - 1 == self.seq + messages.len() as u64;
             if !is_next

@@ -27,7 +27,8 @@ pub(super) struct FastBatchReply<'a> {
 impl<'a> FastBatchReply<'a> {
     pub(super) fn parse(reply: &'a [u8]) -> Option<Self> {
         let mut tokens = reply.rsplit(|byte| *byte == b'.').skip(1);
-        let (operation, seq) = (parse_number(tokens.next()?)?, parse_number(tokens.next()?)?);
+        let operation = parse_number(tokens.next()?)?;
+        let seq = parse_number(tokens.next()?)?;
         let operation = match (operation, seq) {
             (_, 0 | u64::MAX) => return None,
             (0, 1) | (1, 2..) => Operation::Append,
@@ -44,7 +45,8 @@ impl<'a> FastBatchReply<'a> {
         let flow = parse_number(tokens.next()?)
             .filter(|flow| *flow > 0)
             .unwrap_or(DEFAULT_FLOW);
-        let (id, _prefix) = (tokens.next()?, tokens.next()?);
+        let id = tokens.next()?;
+        let _prefix = tokens.next()?;
         Some(Self {
             id,
             max_ack_interval: flow,

@@ -97,8 +97,10 @@ impl MessageGet {
 
     /// Whether the request has mutually exclusive selectors.
     pub(crate) fn is_contradictory(&self) -> bool {
-        let (seq, last) = (self.seq > 0, !self.last_by_subj.is_empty());
-        let (time, next) = (self.start_time.is_some(), !self.next_by_subj.is_empty());
+        let seq = self.seq > 0;
+        let last = !self.last_by_subj.is_empty();
+        let time = self.start_time.is_some();
+        let next = !self.next_by_subj.is_empty();
         (seq && (last || time)) || (last && (time || next))
     }
 

@@ -120,7 +120,8 @@ async fn collect_consumers(
     stream: &StreamInfo,
     collected: &mut Collected,
 ) -> Option<Backlog> {
-    let (mut offset, mut backlog) = (0, Backlog::default());
+    let mut offset = 0;
+    let mut backlog = Backlog::default();
     while collected.consumers.len() < MAX_SERIES && offset < stream.state.consumers {
         let limit = PAGE_SIZE.min(MAX_SERIES - collected.consumers.len());
         let page = streams

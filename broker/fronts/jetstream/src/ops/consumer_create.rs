@@ -25,7 +25,8 @@ pub(super) async fn create(
     if request.config.num_replicas > 1 && !context.streams.is_clustered() {
         return Err(ApiError::replicas_not_supported());
     }
-    let (action, pedantic) = (request.action(), request.pedantic);
+    let action = request.action();
+    let pedantic = request.pedantic;
     let mut config =
         config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
     if is_reserved(config.deliver_subject.as_bytes()) {

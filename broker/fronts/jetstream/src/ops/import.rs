@@ -158,8 +158,9 @@ fn build_batch(
     head: &ImportHeader,
     mut body: &[u8],
 ) -> Result<StoreBatch, ApiError> {
-    let (mut batch, mut previous, latest_ns) =
-        (StoreBatch::new(stream), head.previous, now_ns() + MAX_SKEW_NS);
+    let mut batch = StoreBatch::new(stream);
+    let mut previous = head.previous;
+    let latest_ns = now_ns() + MAX_SKEW_NS;
     while !body.is_empty() {
         let MessageHeader {
             seq,
@@ -183,11 +184,9 @@ fn build_batch(
             ..Import::default()
         };
         if let Some([subject, headers, payload]) = sizes {
-            let (subject, headers, payload) = (
-                read_bytes(&mut body, subject)?,
-                read_bytes(&mut body, headers)?,
-                read_bytes(&mut body, payload)?,
-            );
+            let subject = read_bytes(&mut body, subject)?;
+            let headers = read_bytes(&mut body, headers)?;
+            let payload = read_bytes(&mut body, payload)?;
             if !is_valid_filter(subject)
                 || is_reserved(subject)
                 || subject.iter().any(|byte| b" \t\r\n".contains(byte))

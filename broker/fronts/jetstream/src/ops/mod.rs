@@ -82,7 +82,8 @@ impl Context<'_> {
 
 /// Executes a request on this node.
 pub(crate) async fn execute(jetstream: &Arc<JetStream>, request: &Request) -> ApiResponse {
-    let (streams, op) = (jetstream.streams(), Op::parse(&request.subject));
+    let streams = jetstream.streams();
+    let op = Op::parse(&request.subject);
     let (Some(streams), Some(op)) = (streams, op) else {
         return build_response::<Success>("system", &Err(ApiError::bad_request()));
     };

@@ -65,7 +65,8 @@ impl BrokerCache {
 impl Context<'_> {
     /// The reachable nodes, this one first, with their addresses for the listener that the client used.
     pub(crate) async fn brokers(&self) -> Vec<Broker> {
-        let (client, front) = (self.client, &self.client.front);
+        let client = self.client;
+        let front = &self.client.front;
         let (host, port) = client.listener.address(front, client.local);
         let mut all = vec![Broker {
             id: id_of(self.streams.node_id()),
@@ -83,7 +84,8 @@ impl Context<'_> {
 
 impl Brokers {
     async fn peer_brokers(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
-        let (reachable, nodes) = (streams.connected_peers(), streams.node_ids());
+        let reachable = streams.connected_peers();
+        let nodes = streams.node_ids();
         let is_fresh =
             |(at, queried): &(Instant, Vec<ReachablePeer>)| at.elapsed() < CACHE_TTL && *queried == reachable;
         if !self.lock().last_refresh.as_ref().is_some_and(is_fresh) {

@@ -154,7 +154,8 @@ fn resource_configs(
     context: &Context<'_>,
     resource: &ConfigResource,
 ) -> Result<Vec<DescribedConfig>, ErrorCode> {
-    let (client, streams) = (context.client, context.streams);
+    let client = context.client;
+    let streams = context.streams;
     match resource.kind {
         TOPIC => {
             let topic = context.topic(&resource.name);

@@ -20,7 +20,8 @@ const MAX_PAGE_PARTITIONS: i32 = 2000;
 
 impl Context<'_> {
     pub(crate) async fn metadata(&self, request: MetadataRequest) -> MetadataResponse {
-        let (streams, brokers) = (self.streams, self.brokers().await);
+        let streams = self.streams;
+        let brokers = self.brokers().await;
         let describe = |topic: &Topic| MetadataTopic {
             operations: if_requested(request.with_topic_operations, || self.topic_operations(topic)),
             ..describe(self, topic, &brokers)
@@ -77,10 +78,8 @@ impl Context<'_> {
         if names.is_empty() {
             names.extend(self.topics().into_iter().map(|topic| topic.name));
         }
-        let (from, mut remaining) = (
-            request.from.unwrap_or_default(),
-            request.partition_limit.clamp(1, MAX_PAGE_PARTITIONS),
-        );
+        let from = request.from.unwrap_or_default();
+        let mut remaining = request.partition_limit.clamp(1, MAX_PAGE_PARTITIONS);
         let brokers = self.brokers().await;
         let mut response = DescribeTopicPartitionsResponse::default();
         for name in names.split_off(&from.topic) {

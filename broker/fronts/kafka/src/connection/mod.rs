@@ -254,7 +254,8 @@ impl Connection {
     ) -> Result<(), CloseReason> {
         let principal = self.principal(reply)?;
         let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
-        let (length, produce) = (body.rest().len(), ProduceRequest::read(&mut body)?);
+        let length = body.rest().len();
+        let produce = ProduceRequest::read(&mut body)?;
         let bytes = length + self.client.memory.admit_request(reply.api, &body)?;
         let pending = produce::send(
             &Context::new(&self.client, &topics, &principal, request),

@@ -52,7 +52,8 @@ impl Login {
     /// request closes the connection.
     pub(super) fn new(client: &Client) -> Self {
         let front = &client.front;
-        let (reloads, mut stopping) = (front.access.reloads(), front.stopping.subscribe());
+        let reloads = front.access.reloads();
+        let mut stopping = front.stopping.subscribe();
         if *stopping.borrow() {
             stopping.mark_changed();
         }
@@ -173,7 +174,8 @@ impl Login {
         client: &Client,
         message: &[u8],
     ) -> Result<SaslAuthenticateResponse, CloseReason> {
-        let (access, label) = (&client.front.access, format!("{} - kafka", client.peer));
+        let access = &client.front.access;
+        let label = format!("{} - kafka", client.peer);
         let accepted = |message: String| SaslAuthenticateResponse {
             message: message.into(),
             ..SaslAuthenticateResponse::default()

@@ -128,7 +128,8 @@ pub(crate) async fn offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::new();
     for requested_topic in request.topics {
-        let (topic, mut partitions) = (context.topic(&requested_topic.name), Vec::new());
+        let topic = context.topic(&requested_topic.name);
+        let mut partitions = Vec::new();
         for wanted in requested_topic.partitions {
             let found = end_of_epoch(context, topic.as_ref(), &wanted).await;
             let (epoch, offset) = found.unwrap_or((-1, -1));

@@ -34,7 +34,8 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
         }
         _ => Ok(()),
     };
-    let (mut topics, mut errors_left) = (Vec::with_capacity(request.topics.len()), MAX_RECORD_ERRORS);
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut errors_left = MAX_RECORD_ERRORS;
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for entry in &topic.partitions {

@@ -98,7 +98,8 @@ async fn list_connected(
     limit: usize,
 ) -> (Vec<ClientEntry>, Option<Cursor>) {
     let account = query.account.as_ref().map(|account| account.id);
-    let (client_id, subscriptions) = (query.client_id.clone(), query.subscriptions);
+    let client_id = query.client_id.clone();
+    let subscriptions = query.subscriptions;
     let find =
         move |_: &_| connected_on_worker((account, client_id.as_deref()), from, limit + 1, subscriptions);
     let mut all: Vec<ClientEntry> = front

@@ -22,7 +22,8 @@ pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) 
 
 impl MetricSource for Metrics {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
-        let (front, counts) = (&self.0, &self.0.counts);
+        let front = &self.0;
+        let counts = &self.0.counts;
         let counters = [
             (
                 "mainstem_mqtt_connections_total",

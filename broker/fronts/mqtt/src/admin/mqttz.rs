@@ -27,7 +27,8 @@ struct Mqttz {
 pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     let front = Arc::clone(front);
     of_function(move |request| {
-        let (front, node) = (Arc::clone(&front), node.clone());
+        let front = Arc::clone(&front);
+        let node = node.clone();
         async move {
             let client_query = match parse_query(&front, &request) {
                 Ok(client_query) => client_query,

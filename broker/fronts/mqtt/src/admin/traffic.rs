@@ -66,7 +66,8 @@ impl Traffic {
     }
 
     pub(crate) fn totals(&self) -> TrafficTotals {
-        let (publishes_in, publishes_out) = (self.publishes_in.get(), self.publishes_out.get());
+        let publishes_in = self.publishes_in.get();
+        let publishes_out = self.publishes_out.get();
         TrafficTotals {
             bytes_in: self.bytes_in.get(),
             bytes_out: self.bytes_out.get(),

@@ -26,7 +26,8 @@ pub(crate) fn owner_name(principal: &Principal) -> Option<&str> {
 }
 
 pub(crate) fn authenticate(connection: &Connection, conn: &Conn, packet: &Connect<'_>) -> Login {
-    let (front, user) = (&connection.local.front, packet.username.unwrap_or_default());
+    let front = &connection.local.front;
+    let user = packet.username.unwrap_or_default();
     if in_process::is_in_process(connection) {
         return Login::Done(Ok(in_process::principal(front.node.accounts.get_or_create(user))));
     }

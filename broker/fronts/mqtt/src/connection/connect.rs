@@ -117,7 +117,8 @@ pub(crate) fn admit(
         client_id: connect_options.id.clone(),
         user: user.clone(),
     });
-    let (node, id) = (Arc::clone(&connection.local.front.node), conn.id());
+    let node = Arc::clone(&connection.local.front.node);
+    let id = conn.id();
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let is_free = take_over(&node, key, id, user).await;
         let then: Continuation = Box::new(move |connection, _| {
@@ -264,8 +265,10 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
         let opened = match store {
             None => Ok(None),
             Some(store) => {
-                let (account, user) = (Arc::clone(account), user.clone());
-                let (client_id, runtime) = (connect_options.id.clone(), store.runtime.clone());
+                let account = Arc::clone(account);
+                let user = user.clone();
+                let client_id = connect_options.id.clone();
+                let runtime = store.runtime.clone();
                 let clean_start = connect_options.clean_start;
                 let opening = runtime.spawn(async move {
                     let deadline = Instant::now() + OPEN_TIMEOUT;
@@ -404,7 +407,8 @@ fn attach_session(
         expiry_s: connect_options.capped.expiry.then_some(connect_options.expiry_s),
         redeliveries: Vec::new(),
     };
-    let (mut subscriptions, mut unsent) = (Vec::new(), Vec::new());
+    let mut subscriptions = Vec::new();
+    let mut unsent = Vec::new();
     if let Some(StoredSession {
         record,
         redeliveries: open,

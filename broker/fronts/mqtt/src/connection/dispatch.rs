@@ -137,7 +137,8 @@ fn handle_packets(
     shared: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
     let max_packet_bytes = connection.local.front.config.load().max_packet_bytes;
-    let (mut used, mut needs) = (0, 0);
+    let mut used = 0;
+    let mut needs = 0;
     while used < data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
         let (version, max_payload) = {
             let session = connection.session.borrow();
@@ -146,7 +147,8 @@ fn handle_packets(
                 session.client.as_ref().map(|client| client.max_payload),
             )
         };
-        let (is_admitted, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
+        let is_admitted = max_payload.is_some();
+        let max_payload = max_payload.unwrap_or_default();
         let has_barrier = connection.session.borrow().has_barrier();
         let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
             Ok(Parsed::Packet(packet, _))

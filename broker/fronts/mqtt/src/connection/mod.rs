@@ -80,11 +80,9 @@ pub(crate) fn spawn_then<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
     then: impl FnOnce(Option<(&Connection, &Rc<Conn>)>, T) + Send + 'static,
 ) {
-    let (node, worker, conn) = (
-        Arc::clone(&store.node),
-        connection.local.worker.index(),
-        conn.id(),
-    );
+    let node = Arc::clone(&store.node);
+    let worker = connection.local.worker.index();
+    let conn = conn.id();
     store.runtime.spawn(async move {
         let result = work.await;
         node.call(worker, move |worker| {

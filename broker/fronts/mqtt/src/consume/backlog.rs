@@ -41,7 +41,8 @@ pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
     let Some((account_streams, filters, cursor)) = query.flatten() else {
         return;
     };
-    let (worker, conn) = (connection.local.worker.index(), conn.id());
+    let worker = connection.local.worker.index();
+    let conn = conn.id();
     let max = connection.local.front.config.load().max_queued;
     store.clone().runtime.spawn(async move {
         let (found, next) = loop {

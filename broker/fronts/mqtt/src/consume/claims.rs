@@ -141,7 +141,8 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
             id,
             false,
         );
-        let (own_store, account_streams) = (Arc::clone(&store), Arc::clone(&account_streams));
+        let own_store = Arc::clone(&store);
+        let account_streams = Arc::clone(&account_streams);
         claims.spawn_on(
             async move {
                 (
@@ -249,7 +250,9 @@ pub(crate) async fn resume(
             .find(|(open, _)| open.id == *id)
         {
             let claim = Claim::new(consumer, open.seq & !SHARED_FLAG, client_id, *id, true);
-            let (id, store, account_streams) = (*id, Arc::clone(store), Arc::clone(account_streams));
+            let id = *id;
+            let store = Arc::clone(store);
+            let account_streams = Arc::clone(account_streams);
             claims.spawn(async move { (id, claim.decide(&store, &account_streams).await) });
         }
     }

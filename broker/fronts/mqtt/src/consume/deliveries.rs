@@ -39,7 +39,8 @@ impl SharedDeliveries {
                 delivery.delivered,
                 request_id(&to.subject),
             ];
-            let (subject, reply) = (delivery.subject, shared::encode_reply(numbers));
+            let subject = delivery.subject;
+            let reply = shared::encode_reply(numbers);
             injection.push(
                 &to.subject,
                 subject,

@@ -71,7 +71,8 @@ impl PublishEncoder {
         options: Options,
     ) {
         let header_len = entry.header_len as usize;
-        let (mut retain, mut properties) = (false, Vec::new());
+        let mut retain = false;
+        let mut properties = Vec::new();
         alias.encode(&mut properties);
         if options.subscription_id != 0 {
             encode::subscription_id(&mut properties, options.subscription_id);

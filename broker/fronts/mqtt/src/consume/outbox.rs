@@ -267,10 +267,8 @@ pub(crate) fn write(
     let mut outcome = None;
     connection.local.worker.enqueue(conn, |out| {
         outcome = connection.with_client(|client| {
-            let (before, alias) = (
-                out.len(),
-                client.outgoing_aliases.get_mut().assign(&message.topic),
-            );
+            let before = out.len();
+            let alias = client.outgoing_aliases.get_mut().assign(&message.topic);
             let mut written = message.encode(
                 &client.principal,
                 out,

@@ -73,7 +73,9 @@ impl Overlaps {
     /// Whether another subscription delivers the subject in place of `id`. The highest QoS wins.
     pub(crate) fn is_redundant(&self, subject: &[u8], id: &[u8]) -> bool {
         let Some(trie) = &self.0 else { return false };
-        let (rank, mut is_indexed, mut is_outranked) = ((Options::from_id(id).qos, id), false, false);
+        let rank = (Options::from_id(id).qos, id);
+        let mut is_indexed = false;
+        let mut is_outranked = false;
         trie.visit(subject, &mut |ids| {
             for other in &ids.0 {
                 let options = Options::from_id(other);

@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn requests_end_when_fulfilled_or_finished() {
         let mut requests = OutstandingPulls::default();
-        let (first, second) = (requests.add(2), requests.add(5));
+        let first = requests.add(2);
+        let second = requests.add(5);
         requests.on_message(first);
         assert_eq!(requests.expected_messages(), 6);
         requests.on_message(first);

@@ -325,7 +325,8 @@ fn take_page(
     messages: Vec<Message>,
     page: &Page,
 ) -> Option<(Vec<(Message, DeliveryOptions)>, bool)> {
-    let (replays, live) = (&mut client.replays, client.live_subjects.get_mut());
+    let replays = &mut client.replays;
+    let live = client.live_subjects.get_mut();
     let mut replay = replays.active.pop_front()?;
     let index = FilterIndex::new(replay.subscriptions.iter().map(|(filters, _)| filters));
     let (at_most_once, mut durable): (Vec<_>, Vec<_>) = messages

@@ -352,7 +352,8 @@ fn on_request_ended(
     let Some(store) = connection.local.front.store().filter(|_| !filter.is_empty()) else {
         return;
     };
-    let (worker, conn) = (connection.local.worker.index(), conn.id());
+    let worker = connection.local.worker.index();
+    let conn = conn.id();
     store.runtime.clone().spawn(async move {
         if let Err(error) = store
             .ensure_share_consumer(&account_streams.account.name, &filter)

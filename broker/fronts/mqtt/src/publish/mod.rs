@@ -101,7 +101,8 @@ pub(crate) fn publish_run(
     let subject = subject_of(connection, first.topic)?;
     let mut publisher = Publisher::new(&connection.local.worker, conn, data, shared);
     let is_reserved = is_reserved(&subject);
-    let (mut payload, mut messages) = (first.payload, 1);
+    let mut payload = first.payload;
+    let mut messages = 1;
     loop {
         if is_reserved || publisher.publish(&subject, b"", 0, payload).is_err() {
             count(&connection.local.front.counts.denied);

@@ -96,10 +96,8 @@ pub(super) fn write(
         ..fence.conditions()
     };
     let message = store::native_publish(&subject, &headers, &incoming.payload, conditions);
-    let (bytes, encoded) = (
-        subject.len() + headers.len() + incoming.payload.len(),
-        ticket.encode(),
-    );
+    let bytes = subject.len() + headers.len() + incoming.payload.len();
+    let encoded = ticket.encode();
     let submitted = connection
         .local
         .state

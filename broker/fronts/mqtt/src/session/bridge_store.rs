@@ -54,7 +54,8 @@ impl Front {
 
     /// Publishes a QoS 0 message of the broker's own. With `retain`, call [`BridgeStore::retain`] first.
     pub fn publish_event(&self, account: &str, topic: &str, payload: &[u8], retain: bool) {
-        let (subject, headers) = (subject_of("", topic), event_headers(retain));
+        let subject = subject_of("", topic);
+        let headers = event_headers(retain);
         let message = Message {
             origin: Origin::MQTT,
             subject: &subject,
@@ -78,7 +79,9 @@ impl BridgeStore {
             .iter()
             .filter_map(|filter| Subjects::parse(filter, subject::MAX_TOKENS));
         let subjects: Vec<_> = subjects.flat_map(|subjects| subjects.filters).collect();
-        let (mut last_page, mut has_more, mut packet) = (None, !subjects.is_empty(), Vec::new());
+        let mut last_page = None;
+        let mut has_more = !subjects.is_empty();
+        let mut packet = Vec::new();
         while has_more {
             let (messages, page) = self
                 .store
@@ -113,7 +116,8 @@ impl BridgeStore {
     /// Sets a retained value without publishing it.
     #[crate::boxed]
     pub async fn retain(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
-        let (subject, headers) = (subject_of(RETAINED.prefix, topic), event_headers(true));
+        let subject = subject_of(RETAINED.prefix, topic);
+        let headers = event_headers(true);
         let stored = self.store.publish(
             &self.account_streams.retained,
             &subject,

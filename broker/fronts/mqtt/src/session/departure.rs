@@ -147,7 +147,9 @@ impl Departure {
             self.seq = Some(outcome.await.unwrap_or(Err(Error::OutcomeUnknown))?.seq);
             return Ok(());
         }
-        let (store, account, subject) = (&self.store, &self.account_streams.account.name, &self.key.1);
+        let store = &self.store;
+        let account = &self.account_streams.account.name;
+        let subject = &self.key.1;
         if self.seq.is_none() {
             store.streams.await_prior_publishes(account, SESSIONS.name).await;
             let row =

@@ -139,7 +139,8 @@ fn account_families(accounts: &[AccountSnapshot]) -> Vec<Family> {
 /// The `peer` label of a route: the node's name, or its ID if it has never connected. A name shared with another node gets the
 /// ID appended, because a duplicate series fails the whole scrape. A connected node ignores disconnected nodes with its name.
 fn peer_label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
-    let (name, id) = (&route.remote_name, &route.remote_id);
+    let name = &route.remote_name;
+    let id = &route.remote_id;
     let has_same_name = |other: &RouteSnapshot| other.remote_name == *name && other.remote_id != *id;
     let mut others = cluster.routes.iter().filter(|other| has_same_name(other));
     let is_shared = if route.is_up {

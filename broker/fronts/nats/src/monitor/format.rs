@@ -20,7 +20,9 @@ pub(crate) fn format_rtt(rtt: Option<Duration>) -> String {
 /// Formats elapsed time in whole seconds, starting at the largest non-zero unit: `1y2d3h4m5s`, `3h0m1s`, `0s`.
 pub(crate) fn format_uptime(from: SystemTime, to: SystemTime) -> String {
     let seconds = to.duration_since(from).unwrap_or_default().as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / SECONDS_PER_DAY);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / SECONDS_PER_DAY;
     let years = days / 365;
     let parts = [
         (years, 'y'),

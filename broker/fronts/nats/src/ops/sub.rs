@@ -72,7 +72,8 @@ fn report_forbidden(
     queue: Option<&[u8]>,
     sid: &[u8],
 ) {
-    let (filter, label) = (quote(filter), connection.label(conn));
+    let filter = quote(filter);
+    let label = connection.label(conn);
     let sid = String::from_utf8_lossy(sid);
     let text = match queue.map(quote) {
         None => {
@@ -89,7 +90,8 @@ fn report_forbidden(
 
 /// Notifies the client that a reload removed one of its subscriptions.
 fn notify_revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription) {
-    let (filter, sid) = (quote(subscription.filter()), quote(subscription.id()));
+    let filter = quote(subscription.filter());
+    let sid = quote(subscription.id());
     let removed = match subscription.queue().map(quote) {
         None => format!("{filter} (sid {sid})"),
         Some(queue) => format!("{filter} using queue {queue} (sid {sid})"),

@@ -188,7 +188,8 @@ impl SystemHandler {
         match system_request.kind {
             RequestKind::Identity => None,
             RequestKind::Stats => {
-                let (server, accounts) = (self.source.server().await, self.source.accounts().await);
+                let server = self.source.server().await;
+                let accounts = self.source.accounts().await;
                 Some(self.next_envelope().statsz(&statsz::statsz(&server, &accounts)))
             }
             RequestKind::Monitoring(path) => {

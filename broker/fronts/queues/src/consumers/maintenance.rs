@@ -76,7 +76,9 @@ fn restore<H: ConsumerHost>(ConnectionPair { connection, conn }: &ConnectionPair
     let (Some(queue), Some(store)) = (queue, connection.local.front.store()) else {
         return;
     };
-    let (backend, worker, conn) = (Backend::clone(&store), connection.local.worker.index(), conn.id());
+    let backend = Backend::clone(&store);
+    let worker = connection.local.worker.index();
+    let conn = conn.id();
     store.runtime.spawn(async move {
         let exists = backend.queues.restore_consumer(&queue).await;
         backend.node.call(worker, move |worker| {
@@ -132,7 +134,8 @@ fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &Co
     let Some(store) = local.front.store() else {
         return true;
     };
-    let (mut needs_pump, mut overdue) = (false, None);
+    let mut needs_pump = false;
+    let mut overdue = None;
     connection
         .session
         .borrow_mut()

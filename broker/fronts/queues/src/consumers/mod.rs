@@ -251,7 +251,8 @@ pub fn on_inbox_run<H: ConsumerHost>(
         H::notify(connection, &conn, Event::Denied);
         return RunSelection::Written(0);
     }
-    let (local, was_paused) = (&connection.local, session.is_paused());
+    let local = &connection.local;
+    let was_paused = session.is_paused();
     let mut written = 0;
     let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(MAX_BUFFERED_BYTES);
     for entry in run.entries {
@@ -318,7 +319,8 @@ pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
     if let Some((readers, _)) = connection.session.borrow_mut().readers() {
         readers.buffered_bytes = buffered;
     }
-    let (mut is_waiting, mut drained) = (false, Vec::new());
+    let mut is_waiting = false;
+    let mut drained = Vec::new();
     connection
         .session
         .borrow_mut()

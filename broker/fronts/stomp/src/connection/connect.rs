@@ -42,7 +42,8 @@ pub(crate) fn connect(
         heart_beat: frame.heart_beat()?,
         host: frame.headers.get("host").map(|host| (&*host).into()),
     };
-    let (front, config) = (&connection.local.front, connection.local.front.config.load());
+    let front = &connection.local.front;
+    let config = connection.local.front.config.load();
     let [user, password] = ["login", "passcode"].map(|name| frame.headers.get(name).unwrap_or_default());
     let endpoint = Session::endpoint(&config, &connection.info);
     match endpoint.authenticate(

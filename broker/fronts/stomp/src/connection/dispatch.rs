@@ -91,7 +91,8 @@ fn process_frames(
     data: &[u8],
     buffer: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
-    let (mut used, mut needs) = (0, 0);
+    let mut used = 0;
+    let mut needs = 0;
     while used < data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
         let parsed = connection.session.borrow_mut().parser.parse(&data[used..]);
         match parsed? {

@@ -78,10 +78,8 @@ pub(crate) fn start_queue_reader(
         offset: requested.offset,
         selector: &selector,
     };
-    let (topic_prefix, destination) = (
-        mainstem_queues::topic_prefix_of(&stream),
-        requested.destination.to_string(),
-    );
+    let topic_prefix = mainstem_queues::topic_prefix_of(&stream);
+    let destination = requested.destination.to_string();
     let wrap = |queue_reader| Reader {
         options: requested,
         topic_prefix,
@@ -231,7 +229,8 @@ impl Reader {
 
     /// Encodes a delivery as a MESSAGE frame.
     fn write(&self, out: &mut Vec<u8>, version: Version, id: &str, message: &Delivery<'_>) {
-        let (delivered, payload) = (message.delivery_id.delivery_count, message.payload);
+        let delivered = message.delivery_id.delivery_count;
+        let payload = message.payload;
         let delivery = encode::Delivery {
             subscription: self.options.key.as_deref(),
             message_id: id,
@@ -273,10 +272,8 @@ pub(crate) fn end(
     let (queue, is_draining) = connection.with_client(|client| {
         let reader = client.readers.get_mut(&number)?;
         reader.is_cancelled = true;
-        let (declaration, stream) = (
-            reader.queue_reader.declaration().clone(),
-            reader.queue_reader.stream().clone(),
-        );
+        let declaration = reader.queue_reader.declaration().clone();
+        let stream = reader.queue_reader.stream().clone();
         // Evict the queue from the cache, because it may be about to be deleted.
         client.queues.retain(|cached, _| cached.name != declaration.name);
         Some(((declaration, stream), reader.mode() == AckMode::Auto))

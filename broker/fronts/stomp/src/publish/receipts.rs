@@ -87,10 +87,8 @@ mod tests {
     #[test]
     fn frame_completes_with_its_last_outcome() {
         let mut receipts = Receipts::default();
-        let (two, none) = (
-            receipts.expect(Some("r"), 2, 1),
-            receipts.expect(None, 1, MAX_PENDING_BYTES),
-        );
+        let two = receipts.expect(Some("r"), 2, 1);
+        let none = receipts.expect(None, 1, MAX_PENDING_BYTES);
         assert_eq!(receipts.record_outcome(two), None);
         assert!(receipts.is_full());
         assert_eq!(receipts.record_outcome(none), Some(None));

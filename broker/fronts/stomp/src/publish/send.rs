@@ -70,7 +70,8 @@ impl Message {
 
     /// Returns the memory that the message uses while in flight.
     pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
-        let (message_bytes, parts) = (self.headers.len() + payload.len(), self.outcome_count().max(1));
+        let message_bytes = self.headers.len() + payload.len();
+        let parts = self.outcome_count().max(1);
         match self.shared_format {
             Some(_) => message_bytes * parts.min(1 + self.separate_copies) + parts * SHARED_REFERENCE_BYTES,
             None => message_bytes * parts,
@@ -412,7 +413,8 @@ pub(crate) fn dispatch(
             on_outcome(connection, conn, number);
         }
     }
-    let (store, priority) = (connection.local.front.store(), priority_of(&message.headers));
+    let store = connection.local.front.store();
+    let priority = priority_of(&message.headers);
     let sharing = message
         .shared_format
         .zip(store.as_ref())

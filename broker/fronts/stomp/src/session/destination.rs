@@ -179,7 +179,8 @@ mod tests {
             ("/exchange/x", "x", ""),
             ("/exchange/x%2Fy/a.b%2Fc", "x/y", "a.b/c"),
         ] {
-            let (exchange, key) = (exchange.into(), key.into());
+            let exchange = exchange.into();
+            let key = key.into();
             let route = Route { exchange, key };
             assert_eq!(route.to_string(), text);
             assert_eq!(Destination::parse(text), Ok(Destination::Exchange(route)));

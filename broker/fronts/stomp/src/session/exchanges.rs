@@ -65,7 +65,8 @@ pub(crate) fn route(
             ..Properties::default()
         },
     };
-    let (mut queues, mut has_missing_queue) = (Vec::new(), false);
+    let mut queues = Vec::new();
+    let mut has_missing_queue = false;
     let reaches_topic = topology.route(&route.exchange, &message, |name| {
         match store.streams.find(&account, &stream_name_of(name)) {
             Ok(stream) => queues.push(stream),
@@ -99,7 +100,8 @@ pub(crate) fn route(
 /// Subscribes the connection to its owner subject, which shows that the owner of its exclusive queues is still connected.
 /// Returns the owner ID.
 pub(crate) fn register_owner(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
-    let (owner, id) = (connection.local.front.owner(conn), SubscriptionId::Owner.write());
+    let owner = connection.local.front.owner(conn);
+    let id = SubscriptionId::Owner.write();
     if conn.subscription(&id).is_none() {
         // Subscribe before the queue is created, so that it is never mistaken for an orphan.
         let subject = owner_subject(&owner);
@@ -148,7 +150,8 @@ pub(crate) fn bind(
     if take_prepared(connection) {
         return Ok(true);
     }
-    let ((store, _), declaration) = (store_and_account(connection)?, declaration.clone());
+    let (store, _) = store_and_account(connection)?;
+    let declaration = declaration.clone();
     let principal = connection
         .with_client(|client| client.principal.clone())
         .ok_or_else(Refusal::no_queues)?;
@@ -200,7 +203,8 @@ pub(crate) fn spawn_pending<T: Send + 'static>(
     on_done: impl FnOnce(&mut ExchangeCache, T) + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (task, receipt) = (store.runtime.spawn(work), frame.receipt());
+    let task = store.runtime.spawn(work);
+    let receipt = frame.receipt();
     let receipt = receipt.map(|receipt| (&*receipt).into());
     connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
         let result = task.await.unwrap_or(Err(Error::NotAvailable.into()));

@@ -107,7 +107,8 @@ pub(crate) fn find(
         return Ok(None);
     };
     connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
-        let (runtime, cached) = (store.runtime.clone(), declaration.clone());
+        let runtime = store.runtime.clone();
+        let cached = declaration.clone();
         let opening =
             runtime.spawn(async move { store.queues.resolve_queue(&principal, &declaration).await });
         let opened = opening.await.unwrap_or(Err(Error::NotAvailable.into()));

@@ -353,7 +353,8 @@ fn a_bomb_is_inflated_in_bounded_steps_and_stopped_at_the_message_bound() {
         max_inflated_bytes: 32 << 20,
         ..deflate_options()
     });
-    let (mut rest, mut total) = (&raw[..], 0);
+    let mut rest = &raw[..];
+    let mut total = 0;
     let error = loop {
         let mut plain = Vec::new();
         let progress = ws.decode(rest, &mut plain, &mut Vec::new());

@@ -55,7 +55,8 @@ impl Server {
         {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
-        let (mut created, mut failed) = ([0_usize; DEFINITION_KINDS.len()], 0);
+        let mut created = [0_usize; DEFINITION_KINDS.len()];
+        let mut failed = 0;
         let is_selected = |item: &&Value| vhost.is_none_or(|only| only == vhost_of(item));
         let mut own_account = GLOBAL_ACCOUNT.to_owned();
         let mut warnings = unsupported_settings(definitions, vhost);

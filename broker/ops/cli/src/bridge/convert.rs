@@ -217,13 +217,16 @@ impl Connection {
     fn add_topic(&mut self, value: &str) -> Result<Caveat> {
         let words = split_words(value)?;
         let word = |at: usize, default| words.get(at).copied().unwrap_or(default);
-        let (direction, qos) = (word(1, "out").to_ascii_lowercase(), parse_number(word(2, "0"))?);
+        let direction = word(1, "out").to_ascii_lowercase();
+        let qos = parse_number(word(2, "0"))?;
         ensure!(
             matches!(&*direction, "in" | "out" | "both"),
             "the direction must be in, out or both"
         );
         ensure!(qos <= 2, "the QoS must be 0, 1 or 2");
-        let (mut filter, mut local, mut remote) = (word(0, ""), word(3, ""), word(4, ""));
+        let mut filter = word(0, "");
+        let mut local = word(3, "");
+        let mut remote = word(4, "");
         if filter.is_empty() {
             // With an empty pattern, the two prefixes are complete topic names, so their common suffix serves as the filter.
             let mut endings = local.char_indices().map(|(at, _)| &local[at..]);

@@ -138,7 +138,8 @@ impl Server {
                 .filter_map(|response| response["data"][field].as_u64())
                 .sum::<u64>()
         };
-        let (kicked, forgotten) = (sum("kicked"), sum("forgotten"));
+        let kicked = sum("kicked");
+        let forgotten = sum("forgotten");
         let client_id = escape::text(client_id);
         if kicked + forgotten == 0 {
             bail!("client {client_id} not found");

@@ -24,7 +24,8 @@ impl Server {
         loop {
             let message = tokio::select! {
                 _ = resend.tick() => {
-                    let (subject, body) = (format!("{PREFIX}CLIENT.TRACE"), request.to_string());
+                    let subject = format!("{PREFIX}CLIENT.TRACE");
+                    let body = request.to_string();
                     self.client.publish_with_reply(subject, inbox.clone(), body.into()).await?;
                     continue;
                 }

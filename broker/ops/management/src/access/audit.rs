@@ -153,7 +153,8 @@ impl Service {
     /// Returns the audit entries of the actor's account; in the system account, those of all accounts.
     pub(crate) async fn audit_log(&self, actor: &Actor, query: &AuditQuery) -> Result<AuditPage> {
         actor.require(Role::Administrator)?;
-        let (account, limit) = (&actor.account().name, query.limit.unwrap_or(100).clamp(1, 1000));
+        let account = &actor.account().name;
+        let limit = query.limit.unwrap_or(100).clamp(1, 1000);
         let search = AuditSearch {
             account: (!actor.sees_all_accounts() || *account != self.system_account).then(|| account.clone()),
             text: query.q.to_lowercase(),

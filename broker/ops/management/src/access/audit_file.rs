@@ -36,7 +36,9 @@ impl AuditFile {
             .create(true)
             .mode(0o640)
             .open(&paths[0])?;
-        let (length, mut lines, mut last) = (file.metadata()?.len(), Vec::new(), *b"\n");
+        let length = file.metadata()?.len();
+        let mut lines = Vec::new();
+        let mut last = *b"\n";
         // A crash or a full disk may have left half a line.
         if file.read_at(&mut last, length.saturating_sub(1))? == 1 && last != *b"\n" {
             lines.push(b'\n');

@@ -58,7 +58,8 @@ impl Logins {
             own.has_ended |= other.is_some_and(|other| other.has_ended);
             return Some(own.clone());
         }
-        let (new, now) = (other?, now_ms());
+        let new = other?;
+        let now = now_ms();
         sessions.retain(|_, (session, _)| session.expires_ms > now);
         let of_user = sessions
             .iter()

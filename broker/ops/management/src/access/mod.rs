@@ -94,7 +94,8 @@ async fn log_in(
     headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> Result<Response, Rejection> {
-    let (via, lifetime_ms) = (Api::Console.section(), request.config.session_timeout_ms);
+    let via = Api::Console.section();
+    let lifetime_ms = request.config.session_timeout_ms;
     let credentials = Credentials {
         connection_type: via,
         refuses_anonymous: true,
@@ -211,10 +212,8 @@ fn set_cookie(request: &PublicRequest, headers: &HeaderMap, token: &str, lifetim
     } else {
         request.is_tls || is_https("x-forwarded-proto")
     };
-    let (seconds, secure) = (
-        lifetime_ms.div_ceil(1000),
-        if is_secure { "; Secure" } else { "" },
-    );
+    let seconds = lifetime_ms.div_ceil(1000);
+    let secure = if is_secure { "; Secure" } else { "" };
     let cookie = format!("{SESSION_COOKIE}={token}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
     (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
 }

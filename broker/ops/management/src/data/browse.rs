@@ -93,7 +93,8 @@ impl Service {
         query: &MessageQuery,
         logs: &[Log<'_>],
     ) -> Result<MessagePage> {
-        let (entries, max_bytes) = (query.limit.unwrap_or(50), query.max_bytes.unwrap_or(16 << 10));
+        let entries = query.limit.unwrap_or(50);
+        let max_bytes = query.max_bytes.unwrap_or(16 << 10);
         require((1..=1000).contains(&entries), "limit must be between 1 and 1000")?;
         require(
             logs.len() <= MAX_PARTITIONS,

@@ -80,10 +80,8 @@ impl Entry {
             return None;
         }
         let stored = amqp::DecodedMessage::read(&message.headers, queue);
-        let (fields, mut shown) = (
-            Properties::parse(&stored.properties).unwrap_or_default(),
-            front_clients::Message::default(),
-        );
+        let fields = Properties::parse(&stored.properties).unwrap_or_default();
+        let mut shown = front_clients::Message::default();
         front_clients::amqp::copy_properties(&mut shown, &fields);
         let table = fields.headers.unwrap_or_default();
         let headers = table

@@ -42,7 +42,10 @@ impl Service {
         principal: &'a Principal,
         query: &MessageQuery,
     ) -> Result<Vec<Log<'a>>> {
-        let (store, kind, name, filters) = (self.store()?, query.kind, &query.name, filters(query)?);
+        let store = self.store()?;
+        let kind = query.kind;
+        let name = &query.name;
+        let filters = filters(query)?;
         require(
             query.partition.is_none() || kind == SourceKind::Topic,
             "only topics have partitions",
@@ -129,7 +132,8 @@ impl Service {
         stream: &str,
         (noun, name): (&str, &str),
     ) -> Result<StreamRef> {
-        let (store, account) = (self.store()?, &principal.account().name);
+        let store = self.store()?;
+        let account = &principal.account().name;
         authorize(
             store.streams.is_enabled(account),
             "use streams in account",
@@ -216,7 +220,8 @@ impl Log<'_> {
     }
 
     async fn read_records(&self, cursor: Cursor, limit: usize) -> Result<(Vec<Entry>, u64)> {
-        let (store, partition) = (self.service.store()?, cursor.partition);
+        let store = self.service.store()?;
+        let partition = cursor.partition;
         // The leader applies deny rules by user name, and a system user has none in another account.
         let is_unfiltered = store.streams.is_clustered()
             && self.principal.user().is_none()

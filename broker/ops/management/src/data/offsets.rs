@@ -118,14 +118,13 @@ impl Service {
         reset: &Reset,
     ) -> Result<Vec<OffsetChange>> {
         require(!consumer.contains(['.', '*', '>']), "invalid consumer name")?;
-        let (log, client) = (
-            self.open_log(principal, SourceKind::Stream, stream).await?,
-            nats::Client::connect(&self.clients, principal),
-        );
+        let log = self.open_log(principal, SourceKind::Stream, stream).await?;
+        let client = nats::Client::connect(&self.clients, principal);
         let info = client
             .api(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null)
             .await?;
-        let (config, mut after) = (&info["config"], new_position(&log, reset).await?);
+        let config = &info["config"];
+        let mut after = new_position(&log, reset).await?;
         if reset.to == ResetTo::Earliest {
             let since_ns = config["opt_start_time"].as_str().map(parse_time).transpose()?;
             after = log
@@ -183,10 +182,8 @@ impl NodeCall for CommitOffsets {
     type Reply = Vec<Option<u64>>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
-        let (store, principal) = (
-            service.store()?,
-            Principal::service("admin", service.node.accounts.get_or_create(&self.account), None),
-        );
+        let store = service.store()?;
+        let principal = Principal::service("admin", service.node.accounts.get_or_create(&self.account), None);
         let scope = store.topics.scope(&principal);
         let wanted = OffsetsTopic {
             name: self.topic.clone(),

@@ -19,7 +19,8 @@ impl Service {
         let kind = format!("{:?}", message.kind).to_lowercase();
         let work = async {
             message.check_fields(&kind)?;
-            let (principal, value) = (actor.principal(), self.encode_payload(actor, message).await?);
+            let principal = actor.principal();
+            let value = self.encode_payload(actor, message).await?;
             let payload = value.as_deref().unwrap_or_default();
             match message.kind {
                 AddressKind::Subject => self.publish_nats(principal, message, payload).await,
@@ -135,7 +136,8 @@ impl Service {
         message: &NewMessage,
         value: Option<&[u8]>,
     ) -> Result<Published> {
-        let (store, mut headers) = (self.store()?, message.headers_and_properties());
+        let store = self.store()?;
+        let mut headers = message.headers_and_properties();
         headers.extend(message.reply_to.clone().map(|to| ("reply-to".to_owned(), to)));
         let headers: Vec<_> = headers
             .iter()

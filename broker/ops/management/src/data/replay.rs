@@ -46,11 +46,9 @@ impl Service {
         let log = self
             .open_log(principal, SourceKind::Queue, &request.queue)
             .await?;
-        let (mut unread, mut report, deadline) = (
-            replay_range(&log, request).await?,
-            Replayed::default(),
-            Instant::now() + TIME_BUDGET,
-        );
+        let mut unread = replay_range(&log, request).await?;
+        let mut report = Replayed::default();
+        let deadline = Instant::now() + TIME_BUDGET;
         while !unread.is_empty() && Instant::now() < deadline {
             let (mut letters, next) = log.read_stored(unread.start, BATCH_SIZE).await?;
             letters.retain(|letter| letter.seq < unread.end);
@@ -114,7 +112,9 @@ impl Service {
         source: &StreamRef,
         letter: &StoredMessage,
     ) -> Result<()> {
-        let (store, own_name, deaths) = (self.store()?, name_of(source), Deaths::read(&letter.headers));
+        let store = self.store()?;
+        let own_name = name_of(source);
+        let deaths = Deaths::read(&letter.headers);
         authorize(
             !is_from_denied_topic(letter, principal),
             "read some topics in queue",

@@ -38,10 +38,8 @@ impl Service {
     /// Lists one level of the retained topic tree. Scans the values, because the subject index also lists expired and cleared
     /// ones.
     pub async fn retained_levels(&self, actor: &Actor, query: &RetainedQuery) -> Result<RetainedPage> {
-        let (limit, prefix) = (
-            query.limit.unwrap_or(200),
-            query.parent.as_ref().map(|parent| format!("{parent}/")),
-        );
+        let limit = query.limit.unwrap_or(200);
+        let prefix = query.parent.as_ref().map(|parent| format!("{parent}/"));
         require((1..=1000).contains(&limit), "limit must be between 1 and 1000")?;
         require(
             query
@@ -96,7 +94,8 @@ impl Service {
 impl LevelCollector {
     /// Scans the retained messages. Returns `false` if a time or size limit ended the scan early.
     async fn scan(&mut self, log: &Log<'_>, principal: &Principal) -> Result<bool> {
-        let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIMEOUT);
+        let mut unread = log.bounds(None).await?;
+        let deadline = Instant::now() + SCAN_TIMEOUT;
         // A value replaced during the scan moves past the scan's end, so follow up with shorter scans.
         for _ in 0..3 {
             while !unread.is_empty() {

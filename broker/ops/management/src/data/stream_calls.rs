@@ -49,7 +49,8 @@ impl NodeCall for GetBounds {
 
     async fn run(self, service: &Service) -> Result<Range<u64>> {
         let (streams, stream) = stream_by_id(service, self.stream)?;
-        let (account, name) = (stream.account(), stream.name());
+        let account = stream.account();
+        let name = stream.name();
         streams.catch_up(account, name).await?;
         let start = streams.seq_at(account, name, self.since_ns.unwrap_or(0)).await?;
         let end = streams.bounds(account, name)?.stable_seq + 1;

@@ -37,7 +37,9 @@ impl Window {
     where
         F: Future<Output = Result<(Vec<Entry>, u64)>>,
     {
-        let (mut entries, mut bytes, mut span) = (VecDeque::new(), 0, limits.entries as u64);
+        let mut entries = VecDeque::new();
+        let mut bytes = 0;
+        let mut span = limits.entries as u64;
         for _ in 0..MAX_READS {
             if unread.is_empty() || entries.len() >= limits.entries || bytes >= limits.bytes {
                 break;
@@ -162,7 +164,8 @@ mod tests {
                 },
             )))
         };
-        let (mut unread, mut pages) = (0..end, VecDeque::new());
+        let mut unread = 0..end;
+        let mut pages = VecDeque::new();
         while !unread.is_empty() {
             let window = Window::fill(unread.clone(), limits, read, |_| Ok(()))
                 .now_or_never()
@@ -216,7 +219,8 @@ mod tests {
     fn paging_yields_each_entry_once_across_any_gaps() {
         let mut random = StdRng::seed_from_u64(7);
         for _ in 0..200 {
-            let (mut positions, mut end) = (Vec::new(), 0_u64);
+            let mut positions = Vec::new();
+            let mut end = 0_u64;
             for _ in 0..random.random_range(0..200_u32) {
                 positions.push(end);
                 end += if random.random_bool(0.9) {

@@ -51,7 +51,9 @@ async fn groups(
 ) -> Result<Value, String> {
     let params: GroupsParams = admin_endpoint::parse_body(&request.body)?;
     let scope = endpoint.scope(request.account, params.account.as_deref())?;
-    let (mut groups, mut bytes, mut left_out) = (Vec::new(), 0, 0);
+    let mut groups = Vec::new();
+    let mut bytes = 0;
+    let mut left_out = 0;
     if let Ok(store) = service.store().map(|store| Arc::clone(&store.topics)) {
         for account in scope.map_or_else(
             || store.streams().accounts(),

@@ -31,7 +31,9 @@ impl OperatorSubjects {
             node_name: service.node_name.clone(),
             system_account: service.system_account.clone(),
         };
-        let (node, process, service) = (&service.node, rand::random(), || Arc::clone(service));
+        let node = &service.node;
+        let process = rand::random();
+        let service = || Arc::clone(service);
         Self {
             amqp: AdminEndpoint::open(node, operator(), process, amqp::AmqpHandler(service())),
             groups: AdminEndpoint::open(node, operator(), process, groups::GroupsHandler(service())),

@@ -103,7 +103,8 @@ impl admin_endpoint::AdminHandler for MqttHandler {
 impl MqttHandler {
     /// Handles a request. `None` means that this node sends no response.
     async fn respond(&self, endpoint: &AdminEndpoint<Self>, request: &AdminRequest) -> Result<Option<Value>> {
-        let (service, params): (_, MqttParams) = (&self.service, parse_body(&request.body)?);
+        let service = &self.service;
+        let params: MqttParams = parse_body(&request.body)?;
         if params
             .process
             .as_ref()
@@ -157,7 +158,8 @@ impl MqttHandler {
                 }
             }
             KICK => {
-                let (account, name) = (account.ok_or_else(ambiguous_account)?, params.client_id()?);
+                let account = account.ok_or_else(ambiguous_account)?;
+                let name = params.client_id()?;
                 let action = if params.forget {
                     "mqtt_session.delete"
                 } else {

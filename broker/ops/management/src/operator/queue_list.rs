@@ -35,8 +35,10 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
     if let Some(name) = &request.name {
         return find_by_name(store, &accounts, name).await;
     }
-    let (from, mut remaining) = (request.after.unwrap_or_default(), PAGE_SIZE);
-    let (mut found, mut next) = (Vec::new(), None);
+    let from = request.after.unwrap_or_default();
+    let mut remaining = PAGE_SIZE;
+    let mut found = Vec::new();
+    let mut next = None;
     for account in accounts.into_iter().filter(|account| *account >= from.account) {
         let offset = if account == from.account { from.offset } else { 0 };
         let names = store

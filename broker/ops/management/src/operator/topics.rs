@@ -68,11 +68,10 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         .ok()
         .filter(|_| admin_request.is_from_client)
         .ok_or_else(|| invalid("connect directly to a node that has streams"))?;
-    let (actor, request): (_, Request) = (
-        actor(service, admin_request, own_account(service, admin_request)?)?,
-        parse_body(&admin_request.body)?,
-    );
-    let (scope, name) = (store.topics.scope(actor.principal()), &*request.topic);
+    let actor = actor(service, admin_request, own_account(service, admin_request)?)?;
+    let request: Request = parse_body(&admin_request.body)?;
+    let scope = store.topics.scope(actor.principal());
+    let name = &*request.topic;
     let spec = TopicSpec {
         name,
         partitions: request.partitions,
@@ -113,10 +112,8 @@ async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> 
 async fn info(scope: Scope<'_>, topic: &Topic) -> Result<Value, Refused> {
     let mut partitions = Vec::new();
     for partition in 0..topic.partitions as i32 {
-        let (start, end) = (
-            offset(scope, topic, partition, BEGINNING).await?,
-            offset(scope, topic, partition, END).await?,
-        );
+        let start = offset(scope, topic, partition, BEGINNING).await?;
+        let end = offset(scope, topic, partition, END).await?;
         partitions.push(json!({"partition": partition, "start": start, "end": end}));
     }
     let config: Value = topics::overrides(&topic.config)

@@ -24,10 +24,8 @@ pub(super) struct GroupView {
 impl GroupView {
     pub(super) fn of(group: &GroupInfo) -> Self {
         let voters = group.members.iter().filter(|member| member.is_voter);
-        let (online, all) = (
-            voters.clone().filter(|member| member.is_connected).count(),
-            voters.count(),
-        );
+        let online = voters.clone().filter(|member| member.is_connected).count();
+        let all = voters.count();
         Self {
             id: group.id,
             leads: group.is_leader,
@@ -59,7 +57,8 @@ pub(super) fn assess(inventory: &Inventory, replies: &[NodeReport]) -> (Replicat
         under_replicated: inventory.replication.under_replicated,
         ..Replication::default()
     };
-    let (mut alarms, mut unavailable) = (Vec::new(), 0);
+    let mut alarms = Vec::new();
+    let mut unavailable = 0;
     for (&id, &streams) in [(&METADATA_GROUP, &0)].into_iter().chain(&inventory.groups) {
         let views = replies
             .iter()

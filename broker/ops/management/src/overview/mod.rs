@@ -25,7 +25,9 @@ pub(crate) struct Inventory {
 
 impl Service {
     pub async fn overview(&self, actor: &Actor) -> Result<Overview> {
-        let (store, account, mut cluster) = (self.store()?, &actor.account().name, self.cluster_query()?);
+        let store = self.store()?;
+        let account = &actor.account().name;
+        let mut cluster = self.cluster_query()?;
         let roster = cluster.nodes.clone();
         let replies = cluster
             .call_all(&GetNodeReport {
@@ -49,7 +51,8 @@ impl Service {
             totals.queue_messages += reply.stored.queue_messages;
         }
         let mut replies: HashMap<_, _> = cluster.nodes.iter().map(|node| node.id).zip(replies).collect();
-        let (mut nodes, leader) = (Vec::new(), store.streams.metadata_group_info().leader);
+        let mut nodes = Vec::new();
+        let leader = store.streams.metadata_group_info().leader;
         for node in roster {
             let (name, stats) = match replies.remove(&node.id) {
                 Some(reply) => {

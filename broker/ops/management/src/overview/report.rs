@@ -38,7 +38,8 @@ impl NodeCall for GetNodeReport {
         let clients_of = self
             .clients_of
             .map(|name| service.node.accounts.get_or_create(&name).id);
-        let (protocols, now) = (traffic(service, clients_of).await, jiff::Timestamp::now());
+        let protocols = traffic(service, clients_of).await;
+        let now = jiff::Timestamp::now();
         let usage = mainstem_monitoring::process::usage().unwrap_or_default();
         let stats = NodeStats {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -53,14 +54,12 @@ impl NodeCall for GetNodeReport {
             max_open_files: usage.max_fds,
             ..NodeStats::default()
         };
-        let (store, mut reply) = (
-            service.store().ok(),
-            NodeReport {
-                name: service.node_name.clone(),
-                stats,
-                ..NodeReport::default()
-            },
-        );
+        let store = service.store().ok();
+        let mut reply = NodeReport {
+            name: service.node_name.clone(),
+            stats,
+            ..NodeReport::default()
+        };
         if let Some(store) = &store {
             let groups = store.streams.groups();
             reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
@@ -78,7 +77,8 @@ impl NodeCall for GetNodeReport {
 
 fn stored_totals(service: &Service, store: &Store, account: &str) -> Totals {
     let totals = service.caches.totals.get(account).unwrap_or_else(|| {
-        let (mut totals, mut scanned) = (Totals::default(), 0);
+        let mut totals = Totals::default();
+        let mut scanned = 0;
         store.streams.visit_led_streams(account, |stream| {
             scanned += 1;
             if let Some(class) = (stream.msgs > 0)
@@ -160,7 +160,8 @@ fn worker_traffic(
         let ConnectionSource::Workers { totals, .. } = source else {
             continue;
         };
-        let (totals, rest) = (totals(account), &mut nats.traffic);
+        let totals = totals(account);
+        let rest = &mut nats.traffic;
         if *protocol == Protocol::Nats {
             nats.connections = totals.connections;
             continue;

@@ -32,8 +32,9 @@ impl Activity {
     /// Sums the nodes' counters, and fetches the first message's timestamp for each of `queues` that the actor may read without
     /// restriction.
     pub(super) async fn gather(request: &Request, vhost: &Vhost, mut queues: Vec<String>) -> Result<Self> {
-        let (store, principal, mut sum) =
-            (request.service.store()?, vhost.actor.principal(), Self::default());
+        let store = request.service.store()?;
+        let principal = vhost.actor.principal();
+        let mut sum = Self::default();
         let is_wanted =
             request.wants("head_message_timestamp") && !principal.denies_any(b">", WildcardScope::Topics);
         queues.truncate(if is_wanted { MAX_HEADS } else { 0 });
@@ -77,7 +78,8 @@ impl NodeCall for CollectActivity {
     type Reply = Activity;
 
     async fn run(self, service: &Service) -> Result<Activity> {
-        let (account, start) = (service.node.accounts.get_or_create(&self.account), Instant::now());
+        let account = service.node.accounts.get_or_create(&self.account);
+        let start = Instant::now();
         let [exchanges, redeliveries] =
             [&account.exchanges, &account.redeliveries].map(|counters| counters.snapshot(start).into_iter());
         let mut activity = Activity {

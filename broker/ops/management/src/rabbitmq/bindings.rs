@@ -83,7 +83,8 @@ pub(super) async fn declared_bindings(request: &Request, vhost: &Vhost) -> Resul
 }
 
 pub(super) async fn list(request: Request) -> Reply {
-    let (vhosts, mut all) = (request.vhosts()?, Vec::new());
+    let vhosts = request.vhosts()?;
+    let mut all = Vec::new();
     for vhost in &vhosts {
         // Each queue is bound to the default exchange by its name.
         if request.path("exchange").is_empty() && request.optional_path("destination").is_none() {
@@ -115,7 +116,8 @@ pub(super) async fn list(request: Request) -> Reply {
 }
 
 async fn find(request: &Request, vhost: &Vhost) -> Result<Binding> {
-    let (key, all) = (request.path("key"), declared_bindings(request, vhost).await?);
+    let key = request.path("key");
+    let all = declared_bindings(request, vhost).await?;
     let exact = all.iter().find(|binding| properties_key(binding) == key);
     // RabbitMQ also accepts a routing key that is not escaped.
     let found = exact.or_else(|| {

@@ -33,9 +33,14 @@ pub(super) async fn name(request: Request) -> Reply {
 }
 
 pub(super) async fn overview(request: Request) -> Reply {
-    let (service, vhosts) = (&request.service, request.vhosts()?);
-    let (mut overview, mut sum, mut rates) = (Overview::default(), QueueCounts::default(), [0.0; 3]);
-    let (mut connections, mut queues, mut exchanges) = (0, 0, 0);
+    let service = &request.service;
+    let vhosts = request.vhosts()?;
+    let mut overview = Overview::default();
+    let mut sum = QueueCounts::default();
+    let mut rates = [0.0; 3];
+    let mut connections = 0;
+    let mut queues = 0;
+    let mut exchanges = 0;
     for vhost in &vhosts {
         overview = service.overview(&vhost.actor).await?;
         connections += overview.totals.connections;

@@ -152,7 +152,8 @@ fn render_consumer(
 }
 
 pub(super) async fn channels(request: Request) -> Reply {
-    let (vhosts, only) = (request.vhosts()?, request.optional_path("channel"));
+    let vhosts = request.vhosts()?;
+    let only = request.optional_path("channel");
     let mut all = list_connections(&request, &vhosts, &[Protocol::Amqp], true).await?;
     all.retain(|(_, connection)| !connection.embedded);
     if request.optional_path("connection").is_some() {

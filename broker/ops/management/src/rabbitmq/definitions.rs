@@ -76,7 +76,8 @@ pub(super) async fn export(request: Request) -> Reply {
 /// unchanged.
 pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
-    let (all, mut skipped) = (Fields::parse(&body)?, Vec::new());
+    let all = Fields::parse(&body)?;
+    let mut skipped = Vec::new();
     for kind in SKIPPED_KINDS {
         skipped.extend((!all.objects(kind)?.is_empty()).then_some(kind));
     }
@@ -151,7 +152,8 @@ async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<O
         item.0.insert("durable".to_owned(), true.into());
     }
     let item = &item;
-    let (service, only) = (&request.service, request.optional_path("vhost"));
+    let service = &request.service;
+    let only = request.optional_path("vhost");
     let actor = request
         .resolve_vhost(only.or(item.text("vhost")?).unwrap_or(DEFAULT_VHOST))?
         .actor;

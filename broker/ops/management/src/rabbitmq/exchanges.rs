@@ -25,7 +25,8 @@ pub(super) fn render(vhost: &Vhost, exchange: &Exchange) -> Value {
 
 /// Renders an exchange with its `message_stats`. As in RabbitMQ, an unused exchange has none.
 fn with_stats(request: &Request, vhost: &Vhost, exchange: &Exchange, activity: &Activity) -> Value {
-    let (mut item, account) = (render(vhost, exchange), &vhost.actor.account().name);
+    let mut item = render(vhost, exchange);
+    let account = &vhost.actor.account().name;
     if let Some(&(published, routed)) = activity.exchanges.get(&exchange.name) {
         let rates = request
             .rates
@@ -54,7 +55,8 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<Exchange> {
 }
 
 pub(super) async fn list(request: Request) -> Reply {
-    let (request, mut all) = (&request, Vec::new());
+    let request = &request;
+    let mut all = Vec::new();
     for vhost in request.vhosts()? {
         let mut exchanges = request
             .service
@@ -84,10 +86,8 @@ pub(super) async fn show(request: Request) -> Reply {
 }
 
 pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
-    let (actor, exchange) = (
-        request.vhost()?.actor,
-        parse(request.path("exchange"), &Fields::parse(&body)?)?,
-    );
+    let actor = request.vhost()?.actor;
+    let exchange = parse(request.path("exchange"), &Fields::parse(&body)?)?;
     let before = request.service.exchange(&actor, &exchange.name).await;
     request.service.create_exchange(&actor, &exchange).await?;
     Ok(put_response(&before))

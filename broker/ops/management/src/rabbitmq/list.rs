@@ -132,7 +132,8 @@ impl Listing<'_> {
     )]
     pub(super) fn respond(&self, items: impl IntoIterator<Item = Value>) -> Result<Response> {
         block_in_place(|| {
-            let (mut rows, mut total) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut total = 0;
             for item in items {
                 total += 1;
                 if self.matches(item["name"].as_str().unwrap_or_default()) {
@@ -149,7 +150,8 @@ impl Listing<'_> {
             if self.request.flag("sort_reverse") {
                 rows.reverse();
             }
-            let (filtered, (offset, size)) = (rows.len(), self.window().unwrap_or((0, usize::MAX)));
+            let filtered = rows.len();
+            let (offset, size) = self.window().unwrap_or((0, usize::MAX));
             self.page(
                 rows.into_iter()
                     .skip(offset)

@@ -20,12 +20,11 @@ use crate::{Error, Kind, Result};
 const MAX_MESSAGES: usize = 1000;
 
 pub(super) async fn publish(request: Request, body: Bytes) -> Reply {
-    let (actor, exchange, fields) = (
-        request.vhost()?.actor,
-        request.path("exchange"),
-        Fields::parse(&body)?,
-    );
-    let (key, text) = (fields.required("routing_key")?, fields.required("payload")?);
+    let actor = request.vhost()?.actor;
+    let exchange = request.path("exchange");
+    let fields = Fields::parse(&body)?;
+    let key = fields.required("routing_key")?;
+    let text = fields.required("payload")?;
     let payload = match fields.required("payload_encoding")? {
         "string" => text.as_bytes().to_vec(),
         "base64" => BASE64_STANDARD
@@ -93,11 +92,9 @@ fn properties<'a>(given: &'a Fields, headers: Option<&'a [u8]>) -> Result<Proper
 
 /// Gets messages from a queue. Even a requeue is audited as a change, because it counts against the queue's delivery limit.
 pub(super) async fn get(request: Request, body: Bytes) -> Reply {
-    let (actor, queue, fields) = (
-        request.vhost()?.actor,
-        request.path("queue"),
-        Fields::parse(&body)?,
-    );
+    let actor = request.vhost()?.actor;
+    let queue = request.path("queue");
+    let fields = Fields::parse(&body)?;
     let (verdict, action) = match fields.required("ackmode")? {
         "ack_requeue_true" | "reject_requeue_true" => (Verdict::Requeue, "queue.requeue"),
         "ack_requeue_false" => (Verdict::Ack, "queue.consume"),
@@ -115,7 +112,9 @@ pub(super) async fn get(request: Request, body: Bytes) -> Reply {
     let truncate = fields.integer("truncate")?.unwrap_or(usize::MAX);
     let work = async {
         let mut client = Client::connect(&request.service.clients, actor.principal(), DEFAULT_VHOST).await?;
-        let (mut messages, mut verdicts, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut verdicts = Vec::new();
+        let mut bytes = 0;
         while messages.len() < count.min(MAX_MESSAGES)
             && bytes < buffer_limit()
             && let Some(message) = client.get(queue).await?

@@ -28,7 +28,8 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<Policy> {
 }
 
 fn find(request: &Request) -> Result<Value> {
-    let (name, all) = (request.path("policy"), list_in_vhost(request, &request.vhost()?)?);
+    let name = request.path("policy");
+    let all = list_in_vhost(request, &request.vhost()?)?;
     all.into_iter()
         .find(|policy| policy["name"] == name)
         .ok_or_else(|| Error::not_found("policy", name))
@@ -48,10 +49,8 @@ pub(super) async fn show(request: Request) -> Reply {
 }
 
 pub(super) async fn set(request: Request, body: Bytes) -> Reply {
-    let (before, policy) = (
-        find(&request),
-        parse(request.path("policy"), &Fields::parse(&body)?)?,
-    );
+    let before = find(&request);
+    let policy = parse(request.path("policy"), &Fields::parse(&body)?)?;
     request
         .service
         .set_policy(&request.vhost()?.actor, policy)

@@ -63,7 +63,8 @@ async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
 }
 
 pub(super) async fn list(request: Request) -> Reply {
-    let (listing, vhosts) = (request.listing()?, request.vhosts()?);
+    let listing = request.listing()?;
+    let vhosts = request.vhosts()?;
     // If the requested order is the service's own, only the queues on the page need to be read.
     let is_in_order = !request.flag("sort_reverse")
         && request
@@ -92,7 +93,9 @@ async fn read_rows<'a>(
     listing: &Listing<'_>,
     window: Option<(usize, usize)>,
 ) -> Result<(Vec<Row<'a>>, usize, usize)> {
-    let (mut rows, mut filtered, mut total) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut filtered = 0;
+    let mut total = 0;
     for vhost in vhosts {
         let slice = |offset, limit| ListQuery {
             offset,
@@ -135,7 +138,8 @@ fn require_counts(row: &Row<'_>) -> Result<()> {
 }
 
 pub(super) async fn show(request: Request) -> Reply {
-    let (vhosts, name) = ([request.vhost()?], request.path("queue"));
+    let vhosts = [request.vhost()?];
+    let name = request.path("queue");
     let [vhost] = &vhosts;
     let mut row = Row::new(&request, vhost, request.service.queue(&vhost.actor, name).await?);
     if await_rates(&request, std::slice::from_ref(&row)).await {
@@ -171,7 +175,8 @@ fn renderer(
     vhosts: &[Vhost],
     activities: HashMap<String, Activity>,
 ) -> Result<impl Fn(&Row<'_>) -> Value + use<>> {
-    let (store, mut policies) = (request.service.store()?, HashMap::new());
+    let store = request.service.store()?;
+    let mut policies = HashMap::new();
     for vhost in vhosts {
         for policy in request.service.policies(&vhost.actor)? {
             policies.insert(
@@ -211,10 +216,8 @@ fn renderer(
         item["consumers"] = json!(counts.consumers);
         item["message_stats"] = message_stats(counts, rates.unwrap_or_default());
         if let Some(activity) = activities.get(&vhost.name) {
-            let (account, count) = (
-                &vhost.actor.account().name,
-                activity.redeliveries.get(&queue.name).copied(),
-            );
+            let account = &vhost.actor.account().name;
+            let count = activity.redeliveries.get(&queue.name).copied();
             let rate = count.and_then(|count| {
                 samples.observe(
                     account,
@@ -278,17 +281,16 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<NewQueue> {
 }
 
 pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
-    let (actor, queue) = (
-        request.vhost()?.actor,
-        parse(request.path("queue"), &Fields::parse(&body)?)?,
-    );
+    let actor = request.vhost()?.actor;
+    let queue = parse(request.path("queue"), &Fields::parse(&body)?)?;
     let before = request.service.queue(&actor, &queue.name).await;
     request.service.create_queue(&actor, &queue).await?;
     Ok(put_response(&before))
 }
 
 pub(super) async fn delete(request: Request) -> Reply {
-    let (if_unused, if_empty) = (request.flag("if-unused"), request.flag("if-empty"));
+    let if_unused = request.flag("if-unused");
+    let if_empty = request.flag("if-empty");
     request
         .service
         .delete_queue(

@@ -37,11 +37,9 @@ impl Rates {
         now: Instant,
         counters: Counters,
     ) -> Option<[f64; 3]> {
-        let (mut samples, key, sample) = (
-            self.0.lock(),
-            (account.to_owned(), kind, name.to_owned()),
-            (now, counters),
-        );
+        let mut samples = self.0.lock();
+        let key = (account.to_owned(), kind, name.to_owned());
+        let sample = (now, counters);
         if samples
             .last_pruned
             .is_none_or(|pruned| now - pruned > MAX_SAMPLE_AGE)
@@ -80,7 +78,8 @@ mod tests {
 
     #[test]
     fn rates_follow_the_counters_and_restart_with_them() {
-        let (rates, start) = (Rates::default(), Instant::now());
+        let rates = Rates::default();
+        let start = Instant::now();
         for (second, published, expected) in [
             (0, 50, None),
             (1, 60, Some(10)),

@@ -111,7 +111,8 @@ impl Request {
         if let Some(name) = self.optional_path("vhost") {
             return Ok(vec![self.resolve_vhost(name)?]);
         }
-        let (store, accounts) = (self.service.store()?, self.service.account_names(&self.actor)?);
+        let store = self.service.store()?;
+        let accounts = self.service.account_names(&self.actor)?;
         let names = accounts
             .iter()
             .filter(|name| store.streams.is_enabled(name))

@@ -87,11 +87,9 @@ fn describe(rules: &SubjectPermission) -> String {
 }
 
 pub(super) async fn permissions(request: Request) -> Reply {
-    let (users, vhosts, unrestricted) = (
-        request.service.access.users(),
-        request.vhosts()?,
-        &Permissions::default(),
-    );
+    let users = request.service.access.users();
+    let vhosts = request.vhosts()?;
+    let unrestricted = &Permissions::default();
     let items = select_users(&request, &users, &vhosts)?
         .into_iter()
         .flat_map(|user| {

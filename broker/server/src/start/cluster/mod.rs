@@ -422,11 +422,9 @@ pub(super) fn load_tls(files: &ClusterTls) -> Result<Tls, StartError> {
                 source,
             })
     };
-    let (certificate, key, authority) = (
-        read(&files.cert_file)?,
-        read(&files.key_file)?,
-        read(&files.ca_file)?,
-    );
+    let certificate = read(&files.cert_file)?;
+    let key = read(&files.key_file)?;
+    let authority = read(&files.ca_file)?;
     Tls::new(&certificate, &key, &authority).map_err(|error| StartError::File {
         what: "the certificate, key or CA of cluster.tls".to_owned(),
         source: std::io::Error::other(error),

@@ -70,7 +70,8 @@ mod tests {
             let all = all.filter_map(|ip| ip.parse().ok());
             all.filter(is_reachable).collect()
         };
-        let (v4, v6) = ("192.0.2.2:4222", "[fd00::2]:4222");
+        let v4 = "192.0.2.2:4222";
+        let v6 = "[fd00::2]:4222";
         let table: [(&str, &[&str]); 7] = [
             ("0.0.0.0", &[v4]),
             ("", &[v4]),

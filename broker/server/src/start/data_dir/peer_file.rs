@@ -31,7 +31,8 @@ pub(in crate::start) async fn save_on_change(
     mut members: watch::Receiver<BTreeMap<NodeId, String>>,
 ) {
     while members.changed().await.is_ok() {
-        let (dir, peers) = (dir.clone(), members.borrow_and_update().clone());
+        let dir = dir.clone();
+        let peers = members.borrow_and_update().clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time, and seldom")]
         let written = tokio::task::spawn_blocking(move || write(&dir, &peers)).await;
         if let Err(error) = written.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn no_peers_means_no_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, peers) = (dir.path(), BTreeMap::from([(7, "n7:1".to_owned())]));
+        let dir = dir.path();
+        let peers = BTreeMap::from([(7, "n7:1".to_owned())]);
         assert!(!has_any(dir) && read(dir).is_empty());
         write(dir, &peers).unwrap();
         assert!(has_any(dir));

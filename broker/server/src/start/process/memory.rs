@@ -16,7 +16,8 @@ pub(in crate::start) fn available() -> u64 {
 fn cgroup_limit(mounted: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next()?, parts.next()?);
+        let controllers = parts.next()?;
+        let path = parts.next()?;
         let path = Path::new(path.trim_start_matches('/'));
         match controllers {
             "" => lowest_limit(mounted, path, &["memory.max", "memory.high"]),

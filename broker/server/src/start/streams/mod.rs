@@ -164,8 +164,10 @@ pub(super) async fn start(
         Some(cluster) => Some(cluster.streams_config(&options.cluster, front).await),
         None => None,
     };
-    let (mqtt, stomp) = (&frontends.mqtt.front, &frontends.stomp.front);
-    let (amqp, kafka) = (&frontends.amqp.front, &frontends.kafka.front);
+    let mqtt = &frontends.mqtt.front;
+    let stomp = &frontends.stomp.front;
+    let amqp = &frontends.amqp.front;
+    let kafka = &frontends.kafka.front;
     let router = Router::new(
         &front.node,
         Arc::<JetStream>::clone(&jetstream),
@@ -442,7 +444,8 @@ impl RunningStreams {
     }
 
     fn set_bounds(&self, bounds: &StorageLimits) {
-        let (memory, store) = (bounds.memory_bytes, bounds.store_bytes);
+        let memory = bounds.memory_bytes;
+        let store = bounds.store_bytes;
         self.streams
             .set_limits(signed_limit(Some(memory)), signed_limit(Some(store)));
         self.jetstream.set_storage_limits(memory, store);

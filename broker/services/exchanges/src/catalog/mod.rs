@@ -132,7 +132,8 @@ impl Catalog {
     pub(crate) fn with_auto_deletes(&self, rows: Vec<RowRef>) -> Vec<RowRef> {
         let mut seen: HashSet<RowRef> = rows.iter().copied().collect();
         let mut lost: HashMap<u64, usize> = HashMap::default();
-        let (mut waiting, mut all) = (rows.clone(), rows);
+        let mut waiting = rows.clone();
+        let mut all = rows;
         while let Some(row_ref) = waiting.pop() {
             if let Some(number) = row_ref.exchange() {
                 let incoming = self.bindings_to(Target::Exchange(number));
@@ -203,7 +204,8 @@ impl Catalog {
     }
 
     fn add_exchange(&mut self, number: u64, name: &str, exchange: Exchange) -> Change {
-        let (name, exchange): (Arc<str>, _) = (name.into(), Arc::new(exchange));
+        let name: Arc<str> = name.into();
+        let exchange = Arc::new(exchange);
         self.numbers_by_name.insert(Arc::clone(&name), number);
         let entry = ExchangeEntry {
             number,
@@ -227,7 +229,8 @@ impl Catalog {
         row: &[u8],
         changes: &mut Vec<Change>,
     ) -> Option<()> {
-        let (id, target) = (row::binding_id(row), binding.to.target());
+        let id = row::binding_id(row);
+        let target = binding.to.target();
         if let Some(seq) = self.binding_seqs.get(&id) {
             // The binding already exists, because its row is rewritten when its owners change. Remove the old one first.
             let before = RowRef { seq: *seq, ..row_ref };

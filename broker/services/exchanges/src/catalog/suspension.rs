@@ -60,7 +60,8 @@ impl Catalog {
         account: &str,
         authorizer: &dyn Authorizer,
     ) -> Option<Change> {
-        let (link, owners) = (self.link(row_ref)?, self.owners.get(&row_ref));
+        let link = self.link(row_ref)?;
+        let owners = self.owners.get(&row_ref);
         let is_suspended = owners.is_some_and(|owners| !authorizer.permits(account, owners, link));
         if is_suspended == self.suspended.contains(&row_ref) {
             return None;

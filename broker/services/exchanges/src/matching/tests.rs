@@ -278,7 +278,8 @@ fn route_naively(
     while let Some(&exchange) = exchanges.get(at) {
         at += 1;
         for binding in bindings.iter().filter(|binding| binding.exchange == exchange) {
-            let (words, pattern) = (split(key), split(&binding.key));
+            let words = split(key);
+            let pattern = split(&binding.key);
             let words: Vec<_> = words.iter().map(String::as_str).collect();
             let pattern: Vec<_> = pattern.iter().map(String::as_str).collect();
             let fits = match NAMES[exchange] {

@@ -24,7 +24,8 @@ async fn confirmed_changes_apply_on_all_nodes() {
     let all = topologies(&nodes).await;
     let began = Instant::now();
     for round in 0..60 {
-        let (name, queue) = (format!("e{round}"), format!("q{round}"));
+        let name = format!("e{round}");
+        let queue = format!("q{round}");
         declare(&all[round % 3], &name, "direct").await;
         bind(&all[(round + 1) % 3], &name, &queue, "a").await;
         for topology in &all {

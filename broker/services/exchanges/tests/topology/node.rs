@@ -149,19 +149,22 @@ pub fn auto_delete(kind: &str) -> Exchange {
 }
 
 pub async fn bind(topology: &Topology, source: &str, queue: &str, key: &str) {
-    let (queue, none) = (Destination::Queue(queue), Table::default());
+    let queue = Destination::Queue(queue);
+    let none = Table::default();
     let bound = topology.bind(source, queue, key.as_bytes(), &none, None);
     bound.await.unwrap();
 }
 
 pub async fn unbind(topology: &Topology, source: &str, queue: &str, key: &str) {
-    let (queue, none) = (Destination::Queue(queue), Table::default());
+    let queue = Destination::Queue(queue);
+    let none = Table::default();
     let unbound = topology.unbind(source, queue, key.as_bytes(), &none);
     unbound.await.unwrap();
 }
 
 pub async fn bind_exchange(topology: &Topology, source: &str, exchange: &str, key: &str) {
-    let (exchange, none) = (Destination::Exchange(exchange), Table::default());
+    let exchange = Destination::Exchange(exchange);
+    let none = Table::default();
     let bound = topology.bind(source, exchange, key.as_bytes(), &none, None);
     bound.await.unwrap();
 }

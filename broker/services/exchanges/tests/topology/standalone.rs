@@ -42,7 +42,8 @@ async fn exchanges_and_bindings_survive_a_restart() {
     let topology = node.topology().await;
     routes(&topology);
     // Pagination lists every binding.
-    let (mut keys, mut after) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut after = None;
     loop {
         let page = topology.bindings(after, 1);
         let Some((row_ref, binding)) = page.first() else {
@@ -107,7 +108,8 @@ async fn invalid_bindings_are_refused_and_not_stored() {
     let node = Node::start_on_disk(&disk, None).await;
     let topology = node.topology().await;
     declare(&topology, "hash", "x-consistent-hash").await;
-    let (queue, none) = (Destination::Queue("q"), Table::default());
+    let queue = Destination::Queue("q");
+    let none = Table::default();
     let refused = topology.bind("hash", queue, b"heavy", &none, None).await;
     assert!(matches!(refused, Err(Refusal::Binding(_))));
     let mut buffer = Vec::new();
@@ -144,8 +146,10 @@ async fn the_order_of_arguments_does_not_matter() {
     let disk = Disk::new(1);
     let node = Node::start_on_disk(&disk, None).await;
     let topology = node.topology().await;
-    let (one, other) = (("a", Value::I32(1)), ("b", Value::Text(b"x")));
-    let (mut buffer, mut reversed) = (Vec::new(), Vec::new());
+    let one = ("a", Value::I32(1));
+    let other = ("b", Value::Text(b"x"));
+    let mut buffer = Vec::new();
+    let mut reversed = Vec::new();
     let arguments = Table::build(&mut buffer, [one, other]);
     let reversed = Table::build(&mut reversed, [other, one]);
     let queue = Destination::Queue("q");

@@ -36,7 +36,8 @@ pub(super) fn to_array<'a>(json: &[u8], buffer: &'a mut Vec<u8>) -> Option<Value
 }
 
 fn encode_death(death: &Death) -> Vec<u8> {
-    let (mut keys, mut table) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut table = Vec::new();
     let key_values = death.routing_keys.iter().map(|key| Value::Text(key.as_bytes()));
     let key_values = Array::build(&mut keys, key_values);
     let fields = [

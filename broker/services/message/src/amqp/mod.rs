@@ -173,7 +173,8 @@ fn properties_from_headers(block: &[u8]) -> Vec<u8> {
         reply::native_address(block).is_some_and(|to| to.is(REPLY_TO) && !to.value.starts_with(b"/"));
     if !is_from_amqp && let Some(subject) = reply::subject(block) {
         headers.retain(|header| !header.is(REPLY_TO) || header.tag == Tag::User);
-        let (name, value) = (REPLY_TO.as_bytes().into(), reply::to_routing_key(&subject).into());
+        let name = REPLY_TO.as_bytes().into();
+        let value = reply::to_routing_key(&subject).into();
         headers.insert(
             0,
             Header {
@@ -244,7 +245,8 @@ fn encode_with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Ve
 
 /// Encodes the properties with `fields` in their table, in place of any entries of the same names.
 fn encode_with_fields(properties: Properties<'_>, fields: &[(&[u8], Value<'_>)]) -> Vec<u8> {
-    let (mut buffer, mut raw) = (Vec::new(), Vec::new());
+    let mut buffer = Vec::new();
+    let mut raw = Vec::new();
     let mut headers = properties.headers;
     if !fields.is_empty() {
         let replaced: HashSet<_> = headers

@@ -117,7 +117,9 @@ proptest! {
         place in proptest::option::of(("[a .]{0,3}", "[a %.\r]{0,5}")),
     ) {
         let text = |at: usize| texts[at].as_ref().map(|text| ShortBytes(text.as_bytes()));
-        let (mut buffer, mut list, mut inner) = (Vec::new(), Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut list = Vec::new();
+        let mut inner = Vec::new();
         let table = fields.as_ref().map(|fields| {
             let all = || fields.iter().map(|(name, bytes, kind)| (&**name, table_value(bytes, *kind)));
             let list = Array::build(&mut list, all().map(|(_, value)| value));

@@ -53,7 +53,8 @@ impl Cursor {
             return conn.parse().ok().map(Self::Connection);
         }
         let (account, seq) = text.strip_prefix('s')?.split_once('.')?;
-        let (account, seq) = (account.parse().ok()?, seq.parse().ok()?);
+        let account = account.parse().ok()?;
+        let seq = seq.parse().ok()?;
         Some(Self::Session(ScanPosition { account, seq }))
     }
 }

@@ -84,7 +84,9 @@ pub async fn describe(
         // Concurrent reads share their round trip to the followers.
         let mut reads = JoinSet::new();
         for name in names {
-            let (store, account, name) = (Arc::clone(&store), Arc::clone(account), name.clone());
+            let store = Arc::clone(&store);
+            let account = Arc::clone(account);
+            let name = name.clone();
             reads.spawn(async move {
                 let subject = resolve_session_subject(&store, &account.name, &name).await?;
                 let row = journal::get(store.table(&account.name, &SESSIONS), &subject).await?;

@@ -64,7 +64,8 @@ pub async fn stored_subscribers(
     limit: usize,
     count_until: Instant,
 ) -> Result<Vec<StoredSubscriber>, Error> {
-    let (store, mut found) = (front.store().ok_or(Error::NotAvailable)?, Vec::new());
+    let store = front.store().ok_or(Error::NotAvailable)?;
+    let mut found = Vec::new();
     for row in store
         .tickets
         .routes

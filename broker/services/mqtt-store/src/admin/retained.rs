@@ -74,7 +74,8 @@ pub async fn list(
         account,
         leader_only: true,
     };
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     let next = scan
         .scan_page(from, |account, stored| {
             if messages.len() >= MAX_PAGE_SIZE || bytes >= MAX_PAGE_BYTES {

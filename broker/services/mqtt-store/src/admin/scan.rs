@@ -106,7 +106,8 @@ impl StreamScan<'_> {
     }
 
     fn should_scan(&self, account: &Account) -> bool {
-        let (streams, name) = (&self.store.streams, self.stream.name);
+        let streams = &self.store.streams;
+        let name = self.stream.name;
         if self.leader_only {
             streams.leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local)
         } else {

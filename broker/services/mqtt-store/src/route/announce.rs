@@ -55,7 +55,8 @@ impl SessionRoute {
                 .map(|filter| self.levels.load().key(filter))
                 .collect(),
         };
-        let (mut announcements, mut pending) = (self.announcements.lock(), Vec::new());
+        let mut announcements = self.announcements.lock();
+        let mut pending = Vec::new();
         for mut key in keys {
             if announcements.len() >= MAX_SLOW_LEVELS
                 && !announcements.contains_key(key)
@@ -68,10 +69,8 @@ impl SessionRoute {
                 .get(key)
                 .is_none_or(|last| last.started.elapsed() >= ANNOUNCEMENT_REUSE_PERIOD)
             {
-                let (started, done) = (
-                    Instant::now(),
-                    OnceCell::new_with((!store.streams.is_clustered()).then_some(())),
-                );
+                let started = Instant::now();
+                let done = OnceCell::new_with((!store.streams.is_clustered()).then_some(()));
                 self.update_level(key, |level| {
                     level.announced_until = Some(started + ANNOUNCEMENT_TTL)
                 });

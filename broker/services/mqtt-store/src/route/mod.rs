@@ -106,7 +106,8 @@ impl SessionRoutes {
             self.followers.lock().remove(&stream.id());
         } else if &**stream.name() == SESSIONS.name {
             self.followers.lock().entry(stream.id()).or_insert_with(|| {
-                let (route, mut task) = (self.for_account(stream.account()), JoinSet::new());
+                let route = self.for_account(stream.account());
+                let mut task = JoinSet::new();
                 route.progress.send_modify(|progress| {
                     *progress = Progress::default();
                     route.is_loading.store(true, Ordering::Release);
@@ -143,7 +144,8 @@ impl SessionRoute {
 
     /// The rows of up to `limit` stored sessions that subscribe to the subject with QoS 1 or 2.
     pub(crate) async fn find(&self, subject: &[u8], limit: usize) -> Result<Vec<StoredMessage>, Error> {
-        let (store, mut index) = (self.store()?, self.exact.lock().await);
+        let store = self.store()?;
+        let mut index = self.exact.lock().await;
         match index
             .find(store.table(&self.account.name, &SESSIONS), subject, limit)
             .await
@@ -224,7 +226,8 @@ fn filters_of(row: &StoredMessage) -> Vec<Vec<u8>> {
 impl RouteSource for SessionRoute {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async {
-            let (end, mut progress) = (self.extend_load_target().await?, self.progress.subscribe());
+            let end = self.extend_load_target().await?;
+            let mut progress = self.progress.subscribe();
             let is_covered =
                 |progress: &Progress| progress.next_seq > end || self.is_loading.load(Ordering::Acquire);
             progress

@@ -81,7 +81,8 @@ fn amq_topic_bindings_must_not_overlap_a_deny_rule() {
 
 #[test]
 fn rabbitmq_rights_are_independent() {
-    let (principal, queue) = (user(">", ">", ""), QueueDeclaration::named("q"));
+    let principal = user(">", ">", "");
+    let queue = QueueDeclaration::named("q");
     assert!(declare_queue(&principal, &queue).is_err() && delete_queue(&principal, &queue).is_err());
     assert!(declare_exchange(&principal, "x", None).is_err() && delete_exchange(&principal, "x").is_err());
     assert!(change_policies(&principal).is_err());

@@ -81,7 +81,9 @@ impl Queues {
 impl Bindings {
     /// Returns the filters that were added, and those that were removed.
     fn apply(&self, changes: &[TopicChange]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-        let (mut filters, mut added, mut removed) = (self.filters.lock(), Vec::new(), Vec::new());
+        let mut filters = self.filters.lock();
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
         for change in changes {
             match change {
                 TopicChange::Reset => removed.extend(filters.drain().map(|(filter, _)| filter)),
@@ -142,7 +144,8 @@ impl Destination for Bindings {
         if message.from_exchange {
             return Ok(());
         }
-        let (priority, mut headers) = (mainstem_message::priority(message.headers), None);
+        let priority = mainstem_message::priority(message.headers);
+        let mut headers = None;
         self.route(message, |streams, stream, key| {
             headers.get_or_insert_with(|| {
                 Bytes::from(mainstem_message::with_route(
@@ -196,7 +199,8 @@ mod tests {
             key: key.into(),
             to_exchange: false,
         };
-        let (exact, below) = (|| b"a".to_vec(), || b"a.>".to_vec());
+        let exact = || b"a".to_vec();
+        let below = || b"a.>".to_vec();
         assert_eq!(
             bindings.apply(&[bound("a.#"), bound("a"), bound("$JS.#")]),
             (vec![exact(), below()], vec![])

@@ -61,7 +61,8 @@ impl Queues {
         let routes = self.routes(account);
         routes.ready_with_streams().await?;
         let mut found: HashMap<StreamId, Option<Box<str>>> = HashMap::new();
-        let (mut seen, mut copies) = (HashSet::new(), Vec::new());
+        let mut seen = HashSet::new();
+        let mut copies = Vec::new();
         for (index, key) in keys.iter().enumerate() {
             let Some(subject) = topics::routed_subject(key).filter(|subject| seen.insert(subject.clone()))
             else {

@@ -78,8 +78,10 @@ impl Republisher {
 
     /// Runs one pump per republishing stream that this node leads, until the future is dropped.
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
-        let (mut leader_changes, mut reloads) = (streams.leadership_changes(), self.access.reloads());
-        let (mut tasks, mut running) = (JoinSet::new(), HashMap::<StreamId, AbortHandle>::default());
+        let mut leader_changes = streams.leadership_changes();
+        let mut reloads = self.access.reloads();
+        let mut tasks = JoinSet::new();
+        let mut running = HashMap::<StreamId, AbortHandle>::default();
         loop {
             let mut obsolete = std::mem::take(&mut running);
             for stream in self

@@ -88,7 +88,9 @@ impl Feed {
     }
 
     async fn copy_with_retries(&self, service: &Service) {
-        let (mut backoff, mut logged, mut position) = (MIN_BACKOFF, None::<Instant>, None);
+        let mut backoff = MIN_BACKOFF;
+        let mut logged = None::<Instant>;
+        let mut position = None;
         loop {
             let Err(fault) = self.copy(service).await;
             self.state.send_modify(|state| {
@@ -105,8 +107,9 @@ impl Feed {
                 && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
             {
                 logged = Some(Instant::now());
-                let (account, stream, origin) =
-                    (&**self.origin.account(), &*self.config.name, &*self.source.name);
+                let account = &**self.origin.account();
+                let stream = &*self.config.name;
+                let origin = &*self.source.name;
                 tracing::warn!(account, stream, origin, "mirror or source is stalled: {fault}");
             }
             match fault {
@@ -118,7 +121,8 @@ impl Feed {
     }
 
     async fn copy(&self, service: &Service) -> Result<Infallible, FeedError> {
-        let (streams, origin) = (&*service.streams, &self.origin);
+        let streams = &*service.streams;
+        let origin = &self.origin;
         let mut session = self.start_session(service).await?;
         let mut tail = streams
             .tail(origin.account(), origin.name(), session.start_seq)?
@@ -127,7 +131,8 @@ impl Feed {
         if !tail.has_next().await? {
             self.state.send_modify(|state| state.fault = None);
         }
-        let (mut in_flight, mut batch_size) = (FuturesOrdered::new(), MIN_BATCH);
+        let mut in_flight = FuturesOrdered::new();
+        let mut batch_size = MIN_BATCH;
         let mut stop: Option<FeedError> = None;
         loop {
             if let Some(fault) = stop.take_if(|_| in_flight.is_empty()) {
@@ -151,12 +156,15 @@ impl Feed {
                     batch_size = MAX_BATCH.min(4 * batch_size);
                 }
                 permit = readable, if has_capacity => {
-                    let (permit, messages) = (permit?, tail.try_next(batch_size).await?);
+                    let permit = permit?;
+                    let messages = tail.try_next(batch_size).await?;
                     self.check_current(streams)?;
-                    let (mut batch, before) = (StoreBatch::new(&self.destination), session.previous);
+                    let mut batch = StoreBatch::new(&self.destination);
+                    let before = session.previous;
                     stop = self.encode(&mut session, &messages, &mut batch).err();
                     if session.previous != before {
-                        let (stored, last_seq) = (batch.store(session.format), session.previous.seq);
+                        let stored = batch.store(session.format);
+                        let last_seq = session.previous.seq;
                         in_flight.push_back(async move { (stored.await, last_seq, permit) });
                     }
                     tokio::task::yield_now().await;
@@ -195,17 +203,16 @@ impl Feed {
     }
 
     async fn start_session(&self, service: &Service) -> Result<CopyAttempt, FeedError> {
-        let (streams, origin) = (&*service.streams, &self.origin);
+        let streams = &*service.streams;
+        let origin = &self.origin;
         if self.config.sealed {
             return Err(FeedError::Paused("the stream is sealed"));
         }
         if self.config.is_importing() || self.origin_config.is_importing() {
             return Err(FeedError::Paused("a migration is in progress"));
         }
-        let (owner, format) = (
-            self.owner(service)?,
-            streams.require_format_5().await?.ok_or(Error::NotAvailable)?,
-        );
+        let owner = self.owner(service)?;
+        let format = streams.require_format_5().await?.ok_or(Error::NotAvailable)?;
         let source = self
             .config
             .mirror
@@ -213,7 +220,8 @@ impl Feed {
             .then(|| rules::source_id(&self.source));
         let previous = service.position(&self.destination, source).await?;
         streams.catch_up(origin.account(), origin.name()).await?;
-        let (mut start_seq, mut consumer) = (self.start_seq(streams, previous).await?, None);
+        let mut start_seq = self.start_seq(streams, previous).await?;
+        let mut consumer = None;
         let mut filters = Filters::new(rules::filters(&self.source));
         self.check_current(streams)?;
         if let Some(named) = &self.source.consumer {
@@ -289,7 +297,8 @@ impl Feed {
     /// Whether a recreated origin has uncopied messages at sequences that the mirror has already passed. A cumulative
     /// acknowledgement would delete them.
     async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
-        let (account, name) = (self.origin.account(), self.origin.name());
+        let account = self.origin.account();
+        let name = self.origin.name();
         let newer = streams
             .seq_at(account, name, previous.stored_ns.saturating_add(1))
             .await?;
@@ -298,7 +307,8 @@ impl Feed {
     }
 
     async fn start_seq(&self, streams: &Streams, previous: SourceSeq) -> Result<u64, Error> {
-        let (account, name) = (self.origin.account(), self.origin.name());
+        let account = self.origin.account();
+        let name = self.origin.name();
         let at = |ns: u64| streams.seq_at(account, name, ns);
         let start_seq = match self.source.opt_start_time_ns {
             _ if previous.seq == 0 && self.source.opt_start_seq > 0 => self.source.opt_start_seq,
@@ -319,10 +329,8 @@ impl Feed {
         messages: &[StoredMessage],
         batch: &mut StoreBatch,
     ) -> Result<(), FeedError> {
-        let (source, selection) = (
-            rules::source_id(&self.source),
-            rules::format_selection(&self.source),
-        );
+        let source = rules::source_id(&self.source);
+        let selection = rules::format_selection(&self.source);
         let is_mirror = self.config.mirror.is_some();
         for message in messages {
             if session
@@ -332,7 +340,9 @@ impl Feed {
             {
                 return Err(FeedError::Forbidden);
             }
-            let (seq, stored_ns, previous) = (message.seq, message.timestamp_ns, session.previous);
+            let seq = message.seq;
+            let stored_ns = message.timestamp_ns;
+            let previous = session.previous;
             let origin = (!is_mirror).then(|| {
                 [
                     format!("{} {seq} {selection} ", self.source.name).as_bytes(),
@@ -340,15 +350,13 @@ impl Feed {
                 ]
                 .concat()
             });
-            let (subject, headers) = (
-                rules::transformed_subject(
-                    &self.config,
-                    &self.source,
-                    session.owner.as_ref(),
-                    &message.subject,
-                ),
-                rules::rewrite_headers(&message.headers, origin.as_deref()),
+            let subject = rules::transformed_subject(
+                &self.config,
+                &self.source,
+                session.owner.as_ref(),
+                &message.subject,
             );
+            let headers = rules::rewrite_headers(&message.headers, origin.as_deref());
             let properties = if headers.len() > usize::from(u16::MAX) {
                 Native::LONG_HEADERS
             } else {

@@ -152,7 +152,8 @@ impl Sources {
                 && source.external.is_none()
                 && Filters::new(filters(source)).matches(subject)
         };
-        let (destinations, mut copies) = (self.destinations.lock(), Vec::new());
+        let destinations = self.destinations.lock();
+        let mut copies = Vec::new();
         for (stream, config) in destinations
             .values()
             .filter(|(stream, _)| stream.account() == origin.account())

@@ -75,7 +75,8 @@ pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool)
         return false;
     }
     let may = |request: String| principal.may_publish(format!("$JS.API.{request}").as_bytes());
-    let (origin, filters) = (&source.name, filters(source));
+    let origin = &source.name;
+    let filters = filters(source);
     if let Some(consumer) = &source.consumer {
         return may(format!("CONSUMER.CREATE.{origin}.{}", consumer.name));
     }
@@ -145,7 +146,8 @@ pub(crate) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditio
 pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns: u64) -> Conditions<'a> {
     let link = headers::value(block, SOURCE_HEADER).and_then(|value| {
         let mut fields = std::str::from_utf8(value).ok()?.split(' ');
-        let (name, seq) = (fields.next()?, fields.next()?.parse().ok()?);
+        let name = fields.next()?;
+        let seq = fields.next()?.parse().ok()?;
         // Before nats-server 2.10, the header ended here.
         let selected = fields.take(2).collect::<Vec<_>>().join(" ");
         let is_match = |source: &&StreamSource| {

@@ -159,10 +159,8 @@ impl Service {
     }
 
     pub(super) async fn handle_status_request(self: Arc<Self>, request: StatusRequest) -> Option<Status> {
-        let (key, mut feeds) = (
-            (StreamId(request.destination), StreamId(request.source)),
-            self.sources.feeds.subscribe(),
-        );
+        let key = (StreamId(request.destination), StreamId(request.source));
+        let mut feeds = self.sources.feeds.subscribe();
         let response = async {
             let is_running = |feeds: &Feeds| {
                 feeds

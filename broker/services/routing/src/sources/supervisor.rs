@@ -25,11 +25,13 @@ impl Service {
     }
 
     async fn supervise(self: &Arc<Self>) {
-        let (mut leads, mut tasks) = (self.streams.leadership_changes(), JoinSet::new());
+        let mut leads = self.streams.leadership_changes();
+        let mut tasks = JoinSet::new();
         let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
         let mut volatile = HashMap::default();
         loop {
-            let (mut obsolete, led) = (std::mem::take(&mut running), std::mem::take(&mut volatile));
+            let mut obsolete = std::mem::take(&mut running);
+            let led = std::mem::take(&mut volatile);
             let destinations: Vec<_> = self.sources.destinations.lock().values().cloned().collect();
             for destination in &destinations {
                 let (stream, config) = destination;

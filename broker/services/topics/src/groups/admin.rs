@@ -110,7 +110,8 @@ impl Scope<'_> {
     }
 
     async fn delete_group(&self, group: &str) -> Result<(), ErrorCode> {
-        let (streams, account) = (&self.store.streams, self.account());
+        let streams = &self.store.streams;
+        let account = self.account();
         if !self.may_delete_groups() {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
@@ -152,7 +153,8 @@ impl Scope<'_> {
                 };
             }
         };
-        let (streams, account) = (&self.store.streams, self.account());
+        let streams = &self.store.streams;
+        let account = self.account();
         let mut offsets = entry.offsets.lock().await;
         *offsets = None;
         let mut topics = Vec::with_capacity(request.topics.len());

@@ -58,7 +58,8 @@ impl Scope<'_> {
         topics: Vec<CommitTopic>,
     ) -> (Vec<CommittedTopic>, BTreeMap<Partition, CommittedOffset>) {
         let allowed = self.check_forwarder_group(group);
-        let (mut results, mut commits) = (Vec::new(), BTreeMap::new());
+        let mut results = Vec::new();
+        let mut commits = BTreeMap::new();
         for CommitTopic { name, partitions } in topics {
             let topic = self.topic(&name);
             let mut accept = |item: CommitPartition| {
@@ -100,7 +101,8 @@ impl Scope<'_> {
         must_be_stable: bool,
     ) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let (entry, account) = (self.group_entry(group).await?, self.account());
+        let entry = self.group_entry(group).await?;
+        let account = self.account();
         let mut guard = entry.offsets.lock().await;
         let loaded = entry.load_offsets(self.store, guard.take()).await?;
         let known = &guard.insert(loaded).0;

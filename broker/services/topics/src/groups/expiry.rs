@@ -80,11 +80,13 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
 impl GroupEntry {
     /// Removes the offsets that no member reads, if neither they nor the membership have changed since `before_ns`.
     async fn expire(&self, store: &Topics, before_ns: u64) -> Result<(), Error> {
-        let (streams, account) = (&store.streams, self.stream.account());
+        let streams = &store.streams;
+        let account = self.stream.account();
         let table = offsets::TABLE.table(streams, account);
         let mut cached = self.offsets.lock().await;
         let mut rows = table.scan(Some(&format!("{}.*.*", offsets::name_token(&self.name))));
-        let (mut expired, mut count) = (Vec::new(), 0);
+        let mut expired = Vec::new();
+        let mut count = 0;
         while let Some(row) = rows.next().await? {
             let topic = || Topic::find(streams, account, &offsets::partition_of(&row.subject)?.0);
             if row.timestamp_ns < before_ns

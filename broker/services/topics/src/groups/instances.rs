@@ -47,10 +47,8 @@ impl InstanceTable {
     }
 
     pub async fn put(&self, store: &Topics, group: &str, name: &str, value: &[u8]) -> Result<(), ErrorCode> {
-        let ((stream, _), key) = (
-            store.coordinated_stream(&self.account)?,
-            instance_subject(group, name),
-        );
+        let (stream, _) = store.coordinated_stream(&self.account)?;
+        let key = instance_subject(group, name);
         let mut row = TABLE.row(&key, value, WriteCondition::Row(0));
         // The write chain of this leadership term fences earlier coordinators, so the row needs no condition.
         row.conditions = Conditions::default();

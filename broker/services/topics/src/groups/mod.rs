@@ -109,10 +109,8 @@ impl Topics {
             let (stream, lead) = self
                 .coordinated_stream(account)
                 .inspect_err(|_| drop(accounts.remove(account)))?;
-            let (account_groups, term) = (
-                accounts.entry(account.to_owned()).or_default(),
-                Some((stream.id(), lead)),
-            );
+            let account_groups = accounts.entry(account.to_owned()).or_default();
+            let term = Some((stream.id(), lead));
             if account_groups.term != term {
                 *account_groups = AccountGroups {
                     term,

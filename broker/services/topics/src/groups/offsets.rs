@@ -186,7 +186,8 @@ impl GroupEntry {
         let mut guard = self.offsets.lock().await;
         // The cache stays empty after an error, so the next caller reloads it.
         let mut offsets = self.load_offsets(store, guard.take()).await?;
-        let (chain, mut in_flight) = (WriteChain::for_leadership(self.leadership), Vec::new());
+        let chain = WriteChain::for_leadership(self.leadership);
+        let mut in_flight = Vec::new();
         for (key, committed) in commits {
             let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
             if before < decided_seq {

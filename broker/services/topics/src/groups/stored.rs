@@ -31,18 +31,17 @@ pub(super) fn membership_subject(group: &str) -> String {
 pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String, Members>, Error> {
     let session = Duration::from_millis(store.options.load().session_timeout_ms);
     let restore = |row: &[u8]| {
-        let (row, now) = (Membership::decode(row).ok()?, Instant::now());
+        let row = Membership::decode(row).ok()?;
+        let now = Instant::now();
         Some(Members {
             classic: Group::restore(row.classic.unwrap_or_default(), now),
             assigned: AssignedGroup::restore(row.assigned.unwrap_or_default(), now, session)?,
         })
     };
-    let (mut groups, mut rows) = (
-        HashMap::default(),
-        offsets::TABLE
-            .table(&store.streams, account)
-            .scan(Some(MEMBERSHIP_FILTER)),
-    );
+    let mut groups = HashMap::default();
+    let mut rows = offsets::TABLE
+        .table(&store.streams, account)
+        .scan(Some(MEMBERSHIP_FILTER));
     while let Some(row) = rows.next().await? {
         let group = offsets::group_of(&row.subject);
         match restore(&row.payload) {
@@ -109,10 +108,8 @@ impl GroupEntry {
         }
         let has_members = !value.is_empty();
         if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
-            let (key, chain) = (
-                membership_subject(&self.name),
-                WriteChain::for_leadership(self.leadership),
-            );
+            let key = membership_subject(&self.name);
+            let chain = WriteChain::for_leadership(self.leadership);
             if !store.streams.is_chain_valid(&chain, &self.stream) {
                 return Err(Error::NotAvailable);
             }

@@ -84,10 +84,8 @@ impl Scope<'_> {
             .require_format_5()
             .await?
             .ok_or(Error::NotAvailable)?;
-        let (topic, sequences) = (
-            self.topic(topic).ok_or(Error::StreamNotFound)?,
-            ProducerSequences::default(),
-        );
+        let topic = self.topic(topic).ok_or(Error::StreamNotFound)?;
+        let sequences = ProducerSequences::default();
         let stream = self.writable_stream(&topic, partition)?;
         submit_batch(self, &topic, stream, records, &sequences, None, id)
             .await?
@@ -187,10 +185,8 @@ async fn submit_batch(
         .topics
         .count_produced(&topic.name, batch.count() as u64);
     count(&counts.bytes_in, batch.bytes().len() as u64);
-    let (subject, id) = (
-        topic.subject().unwrap_or_default(),
-        sequence_key.map(|_| batch_message_id(&batch)),
-    );
+    let subject = topic.subject().unwrap_or_default();
+    let id = sequence_key.map(|_| batch_message_id(&batch));
     let write = Write {
         produced_ms: appended_ms.unwrap_or(max_timestamp_ms),
         numbering: numbering(&batch),

@@ -192,7 +192,8 @@ impl CompactionRound<'_> {
             0
         };
         let mut scan = Scan::new(&self.store.streams, self.stream, 1, checkpoint.clean_seq);
-        let (mut ranges, mut has_tombstones) = (Vec::<(u64, u64)>::new(), false);
+        let mut ranges = Vec::<(u64, u64)>::new();
+        let mut has_tombstones = false;
         loop {
             let has_more = scan.next(i64::MIN, |record| {
                 let is_tombstone = record.key.is_some() && !record.has_value;

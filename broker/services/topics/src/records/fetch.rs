@@ -123,7 +123,8 @@ impl Fetch {
         }
         self.is_full |= records.is_full;
         if let (None, Some(from)) = (&self.read_ahead, records.first_omitted) {
-            let (stream, bytes) = (stream.clone(), records.budget as u64);
+            let stream = stream.clone();
+            let bytes = records.budget as u64;
             self.read_ahead = Some(ReadAhead { stream, from, bytes });
         }
         self.budget = self.budget.map(|budget| budget.saturating_sub(records.bytes));
@@ -172,7 +173,8 @@ impl RecordCollector {
         from: u64,
         last: u64,
     ) -> Result<(), Error> {
-        let (streams, mut next) = (&scope.store.streams, from);
+        let streams = &scope.store.streams;
+        let mut next = from;
         while !self.is_full && next <= last && (self.budget > 0 || self.is_first) {
             let budget = self.budget.saturating_sub(self.bytes) as u64;
             let mut found = streams
@@ -306,7 +308,8 @@ impl RecordCollector {
     /// Moves a consumer that fetches at `from_seq` past a gap that ends at `last_seq`.
     fn skip_gap(&mut self, from_seq: u64, last_seq: u64, has_transactions: bool) {
         self.finish_packed();
-        let (from, last) = (convert::offset_of(from_seq), convert::offset_of(last_seq));
+        let from = convert::offset_of(from_seq);
+        let last = convert::offset_of(last_seq);
         if has_transactions {
             // librdkafka commits past a control record, so its groups show no lag.
             self.push_built(BatchBuilder::marker(last).finish());

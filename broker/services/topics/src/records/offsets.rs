@@ -32,7 +32,9 @@ impl Scope<'_> {
         before: Option<i64>,
     ) -> Result<i64, ErrorCode> {
         let (stream, ends) = self.caught_up_partition(topic, partition).await?;
-        let (first, last, streams) = (ends.start_seq, ends.last_seq, &self.store.streams);
+        let first = ends.start_seq;
+        let last = ends.last_seq;
+        let streams = &self.store.streams;
         if !self.may_administer(Operation::Purge, stream.name()) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         }

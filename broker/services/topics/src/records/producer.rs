@@ -90,7 +90,8 @@ fn split_into_batches(
         .and_then(|name| Partitioner::parse(name))
         .unwrap_or_default();
     let keyless = rand::random_range(0..topic.partitions);
-    let (mut full, mut open) = (Vec::new(), BTreeMap::<i32, (usize, Vec<usize>)>::new());
+    let mut full = Vec::new();
+    let mut open = BTreeMap::<i32, (usize, Vec<usize>)>::new();
     for (index, (partition, entry)) in records.iter().enumerate() {
         let by_key = || {
             entry

@@ -136,7 +136,8 @@ impl Scope<'_> {
 
     /// Groups cursors by leader. Also returns an empty result for each cursor, with an error if it cannot be read.
     fn group_by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, LeaderRead>, Vec<PartitionRecords>) {
-        let (streams, mut leader_reads) = (&self.store.streams, BTreeMap::new());
+        let streams = &self.store.streams;
+        let mut leader_reads = BTreeMap::new();
         let mut assign = |index, cursor: &Cursor| {
             let stream = self.partition(
                 self.topic(&cursor.topic).as_ref(),
@@ -284,20 +285,20 @@ impl Scope<'_> {
     }
 
     async fn read_one(&self, cursor: &Cursor, budget: &mut usize) -> Result<PartitionRecords, ErrorCode> {
-        let (topic, mut fetch) = (
-            self.topic(&cursor.topic),
-            Fetch::new(Some(*budget), Isolation::ReadCommitted),
-        );
+        let topic = self.topic(&cursor.topic);
+        let mut fetch = Fetch::new(Some(*budget), Isolation::ReadCommitted);
         let batches = fetch
             .read_partition(self, topic.as_ref(), cursor.partition, cursor.offset, *budget)
             .await?
             .records
             .concat();
-        let (mut found, mut rest) = (empty_result(cursor, ErrorCode::NONE), &batches[..]);
+        let mut found = empty_result(cursor, ErrorCode::NONE);
+        let mut rest = &batches[..];
         while *budget > 0
             && let Ok((batch, after)) = Batch::read(rest)
         {
-            let (from, max_bytes) = (found.next_offset, *budget);
+            let from = found.next_offset;
+            let max_bytes = *budget;
             rest = after;
             found.next_offset = from.max(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
             if batch.is_control() {
@@ -349,7 +350,8 @@ struct Decoded {
 
 /// The records from an offset on, up to the one that reaches `max_bytes`.
 fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Decoded, InvalidRecords> {
-    let ((batch, _), mut decoded) = (Batch::read(data)?, Decoded::default());
+    let (batch, _) = Batch::read(data)?;
+    let mut decoded = Decoded::default();
     let size =
         |key: &[u8], value: Option<&[u8]>| MIN_ITEM_BYTES.max(key.len() + value.map_or(0, <[u8]>::len));
     decode::read(data, limit, &mut |number, seen| {

@@ -33,7 +33,9 @@ pub(crate) async fn trim_all(store: Arc<Topics>) {
 }
 
 async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
-    let (streams, account, name) = (&store.streams, &**stream.account(), &**stream.name());
+    let streams = &store.streams;
+    let account = &**stream.account();
+    let name = &**stream.name();
     let config = streams
         .leadership_of(stream)
         .and_then(|_| streams.config(account, name));
@@ -50,10 +52,8 @@ async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
             .execute(store, (account, name), topic::mark(&config))
             .await;
     }
-    let (ends, keep_bytes) = (
-        streams.bounds(account, name).map_err(refused)?,
-        config.max_bytes as u64,
-    );
+    let ends = streams.bounds(account, name).map_err(refused)?;
+    let keep_bytes = config.max_bytes as u64;
     if ends.bytes <= keep_bytes {
         return Ok(());
     }

@@ -102,7 +102,8 @@ async fn visit_records(
         .await?
         .unwrap_or_default();
     for (number, timestamp_ms, key, has_value) in records {
-        let (seq, key) = (stored.first_seq + u64::from(number), key.map(|key| &keys[key]));
+        let seq = stored.first_seq + u64::from(number);
+        let key = key.map(|key| &keys[key]);
         if visit(ScannedRecord {
             seq,
             timestamp_ms,
@@ -127,7 +128,8 @@ struct BatchIndex {
 
 impl BatchIndex {
     fn build(data: &[u8], limit: usize) -> Result<Self, InvalidRecords> {
-        let (batch, mut index) = (Batch::read(data)?.0, Self::default());
+        let batch = Batch::read(data)?.0;
+        let mut index = Self::default();
         let read = decode::read(data, limit, &mut |number, seen| {
             if let NextRecord::Record(record) = seen {
                 let key = record

@@ -95,7 +95,8 @@ impl<'a> TimestampSearch<'a> {
         if period.0.max_produced_ms < since_ms {
             return Ok(None);
         }
-        let (mut scan, mut hit) = (self.scan(period, since_ms).await?, None);
+        let mut scan = self.scan(period, since_ms).await?;
+        let mut hit = None;
         while scan
             .next(since_ms, |record| {
                 if record.timestamp_ms < since_ms {

@@ -93,7 +93,8 @@ impl Chunk {
                     );
                 }
                 RecordContent::Batch { data, .. } => {
-                    let (outbound, capacity) = (Arc::clone(outbound), max_records - chunk.len());
+                    let outbound = Arc::clone(outbound);
+                    let capacity = max_records - chunk.len();
                     let seqs = first.max(record.first_seq)..=chunk.last_seq;
                     let decoded = decode::decode_bounded(streams, &data, move |data, limit| {
                         Self::from_batch(&outbound, &record, (data, limit), &seqs, capacity)

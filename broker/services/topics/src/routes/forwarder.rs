@@ -28,11 +28,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps a forwarder running for each partition that this node leads.
 pub(crate) async fn supervise(store: Arc<Topics>) {
-    let (mut changes, mut leads) = (
-        store.routes.changes.subscribe(),
-        store.streams.leadership_changes(),
-    );
-    let (mut tasks, mut running) = (JoinSet::new(), HashMap::default());
+    let mut changes = store.routes.changes.subscribe();
+    let mut leads = store.streams.leadership_changes();
+    let mut tasks = JoinSet::new();
+    let mut running = HashMap::default();
     loop {
         // Dropping a sender stops its task.
         let mut obsolete = std::mem::take(&mut running);
@@ -104,12 +103,10 @@ impl PartitionForwarder {
 
     /// Forwards chunks, retrying after errors, until another node leads the partition.
     async fn forward(&self) {
-        let (mut max_records, mut backoff, mut state, mut logged) = (
-            MAX_CHUNK_RECORDS,
-            MIN_BACKOFF,
-            AttemptState::default(),
-            None::<Instant>,
-        );
+        let mut max_records = MAX_CHUNK_RECORDS;
+        let mut backoff = MIN_BACKOFF;
+        let mut state = AttemptState::default();
+        let mut logged = None::<Instant>;
         while self.store.streams.leader_location(&self.stream) == LeaderLocation::Local {
             match self.forward_chunk(max_records, &mut state).await {
                 Ok(()) => {
@@ -134,10 +131,12 @@ impl PartitionForwarder {
     /// Forwards one chunk, or waits until there may be one. A waiting forwarder is not stalled.
     async fn forward_chunk(&self, max_records: usize, state: &mut AttemptState) -> Result<(), ForwardError> {
         let Topics { streams, routes, .. } = &*self.store;
-        let (account, name) = (self.stream.account(), self.stream.name());
-        let (format, Position { offset, stored_ns }) =
-            (self.require_format_4().await?, self.load_position().await?);
-        let (mut changes, mut growth) = (routes.changes.subscribe(), streams.watch_growth(account, name)?);
+        let account = self.stream.account();
+        let name = self.stream.name();
+        let format = self.require_format_4().await?;
+        let Position { offset, stored_ns } = self.load_position().await?;
+        let mut changes = routes.changes.subscribe();
+        let mut growth = streams.watch_growth(account, name)?;
         let ends = streams.bounds(account, name)?;
         if ends.stable_seq <= offset {
             state.stall = None;
@@ -174,13 +173,11 @@ impl PartitionForwarder {
             // The setting or its owner's permissions changed meanwhile.
             return Ok(());
         }
-        let (mut forwarder, forwarded) = (
-            state
-                .forwarder
-                .take()
-                .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), format)),
-            chunk.messages.len(),
-        );
+        let mut forwarder = state
+            .forwarder
+            .take()
+            .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), format));
+        let forwarded = chunk.messages.len();
         forwarder.forward(&outbound.owner, &chunk.messages).await?;
         state.forwarder = Some(forwarder);
         count(&routes.stats.forwarded, forwarded as u64);
@@ -218,7 +215,8 @@ impl PartitionForwarder {
         if let Some(position) = *self.position.borrow() {
             return Ok(position);
         }
-        let (streams, stream) = (&self.store.streams, &self.stream);
+        let streams = &self.store.streams;
+        let stream = &self.stream;
         // After a restore, destinations may still be registering.
         streams.refresh_account(stream.account()).await?;
         let committed =

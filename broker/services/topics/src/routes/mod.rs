@@ -136,7 +136,8 @@ impl TopicRoutes {
         let Some((name, _)) = topic::partition_of(stream.name()) else {
             return;
         };
-        let (account, mut accounts) = (stream.account(), self.lock());
+        let account = stream.account();
+        let mut accounts = self.lock();
         let entries = accounts.entry(Arc::clone(account)).or_default();
         let topic = config
             .filter(|config| rules::is_routed(config))
@@ -233,14 +234,13 @@ impl TopicRoutes {
 
     /// Activates or suspends a topic's routing settings on this node.
     fn apply(&self, account: &str, entry: &mut RoutedTopic, relays: &[Arc<Route>]) {
-        let (route, was_suspended) = (&entry.route, std::mem::take(&mut entry.suspended));
+        let route = &entry.route;
+        let was_suspended = std::mem::take(&mut entry.suspended);
         let topic = &route.topic.name;
         let [capturer, sender] = [FROM, TO].map(|setting| {
             route.topic.config.metadata.get(setting)?;
-            let (authorized, owner) = (
-                self.authorize(account, route, setting, relays),
-                rules::owner(&route.topic.config, setting),
-            );
+            let authorized = self.authorize(account, route, setting, relays);
+            let owner = rules::owner(&route.topic.config, setting);
             match (&authorized, was_suspended.contains(&setting)) {
                 (Err(reason), false) => {
                     tracing::warn!(account, topic, owner, "{setting} is suspended: {reason}")
@@ -251,10 +251,8 @@ impl TopicRoutes {
             entry.suspended.extend(authorized.is_err().then_some(setting));
             authorized.ok()
         });
-        let (table, filters) = (
-            self.router.routes(account),
-            route.from.iter().map(|from| from.filter.clone()),
-        );
+        let table = self.router.routes(account);
+        let filters = route.from.iter().map(|from| from.filter.clone());
         match capturer.filter(|_| !route.topic.config.metadata.contains_key(rules::INCOMPLETE)) {
             Some(_) => table.set(
                 &route_key(topic),

@@ -74,7 +74,8 @@ impl Pattern {
         let Some(index) = self.key_index else {
             return Ok(self.filter.clone());
         };
-        let (key_index, mut escaped) = (key_index.ok_or(SkipReason::NoKey)?, Vec::new());
+        let key_index = key_index.ok_or(SkipReason::NoKey)?;
+        let mut escaped = Vec::new();
         match std::str::from_utf8(key_index) {
             _ if key_index.len() > MAX_KEY_BYTES => return Err(SkipReason::InvalidKey),
             Ok(_) if self.filter.starts_with(b"$QUEUE.") => address::to_stream_name(key_index, &mut escaped),

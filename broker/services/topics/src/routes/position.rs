@@ -23,7 +23,8 @@ pub(super) async fn commit_or_load(
     partition: &StreamRef,
     position: Option<Position>,
 ) -> Result<Option<Position>, Error> {
-    let (streams, account) = (&store.streams, partition.account());
+    let streams = &store.streams;
+    let account = partition.account();
     let _permit = store.routes.position_requests.acquire().await;
     let table = match streams.find(account, offsets::STREAM) {
         Ok(table) => table,

@@ -28,10 +28,8 @@ impl Scope<'_> {
     /// Each node lists only the transactions that it coordinates.
     pub async fn list_transactions(&self, request: ListTransactionsRequest) -> ListTransactionsResponse {
         let now_ms = self.store.now_ms();
-        let (wanted_states, wanted_ids) = (
-            BTreeSet::from_iter(&request.states),
-            BTreeSet::from_iter(&request.producer_ids),
-        );
+        let wanted_states = BTreeSet::from_iter(&request.states);
+        let wanted_ids = BTreeSet::from_iter(&request.producer_ids);
         let is_wanted = |transaction: &Transaction| {
             transaction.is_initialized()
                 && (request.states.is_empty() || wanted_states.contains(&transaction.state.name()))
@@ -123,13 +121,15 @@ impl Scope<'_> {
     }
 
     pub async fn describe_producers(&self, request: DescribeProducersRequest) -> DescribeProducersResponse {
-        let (mut topics, mut remaining) = (Vec::new(), MAX_PRODUCERS);
+        let mut topics = Vec::new();
+        let mut remaining = MAX_PRODUCERS;
         for OffsetsTopic {
             name,
             partitions: wanted,
         } in request.topics
         {
-            let (topic, mut partitions) = (self.topic(&name), Vec::new());
+            let topic = self.topic(&name);
+            let mut partitions = Vec::new();
             for partition in wanted {
                 tokio::task::coop::consume_budget().await;
                 let found = match self.led_partition(topic.as_ref(), partition) {

@@ -96,7 +96,8 @@ impl<'a> TransactionGuard<'a> {
     }
 
     async fn save(&self, transaction: Arc<Transaction>) -> Result<(), ErrorCode> {
-        let (subject, payload) = (offsets::name_token(self.id), transaction.encode());
+        let subject = offsets::name_token(self.id);
+        let payload = transaction.encode();
         if payload.len() > MAX_RECORD_BYTES && transaction.state == State::Ongoing {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
@@ -176,7 +177,9 @@ impl<'a> TransactionGuard<'a> {
 
     /// Background work: aborts a timed-out transaction, expires an unused ID, or stores a completion.
     pub(super) async fn maintain(self) -> Result<(), ErrorCode> {
-        let (cached, now_ms, account) = (self.cached(), self.store.now_ms(), self.table.stream.account());
+        let cached = self.cached();
+        let now_ms = self.store.now_ms();
+        let account = self.table.stream.account();
         if cached.transaction.is_overdue(now_ms) {
             self.change(|transaction| {
                 transaction.abort_on_timeout();

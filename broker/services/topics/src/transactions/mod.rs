@@ -97,7 +97,8 @@ impl Topics {
 
     /// Aborts timed-out transactions, completes decided ones, and expires unused IDs.
     pub(crate) async fn maintain_transactions(&self) {
-        let (now_ms, mut due) = (self.now_ms(), Vec::new());
+        let now_ms = self.now_ms();
+        let mut due = Vec::new();
         for account in self.streams.accounts() {
             if let Ok(table) = self.transaction_table(&account).await {
                 due.extend(

@@ -102,10 +102,8 @@ impl Scope<'_> {
     }
 
     async fn init(&self, id: &str, request: &InitProducerIdRequest) -> Result<Writer, ErrorCode> {
-        let (timeout_ms, max_ms) = (
-            request.transaction_timeout_ms,
-            self.store.options.load().max_transaction_ms,
-        );
+        let timeout_ms = request.transaction_timeout_ms;
+        let max_ms = self.store.options.load().max_transaction_ms;
         if timeout_ms <= 0 || timeout_ms as u64 > max_ms {
             return Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT);
         }
@@ -122,7 +120,8 @@ impl Scope<'_> {
             request.transactional_id,
             writer(request.producer_id, request.producer_epoch),
         );
-        let (mut topics, mut is_refused) = (Vec::new(), false);
+        let mut topics = Vec::new();
+        let mut is_refused = false;
         for requested in request.topics {
             let topic = self.topic(&requested.name);
             let partitions = requested.partitions.iter().map(|&partition| {

@@ -46,7 +46,8 @@ mod tests {
     proptest! {
         #[test]
         fn round_trips(stream: u64, count: u32, is_atomic: bool) {
-            let (group, mut bytes) = (PublishGroup { count, is_atomic }, Vec::new());
+            let group = PublishGroup { count, is_atomic };
+            let mut bytes = Vec::new();
             group.encode_for(StreamId(stream), &mut bytes);
             prop_assert_eq!(PublishGroup::from_command(&bytes), Some((StreamId(stream), group)));
         }

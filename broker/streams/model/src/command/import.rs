@@ -38,7 +38,9 @@ impl Storable for Import<'_> {
 impl<'a> Import<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
-        let (stream, is_mirror, previous) = (StreamId(reader.varint()?), reader.u8()? != 0, reader.varint()?);
+        let stream = StreamId(reader.varint()?);
+        let is_mirror = reader.u8()? != 0;
+        let previous = reader.varint()?;
         let import = Self {
             is_mirror,
             previous,

@@ -398,13 +398,14 @@ mod tests {
             numbers: [u64; 4], origin: u8, subject: Vec<u8>, headers: Vec<u8>, payload: Vec<u8>,
         ) {
             let [stream, number, seq, timestamp_ns] = numbers;
-            let (stream, record) = (StreamId(stream), Record::Native(Native {
+            let stream = StreamId(stream);
+            let record = Record::Native(Native {
                 origin: Origin(origin),
                 subject: &subject,
                 headers: &headers,
                 properties: b"",
                 payload: &payload,
-            }));
+            });
             let moved = MovedMessage { move_id: number, seq, timestamp_ns, record };
             let mut bytes = Vec::new();
             moved.encode(stream, &mut bytes);

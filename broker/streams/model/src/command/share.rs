@@ -40,7 +40,8 @@ impl<'a> Share<'a> {
 
     pub(super) fn decode(command: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(command);
-        let (kind, stream) = (reader.u8()?, StreamId(reader.varint()?));
+        let kind = reader.u8()?;
+        let stream = StreamId(reader.varint()?);
         let conditions = if kind == SHARE { &[][..] } else { reader.bytes()? };
         let distance = reader.varint()?.try_into().map_err(|_| InvalidCommand::Value)?;
         let subject = reader.rest();
@@ -114,7 +115,8 @@ pub fn select<'a>(
     ordinals: impl IntoIterator<Item = usize>,
     command: impl Fn(usize) -> Option<&'a [u8]>,
 ) -> (Vec<u8>, Vec<u32>) {
-    let (mut commands, mut ends) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut ends = Vec::new();
     // Old and new position of the last message that was written in full.
     let mut written = None;
     for ordinal in ordinals {
@@ -144,15 +146,21 @@ mod tests {
     proptest! {
         #[test]
         fn selected_commands_resolve_to_the_same_publishes(steps: Vec<(bool, bool, Option<u64>)>) {
-            let (mut commands, mut ends, mut wanted, mut first) = (Vec::new(), Vec::new(), Vec::new(), 0);
+            let mut commands = Vec::new();
+            let mut ends = Vec::new();
+            let mut wanted = Vec::new();
+            let mut first = 0;
             for (ordinal, (shares, is_wanted, seq)) in steps.into_iter().enumerate() {
                 first = if shares { first } else { ordinal };
-                let (stream, subject, payload) = (StreamId(ordinal as u64), &[ordinal as u8], &[first as u8; 9]);
+                let stream = StreamId(ordinal as u64);
+                let subject = &[ordinal as u8];
+                let payload = &[first as u8; 9];
                 let record = Record::Native(Native { subject, payload, ..Native::default() });
                 let mut expanded = Vec::new();
                 let at = |seq| crate::command::SourceSeq { seq, stored_ns: !seq };
                 let link = seq.map(|seq| crate::command::ForwardingLink { source: stream, previous: at(seq / 2), seq: at(seq) });
-                let (conditions, mut encoded) = (Conditions { link, ..Conditions::default() }, Vec::new());
+                let conditions = Conditions { link, ..Conditions::default() };
+                let mut encoded = Vec::new();
                 if link.is_some() {
                     conditions.encode(&mut encoded);
                 }

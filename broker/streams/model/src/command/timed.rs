@@ -58,7 +58,8 @@ impl<'a> Timed<'a> {
 
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
-        let (stream, seq) = (StreamId(reader.varint()?), reader.varint()?);
+        let stream = StreamId(reader.varint()?);
+        let seq = reader.varint()?;
         let action = match reader.u8()? {
             0 => TimedAction::Expire,
             1 => TimedAction::Fire {
@@ -88,7 +89,8 @@ mod tests {
         fn commands_round_trip(seq: u64, due_ns: u64, next_ns: u64, rolls_up: bool, payload: Option<Vec<u8>>) {
             let record = payload.as_deref().map(|payload| Record::Native(Native { payload, ..Native::default() }));
             for action in [TimedAction::Expire, TimedAction::Fire { due_ns, next_ns, rolls_up }, TimedAction::Index] {
-                let (timed, mut bytes) = (Timed { seq, action, record }, Vec::new());
+                let timed = Timed { seq, action, record };
+                let mut bytes = Vec::new();
                 timed.encode(StreamId(7), &mut bytes);
                 assert_eq!(Timed::decode(&bytes[1..]), Ok((StreamId(7), timed)));
             }

@@ -165,7 +165,8 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(produced_ms: i64, id: u64, epoch: u16, numbered: Option<(u32, bool)>, number: u64, data: Vec<u8>) {
-            let (stream, writer) = (StreamId(number), Writer { id, epoch });
+            let stream = StreamId(number);
+            let writer = Writer { id, epoch };
             let write = Write {
                 leader_epoch: u32::try_from(produced_ms >> 32).ok(),
                 produced_ms,

@@ -388,7 +388,8 @@ mod tests {
             name: "c".into(),
             ..ConsumerConfig::default()
         };
-        let (mut stream_bytes, mut consumer_bytes) = (Vec::new(), Vec::new());
+        let mut stream_bytes = Vec::new();
+        let mut consumer_bytes = Vec::new();
         stream.encode(&mut stream_bytes);
         consumer.encode(&mut consumer_bytes);
         for bytes in [&mut stream_bytes, &mut consumer_bytes] {

@@ -208,7 +208,8 @@ impl StreamConfig {
 
     /// Whether creating `wanted` is a no-op because this stream exists.
     pub fn satisfies(&self, wanted: &Self) -> bool {
-        let (mut existing, mut wanted) = (self.clone(), wanted.clone());
+        let mut existing = self.clone();
+        let mut wanted = wanted.clone();
         // Earlier versions did not store `allow_msg_ttl`, which nats.py sets each time that it creates a bucket. So ignore it
         // unless the existing stream has it.
         wanted.allow_msg_ttl &= existing.allow_msg_ttl;

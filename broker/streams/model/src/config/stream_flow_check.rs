@@ -113,7 +113,8 @@ impl StreamConfig {
         if self.sources.len() > MAX_SOURCES {
             return invalid_stream_error(format!("too many sources, maximum allowed is {MAX_SOURCES}"));
         }
-        let (mut selections, mut consumers) = (HashSet::new(), HashSet::new());
+        let mut selections = HashSet::new();
+        let mut consumers = HashSet::new();
         for source in &self.sources {
             let origin = (
                 &source.name,
@@ -176,7 +177,8 @@ impl StreamConfig {
         if pedantic && republish.transform.src().is_empty() {
             return pedantic_error("republish source can not be empty");
         }
-        let (mut src, mut dest) = (republish.transform.filter(), republish.transform.dest());
+        let mut src = republish.transform.filter();
+        let mut dest = republish.transform.dest();
         if let (">", ">", Some(input), [subject]) = (src, dest, &self.subject_transform, &self.subjects[..])
             && input.src() == &**subject
         {

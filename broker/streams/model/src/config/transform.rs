@@ -57,7 +57,8 @@ enum Cut {
 impl SubjectTransform {
     /// An empty `src` matches everything, and an empty `dest` keeps the subject.
     pub fn new(src: impl Into<Box<str>>, dest: impl Into<Box<str>>) -> Self {
-        let (src, dest) = (src.into(), dest.into());
+        let src = src.into();
+        let dest = dest.into();
         let template = compile(if src.is_empty() { ">" } else { &src }, &dest);
         Self { src, dest, template }
     }

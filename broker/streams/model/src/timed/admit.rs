@@ -67,7 +67,8 @@ pub fn prepare(
     } else {
         (None, false)
     };
-    let (is_schedule, raises_ttl) = (due_ns.is_some(), (1..config.min_ttl_s()).contains(&ttl_s));
+    let is_schedule = due_ns.is_some();
+    let raises_ttl = (1..config.min_ttl_s()).contains(&ttl_s);
     if !(is_schedule || cancels || raises_ttl) {
         return Ok(None);
     }

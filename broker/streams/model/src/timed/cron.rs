@@ -39,7 +39,8 @@ impl CronField {
         let mut field = Self::default();
         for item in text.split(',').filter(|item| !item.is_empty()) {
             let (range, step) = item.split_once('/').unwrap_or((item, "1"));
-            let (step, is_all) = (step.parse::<usize>().ok()?, matches!(range, "*" | "?"));
+            let step = step.parse::<usize>().ok()?;
+            let is_all = matches!(range, "*" | "?");
             let (first, last) = match range.split_once('-') {
                 Some((first, last)) => (number(first)?, number(last)?),
                 None if is_all => (min, max),

@@ -137,7 +137,8 @@ pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> 
 
 /// Whether the user may write the target, read the source and cancel the schedule that these headers name.
 pub fn permits(principal: &Principal, block: &[u8]) -> bool {
-    let (mut cancels, mut may_cancel) = (false, true);
+    let mut cancels = false;
+    let mut may_cancel = true;
     // Every line counts, however it ends: a malformed block may be normalized before it is stored.
     for line in block
         .split(|byte| *byte == b'\n')

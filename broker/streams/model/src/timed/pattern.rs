@@ -156,10 +156,8 @@ mod tests {
                 "2030-01-01T01:07:05+01:00",
             ),
         ] {
-            let (parsed, due_ns) = (
-                Pattern::parse(pattern.as_bytes(), Some(zone.clone())).unwrap(),
-                parse_rfc3339(due).unwrap(),
-            );
+            let parsed = Pattern::parse(pattern.as_bytes(), Some(zone.clone())).unwrap();
+            let due_ns = parse_rfc3339(due).unwrap();
             assert_eq!(
                 parsed.next_repetition(due_ns, due_ns).unwrap().1,
                 next,

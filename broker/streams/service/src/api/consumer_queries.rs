@@ -30,7 +30,8 @@ impl Streams {
         let (id, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
-        let (key, term) = ((record.id, id), replica.route.term());
+        let key = (record.id, id);
+        let term = replica.route.term();
         let info = query_deferred(&replica, move |engine| engine.describe(key)).await?;
         self.confirm_leadership(&replica, term).await?;
         self.with_cluster_info(&replica, info)
@@ -48,7 +49,8 @@ impl Streams {
         let (id, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
-        let (key, mut left) = ((record.id, id), count);
+        let key = (record.id, id);
+        let mut left = count;
         while left > 0 {
             let batch = left.min(PURGE_BATCH_SIZE);
             query_deferred(&replica, move |engine| engine.purge_ready(key, batch)).await?;
@@ -83,10 +85,8 @@ impl Streams {
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
         let (record, replica) = self.locate_arrived(account, stream).await?;
-        let (keys, term) = (
-            consumer_key_page(&replica, record.id, offset, limit),
-            replica.route.term(),
-        );
+        let keys = consumer_key_page(&replica, record.id, offset, limit);
+        let term = replica.route.term();
         let replies = query_each(&replica, &keys, ConsumerEngine::describe).await?;
         let items = try_join_all(replies.into_iter().map(await_reply)).await?;
         if !items.is_empty() {

@@ -202,7 +202,8 @@ impl Streams {
     }
 
     pub(super) fn announce_consumer_deleted(&self, account: &str, stream: &str, consumer: &str) {
-        let (stream, consumer) = (stream.into(), consumer.into());
+        let stream = stream.into();
+        let consumer = consumer.into();
         self.events
             .publish_advisory(account, Advisory::ConsumerDeleted { stream, consumer });
     }
@@ -272,7 +273,8 @@ impl Streams {
 /// Returns a new consumer's start sequence under its deliver policy.
 fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
-    let (first, last) = (stream.first_seq, stream.stable_seq().max(stream.first_seq - 1));
+    let first = stream.first_seq;
+    let last = stream.stable_seq().max(stream.first_seq - 1);
     let filters = Filters::new(config.filters());
     let start = match config.deliver_policy {
         DeliverPolicy::All => first,
@@ -309,7 +311,8 @@ pub(super) fn check_consumers_within_limits(
     record: &StreamRecord,
     new: &StreamConfig,
 ) -> Result<(), Error> {
-    let (old, limits) = (record.config.consumer_limits, new.consumer_limits);
+    let old = record.config.consumer_limits;
+    let limits = new.consumer_limits;
     let threshold = limits.inactive_threshold_ns;
     let pending = limits.max_ack_pending;
     let changed = (threshold > 0 && threshold != old.inactive_threshold_ns)

@@ -45,7 +45,8 @@ mod tests {
     proptest! {
         #[test]
         fn epoch_never_decreases(a in (number(), number()), b in (number(), number())) {
-            let (earlier, later) = (a.min(b), a.max(b));
+            let earlier = a.min(b);
+            let later = a.max(b);
             prop_assert!(epoch(earlier.0, earlier.1) <= epoch(later.0, later.1));
             prop_assert!(i32::try_from(epoch(later.0, later.1)).is_ok());
         }

@@ -98,7 +98,8 @@ impl Streams {
     pub fn leadership_of(&self, stream: &StreamRef) -> Option<Leadership> {
         let replica = self.leading_replica(stream.group())?;
         let role = *replica.group.role().borrow();
-        let (group, term) = (replica.number(), role.term);
+        let group = replica.number();
+        let term = role.term;
         role.leads.then_some(Leadership { group, term })
     }
 

@@ -61,10 +61,8 @@ impl Streams {
         filters: &Filters,
         up_to: u64,
     ) -> Result<(), Error> {
-        let (id, (_, replica)) = (
-            stream.id(),
-            self.locate_complete(stream.account(), stream.name())?,
-        );
+        let id = stream.id();
+        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
         let mut released = 0;
         while let Some(progress) = replica
             .lookup(|view| next_ack_progress(view, (id, consumer), filters, released, up_to))
@@ -116,11 +114,9 @@ fn next_ack_progress(
     let state = state
         .filter(|state| state.filters == *filters)
         .ok_or(Error::ConsumerNotFound)?;
-    let (consumer, deliveries, after) = (
-        state.id,
-        state.delivered.consumer,
-        state.ack_floor.stream.max(after),
-    );
+    let consumer = state.id;
+    let deliveries = state.delivered.consumer;
+    let after = state.ack_floor.stream.max(after);
     if after >= up_to {
         return Ok(None);
     }

@@ -114,7 +114,8 @@ impl Streams {
         created_ns: u64,
         position: SeqPair,
     ) -> Result<(), Error> {
-        let (account, mut config) = (stream.account(), config);
+        let account = stream.account();
+        let mut config = config;
         let _guard = self.stream_locks.lock(account, stream.name()).await;
         let (record, replica) = self.locate_arrived(account, stream.name()).await?;
         config.validate(&record.config, &self.consumer_limits(account), false)?;

@@ -19,7 +19,8 @@ impl Streams {
         schedules: &[(u64, Option<u64>)],
         fired_until_ns: u64,
     ) -> Result<(), Error> {
-        let (account, name) = (stream.account(), stream.name());
+        let account = stream.account();
+        let name = stream.name();
         let (_, replica) = self.locate_after_barrier(account, name).await?;
         let mut batch = StoreBatch::new(stream);
         for &(seq, announced_ns) in schedules {

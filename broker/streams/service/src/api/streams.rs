@@ -153,7 +153,8 @@ impl Streams {
                 .for_each(|stream| self.announce_config(stream, None))
         };
         let deleted = if let Some(DeletionIntent(prepared)) = intent {
-            let (id, expected) = (prepared.id, StreamConfig::clone(&prepared.config));
+            let id = prepared.id;
+            let expected = StreamConfig::clone(&prepared.config);
             // The change may be refused, so the stream keeps its routes until it commits.
             let deleted = self.change_stream(&MetaCommand::DeleteIf { id, expected }).await;
             deleted.inspect(|_| unroute())

@@ -106,7 +106,8 @@ impl Streams {
 
     /// An account's streams, oldest first.
     pub async fn definitions(&self, account: &str) -> Vec<StreamDefinition> {
-        let (mut found, mut after) = (Vec::new(), StreamId(0));
+        let mut found = Vec::new();
+        let mut after = StreamId(0);
         loop {
             let step: Vec<_> = self
                 .meta
@@ -190,7 +191,9 @@ impl Streams {
         from: Option<Vec<u8>>,
     ) -> Result<SubjectPage, Error> {
         let (record, replica) = self.locate(account, stream)?;
-        let (id, machine, filters) = (record.id, Arc::clone(&replica.machine), Filters::new([filter]));
+        let id = record.id;
+        let machine = Arc::clone(&replica.machine);
+        let filters = Filters::new([filter]);
         let step = move || {
             let mut subjects = Vec::new();
             let next = machine

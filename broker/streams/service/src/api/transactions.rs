@@ -80,10 +80,8 @@ impl Streams {
 
     /// Whether transactions have ended in the stream, judged by a sample of its writers.
     pub async fn has_transactions(&self, stream: &StreamRef) -> Result<bool, Error> {
-        let (id, (_, replica)) = (
-            stream.id(),
-            self.locate_complete(stream.account(), stream.name())?,
-        );
+        let id = stream.id();
+        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
         replica
             .lookup(|view| {
                 Ok(view.has_transactions(id, 1).map_err(from_storage)?
@@ -94,10 +92,8 @@ impl Streams {
 
     /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain.
     pub async fn trim(&self, stream: &StreamRef, keep_bytes: u64, below_seq: u64) -> Result<(), Error> {
-        let (id, (_, replica)) = (
-            stream.id(),
-            self.locate_complete(stream.account(), stream.name())?,
-        );
+        let id = stream.id();
+        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
         let last_surplus = |view: &mut View| {
             let bytes = view.stream(id).map_or(0, |state| state.bytes);
             let mut surplus = bytes.saturating_sub(keep_bytes);

@@ -70,7 +70,8 @@ impl Backups {
 }
 
 fn pause_proposals(replica: &Replica) -> oneshot::Sender<()> {
-    let (proposals, (resume, resumed)) = (Arc::clone(&replica.proposals), oneshot::channel());
+    let proposals = Arc::clone(&replica.proposals);
+    let (resume, resumed) = oneshot::channel();
     proposals.pause();
     tokio::spawn(async move {
         let _ = timeout(MAX_PAUSE, resumed).await;
@@ -147,18 +148,17 @@ impl GroupCapture {
 
     pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
         self.run_on_reader_thread(move |machine| {
-            let (mut response, mut len) = (
-                Response {
-                    next: Some(cursor),
-                    ..Response::default()
-                },
-                0,
-            );
+            let mut response = Response {
+                next: Some(cursor),
+                ..Response::default()
+            };
+            let mut len = 0;
             while len < RESPONSE_BYTES
                 && let Some(cursor) = response.next.take()
             {
                 let (commands, next) = read_section(machine, cursor)?;
-                let (bytes, mut start) = (Bytes::from(commands.bytes), 0);
+                let bytes = Bytes::from(commands.bytes);
+                let mut start = 0;
                 for end in commands.ends {
                     response.commands.push(bytes.slice(start..end as usize));
                     start = end as usize;
@@ -248,7 +248,8 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             }
         }
         Section::Consumers => machine.with(|view| {
-            let (mut commands, stream) = (Commands::default(), view.stream(leaving.stream));
+            let mut commands = Commands::default();
+            let stream = view.stream(leaving.stream);
             for consumer in stream
                 .into_iter()
                 .flat_map(|stream| stream.consumers())

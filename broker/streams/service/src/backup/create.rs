@@ -54,7 +54,8 @@ impl Backups {
                 .ok_or(Error::StreamNotFound)
         };
         retry(|| async {
-            let (mut backup, group) = (Backup::new(&service, with_consumers).await?, find()?.group);
+            let mut backup = Backup::new(&service, with_consumers).await?;
+            let group = find()?.group;
             backup.holders.insert(group, backup.capture(group, false).await?);
             service.barrier().await?;
             let record = Some(find()?)
@@ -87,7 +88,8 @@ impl Backups {
     ) -> Result<(Backup, Vec<String>), BackupError> {
         let service = self.service()?;
         let mut backup = Backup::new(&service, true).await?;
-        let (mut groups, mut skipped) = (BTreeSet::new(), BTreeSet::new());
+        let mut groups = BTreeSet::new();
+        let mut skipped = BTreeSet::new();
         let mut deadline = None;
         let streams = loop {
             retry(|| service.barrier()).await?;
@@ -300,10 +302,8 @@ impl Backup {
 
 /// Archives a stream that was still being created as empty: it has a metadata record, but no data in its group yet.
 fn write_empty(encoder: &mut Encoder, record: &StreamRecord) {
-    let (first_seq, config) = (
-        record.config.first_seq.clamp(1, MAX_SEQ),
-        StreamConfig::clone(&record.config),
-    );
+    let first_seq = record.config.first_seq.clamp(1, MAX_SEQ);
+    let config = StreamConfig::clone(&record.config);
     for step in [
         MoveStep::Prepare {
             account: Box::from(&*record.account),
@@ -334,7 +334,8 @@ fn write_empty(encoder: &mut Encoder, record: &StreamRecord) {
 impl Drop for Backup {
     fn drop(&mut self) {
         for node in self.holders.values().copied().collect::<BTreeSet<_>>() {
-            let (streams, id) = (Arc::clone(&self.operation.streams), self.operation.id);
+            let streams = Arc::clone(&self.operation.streams);
+            let id = self.operation.id;
             // A node that misses the release finds out by polling the coordinator.
             self.operation.runtime.spawn(async move {
                 streams

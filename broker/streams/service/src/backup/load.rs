@@ -207,10 +207,8 @@ impl StreamLoader {
         row: &[u8],
         permissions: &dyn RestorePermissions,
     ) -> Result<ConsumerRow, BackupError> {
-        let (mut row, StreamRecord { account, config, .. }) = (
-            ConsumerRow::decode(row).map_err(|_| Error::BadRequest)?,
-            &*self.record,
-        );
+        let mut row = ConsumerRow::decode(row).map_err(|_| Error::BadRequest)?;
+        let StreamRecord { account, config, .. } = &*self.record;
         let name = if row.config.is_durable() {
             row.config.durable.clone()
         } else {
@@ -271,7 +269,8 @@ impl StreamLoader {
 
     async fn complete(&mut self, summary: MoveSummary) -> Result<(), BackupError> {
         self.check_time(summary.last_ns)?;
-        let (stream, config) = (self.record.id, StreamConfig::clone(&self.record.config));
+        let stream = self.record.id;
+        let config = StreamConfig::clone(&self.record.config);
         let max_msgs_per_subject = self
             .archived_config
             .as_ref()
@@ -319,14 +318,12 @@ impl StreamLoader {
     }
 
     fn push(&mut self, step: MoveStep) {
-        let (command, before) = (
-            Command::Moving {
-                stream: self.record.id,
-                number: self.record.moves.arrival_move_id,
-                step,
-            },
-            self.batch.bytes.len(),
-        );
+        let command = Command::Moving {
+            stream: self.record.id,
+            number: self.record.moves.arrival_move_id,
+            step,
+        };
+        let before = self.batch.bytes.len();
         self.batch.push(|out| command.encode(out));
         self.state_bytes += self.batch.bytes.len() - before;
     }
@@ -355,7 +352,8 @@ impl StreamLoader {
     /// Checks the account's and the node's storage limits. Includes the bytes loaded so far, because a stream counts towards
     /// usage only once it is complete.
     fn check_quota(&self) -> Result<(), Error> {
-        let (registry, storage) = (&self.streams.registry, self.record.config.storage);
+        let registry = &self.streams.registry;
+        let storage = self.record.config.storage;
         if registry
             .usage(&self.record.account)
             .would_exceed(storage, self.message_bytes)

@@ -187,10 +187,8 @@ impl Restore {
     pub async fn finish(mut self) -> Result<RestoreOutcome, BackupError> {
         self.verifier.finish()?;
         self.staging.publish().await?;
-        let (streams, published) = (
-            &self.staging.operation.streams,
-            std::mem::take(&mut self.staging.staged),
-        );
+        let streams = &self.staging.operation.streams;
+        let published = std::mem::take(&mut self.staging.staged);
         let mut enforced = Vec::new();
         for record in &published {
             streams.events.publish_advisory(
@@ -326,11 +324,10 @@ impl Staging {
 
     /// Adapts replicas and placement to this cluster.
     async fn adapt_to_cluster(&mut self, record: &mut StreamRecord) {
-        let (streams, config) = (&self.operation.streams, Arc::make_mut(&mut record.config));
-        let (before, stream) = (
-            config.num_replicas,
-            format!("stream {:?} of account {:?}", config.name, record.account),
-        );
+        let streams = &self.operation.streams;
+        let config = Arc::make_mut(&mut record.config);
+        let before = config.num_replicas;
+        let stream = format!("stream {:?} of account {:?}", config.name, record.account);
         streams.controller.await_nodes(config).await;
         fit_replicas(
             config,
@@ -398,11 +395,9 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        let (streams, token, staged) = (
-            Arc::clone(&self.operation.streams),
-            self.operation.id.token,
-            std::mem::take(&mut self.staged),
-        );
+        let streams = Arc::clone(&self.operation.streams);
+        let token = self.operation.id.token;
+        let staged = std::mem::take(&mut self.staged);
         if !staged.is_empty() {
             // If this fails, reconciliation cleans up later.
             self.operation.runtime.spawn(async move {

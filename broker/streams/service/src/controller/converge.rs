@@ -20,7 +20,8 @@ struct Convergence<'a, C, N> {
 impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Convergence<'_, C, N> {
     /// Returns the next step, or `None` if the group has converged or nothing is possible now.
     fn step(&self) -> Option<MembershipStep> {
-        let (members, target) = (self.members, self.target);
+        let members = self.members;
+        let target = self.target;
         if members.is_changing {
             // Complete the joint configuration first. Reverting it would need the same quorums.
             return Some(MembershipStep::SetVoters(members.target_voters.clone()));
@@ -207,7 +208,9 @@ mod tests {
 
     #[test]
     fn sole_voter_transfers_leadership_before_leaving() {
-        let (mut group, target, up) = (Group::new(&set(&[1]), 1), set(&[2]), set(&[1, 2]));
+        let mut group = Group::new(&set(&[1]), 1);
+        let target = set(&[2]);
+        let up = set(&[1, 2]);
         let mut steps_taken = Vec::new();
         while let Some(step) = group.step(&target, &up) {
             steps_taken.push(step.clone());

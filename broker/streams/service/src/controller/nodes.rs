@@ -412,13 +412,11 @@ mod tests {
             connected: BTreeSet::from([2]),
             used_groups: BTreeSet::new(),
         };
-        let (unmoved, half_moved) = (
-            GroupRecord::new(16, Durability::Synced, [1].into()),
-            GroupRecord {
-                members: [2].into(),
-                ..GroupRecord::new(17, Durability::Synced, [1].into())
-            },
-        );
+        let unmoved = GroupRecord::new(16, Durability::Synced, [1].into());
+        let half_moved = GroupRecord {
+            members: [2].into(),
+            ..GroupRecord::new(17, Durability::Synced, [1].into())
+        };
         assert!(is_only_on(&all, &unmoved, 1, &led(&[])) && !is_stranded(&unmoved, 1, &led(&[])));
         assert!(!is_only_on(&all, &unmoved, 1, &led(&[16])));
         assert!(is_stranded(&half_moved, 1, &led(&[])) && !is_only_on(&all, &half_moved, 1, &led(&[])));

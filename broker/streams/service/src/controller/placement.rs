@@ -251,7 +251,8 @@ impl Controller {
     /// spread over zones.
     pub(super) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
         self.check_placement_cluster(config)?;
-        let (wanted, durability) = (replica_count(config), durability_of(config));
+        let wanted = replica_count(config);
+        let durability = durability_of(config);
         self.meta.with_members(|members| {
             let mut eligible = eligible_nodes(members, config);
             let groups = |id: &u64| {
@@ -402,7 +403,9 @@ mod tests {
 
     #[test]
     fn group_with_the_fewest_streams_is_chosen() {
-        let (members, one, three) = (cluster(), config(1, &[], &[]), config(3, &[], &[]));
+        let members = cluster();
+        let one = config(1, &[], &[]);
+        let three = config(3, &[], &[]);
         let catalog = catalog_of(&[(16, &one), (18, &one), (19, &three)]);
         assert_eq!(
             best_group(&members, &catalog, &PendingPlacements::default(), &one, |_| true),
@@ -456,7 +459,8 @@ mod tests {
     fn zone_pinned_stream_does_not_pin_others_in_its_group() {
         let mut members = cluster();
         members.put_zones("aaabc");
-        let (pinned, free) = (config(3, &["mainstem.zone:a"], &[]), config(3, &[], &[]));
+        let pinned = config(3, &["mainstem.zone:a"], &[]);
+        let free = config(3, &[], &[]);
         let catalog = catalog_of(&[(19, &pinned), (19, &free), (20, &free)]);
         assert_eq!(
             misplaced_ids(&catalog, &members),
@@ -478,14 +482,16 @@ mod tests {
     #[test]
     fn streams_in_unfitting_groups_are_misplaced() {
         let members = cluster();
-        let (wants_three, wants_two) = (config(3, &[], &[]), config(1, &["az:2"], &[]));
+        let wants_three = config(3, &[], &[]);
+        let wants_two = config(1, &["az:2"], &[]);
         let catalog = catalog_of(&[(16, &wants_three), (16, &wants_two), (17, &wants_two)]);
         assert_eq!(misplaced_ids(&catalog, &members), [1, 2]);
     }
 
     #[test]
     fn move_without_a_source_quorum_takes_no_slot() {
-        let (members, three) = (cluster(), config(3, &[], &[]));
+        let members = cluster();
+        let three = config(3, &[], &[]);
         let mut catalog = catalog_of(&[(16, &three), (17, &three)]);
         let all: Vec<_> = catalog.all().cloned().collect();
         for record in all {
@@ -506,10 +512,8 @@ mod tests {
     #[test]
     fn dedicated_stream_gets_its_own_group() {
         let members = cluster();
-        let (alone, other) = (
-            config(3, &[], &[(GROUP_KEY, DEDICATED)]),
-            config(3, &[], &[(GROUP_KEY, "shared")]),
-        );
+        let alone = config(3, &[], &[(GROUP_KEY, DEDICATED)]);
+        let other = config(3, &[], &[(GROUP_KEY, "shared")]);
         let shared = catalog_of(&[(19, &other), (19, &alone)]);
         assert_eq!(misplaced_ids(&shared, &members), [2]);
         assert_eq!(

@@ -54,7 +54,8 @@ impl Controller {
         group: &Group,
     ) -> Option<MemberHealth<impl Fn(u64) -> bool, impl Fn(u64) -> bool>> {
         let peers = self.peers.as_ref()?;
-        let (own, lag) = (peers.node_id(), group.lag());
+        let own = peers.node_id();
+        let lag = group.lag();
         let is_caught_up = move |id| {
             let lag = lag.get(&id).copied().flatten();
             lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG)

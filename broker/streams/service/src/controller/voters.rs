@@ -102,7 +102,8 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
     /// Exchanges voters, or keeps only three, if that spreads them better over zones. The leader and current voters are
     /// preferred.
     fn spread_voters_over_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
-        let (nodes, health) = (self.nodes, &self.health);
+        let nodes = self.nodes;
+        let health = &self.health;
         if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {
             return voters;
         }

@@ -30,7 +30,9 @@ impl ConsumerEngine {
         let machine = Arc::clone(&self.parts.machine);
         let events = Arc::clone(&self.parts.events);
         let (keys, expiry_timers, queues) = machine.with(|view| {
-            let (mut keys, mut expiry_timers, mut queues) = (Vec::new(), Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut expiry_timers = Vec::new();
+            let mut queues = Vec::new();
             for stream in view.streams().filter(|stream| stream.is_resident()) {
                 if stream.config.has_message_deadlines() {
                     expiry_timers.push(Timer::Deadline(stream.id));

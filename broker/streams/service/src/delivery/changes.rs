@@ -330,7 +330,8 @@ impl ConsumerEngine {
                     && state.msgs > 0
                     && !state.config.has_message_deadlines()
             })?;
-            let (first_seq, max_age_ns) = (state.first_seq, state.config.max_age_ns as u64);
+            let first_seq = state.first_seq;
+            let max_age_ns = state.config.max_age_ns as u64;
             let first = view.position(stream, first_seq).ok().flatten()?;
             Some((first.timestamp_ns, max_age_ns))
         });

@@ -249,7 +249,8 @@ pub(super) fn scan_head(
     let Some(dead) = &mut consumer.dead_letters else {
         return Ok(HeadScan::Alive);
     };
-    let (policy, mut excess) = (dead.policy, Excess::new(dead, (ready, wanted), bytes));
+    let policy = dead.policy;
+    let mut excess = Excess::new(dead, (ready, wanted), bytes);
     dead.head_expiry_ns = None;
     for _ in 0..MAX_CHECKS_PER_SCAN {
         let first = first_ready(view, consumer)?;

@@ -69,17 +69,13 @@ impl ConsumerEngine {
             return self.arm_deadline(id, due_ns);
         }
         let parts = &self.parts;
-        let (machine, events, proposals, clock) = (
-            Arc::clone(&parts.machine),
-            Arc::clone(&parts.events),
-            Arc::clone(&parts.proposals),
-            Arc::clone(&parts.clock),
-        );
-        let (readers, term, permits) = (
-            parts.readers.clone(),
-            parts.term,
-            Arc::clone(&self.deadline_rounds.permits),
-        );
+        let machine = Arc::clone(&parts.machine);
+        let events = Arc::clone(&parts.events);
+        let proposals = Arc::clone(&parts.proposals);
+        let clock = Arc::clone(&parts.clock);
+        let readers = parts.readers.clone();
+        let term = parts.term;
+        let permits = Arc::clone(&self.deadline_rounds.permits);
         self.deadline_rounds.streams.insert(id);
         self.deadline_rounds.running.push(Box::pin(async move {
             let permit = permits.acquire().await;

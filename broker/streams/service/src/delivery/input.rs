@@ -63,7 +63,8 @@ impl EngineInbox {
 
     pub(crate) fn pull(&self, stream: &StreamRef, consumer: &str, request: PullRequest) {
         let bytes = request.reply.len();
-        let (stream, consumer) = (stream.clone(), Box::from(consumer));
+        let stream = stream.clone();
+        let consumer = Box::from(consumer);
         self.push(
             Input::Pull {
                 stream,

@@ -306,7 +306,8 @@ impl ConsumerEngine {
 
     /// Requeues messages whose owner has unsubscribed or did not claim them in time.
     pub(super) fn requeue_abandoned(&mut self, key: ConsumerKey) {
-        let (now_ns, consumers) = (self.now_ns, self.consumers.len() as u64);
+        let now_ns = self.now_ns;
+        let consumers = self.consumers.len() as u64;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -318,7 +319,8 @@ impl ConsumerEngine {
             return;
         };
         owners.next_check_ns = now_ns + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
-        let (events, account) = (&self.parts.events, consumer.handle.stream().account());
+        let events = &self.parts.events;
+        let account = consumer.handle.stream().account();
         let abandoned = owners.take_abandoned(now_ns, &consumer.pending, |inbox| {
             events.has_interest(account, inbox)
         });
@@ -424,8 +426,10 @@ mod tests {
 
     #[test]
     fn messages_of_unsubscribed_owner_are_abandoned() {
-        let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        let a = Bytes::from_static(b"a");
+        let b = Bytes::from_static(b"b");
+        let mut owners = Owners::default();
+        let mut pending = PendingAcks::default();
         for (seq, inbox) in [(1, &a), (2, &b), (3, &a), (4, &a)] {
             pending.record_delivery(seq, seq, 1, u64::MAX);
             owners.assign((seq, seq), inbox, 0);
@@ -439,7 +443,8 @@ mod tests {
     #[test]
     fn messages_unclaimed_after_failover_are_abandoned() {
         let inbox = Bytes::from_static(b"a");
-        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        let mut owners = Owners::default();
+        let mut pending = PendingAcks::default();
         for seq in 1..=3 {
             pending.record_delivery(seq, seq, 1, u64::MAX);
         }
@@ -461,7 +466,8 @@ mod tests {
     #[test]
     fn unclaimed_delivery_is_abandoned_after_timeout() {
         let inbox = Bytes::from_static(b"a");
-        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        let mut owners = Owners::default();
+        let mut pending = PendingAcks::default();
         for seq in 1..=2 {
             pending.record_delivery(seq, seq, 1, u64::MAX);
             owners.assign((seq, seq), &inbox, 7);
@@ -482,7 +488,8 @@ mod tests {
     #[test]
     fn entries_of_settled_messages_are_cleaned_up() {
         let inbox = Bytes::from_static(b"a");
-        let (mut owners, pending) = (Owners::default(), PendingAcks::default());
+        let mut owners = Owners::default();
+        let pending = PendingAcks::default();
         (0..=MAX_STALE_ENTRIES as u64).for_each(|seq| owners.assign((seq, seq), &inbox, 0));
         owners.take_abandoned(0, &pending, |_| true);
         assert!(owners.by_seq.is_empty() && owners.by_inbox.is_empty());

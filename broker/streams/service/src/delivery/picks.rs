@@ -312,11 +312,13 @@ fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) 
         .last_per_subject
         .len()
         .saturating_sub(cursor.last_per_subject_taken) as u64;
-    let (id, next_seq) = (consumer.key.0, cursor.next_seq);
+    let id = consumer.key.0;
+    let next_seq = cursor.next_seq;
     let Some(stream) = view.stream(id) else {
         return Ok(listed);
     };
-    let (last_seq, removals) = (stream.last_seq, stream.interior_deletion_count());
+    let last_seq = stream.last_seq;
+    let removals = stream.interior_deletion_count();
     let is_valid = |cached: &CachedCount| cached.next_seq == consumer.next_seq && cached.is_valid(stream);
     let known = match consumer.cached_count.filter(is_valid) {
         Some(cached) => {

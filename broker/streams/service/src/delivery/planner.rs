@@ -79,7 +79,8 @@ impl Planner {
     }
 
     fn plan_expiry(&mut self, due: &DueWork) -> Result<Proposal, StorageError> {
-        let (id, marker_ttl_s) = (self.stream.id(), self.config.marker_ttl_s());
+        let id = self.stream.id();
+        let marker_ttl_s = self.config.marker_ttl_s();
         let mut proposal = Proposal {
             has_more: due.has_more_expired,
             ..Proposal::default()
@@ -113,7 +114,8 @@ impl Planner {
     }
 
     fn plan_firings(&mut self, due: &DueWork) -> Proposal {
-        let (mut proposal, mut failure) = (Proposal::default(), None);
+        let mut proposal = Proposal::default();
+        let mut failure = None;
         for &(due_ns, seq) in &due.schedules {
             if let Err(error) = self.fire(&mut proposal, seq, due_ns) {
                 failure = Some((seq, error));

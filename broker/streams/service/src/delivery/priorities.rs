@@ -92,16 +92,19 @@ impl Priorities {
         max: usize,
     ) -> Result<Vec<Position>, StorageError> {
         let last_seq = view.stream(stream).map_or(0, |stream| stream.last_seq);
-        let (backlog, all) = (&mut self.backlog, Filters::all());
+        let backlog = &mut self.backlog;
+        let all = Filters::all();
         backlog.next_seqs.resize(self.filters.len() + 1, 0);
         let is_ready = |seq| {
             !self.settled.contains(&seq)
                 && !backlog.declined.contains(&seq)
                 && pending.get(seq).is_none_or(|unacked| unacked.is_queued())
         };
-        let (mut next_ready, mut found): (Vec<Position>, Vec<Position>) = (Vec::new(), Vec::new());
+        let mut next_ready: Vec<Position> = Vec::new();
+        let mut found: Vec<Position> = Vec::new();
         for (filters, next_seq) in self.filters.iter().chain([&all]).zip(&mut backlog.next_seqs) {
-            let (mut from, before) = (*next_seq, next_ready.len());
+            let mut from = *next_seq;
+            let before = next_ready.len();
             while from <= last_seq && next_ready.len() < max {
                 let wanted = max - next_ready.len();
                 view.next_matches(stream, filters, from, wanted, &mut found)?;
@@ -171,7 +174,8 @@ pub(super) fn pick_by_priority(
     limit: usize,
     mut bytes: u64,
 ) -> Result<(), StorageError> {
-    let (stream, mut capacity) = (consumer.key.0, consumer.ack_capacity());
+    let stream = consumer.key.0;
+    let mut capacity = consumer.ack_capacity();
     let Some(priorities) = &mut consumer.priorities else {
         return Ok(());
     };

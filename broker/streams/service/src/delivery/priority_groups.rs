@@ -83,7 +83,8 @@ impl Consumer {
                 requests.position(|request| request.pin_id() == pinned)
             }
             PriorityPolicy::Overflow => {
-                let (backlog, unacked) = (pick.pending + u64::from(pick.is_new), self.pending.len() as u64);
+                let backlog = pick.pending + u64::from(pick.is_new);
+                let unacked = self.pending.len() as u64;
                 requests.position(|request| {
                     request
                         .priority

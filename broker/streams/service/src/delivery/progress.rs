@@ -127,7 +127,9 @@ impl ConsumerEngine {
                 .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
             return false;
         }
-        let (mut commands, mut ends, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut ends = Vec::new();
+        let mut consumers = Vec::new();
         while commands.len() < MAX_PROPOSAL_BYTES
             && let Some(key) = pop_next(&mut self.dirty, self.last_proposed)
         {
@@ -270,7 +272,8 @@ impl ConsumerEngine {
             {
                 self.parts.inbox.ack(consumer.key.0, consumer.handle.name(), ack);
             }
-            let (stream, name) = (consumer.handle.stream(), consumer.handle.name());
+            let stream = consumer.handle.stream();
+            let name = consumer.handle.name();
             let claims = consumer
                 .owners
                 .iter()
@@ -352,7 +355,8 @@ mod tests {
     fn always_dirty_consumer_does_not_starve_others() {
         let key = |number| (StreamId(1), ConsumerId(number));
         let mut dirty = BTreeSet::from([key(1), key(2), key(3)]);
-        let (mut last, mut turns) = (None, Vec::new());
+        let mut last = None;
+        let mut turns = Vec::new();
         for _ in 0..4 {
             last = pop_next(&mut dirty, last);
             turns.extend(last.map(|(_, consumer)| consumer.0));

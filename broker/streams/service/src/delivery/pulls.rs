@@ -37,7 +37,8 @@ impl ConsumerEngine {
         if let Some(status) = self.refuse_pull(key, &request) {
             return self.respond_with_status(key, request, &status);
         }
-        let (now_ns, selector) = (self.now_ns, self.selector_of(key, &request.reply));
+        let now_ns = self.now_ns;
+        let selector = self.selector_of(key, &request.reply);
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };

@@ -64,11 +64,9 @@ impl ConsumerEngine {
             return;
         };
         consumer.is_reading = true;
-        let (readers, events, inbox) = (
-            self.parts.readers.clone(),
-            self.parts.events.clone(),
-            self.parts.inbox.clone(),
-        );
+        let readers = self.parts.readers.clone();
+        let events = self.parts.events.clone();
+        let inbox = self.parts.inbox.clone();
         let entries = Entries::from_iter([(position.index, Some(entry.clone()))]);
         tokio::spawn(async move {
             let unpacked = readers
@@ -95,8 +93,11 @@ impl ConsumerEngine {
 
     fn begin_read(&mut self, key: ConsumerKey, request: DiskRead) {
         let parts = &self.parts;
-        let (group, log, machine) = (GroupId(parts.group), parts.log.clone(), parts.machine.clone());
-        let (clock, inbox) = (parts.clock.clone(), parts.inbox.clone());
+        let group = GroupId(parts.group);
+        let log = parts.log.clone();
+        let machine = parts.machine.clone();
+        let clock = parts.clock.clone();
+        let inbox = parts.inbox.clone();
         // Prefetch only if no other read is running: concurrent consumers would evict each other's prefetched entries.
         let ahead = self
             .consumers
@@ -131,7 +132,8 @@ impl ConsumerEngine {
         (missed, ahead_bytes): (CacheMiss, usize),
         then: impl FnOnce(&mut ConsumerEngine) + Send + 'static,
     ) {
-        let (machine, inbox) = (self.parts.machine.clone(), self.parts.inbox.clone());
+        let machine = self.parts.machine.clone();
+        let inbox = self.parts.inbox.clone();
         self.parts.readers.read(move || {
             // The repeated lookup reports any error.
             let _ = machine.fetch(&missed, ahead_bytes);
@@ -165,7 +167,8 @@ impl Consumer {
         let DiskRead::Entries(indexes) = request else {
             return None;
         };
-        let (first, last) = (*indexes.first()?, *indexes.last()?);
+        let first = *indexes.first()?;
+        let last = *indexes.last()?;
         let is_next = self.last_index.checked_add(1) == Some(first);
         let is_contiguous = last.checked_sub(first) == Some(indexes.len() as u64 - 1);
         (is_next && is_contiguous).then_some(last + 1)

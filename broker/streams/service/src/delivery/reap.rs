@@ -99,7 +99,8 @@ impl ConsumerEngine {
 
     /// Reports the queue as unused if it has had no readers or requests for the policy's timeout.
     pub(super) fn check_unused(&mut self, key: ConsumerKey) {
-        let (now_ns, events) = (self.now_ns, &self.parts.events);
+        let now_ns = self.now_ns;
+        let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -273,7 +274,8 @@ impl ConsumerEngine {
                 payload: frame.slice_ref(message.payload),
             })
         };
-        let (mut letters, mut lost) = (Vec::new(), Vec::new());
+        let mut letters = Vec::new();
+        let mut lost = Vec::new();
         for (pick, frame) in picks.iter().zip(&frame_of) {
             match letter((pick, frame)) {
                 Some(letter) => letters.push(letter),
@@ -338,7 +340,9 @@ fn next_dead_letters(
     view: &mut View,
     consumer: &mut Consumer,
 ) -> Result<(Vec<Pick>, Vec<u64>), StorageError> {
-    let (mut picks, mut deleted, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut picks = Vec::new();
+    let mut deleted = Vec::new();
+    let mut bytes = 0;
     let waiting = consumer
         .dead_letters
         .iter()

@@ -40,10 +40,8 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let (stream, times) = (
-            consumer.handle.stream().clone(),
-            (self.now_ns, self.parts.clock.wall_ns()),
-        );
+        let stream = consumer.handle.stream().clone();
+        let times = (self.now_ns, self.parts.clock.wall_ns());
         let events = &*self.parts.events;
         let Ok(Some(fresh)) = self
             .parts

@@ -136,7 +136,8 @@ impl ConsumerEngine {
         let Some(group) = RequestGroup::next(consumer, last_seq) else {
             return self.end_of_stream(key);
         };
-        let (others, before) = (group.isolate(consumer), consumer.delivered.consumer);
+        let others = group.isolate(consumer);
+        let before = consumer.delivered.consumer;
         let stop = self.deliver(key, read);
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -166,7 +167,8 @@ impl Consumer {
 
 /// Whether the queue has undelivered messages below its last delivered sequence.
 pub(super) fn has_skipped_messages(view: &mut View, consumer: &Consumer) -> Result<bool, StorageError> {
-    let (stream, delivered_seq) = (consumer.key.0, consumer.delivered.stream);
+    let stream = consumer.key.0;
+    let delivered_seq = consumer.delivered.stream;
     let first_seq = view.stream(stream).map_or(0, |stream| stream.first_seq);
     // Messages that reached the delivery limit also stay in the stream, and would look undelivered.
     if first_seq > delivered_seq || consumer.max_deliver().is_some() {

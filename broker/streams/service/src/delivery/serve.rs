@@ -154,7 +154,8 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let (events, handle) = (&self.parts.events, &consumer.handle);
+        let events = &self.parts.events;
+        let handle = &consumer.handle;
         if !consumer.waiting.any_no_wait {
             return;
         }

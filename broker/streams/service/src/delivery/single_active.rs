@@ -119,7 +119,8 @@ impl SingleActive {
 impl ConsumerEngine {
     /// Activates the next reader if the active one has left or has a lower priority.
     pub(super) fn check_single_active(&mut self, key: ConsumerKey) {
-        let (now_ns, events) = (self.now_ns, &self.parts.events);
+        let now_ns = self.now_ns;
+        let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn higher_priority_reader_takes_over_once_messages_are_settled() {
-        let (mut single_active, mut waiting) = (SingleActive::default(), VecDeque::new());
+        let mut single_active = SingleActive::default();
+        let mut waiting = VecDeque::new();
         waiting.extend(single_active.admit(request("a"), false));
         assert!(single_active.admit(request("b"), false).is_none());
         single_active.preempt(&mut waiting, |_| true);

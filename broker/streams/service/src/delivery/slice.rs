@@ -59,7 +59,9 @@ pub(super) fn dispatch(
         .list
         .len()
         .div_ceil(consumer.waiting.top_priority_count().max(1)) as u64;
-    let (mut at, mut sent_to_current, mut capacity) = (0, 0, DeliveryCapacity::Available);
+    let mut at = 0;
+    let mut sent_to_current = 0;
+    let mut capacity = DeliveryCapacity::Available;
     let mut unpacked_bytes = 0;
     let pinned = consumer.pin.as_ref().map(|pin| pin.client.clone());
     loop {
@@ -148,7 +150,8 @@ pub(super) fn load(
     picks: &[Pick],
     read: &Entries,
 ) -> Result<(Vec<Bytes>, Vec<FrameLocation>), StorageError> {
-    let (mut frames, mut locations) = (Vec::new(), Vec::with_capacity(picks.len()));
+    let mut frames = Vec::new();
+    let mut locations = Vec::with_capacity(picks.len());
     let mut last = None;
     for pick in picks {
         let index = pick.position.index;

@@ -235,7 +235,9 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let (now_ns, events, handle) = (self.now_ns, &self.parts.events, &consumer.handle);
+        let now_ns = self.now_ns;
+        let events = &self.parts.events;
+        let handle = &consumer.handle;
         let generation = events.access_generation();
         if consumer.waiting.authorized_generation.replace(generation) != Some(generation) {
             let requests = &mut consumer.waiting.requests;
@@ -260,7 +262,9 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let (now_ns, events, handle) = (self.now_ns, &self.parts.events, &consumer.handle);
+        let now_ns = self.now_ns;
+        let events = &self.parts.events;
+        let handle = &consumer.handle;
         let mut heartbeat = Status::Heartbeat {
             last_consumer_seq: consumer.delivered.consumer,
             last_stream_seq: consumer.next_seq.saturating_sub(1),
@@ -379,7 +383,8 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.last_used_ns = self.now_ns;
             let handle = consumer.handle.clone();
-            let (stream, name) = (handle.stream().name().clone(), handle.name().clone());
+            let stream = handle.stream().name().clone();
+            let name = handle.name().clone();
             let deleted = Advisory::ConsumerDeleted {
                 stream,
                 consumer: name,

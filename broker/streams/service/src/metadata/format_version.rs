@@ -80,7 +80,8 @@ impl Streams {
         if self.format_state.active.load(Ordering::Relaxed) >= N {
             return Some(assume_active());
         }
-        let (activating, bit) = (&self.format_state.activating, 1 << N);
+        let activating = &self.format_state.activating;
+        let bit = 1 << N;
         // The load keeps publishers in a mixed cluster from writing to a shared cache line.
         if activating.load(Ordering::Relaxed) & bit == 0
             && activating.fetch_or(bit, Ordering::Relaxed) & bit == 0

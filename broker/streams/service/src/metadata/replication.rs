@@ -151,7 +151,8 @@ impl Streams {
             "changing the replica count of stream"
         );
         // Another node may have updated the stream since this one read it.
-        let (id, expected) = (record.id, Box::new(StreamConfig::clone(&record.config)));
+        let id = record.id;
+        let expected = Box::new(StreamConfig::clone(&record.config));
         let update = match self.require_format_5().await? {
             Some(_) => MetaCommand::UpdateIf { id, expected, config },
             None => MetaCommand::Update { id, config },

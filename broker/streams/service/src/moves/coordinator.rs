@@ -258,7 +258,8 @@ impl MoveCoordinator {
         self.copy_deletions(queue).await?;
         self.propose_all(queue, self.inspect(|view, leaving| leaving.consumers(view)))
             .await?;
-        let (leaving, mut next) = (self.leaving, Some(0));
+        let leaving = self.leaving;
+        let mut next = Some(0);
         while let Some(from) = next {
             let (writers, resume_at) = self
                 .source
@@ -303,7 +304,8 @@ impl MoveCoordinator {
         while next <= last_seq {
             let mut replies = Vec::new();
             while replies.len() < MAX_PIECES_IN_FLIGHT {
-                let (leaving, machine) = (self.leaving, Arc::clone(&self.source.machine));
+                let leaving = self.leaving;
+                let machine = Arc::clone(&self.source.machine);
                 let read = move || leaving.messages(&machine, next, SUBMISSION_BYTES);
                 let (commands, resume_at) = self.source.readers.run(read).await?.map_err(from_storage)?;
                 next = resume_at;
@@ -324,9 +326,11 @@ impl MoveCoordinator {
     }
 
     async fn copy_ids(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
-        let (mark, mut from) = (self.copied_ids, None);
+        let mark = self.copied_ids;
+        let mut from = None;
         loop {
-            let (leaving, begin) = (self.leaving, from.take());
+            let leaving = self.leaving;
+            let begin = from.take();
             let query = |view: &mut View| {
                 from.clone_from(&begin);
                 leaving
@@ -345,7 +349,8 @@ impl MoveCoordinator {
     }
 
     async fn copy_deletions(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
-        let (known, removals) = (self.removals, self.interior_deletion_count());
+        let known = self.removals;
+        let removals = self.interior_deletion_count();
         let deletions = self
             .inspect(|view, leaving| leaving.deletions(view, known))
             .map_err(from_storage)?;
@@ -368,7 +373,8 @@ impl MoveCoordinator {
         while all.peek().is_some() {
             let mut submitted = Vec::new();
             while submitted.len() < MAX_PIECES_IN_FLIGHT && all.peek().is_some() {
-                let (mut piece, mut encoded) = (Vec::new(), Commands::default());
+                let mut piece = Vec::new();
+                let mut encoded = Commands::default();
                 while encoded.bytes.len() < SUBMISSION_BYTES
                     && let Some(command) = all.next()
                 {

@@ -41,7 +41,8 @@ impl Streams {
     /// In a cluster, spawns the leader's task that manages moves into and out of the group.
     pub(crate) fn spawn_move_manager(self: &Arc<Self>, replica: &Arc<Replica>) -> Option<JoinHandle<()>> {
         self.peers.as_ref()?;
-        let (streams, replica) = (Arc::downgrade(self), Arc::clone(replica));
+        let streams = Arc::downgrade(self);
+        let replica = Arc::clone(replica);
         Some(tokio::spawn(async move {
             let mut tasks = MoveTasks::default();
             loop {

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn refusals_keep_their_original_indexes() {
-        let (mut commands, mut ends) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut ends = Vec::new();
         for number in 0..6_u64 {
             let payload = number.to_string();
             let publish = Publish {

@@ -224,7 +224,8 @@ impl StreamPublisher<'_> {
     }
 
     fn end(&mut self, ticket: &[u8]) {
-        let (stream, chunk) = (self.stream, &mut *self.chunk);
+        let stream = self.stream;
+        let chunk = &mut *self.chunk;
         chunk.ends.push(chunk.commands.len() as u32);
         let is_silent = stream.is_no_ack() && !chunk.tickets.front().wants_all_outcomes();
         let ticket = if is_silent { b"" } else { ticket };

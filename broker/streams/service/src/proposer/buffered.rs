@@ -140,12 +140,14 @@ impl BufferedPublishes {
                 buffer.stream.group() != group || may_try || buffer.since.elapsed() >= BUFFER_TIMEOUT;
             completed >= buffer.proposals_started && (may_release || is_closed)
         })?;
-        let (id, is_elsewhere) = (*id, buffer.stream.group() != group);
+        let id = *id;
+        let is_elsewhere = buffer.stream.group() != group;
         let is_expired = !is_elsewhere && (is_closed || buffer.since.elapsed() >= BUFFER_TIMEOUT);
         if !is_expired && !is_elsewhere {
             self.retried
                 .retain(|_, retried| retried.at.elapsed() < RETRY_WINDOW);
-            let (since, at) = (buffer.since, Instant::now());
+            let since = buffer.since;
+            let at = Instant::now();
             self.retried.insert(id, Retry { since, at });
         }
         let mut buffer = self.streams.remove(&id)?;

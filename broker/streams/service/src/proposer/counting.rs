@@ -39,7 +39,8 @@ impl Counters {
             .collect();
         let mut stalls = 0;
         for round in 1..timestamps_to_reserve(&data) {
-            let (before, mut is_any_stale) = (open.len(), false);
+            let before = open.len();
+            let mut is_any_stale = false;
             open.retain(|ordinal| match &outcomes[*ordinal] {
                 // A forwarded message is refused if its predecessor was.
                 Outcome::Refused(Error::WrongLastSequence { .. }) => is_any_stale,
@@ -109,7 +110,8 @@ pub(super) fn timestamps_to_reserve(entry: &[u8]) -> u64 {
 /// Builds an entry of the commands at the ordinals `open`, with the counts in their `Group` headers adjusted. Also returns each
 /// command's original ordinal.
 fn build_retry_entry(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
-    let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
+    let mut out = EntryBuilder::new(timestamp_ns);
+    let mut ordinals = Vec::new();
     for ordinal in 0..entry.count() {
         if let Some((stream, group)) = entry.command(ordinal).and_then(PublishGroup::from_command) {
             let up_to = |end: usize| open.partition_point(|at| *at <= end);

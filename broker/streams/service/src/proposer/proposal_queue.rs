@@ -70,7 +70,8 @@ impl ProposalQueue {
         &self,
         commands: impl IntoIterator<Item = &'a Command>,
     ) -> oneshot::Receiver<ChunkResult> {
-        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ends = Vec::new();
         for command in commands {
             command.encode(&mut bytes);
             ends.push(bytes.len() as u32);

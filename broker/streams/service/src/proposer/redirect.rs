@@ -177,7 +177,8 @@ impl Proposer {
             run.extend(std::iter::from_fn(|| {
                 outcomes.next_if(|next| is_moving(next) == is_refused)
             }));
-            let (count, subset) = (run.len(), publishers.take(run.len()));
+            let count = run.len();
+            let subset = publishers.take(run.len());
             if is_refused {
                 self.buffer_refused(replies, &subset, (sent, first));
             } else {

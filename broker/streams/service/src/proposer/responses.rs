@@ -54,7 +54,8 @@ impl<'a> Responses<'a> {
                 if let (Err(error), Some(pipeline)) = (&outcomes, publishers.pipeline()) {
                     pipeline.fail(error);
                 }
-                let (front, account) = (publishers.front(), publishers.account());
+                let front = publishers.front();
+                let account = publishers.account();
                 let is_same = |(last_front, last_account): &(FrontId, Arc<str>)| {
                     *last_front == front && last_account == account
                 };

@@ -291,7 +291,9 @@ impl LeaderRoute {
                 Error::NotAvailable,
             ))));
         };
-        let (group_number, peers, replica) = (self.group_number, Arc::clone(peers), self.replica());
+        let group_number = self.group_number;
+        let peers = Arc::clone(peers);
+        let replica = self.replica();
         let pending = peers.request_with_timeout(to, request, FORWARD_TIMEOUT);
         Box::pin(async move {
             let response = tokio::select! {

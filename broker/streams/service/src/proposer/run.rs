@@ -316,8 +316,10 @@ impl Proposer {
 
     /// Forwards queued commands to the leader. One request never mixes client publishes with other commands.
     fn forward(&mut self, node: u64) {
-        let (mut commands, mut ends) = (Vec::new(), Vec::new());
-        let (mut contents, mut published) = (EntryContents::default(), false);
+        let mut commands = Vec::new();
+        let mut ends = Vec::new();
+        let mut contents = EntryContents::default();
+        let mut published = false;
         while let Some((chunk, from)) = self.next_chunk() {
             if !chunk.may_be_forwarded() {
                 self.refuse(chunk, &Error::NotAvailable);
@@ -424,7 +426,8 @@ impl Proposer {
         }
         let took_ns = self.clock.steady_ns().saturating_sub(completed.started_ns);
         let is_barrier = completed.waiters.iter().all(|waiters| waiters.len() == 0);
-        let (chunks, waiting) = (completed.waiters.len(), self.queue.len());
+        let chunks = completed.waiters.len();
+        let waiting = self.queue.len();
         let events = Arc::clone(&self.events);
         let mut published = Responses::new(&*events);
         if !is_barrier {

@@ -81,7 +81,8 @@ fn publishers(front: FrontId, account: &Arc<str>, all: &[&str]) -> Publishers {
 #[test]
 fn replies_are_batched_per_frontend_and_account() {
     let recorder = EventRecorder::default();
-    let (one, two) = (Arc::from("one"), Arc::from("two"));
+    let one = Arc::from("one");
+    let two = Arc::from("two");
     let mut replies = Responses::new(&recorder);
     let all = [
         (FrontId::NATS, &one, "a"),

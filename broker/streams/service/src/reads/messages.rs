@@ -223,8 +223,11 @@ impl Batch {
 
     /// Finds the last message of every matching subject, yielding between steps.
     async fn find_last_incrementally(&mut self, from_seq: u64) -> Result<(), Error> {
-        let (stream, up_to, filters) = (self.stream, self.up_to_seq, &self.filters);
-        let (mut all, mut next) = (Vec::new(), None);
+        let stream = self.stream;
+        let up_to = self.up_to_seq;
+        let filters = &self.filters;
+        let mut all = Vec::new();
+        let mut next = None;
         loop {
             let query = |view: &mut View| {
                 let cursor = (next.as_deref(), SUBJECTS_PER_STEP);
@@ -264,7 +267,8 @@ impl Batch {
                         break;
                     }
                     if matches!(message, Loaded::Deleted) && !self.has_gap {
-                        let (stream, seq) = (self.stream, position.seq);
+                        let stream = self.stream;
+                        let seq = position.seq;
                         let removed = self
                             .replica
                             .lookup(|view| {
@@ -309,7 +313,8 @@ impl Batch {
         loop {
             let count = piece_len(self.located.as_slice(), self.messages_left.min(PIECE_MESSAGES));
             let mut next_positions: Vec<_> = self.located.by_ref().take(count).collect();
-            let (stream, seqs) = (self.stream, || next_positions.iter().map(|position| position.seq));
+            let stream = self.stream;
+            let seqs = || next_positions.iter().map(|position| position.seq);
             let deleted = self
                 .replica
                 .lookup(|view| view.missing_seqs(stream, seqs()).map_err(from_storage))
@@ -324,7 +329,9 @@ impl Batch {
 
     async fn next_piece(&mut self) -> Result<Vec<Position>, Error> {
         let max = self.messages_left.min(PIECE_MESSAGES);
-        let (stream, next, end) = (self.stream, self.next, self.end);
+        let stream = self.stream;
+        let next = self.next;
+        let end = self.end;
         let mut found: Vec<Position> = Vec::new();
         self.replica
             .lookup(|view| {
@@ -354,7 +361,8 @@ impl Batch {
     #[crate::boxed]
     pub async fn end(&self) -> Result<BatchEnd, Error> {
         let mut pending = self.pending;
-        let (stream, from) = (self.stream, self.first_unread_seq);
+        let stream = self.stream;
+        let from = self.first_unread_seq;
         if !self.multi_last {
             let count = |view: &mut View| {
                 if view.stream(stream).is_some_and(|now| now.last_seq > self.end) {

@@ -24,11 +24,11 @@ impl Streams {
         from: u64,
         max_bytes: u64,
     ) -> Result<(u64, u64), Error> {
-        let ((record, replica), bounds) = (
-            self.locate_complete(account, stream)?,
-            self.bounds(account, stream)?,
-        );
-        let (mut bytes, mut next, mut count) = (0, from, 0);
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let bounds = self.bounds(account, stream)?;
+        let mut bytes = 0;
+        let mut next = from;
+        let mut count = 0;
         if bounds.bytes <= max_bytes {
             return Ok((next, count));
         }

@@ -111,7 +111,8 @@ impl Tail {
                 continue;
             }
             let loaded = replica.load(&found).await?;
-            let (before, mut messages) = (self.next_seq, Vec::with_capacity(loaded.len()));
+            let before = self.next_seq;
+            let mut messages = Vec::with_capacity(loaded.len());
             for (position, loaded) in found.iter().zip(loaded) {
                 match loaded {
                     Loaded::Message(message) => messages.push(message),
@@ -157,7 +158,9 @@ impl Tail {
 
     /// Looks up the positions of the next messages. The result is empty at the end of the stream.
     async fn find(&mut self, replica: &Replica, limit: usize) -> Result<Vec<Position>, Error> {
-        let (stream, from, filters) = (self.stream, self.next_seq, &*self.filters);
+        let stream = self.stream;
+        let from = self.next_seq;
+        let filters = &*self.filters;
         let query = |view: &mut View| {
             let Some(last_seq) = view.stream(stream).map(|stream| stream.last_seq) else {
                 return Ok(None);

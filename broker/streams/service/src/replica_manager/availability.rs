@@ -43,7 +43,9 @@ impl Streams {
         if !self.is_clustered() {
             return;
         }
-        let (streams, number, mut roles) = (Arc::downgrade(self), group.id().0, group.role());
+        let streams = Arc::downgrade(self);
+        let number = group.id().0;
+        let mut roles = group.role();
         tokio::spawn(async move {
             let mut announced = None;
             loop {

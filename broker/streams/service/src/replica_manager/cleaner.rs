@@ -40,7 +40,8 @@ impl Cleaner {
             .name("cleaner".into())
             .spawn(move || {
                 let mut failed = FailedGroupPins::new();
-                let (mut interval, mut applied) = (parts.base_interval, 0);
+                let mut interval = parts.base_interval;
+                let mut applied = 0;
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
                     parts.clean(&runtime, &mut failed);
                     interval = parts.next_interval(&mut applied);

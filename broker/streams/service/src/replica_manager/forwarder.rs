@@ -53,7 +53,8 @@ impl AckForwarder {
         let Ok(permits) = Arc::clone(&self.permits).try_acquire_many_owned(count) else {
             return;
         };
-        let (route, events) = (Arc::clone(&self.route), Arc::clone(&self.events));
+        let route = Arc::clone(&self.route);
+        let events = Arc::clone(&self.events);
         tokio::spawn(async move {
             tokio::time::sleep(FORWARD_DELAY).await;
             let elected = tokio::time::timeout(LEADER_TIMEOUT, route.wait_for_leader()).await;

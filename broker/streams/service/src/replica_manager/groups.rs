@@ -114,7 +114,8 @@ impl Streams {
         let Some(peers) = &self.peers else {
             return Vec::new();
         };
-        let (membership, lags) = (group.members(), replica_lags(group));
+        let membership = group.members();
+        let lags = replica_lags(group);
         self.meta.with_members(|nodes| {
             let member = |id: &u64| Member {
                 node: *id,

@@ -164,7 +164,8 @@ impl Replica {
     }
 
     async fn disk_entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
-        let (group, log) = (self.group.id(), Arc::clone(&self.log));
+        let group = self.group.id();
+        let log = Arc::clone(&self.log);
         let read = move || read_entries(&indexes, |index| log.get(group, index));
         self.readers.run(read).await?.map_err(from_storage)
     }
@@ -199,7 +200,8 @@ fn read_entries(
     indexes: &[u64],
     get: impl Fn(u64) -> Result<Bytes, StorageError>,
 ) -> Result<Vec<ReadEntry>, StorageError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for &index in indexes {
         let entry = match get(index) {
             Ok(stored) => Some(mainstem_raft::payload(&stored)),
@@ -240,7 +242,9 @@ async fn extract_message(
         let bytes = unpacked.as_ref().map_or(0, |(_, _, bytes)| *bytes);
         let mut messages = Unpacked::try_new(&*replica.events, &batch, position.part);
         if messages.is_none() {
-            let (events, entry, position) = (Arc::clone(&replica.events), entry.clone(), *position);
+            let events = Arc::clone(&replica.events);
+            let entry = entry.clone();
+            let position = *position;
             messages = Box::pin(
                 replica
                     .readers

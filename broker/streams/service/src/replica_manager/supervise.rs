@@ -22,7 +22,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
 impl Streams {
     /// Spawns the supervisor. It exits once the replica's inbox is closed and all consumer progress is committed.
     pub(super) fn supervise(self: &Arc<Self>, replica: &Arc<Replica>) -> JoinHandle<()> {
-        let (streams, replica) = (Arc::downgrade(self), Arc::clone(replica));
+        let streams = Arc::downgrade(self);
+        let replica = Arc::clone(replica);
         self.watch_elections(&replica.group);
         let registry = Arc::clone(&self.registry);
         let forwarder = AckForwarder::new(Arc::clone(&replica.route), Arc::clone(&self.events));
@@ -82,7 +83,8 @@ impl Streams {
     /// In a cluster, spawns the leader's task that periodically reconciles the group's data with the metadata.
     fn spawn_reconciler(self: &Arc<Self>, replica: &Arc<Replica>, term: u64) -> Option<JoinHandle<()>> {
         self.peers.as_ref()?;
-        let (streams, replica) = (Arc::downgrade(self), Arc::clone(replica));
+        let streams = Arc::downgrade(self);
+        let replica = Arc::clone(replica);
         Some(tokio::spawn(async move {
             loop {
                 let Some(streams) = streams.upgrade() else { return };

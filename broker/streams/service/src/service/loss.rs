@@ -26,7 +26,9 @@ const MESSAGE_ROW_KINDS: [Kind; 4] = [Kind::Runs, Kind::Subject, Kind::Posting, 
 /// The store cannot be read or written.
 #[crate::boxed]
 pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
-    let (log, state, durable) = (&store.log, &store.state, store.durable_at_open());
+    let log = &store.log;
+    let state = &store.state;
+    let durable = store.durable_at_open();
     let mut report = Vec::new();
     if durable.is_empty() {
         report.push(
@@ -80,7 +82,8 @@ struct GroupRepair<'a> {
 
 impl GroupRepair<'_> {
     async fn repair(&self, durable: u64, report: &mut Vec<String>) -> Result<(), StorageError> {
-        let (number, end) = (self.group.0, durable.max(self.log.bounds(self.group).next));
+        let number = self.group.0;
+        let end = durable.max(self.log.bounds(self.group).next);
         let is_meta = number == replica::META;
         mainstem_raft::accept_loss(self.log, self.state, self.group).await?;
         let next = self.log.bounds(self.group).next;
@@ -282,7 +285,8 @@ impl GroupRepair<'_> {
 
     /// Rebuilds the streams that lost rows, and those whose messages cannot all be read.
     fn repair_messages(&self, lost_rows: &[StreamId], report: &mut Vec<String>) -> Result<(), StorageError> {
-        let (machine, names) = (self.machine()?, self.stream_labels()?);
+        let machine = self.machine()?;
+        let names = self.stream_labels()?;
         let name = |id: StreamId| {
             names
                 .get(&id)
@@ -331,7 +335,8 @@ impl GroupRepair<'_> {
 }
 
 fn has_rows(state: &dyn StateStore, group: u32) -> Result<bool, StorageError> {
-    let (start, end) = (group.to_be_bytes(), (group + 1).to_be_bytes());
+    let start = group.to_be_bytes();
+    let end = (group + 1).to_be_bytes();
     let mut rows = state.rows(start.as_slice()..end.as_slice());
     rows.seek(&start)?;
     Ok(rows.current().is_some())

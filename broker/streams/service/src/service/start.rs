@@ -285,7 +285,8 @@ impl Streams {
             inbox: EngineInbox::default(),
         });
         ingress.inbox.close();
-        let (route, clock) = (Arc::clone(&ingress.route), Arc::clone(&self.clock));
+        let route = Arc::clone(&ingress.route);
+        let clock = Arc::clone(&self.clock);
         let proposer = ingress
             .proposals
             .proposer(route, clock, durability != Durability::Memory);
@@ -329,9 +330,11 @@ impl Streams {
         if self.is_recovering_alone && bootstrap.is_some() {
             mainstem_raft::force_single_voter(&self.log, GroupId(number), durability, self.node_id()).await?;
         }
-        let (inbox, (watermarks, notifier)) = (ingress.inbox.clone(), HighWatermarks::new());
+        let inbox = ingress.inbox.clone();
+        let (watermarks, notifier) = HighWatermarks::new();
         let notified = Arc::clone(&watermarks);
-        let (log, state) = (Arc::clone(&self.log), Arc::clone(&self.state));
+        let log = Arc::clone(&self.log);
+        let state = Arc::clone(&self.state);
         let machine = GroupMachine::open(GroupId(number), log, state, move || {
             inbox.wake();
             notified.on_applied();

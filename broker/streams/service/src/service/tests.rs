@@ -116,10 +116,8 @@ async fn create(streams: &Streams, name: &str) -> Arc<StreamRecord> {
 async fn startup_reconciles_data_with_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let (storage, streams) = start(dir.path()).await;
-    let (changed, deleted) = (
-        create(&streams, "changed").await,
-        create(&streams, "deleted").await,
-    );
+    let changed = create(&streams, "changed").await;
+    let deleted = create(&streams, "deleted").await;
     // Change only the metadata, as if each operation had crashed before reaching the data group.
     let created = MetaCommand::Create {
         account: ACCOUNT.into(),

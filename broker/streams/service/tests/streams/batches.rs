@@ -8,7 +8,8 @@ use mainstem_streams::{BatchEnd, Clock, Error, GetBatch, StoredMessage};
 /// Reads a whole batch. Returns its messages, its trailer, and the payload size of its largest piece.
 async fn read(harness: &Harness, get: &GetBatch) -> (Vec<StoredMessage>, BatchEnd, usize) {
     let mut batch = harness.streams.get_batch(ACCOUNT, "S", get).await.unwrap();
-    let (mut all, mut largest) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut largest = 0;
     loop {
         let piece = batch.read().await.unwrap();
         if piece.is_empty() {
@@ -212,7 +213,8 @@ async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
     let mut batch = harness.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
     // A subject that is overwritten meanwhile is skipped: its new message is past the end, and the old one is removed.
     harness.publish("S", "S.50000", "y").await.unwrap();
-    let (mut all, mut largest) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut largest = 0;
     loop {
         let piece = batch.read().await.unwrap();
         if piece.is_empty() {

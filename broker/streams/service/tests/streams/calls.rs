@@ -22,7 +22,8 @@ async fn a_node_that_restarts_while_a_peer_is_down_makes_format_4_calls() {
     let (plan, mut nodes) = three_nodes().await;
     nodes.remove(2).shut_down().await;
     let restarted = plan.restart(2, nodes.remove(1).shut_down().await).await;
-    let (caller, callee) = (restarted.streams(), nodes.remove(0));
+    let caller = restarted.streams();
+    let callee = nodes.remove(0);
     until("format 4 is active", async || caller.try_format_4().is_some()).await;
     let format = caller.require_format_4().await.unwrap().unwrap();
     assert!(caller.try_format_2().is_some());

@@ -193,7 +193,8 @@ async fn consumer_resumes_after_its_leader_stops() {
     let got = loop {
         until("another leads", async || leader(&nodes).is_some()).await;
         let Some(second) = leader(&nodes) else { continue };
-        let (streams, events) = (nodes[second].streams(), &nodes[second].harness.recorder);
+        let streams = nodes[second].streams();
+        let events = &nodes[second].harness.recorder;
         streams.pull(ACCOUNT, "S", "c", request.clone()).unwrap();
         tokio::select! {
             got = events.take(10) => break got,
@@ -287,12 +288,14 @@ async fn consumer_info_reports_only_committed_acks() {
 async fn publish_until(node: &Node, publisher: usize, stop: &AtomicBool) -> Vec<(u64, String)> {
     /// Publishes in flight during a leader change may get no response.
     const ACK_TIMEOUT: Duration = Duration::from_secs(2);
-    let (mut acknowledged, mut number) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         let mut sent = Vec::new();
         for _ in 0..50 {
             number += 1;
-            let (subject, payload) = (format!("S.{publisher}"), number.to_string());
+            let subject = format!("S.{publisher}");
+            let payload = number.to_string();
             let ticket = node.harness.send("S", &subject, &payload, Conditions::default());
             sent.push((ticket, payload));
         }
@@ -312,10 +315,12 @@ async fn publishes_stay_ordered_across_leadership_transfers() {
     let (_plan, nodes) = three_nodes().await;
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
-    let (nodes, stop) = (Arc::new(nodes), Arc::new(AtomicBool::new(false)));
+    let nodes = Arc::new(nodes);
+    let stop = Arc::new(AtomicBool::new(false));
     let publishers: Vec<_> = (0..3)
         .map(|at| {
-            let (nodes, stop) = (Arc::clone(&nodes), Arc::clone(&stop));
+            let nodes = Arc::clone(&nodes);
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move { publish_until(&nodes[at], at, &stop).await })
         })
         .collect();

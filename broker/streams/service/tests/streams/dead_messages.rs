@@ -243,10 +243,8 @@ async fn run(
         }
         model.remove_dead_messages();
         model.dead[before..].sort_unstable_by_key(|(seq, _)| *seq);
-        let (died, left) = (
-            model.dead.len() as u64,
-            (model.ready.len() + model.unacked.len()) as u64,
-        );
+        let died = model.dead.len() as u64;
+        let left = (model.ready.len() + model.unacked.len()) as u64;
         let ready = model.ready.len() as u64;
         let matches_model = || async {
             let info = harness.consumer_info("Q", "c").await;

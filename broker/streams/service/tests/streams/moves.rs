@@ -123,7 +123,8 @@ async fn move_preserves_messages_consumers_and_message_ids() {
     let node = leader(&nodes, "S").await;
     node.harness.fill("S", "S.a", 150).await;
     for number in 0..20 {
-        let (subject, id) = (format!("S.b.{}", number % 7), format!("id{number}"));
+        let subject = format!("S.b.{}", number % 7);
+        let id = format!("id{number}");
         node.harness
             .publish_if("S", &subject, "x", with_id(&id))
             .await
@@ -179,7 +180,9 @@ async fn publish_until(
     publisher: usize,
     stop: &AtomicBool,
 ) -> (Vec<(u64, String)>, Duration) {
-    let (mut acknowledged, mut longest, mut last) = (Vec::new(), Duration::ZERO, Instant::now());
+    let mut acknowledged = Vec::new();
+    let mut longest = Duration::ZERO;
+    let mut last = Instant::now();
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         // Pipeline several publishes, to check that their order is kept.
@@ -217,10 +220,12 @@ async fn move_only_pauses_publishers() {
         .harness
         .fill("S", "S.before", 3000)
         .await;
-    let (nodes, stop) = (Arc::new(nodes), Arc::new(AtomicBool::new(false)));
+    let nodes = Arc::new(nodes);
+    let stop = Arc::new(AtomicBool::new(false));
     let mut publishers = Vec::new();
     for publisher in 0..3 {
-        let (nodes, stop) = (Arc::clone(&nodes), Arc::clone(&stop));
+        let nodes = Arc::clone(&nodes);
+        let stop = Arc::clone(&stop);
         publishers.push(tokio::spawn(async move {
             publish_until(&nodes[publisher].harness, "S", publisher, &stop).await
         }));

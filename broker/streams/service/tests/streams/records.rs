@@ -211,13 +211,15 @@ async fn write_chain_refuses_everything_after_a_refusal() {
     };
     let chain = harness.streams.start_chain(&stream).unwrap();
     let next = |payload| harness.streams.store_next(&chain, &stream, &publish(payload));
-    let (one, two) = (next(b"1"), next(b"2"));
+    let one = next(b"1");
+    let two = next(b"2");
     assert_eq!((two.await, one.await), (stored(2), stored(1)));
     assert!(harness.streams.is_chain_valid(&chain, &stream));
     harness
         .streams
         .set_account_limits(AccountLimits::default(), &[(ACCOUNT.into(), limit(500))]);
-    let (long, short) = (next(&[b'x'; 1000]), next(b"3"));
+    let long = next(&[b'x'; 1000]);
+    let short = next(b"3");
     assert_eq!(short.await, Err(Error::NotAvailable));
     assert_eq!(long.await, Err(Error::AccountResourcesExceeded));
     assert!(!harness.streams.is_chain_valid(&chain, &stream));

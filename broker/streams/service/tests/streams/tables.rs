@@ -65,7 +65,8 @@ async fn a_scan_finds_a_row_that_is_replaced_meanwhile() {
     let versions = futures_util::future::try_join_all((0..600).map(put))
         .await
         .unwrap();
-    let (mut scan, mut rows) = (table.scan(None), BTreeMap::new());
+    let mut scan = table.scan(None);
+    let mut rows = BTreeMap::new();
     while let Some(row) = scan.next().await.unwrap() {
         if rows.is_empty() {
             table

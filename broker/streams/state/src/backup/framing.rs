@@ -152,7 +152,8 @@ impl Decoder {
         if self.input.len() < len {
             return Ok(false);
         }
-        let (frame, mut decompressed) = (self.input.split_to(len), Vec::new());
+        let frame = self.input.split_to(len);
+        let mut decompressed = Vec::new();
         let read = FrameDecoder::new(std::io::Read::chain(STREAM_IDENTIFIER, &frame[..]))
             .read_to_end(&mut decompressed);
         ensure(read.is_ok_and(|len| len > 0), "frame checksum mismatch")?;

@@ -23,13 +23,11 @@ fn step(step: MoveStep) -> Vec<u8> {
 }
 
 fn message(stream: StreamId, seq: u64, subject: &[u8]) -> Vec<u8> {
-    let (record, mut out) = (
-        Record::Native(Native {
-            subject,
-            ..Native::default()
-        }),
-        Vec::new(),
-    );
+    let record = Record::Native(Native {
+        subject,
+        ..Native::default()
+    });
+    let mut out = Vec::new();
     MovedMessage {
         move_id: 0,
         seq,
@@ -42,13 +40,11 @@ fn message(stream: StreamId, seq: u64, subject: &[u8]) -> Vec<u8> {
 
 /// Builds an archive of one stream: message 1, then `command`, ending at sequence 2.
 fn archive(command: Vec<u8>) -> Vec<u8> {
-    let (config, mut bytes) = (
-        StreamConfig {
-            name: "S".into(),
-            ..StreamConfig::default()
-        },
-        Vec::new(),
-    );
+    let config = StreamConfig {
+        name: "S".into(),
+        ..StreamConfig::default()
+    };
+    let mut bytes = Vec::new();
     config.encode(&mut bytes);
     let mut encoder = Encoder::new();
     encoder.push(

@@ -92,7 +92,8 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_i128(a: i128, b: i128, shift_a in 2..128_u32, shift_b in 2..128_u32) {
-            let (a, b) = (a >> shift_a, b >> shift_b);
+            let a = a >> shift_a;
+            let b = b >> shift_b;
             let parse = |number: i128| Integer::parse(format!("{number:+05}").as_bytes()).unwrap();
             prop_assert_eq!((parse(a) + parse(b)).to_string(), (a + b).to_string());
             prop_assert_eq!((parse(a) + -parse(b)).to_string(), (a - b).to_string());

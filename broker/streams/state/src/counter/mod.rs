@@ -151,7 +151,8 @@ struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     fn push(&mut self, stream: StreamId, publish: &Publish<'a>) {
-        let (ordinal, is_full) = (self.out.count(), self.out.entry_bytes() > self.max_bytes);
+        let ordinal = self.out.count();
+        let is_full = self.out.entry_bytes() > self.max_bytes;
         let mut write = |basis: Option<Basis>, native: Native<'_>| {
             let conditions = Conditions {
                 expected_last_subject_seq: basis.map(Basis::encode),
@@ -184,7 +185,9 @@ impl<'a> Resolver<'a> {
                 Ok(next) => next,
                 Err(refusal) => return write(Some(Basis::Invalid(refusal)), empty),
             };
-        let (basis, total, id) = (last.0, value.total.to_string(), publish.conditions.msg_id);
+        let basis = last.0;
+        let total = value.total.to_string();
+        let id = publish.conditions.msg_id;
         let payload = format!(r#"{{"val":"{total}"}}"#);
         if id.is_empty() || self.ids.insert((stream, id)) {
             *last = (Basis::Ordinal(ordinal as u32), Some(value));

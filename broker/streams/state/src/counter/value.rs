@@ -89,7 +89,8 @@ impl Value {
     fn update_source(&mut self, header: &[u8], message: &Native<'_>) -> Option<Integer> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = header.split(|byte| *byte == b' ');
-        let (stream, subject) = (fields.next()?, fields.nth(3).unwrap_or(message.subject));
+        let stream = fields.next()?;
+        let subject = fields.nth(3).unwrap_or(message.subject);
         let total = parse_total(message.payload)?;
         match self
             .sources

@@ -89,7 +89,8 @@ impl Block {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut out, mut previous) = (new_value(), 0);
+        let mut out = new_value();
+        let mut previous = 0;
         out.reserve(2 * self.0.len());
         for due_ns in self.0 {
             out.put_varint(due_ns ^ previous);
@@ -99,7 +100,9 @@ impl Block {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<Self, InvalidRow> {
-        let (mut reader, mut block, mut previous) = (read_value(value)?, Self::default(), 0);
+        let mut reader = read_value(value)?;
+        let mut block = Self::default();
+        let mut previous = 0;
         for due_ns in &mut block.0 {
             previous ^= reader.varint()?;
             *due_ns = previous;

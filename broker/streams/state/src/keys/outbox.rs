@@ -82,7 +82,8 @@ mod tests {
         fn rows_round_trip(one: u64, other: u64, headers_only: bool, payload: Vec<u8>) {
             let record = Record::Native(Native { subject: b"a", payload: &payload, ..Native::default() });
             let row = OutboxRow { timestamp_ns: one, previous_seq: other, headers_only, destination: b"b", record };
-            let (encoded, totals) = (row.encode(), OutboxTotals { floor: one, bytes: other });
+            let encoded = row.encode();
+            let totals = OutboxTotals { floor: one, bytes: other };
             prop_assert_eq!(OutboxRow::decode(&encoded), Ok(row));
             prop_assert_eq!(OutboxTotals::decode(&totals.encode()), Ok(totals));
         }

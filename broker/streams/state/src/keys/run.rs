@@ -78,7 +78,10 @@ pub(crate) fn decode(value: &[u8]) -> Result<Vec<Run>, InvalidRow> {
 
 pub(super) fn encode_into(out: &mut Vec<u8>, runs: &[Run]) {
     out.put_varint(runs.len() as u64);
-    let (mut seq, mut index, mut timestamp_ns, mut size) = (0, 0, 0_u64, 0_i64);
+    let mut seq = 0;
+    let mut index = 0;
+    let mut timestamp_ns = 0_u64;
+    let mut size = 0_i64;
     for run in runs {
         out.put_varint(run.first_seq - seq);
         out.put_varint(run.index - index);
@@ -96,7 +99,10 @@ pub(super) fn encode_into(out: &mut Vec<u8>, runs: &[Run]) {
 pub(super) fn decode_from(reader: &mut Reader<'_>) -> Result<Vec<Run>, InvalidRow> {
     let count = usize::try_from(reader.varint()?).map_err(|_| InvalidRow::Value)?;
     let mut runs: Vec<Run> = Vec::with_capacity(count.min(RUNS_PER_BLOCK));
-    let (mut seq, mut index, mut timestamp_ns, mut size) = (0_u64, 0_u64, 0_u64, 0_i64);
+    let mut seq = 0_u64;
+    let mut index = 0_u64;
+    let mut timestamp_ns = 0_u64;
+    let mut size = 0_i64;
     for _ in 0..count {
         seq = seq.wrapping_add(reader.varint()?);
         index = index.wrapping_add(reader.varint()?);
@@ -131,7 +137,9 @@ pub(super) mod tests {
 
     pub(crate) fn runs() -> impl Strategy<Value = Vec<Run>> {
         prop::collection::vec(any::<Step>(), 0..64).prop_map(|steps| {
-            let (mut seq, mut index, mut timestamp_ns) = (1_u64, 0_u64, 0_u64);
+            let mut seq = 1_u64;
+            let mut index = 0_u64;
+            let mut timestamp_ns = 0_u64;
             steps
                 .into_iter()
                 .map(|(gap, index_gap, len, ordinal, whole, size, time)| {

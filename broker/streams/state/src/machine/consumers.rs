@@ -191,10 +191,8 @@ impl StreamState {
         mut seq: u64,
         filters: &Filters,
     ) -> Result<u64, StorageError> {
-        let (mut removed, last) = (
-            0,
-            self.consumers().map(|consumer| consumer.delivered.stream).max(),
-        );
+        let mut removed = 0;
+        let last = self.consumers().map(|consumer| consumer.delivered.stream).max();
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| Some(*live) <= last) {
             seq = live + 1;
             let Some(position) = self.position(&cx.rows, live)? else {

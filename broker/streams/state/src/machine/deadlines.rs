@@ -59,13 +59,15 @@ impl StreamState {
         seq: u64,
         due_ns: u64,
     ) -> Result<(), StorageError> {
-        let (group, number) = (rows.group(), seq / BLOCK_SEQS);
+        let group = rows.group();
+        let number = seq / BLOCK_SEQS;
         let mut block = self.block(rows, index, number)?;
         let before = block.earliest();
         if std::mem::replace(&mut block.0[(seq % BLOCK_SEQS) as usize], due_ns) == due_ns {
             return Ok(());
         }
-        let (key, after) = (index.block_key(group, self.id, number), block.earliest());
+        let key = index.block_key(group, self.id, number);
+        let after = block.earliest();
         match after {
             Some(_) => rows.put(key, block.encode()),
             None => rows.delete(key),
@@ -163,7 +165,9 @@ impl StreamState {
     }
 
     fn due_in(&mut self, rows: &Rows, index: Index, now_ns: u64) -> Result<Vec<(u64, u64)>, StorageError> {
-        let (cursor, mut first, mut due) = (self.cursors().queues[index as usize], (NEVER, 0), Vec::new());
+        let cursor = self.cursors().queues[index as usize];
+        let mut first = (NEVER, 0);
+        let mut due = Vec::new();
         if cursor.0 > now_ns {
             return Ok(due);
         }
@@ -187,7 +191,8 @@ impl StreamState {
 
     /// Messages that have reached `max_age`, except those that never expire, and whether there may be more.
     fn messages_past_max_age(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
-        let (mut aged, mut from) = (Vec::new(), self.cursors().aging_seq);
+        let mut aged = Vec::new();
+        let mut from = self.cursors().aging_seq;
         for _ in 0..MAX_MESSAGES_PER_COMMAND {
             let seq = self.next_live(rows, from)?.unwrap_or(self.last_seq + 1);
             let stored_ns = self
@@ -260,7 +265,8 @@ impl View {
 impl OutgoingMove {
     /// Builds the move steps that carry the next firing times of the stream's schedules.
     pub(super) fn schedules(&self, view: &View) -> Result<Vec<Command>, StorageError> {
-        let (rows, mut commands) = (&view.cx.rows, Vec::new());
+        let rows = &view.cx.rows;
+        let mut commands = Vec::new();
         let [from, to] =
             [0, u64::MAX].map(|number| Index::NextFiring.block_key(rows.group(), self.stream, number));
         rows.scan(&from, &to, |key, row| {

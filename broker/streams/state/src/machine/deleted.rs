@@ -104,7 +104,8 @@ impl Deleted {
         let mut changed_bytes = 0;
         for block in from / SEQS_PER_ROW..=to / SEQS_PER_ROW {
             let start = block * SEQS_PER_ROW;
-            let (first, end) = (from.max(start) - start, (to + 1 - start).min(SEQS_PER_ROW));
+            let first = from.max(start) - start;
+            let end = (to + 1 - start).min(SEQS_PER_ROW);
             if end - first == SEQS_PER_ROW {
                 self.cached.remove(&block);
                 let key = deleted::key(rows.group(), stream, block);
@@ -213,7 +214,8 @@ impl Deleted {
             let end = (to + 1).min((block + 1) * SEQS_PER_ROW) - block * SEQS_PER_ROW;
             bits.count(start, end)
         };
-        let (first, last) = (from / SEQS_PER_ROW, to / SEQS_PER_ROW);
+        let first = from / SEQS_PER_ROW;
+        let last = to / SEQS_PER_ROW;
         let mut count = 0;
         if last - first < MAX_POINT_LOOKUPS {
             for block in first..=last {
@@ -259,7 +261,8 @@ impl Deleted {
             );
             removed.try_for_each(|offset| visit(start + offset))
         };
-        let (first, last) = (from / SEQS_PER_ROW, to / SEQS_PER_ROW);
+        let first = from / SEQS_PER_ROW;
+        let last = to / SEQS_PER_ROW;
         let mut cached: Vec<_> = self
             .cached
             .iter()

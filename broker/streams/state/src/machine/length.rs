@@ -87,7 +87,8 @@ impl StreamState {
         let [max_msgs, max_bytes] = [MAX_READY_KEY, MAX_READY_BYTES_KEY]
             .map(|key| queue_setting(&self.config, key).unwrap_or(u64::MAX));
         let weight = self.weight(rows)?;
-        let (mut msgs, mut bytes) = (self.msgs, weight + self.next_weight(size));
+        let mut msgs = self.msgs;
+        let mut bytes = weight + self.next_weight(size);
         if (msgs >= max_msgs || bytes > max_bytes)
             && let Some(consumer) = self.consumers.values().next()
         {

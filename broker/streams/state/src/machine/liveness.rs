@@ -67,7 +67,8 @@ impl GroupMachine {
                 self.lookup(|view| view.deleted_in_batch(id, (index, ordinal as u32), batch.messages));
             let deleted = deleted.ok().filter(|deleted| !deleted.is_empty())?;
             let data = &rewrite(&batch, &deleted)?;
-            let (mut first_bytes, mut command) = (Vec::new(), Vec::new());
+            let mut first_bytes = Vec::new();
+            let mut command = Vec::new();
             first_bytes.put_varint(batch.original_bytes() as u64);
             let record = Record::Batch(Batch {
                 properties: &first_bytes,
@@ -161,8 +162,10 @@ impl View {
             *hint = SearchHint::default();
         }
         let is_before = |run: &Run| (run.index, run.last_ordinal()) < (index, ordinal);
-        let (mut low, mut high) = (hint.seq.max(stream.first_seq), stream.last_seq + 1);
-        let (mut next, mut found) = (high, None);
+        let mut low = hint.seq.max(stream.first_seq);
+        let mut high = stream.last_seq + 1;
+        let mut next = high;
+        let mut found = None;
         // Galloping search: entries are stripped in order, so the message is usually at or shortly after the hint.
         let mut step = 0;
         while low < high && found.is_none() {

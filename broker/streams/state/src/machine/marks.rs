@@ -88,7 +88,8 @@ impl View {
 impl OutgoingMove {
     /// Builds the move steps for the stream's forwarding marks, outbox and schedules.
     pub fn forwarding_steps(&self, view: &View) -> Result<Vec<Command>, StorageError> {
-        let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
+        let rows = &view.cx.rows;
+        let mut commands = self.outbox(view)?;
         commands.extend(self.schedules(view)?);
         let prefix = stream_prefix(rows.group(), Kind::Mark, self.stream);
         rows.scan_prefix_from(&prefix, &prefix, |key, value| {

@@ -129,7 +129,8 @@ impl Matcher {
         }
         let from = from.max(stream.first_seq);
         if !self.one_off.contains(stream.id, filters) {
-            let (mut found, mut scanned_to) = (VecDeque::new(), 0);
+            let mut found = VecDeque::new();
+            let mut scanned_to = 0;
             let end = stream.last_seq.min(from.saturating_add(LINEAR_SCAN_DISTANCE));
             stream.scan_matches(cx, filters, (from, end), 1, &mut found, &mut scanned_to)?;
             if !found.is_empty() || end == stream.last_seq {
@@ -347,7 +348,8 @@ impl MatchBuffer {
 
 /// Chooses the cheaper way to find the next [`MATCHES_PER_REFILL`] matches.
 fn choose_plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<RefillPlan, StorageError> {
-    let (mut subjects, mut matching) = (0_u64, 0_u64);
+    let mut subjects = 0_u64;
+    let mut matching = 0_u64;
     stream.subjects.scan(&cx.rows, stream.id, filters, |_, row| {
         subjects += 1;
         matching += row.count;

@@ -78,7 +78,8 @@ impl OutgoingMove {
         from: u64,
         max_bytes: usize,
     ) -> Result<(Commands, u64), StorageError> {
-        let (mut commands, mut next) = (Commands::default(), from);
+        let mut commands = Commands::default();
+        let mut next = from;
         let mut entry: Option<(u64, Bytes)> = None;
         while commands.bytes.len() < max_bytes {
             let positions = machine.lookup(|view| {
@@ -187,7 +188,9 @@ impl OutgoingMove {
             Some(key) => key,
             None => msg_id::bucket_prefix(group, self.stream, mark.bucket),
         };
-        let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut scanned = 0;
         let rows = &view.cx.rows;
         rows.scan_prefix_from(
             &begin,
@@ -223,7 +226,8 @@ impl OutgoingMove {
         let Some(stream) = view.streams.get(&self.stream) else {
             return Ok(Vec::new());
         };
-        let (first_seq, last_seq) = (stream.first_seq, stream.last_seq);
+        let first_seq = stream.first_seq;
+        let last_seq = stream.last_seq;
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let mut add = |seq| match ranges.last_mut() {
             Some((_, last)) if *last + 1 == seq => *last = seq,

@@ -57,7 +57,8 @@ fn read_rows(
         id,
         (read_totals(rows, id)?.floor + 1).max(*seqs.start()),
     );
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     rows.scan(
         &from,
         &key(rows.group(), id, seqs.end().saturating_add(1)),
@@ -169,7 +170,8 @@ impl StreamState {
         if self.config.republish.is_none() {
             return Ok(NOTHING_REMOVED);
         }
-        let (mut totals, last) = (read_totals(&cx.rows, self.id)?, last.min(self.last_seq));
+        let mut totals = read_totals(&cx.rows, self.id)?;
+        let last = last.min(self.last_seq);
         for (seq, row) in read_rows(&cx.rows, self.id, first..=last, u64::MAX)? {
             totals.bytes = totals.bytes.saturating_sub(accounted_bytes(&row));
             cx.rows.delete(key(cx.rows.group(), self.id, seq));

@@ -173,7 +173,8 @@ fn remove_seq(postings: &mut Vec<Posting>, seq: u64) {
     let Some(posting) = postings.get_mut(at).filter(|posting| posting.first <= seq) else {
         return;
     };
-    let (before, after) = (seq - posting.first, posting.end() - seq - 1);
+    let before = seq - posting.first;
+    let after = posting.end() - seq - 1;
     match (before, after) {
         (0, 0) => drop(postings.remove(at)),
         (0, _) => {

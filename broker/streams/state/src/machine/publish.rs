@@ -401,7 +401,9 @@ impl StreamState {
                 self.deleted
                     .load_range(&cx.rows, self.id, first, run.last_seq())?;
             }
-            let (deleted, id, first_seq) = (&self.deleted, self.id, self.first_seq);
+            let deleted = &self.deleted;
+            let id = self.id;
+            let first_seq = self.first_seq;
             self.runs.retain_tail(|run| {
                 let first = run.first_seq.max(first_seq);
                 let removed = deleted.count(&cx.rows, id, first, run.last_seq())?;

@@ -31,7 +31,9 @@ impl View {
         from: u64,
         (max_records, bytes): (usize, u64),
     ) -> Result<Vec<RecordSpan>, StorageError> {
-        let (mut found, mut found_bytes, mut seq) = (Vec::new(), 0, from);
+        let mut found = Vec::new();
+        let mut found_bytes = 0;
+        let mut seq = from;
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(found);
         };

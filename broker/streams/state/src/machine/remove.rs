@@ -113,7 +113,9 @@ impl StreamState {
         if !set.is_word_full {
             return Ok(());
         }
-        let (deleted, id, first_seq) = (&self.deleted, self.id, self.first_seq);
+        let deleted = &self.deleted;
+        let id = self.id;
+        let first_seq = self.first_seq;
         self.runs
             .drop_if_dead(&mut cx.rows, id, seq, |rows, first, last| {
                 let first = first.max(first_seq);
@@ -166,10 +168,14 @@ impl StreamState {
         if self.msgs == 0 {
             return Ok(());
         }
-        let (id, first_seq, has_no_gaps) = (self.id, self.first_seq, self.num_deleted() == 0);
-        let (deleted, Context { rows, live, .. }) = (&mut self.deleted, cx);
+        let id = self.id;
+        let first_seq = self.first_seq;
+        let has_no_gaps = self.num_deleted() == 0;
+        let deleted = &mut self.deleted;
+        let Context { rows, live, .. } = cx;
         self.runs.for_each(rows, id, first_seq, |run| {
-            let (from, to) = (run.first_seq.max(first_seq), run.last_seq());
+            let from = run.first_seq.max(first_seq);
+            let to = run.last_seq();
             let mut messages = to + 1 - from;
             if !has_no_gaps {
                 deleted.load_range(rows, id, from, to)?;
@@ -200,7 +206,8 @@ impl StreamState {
 
     /// Whether `Discard::Old` requires no removal.
     pub(super) fn is_within_limits(&self) -> bool {
-        let (max_msgs, max_bytes) = (limit_or_unlimited(self.config.max_msgs), self.byte_limit());
+        let max_msgs = limit_or_unlimited(self.config.max_msgs);
+        let max_bytes = self.byte_limit();
         self.config.discard != Discard::Old || (self.msgs <= max_msgs && self.bytes <= max_bytes)
     }
 

@@ -81,7 +81,8 @@ impl View {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(0);
         };
-        let (old_count, first) = (stream.msgs, stream.first_seq);
+        let old_count = stream.msgs;
+        let first = stream.first_seq;
         stream.clear_message_index(cx);
         let mut next = first;
         while let Some((stream, cx)) = self

@@ -166,7 +166,8 @@ impl Runs {
 
     fn block_of(&mut self, rows: &Rows, stream: StreamId, seq: u64) -> Result<Option<Block>, StorageError> {
         let covers = |block: &Block| {
-            let (first, last) = (block.first(), block.last());
+            let first = block.first();
+            let last = block.last();
             first.is_some_and(|run| run.first_seq <= seq) && last.is_some_and(|run| seq <= run.last_seq())
         };
         if let Some(head) = self.head.as_ref().filter(|block| covers(block)) {
@@ -273,7 +274,8 @@ impl Runs {
         let Some(block) = self.block_of(rows, stream, seq)? else {
             return Ok(());
         };
-        let (first, last) = (block[0].first_seq, block[block.len() - 1].last_seq());
+        let first = block[0].first_seq;
+        let last = block[block.len() - 1].last_seq();
         if seq <= last && is_dead(rows, first, last)? {
             rows.delete(run::key(rows.group(), stream, first));
             self.cached.retain(|block| block[0].first_seq != first);

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn the_index_follows_changes_and_is_dropped_when_unused() {
-        let (mut map, filters) = (SubjectMap::default(), Filters::new(["to.1", "to.1.>", "to.1.a"]));
+        let mut map = SubjectMap::default();
+        let filters = Filters::new(["to.1", "to.1.>", "to.1.a"]);
         let found = |map: &SubjectMap<usize>| {
             let mut values: Vec<_> = map.matching(&filters).map(|(_, value)| *value).collect();
             values.sort_unstable();

@@ -394,7 +394,8 @@ impl Subjects {
             }
             return Ok(Some(Vec::new()));
         };
-        let (mut scanned, mut next) = (0, None);
+        let mut scanned = 0;
+        let mut next = None;
         for (start, end) in key_ranges(rows, stream, filters) {
             let first = subject::key(rows.group(), stream, from).max(start);
             rows.scan(&first, &end, |key, value| {

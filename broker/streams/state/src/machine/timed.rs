@@ -190,7 +190,9 @@ impl StreamState {
         else {
             return Ok(());
         };
-        let (end, mut count, mut bytes) = (end.min(self.last_seq + 1), 0, 0);
+        let end = end.min(self.last_seq + 1);
+        let mut count = 0;
+        let mut bytes = 0;
         while from < end && count < MAX_MESSAGES_PER_COMMAND && bytes < MAX_INDEX_READ_BYTES {
             let seq = self.next_live(&cx.rows, from)?.unwrap_or(end);
             if let Some(position) = self.position(&cx.rows, seq)? {

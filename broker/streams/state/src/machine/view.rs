@@ -239,7 +239,8 @@ impl View {
             return Ok(0);
         };
         let rows = &cx.rows;
-        let (mut count, mut subjects) = (0, 0);
+        let mut count = 0;
+        let mut subjects = 0;
         stream.subjects.scan(rows, id, filters, |subject, row| {
             let prefix = postings::block_prefix(rows, id, subject);
             count += postings::count_postings(rows, &prefix, row, from)?;
@@ -279,7 +280,8 @@ impl View {
         if stream.last_seq - from >= LINEAR_COUNT_DISTANCE {
             return Ok(None);
         }
-        let (mut count, mut seq) = (0, from);
+        let mut count = 0;
+        let mut seq = from;
         while let Some(live) = stream.next_live(&cx.rows, seq)? {
             let Some(position) = stream.runs.position(&cx.rows, id, live)? else {
                 return Err(cx.missing_from_index(id, live));
@@ -403,7 +405,8 @@ impl View {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(1);
         };
-        let (mut low, mut high) = (stream.first_seq, stream.last_seq + 1);
+        let mut low = stream.first_seq;
+        let mut high = stream.last_seq + 1;
         while low < high {
             let middle = low + (high - low) / 2;
             match stream.runs.run_from(&cx.rows, id, middle)? {
@@ -429,7 +432,8 @@ impl View {
         let Some(stream) = self.streams.get(&id).filter(|stream| stream.num_deleted() > 0) else {
             return Ok(deleted_seqs);
         };
-        let (first, last) = (stream.first_seq, stream.last_seq);
+        let first = stream.first_seq;
+        let last = stream.last_seq;
         stream.deleted.for_each(&self.cx.rows, id, first, last, |seq| {
             if deleted_seqs.len() >= limit {
                 return ControlFlow::Break(());

@@ -19,7 +19,8 @@ pub fn repair_catalog(
 ) -> Result<usize, StorageError> {
     let meta = MetaMachine::open(group, Arc::clone(state))?;
     let mut next_id = meta.with(|catalog| catalog.all().map(|record| record.id.0 + 1).max().unwrap_or(1));
-    let (mut batch, mut added) = (Batch::default(), 0);
+    let mut batch = Batch::default();
+    let mut added = 0;
     for (data_group, id, row) in streams {
         next_id = next_id.max(id.0 + 1);
         if meta.with(|catalog| catalog.get(id).is_some()) {

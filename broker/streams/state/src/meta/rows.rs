@@ -292,7 +292,8 @@ mod tests {
         #[test]
         fn rows_of_the_first_version_are_read(id: u64, group: u32) {
             let node = NodeRecord { id, name: "n".into(), ..NodeRecord::default() };
-            let (mut old, mut bytes) = (vec![VERSION], Vec::new());
+            let mut old = vec![VERSION];
+            let mut bytes = Vec::new();
             let start = StartId { number: id, nonce: 7 };
             node.encode(&mut old);
             let key = node_key(GroupId(0), id);

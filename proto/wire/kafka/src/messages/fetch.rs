@@ -68,7 +68,8 @@ pub struct FetchedPartition {
 /// Encodes a Fetch response as buffers to send in order. It lists no aborted transactions, because their records have been
 /// removed.
 pub fn encode_fetch_response(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
-    let (mut pieces, mut out) = (Vec::new(), Vec::new());
+    let mut pieces = Vec::new();
+    let mut out = Vec::new();
     let writer = &mut frame::begin_response(&mut out, (&Api::FETCH, version), correlation_id);
     // No throttling, no error and no fetch session.
     0_i32.write(writer);

@@ -162,7 +162,8 @@ proptest! {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         gzip.write_all(body).unwrap();
         let snappy = snap::raw::Encoder::new().compress_vec(body).unwrap();
-        let (mut blocks, (first, second)) = (b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec(), body.split_at(body.len() / 2));
+        let mut blocks = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+        let (first, second) = body.split_at(body.len() / 2);
         for half in [first, second] {
             let block = snap::raw::Encoder::new().compress_vec(half).unwrap();
             blocks.extend_from_slice(&(block.len() as u32).to_be_bytes());

@@ -117,7 +117,8 @@ fn api_versions_response_carries_features() {
     };
     ours::ApiVersionsResponse::default().write_with_features(&mut writer, &[("a", 2)]);
     let read = theirs::ApiVersionsResponse::decode(&mut Bytes::from(out), 3).unwrap();
-    let (supported, used) = (&read.supported_features[0], &read.finalized_features[0]);
+    let supported = &read.supported_features[0];
+    let used = &read.finalized_features[0];
     assert_eq!((&*supported.name, supported.max_version), ("a", 2));
     assert_eq!(
         (&*used.name, used.max_version_level, read.finalized_features_epoch),

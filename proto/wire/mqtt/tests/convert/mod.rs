@@ -110,7 +110,8 @@ pub fn publish(out: &mut Vec<u8>, version: Version, publish: &Publish<'_>) {
     for property in publish.properties.iter() {
         encode::property(&mut properties, &property);
     }
-    let (topic, payload) = (publish.topic.as_bytes(), publish.payload);
+    let topic = publish.topic.as_bytes();
+    let payload = publish.payload;
     let head = Head {
         dup: publish.dup,
         qos: publish.qos,

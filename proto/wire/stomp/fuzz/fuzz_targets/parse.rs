@@ -41,7 +41,8 @@ fn parse_all(wire: &[u8], version: Option<Version>, limits: Limits, step: usize)
         parser.connected(version, limits);
     }
     let mut parsed = Vec::new();
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     loop {
         match parser.parse(&wire[start..end]) {
             Ok(Parsed::Frame(frame, len)) => {

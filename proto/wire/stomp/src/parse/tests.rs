@@ -288,7 +288,9 @@ fn no_byte_is_searched_twice() {
 fn parse_all(wire: &[u8], version: Option<Version>, read_sizes: &[usize]) -> Vec<String> {
     let mut parser = parser(version);
     let mut read_sizes = read_sizes.iter().cycle();
-    let (mut start, mut end, mut needs) = (0, 0, 1);
+    let mut start = 0;
+    let mut end = 0;
+    let mut needs = 1;
     let mut events = Vec::new();
     loop {
         while end - start < needs {

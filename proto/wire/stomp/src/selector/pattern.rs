@@ -17,7 +17,8 @@ impl Pattern {
     /// The escape character is not followed by `_`, `%` or itself.
     pub(super) fn new(text: &str, escape: Option<char>) -> Result<Self, &'static str> {
         let mut letters = text.chars();
-        let (mut segments, mut current) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut current = Vec::new();
         while let Some(letter) = letters.next() {
             match letter {
                 _ if Some(letter) == escape => match letters.next() {

@@ -231,7 +231,8 @@ proptest! {
 
 #[test]
 fn matching_is_linear_in_the_header() {
-    let (letters, value) = ("a".repeat(30_000), "a".repeat(1 << 20));
+    let letters = "a".repeat(30_000);
+    let value = "a".repeat(1 << 20);
     for pattern in [
         format!("%{letters}b"),
         format!("%{letters}b%"),

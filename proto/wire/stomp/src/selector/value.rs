@@ -120,7 +120,8 @@ impl Arithmetic {
             };
             return result.map(Value::Integer);
         }
-        let (left, right) = (left.float()?, right.float()?);
+        let left = left.float()?;
+        let right = right.float()?;
         let result = match self {
             Self::Add => left + right,
             Self::Subtract => left - right,

@@ -15,7 +15,8 @@ fn prove(
     nonce_prefix: &str,
 ) -> (String, String) {
     let fields: Vec<&str> = challenge.splitn(3, ',').map(|field| &field[2..]).collect();
-    let (salt, iterations) = (STANDARD.decode(fields[1]).unwrap(), fields[2].parse().unwrap());
+    let salt = STANDARD.decode(fields[1]).unwrap();
+    let iterations = fields[2].parse().unwrap();
     let salted = mechanism.stretch(password, &salt, iterations);
     let client_key = mechanism.hmac(&salted, b"Client Key");
     let without_proof = format!("c={},r={nonce_prefix}{}", STANDARD.encode(header), fields[0]);

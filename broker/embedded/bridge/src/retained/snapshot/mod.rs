@@ -308,11 +308,14 @@ impl RetainedTracker {
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
             return RetainedKind::Live;
         };
-        let (phase, is_new_session) = (snapshot.phase, snapshot.is_new_session);
+        let phase = snapshot.phase;
+        let is_new_session = snapshot.is_new_session;
         if phase == Phase::Lingering && !snapshot.topics.contains_key(topic) {
             return RetainedKind::Live;
         }
-        let (mut due, mut acknowledged, mut had_capacity) = (0, 0, true);
+        let mut due = 0;
+        let mut acknowledged = 0;
+        let mut had_capacity = true;
         for (index, request) in snapshot.requests.iter().enumerate() {
             if matches(remote_topic, &request.filter) {
                 due += 1;
@@ -329,10 +332,8 @@ impl RetainedTracker {
             || (is_new_session && !expected.is_seen)
             || ((expected.is_stored || self.assumes_stored) && (is_marked || had_capacity));
         let digest = digest(payload);
-        let (is_equal, is_redundant) = (
-            digest == expected.local.digest,
-            expected.local_value_wins(digest, is_certain),
-        );
+        let is_equal = digest == expected.local.digest;
+        let is_redundant = expected.local_value_wins(digest, is_certain);
         let is_known =
             is_certain && (is_equal || [expected.superseded, expected.at_peer].contains(&Some(digest)));
         let is_repeated = is_equal && expected.superseded.is_none();
@@ -356,7 +357,8 @@ impl RetainedTracker {
         let Some(expected) = snapshot.topics.get_mut(topic) else {
             return;
         };
-        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_bidirectional);
+        let is_equal = digest == expected.local.digest;
+        let is_shared = expected.is_bidirectional;
         (expected.is_seen, expected.is_stored) = (true, true);
         snapshot.has_match |= is_equal;
         let is_recorded =

@@ -148,7 +148,8 @@ fn simulate_delivery(
     before: usize,
     window: usize,
 ) -> Vec<&'static str> {
-    let (mut tracker, mut queue) = (tracker_expecting("x"), live.to_vec());
+    let mut tracker = tracker_expecting("x");
+    let mut queue = live.to_vec();
     if !stored.is_empty() {
         tracker.note_stored("a", stored.as_bytes());
     }

@@ -74,7 +74,8 @@ pub(super) fn assign(
     members: &[GroupMember],
     count: impl Fn(&str) -> u32,
 ) -> (Vec<MemberAssignment>, PartitionCounts) {
-    let (mut subscribers, mut owners) = (BTreeMap::<String, Vec<usize>>::new(), BTreeMap::new());
+    let mut subscribers = BTreeMap::<String, Vec<usize>>::new();
+    let mut owners = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
         let (topics, owned) = decode_subscription(&member.metadata).unwrap_or_default();
         topics
@@ -89,11 +90,9 @@ pub(super) fn assign(
             );
         }
     }
-    let (mut shares, mut counts, mut turn) = (
-        vec![Vec::<OffsetsTopic>::new(); members.len()],
-        PartitionCounts::new(),
-        0,
-    );
+    let mut shares = vec![Vec::<OffsetsTopic>::new(); members.len()];
+    let mut counts = PartitionCounts::new();
+    let mut turn = 0;
     for (name, subscribers) in subscribers {
         let total = count(&name);
         for partition in 0..total as i32 {

@@ -95,7 +95,8 @@ pub(crate) async fn create(context: &Context, definition: Definition, protocol: 
 
 impl AccountInstances {
     async fn open(context: &Context) -> Result<Arc<Self>> {
-        let (topics, name) = (&context.proxy.topics, &context.caller.principal.account().name);
+        let topics = &context.proxy.topics;
+        let name = &context.caller.principal.account().name;
         let format = topics.streams().require_format_5().await.ok().flatten();
         let format = format.ok_or_else(|| {
             Code::RETRIABLE.with_message("consumer instances are unavailable until all nodes are upgraded")
@@ -149,10 +150,8 @@ impl AccountInstances {
         definition: Definition,
         stored: PersistedState,
     ) -> Result<Arc<Instance>> {
-        let (key, mut instances) = (
-            (definition.group.clone(), definition.name.clone()),
-            self.instances.lock(),
-        );
+        let key = (definition.group.clone(), definition.name.clone());
+        let mut instances = self.instances.lock();
         if instances
             .get(&key)
             .is_some_and(|instance| !instance.is_discarded())
@@ -171,7 +170,8 @@ impl AccountInstances {
             stored,
         ));
         instances.insert(key, Arc::clone(&instance));
-        let (account, running) = (Arc::downgrade(self), Arc::clone(&instance));
+        let account = Arc::downgrade(self);
+        let running = Arc::clone(&instance);
         let idle = Duration::from_millis(context.caller.config().instance_timeout_ms);
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}

@@ -105,7 +105,8 @@ impl Instance {
 
     /// Locks the state once a rebalance has ended, failed or taken too long.
     pub(crate) async fn lock_after_rebalance(&self) -> Result<MutexGuard<'_, State>> {
-        let (deadline, mut changes) = (Instant::now() + REBALANCE_WAIT, self.changes.subscribe());
+        let deadline = Instant::now() + REBALANCE_WAIT;
+        let mut changes = self.changes.subscribe();
         loop {
             let state = self.lock().await?;
             if state.assigned.is_some() || state.error.is_some() || Instant::now() >= deadline {
@@ -125,8 +126,8 @@ impl Instance {
     }
 
     pub(super) async fn save(&self, stored: &PersistedState) -> Result<()> {
-        let (Definition { group, name, .. }, row) =
-            (&self.definition, stored::encode(&self.definition, stored)?);
+        let Definition { group, name, .. } = &self.definition;
+        let row = stored::encode(&self.definition, stored)?;
         Ok(self.table.put(&self.topics, group, name, &row).await?)
     }
 

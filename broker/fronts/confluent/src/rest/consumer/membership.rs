@@ -89,11 +89,10 @@ impl Member<'_> {
         scope: Scope<'_>,
         mut state: MutexGuard<'_, State>,
     ) -> Result<Duration> {
-        let (instance, definition) = (self.instance, &self.instance.definition);
-        let (topics, (member, generation)) = (
-            state.stored.source.topics_with_cache(scope, &mut self.pattern),
-            state.membership.clone().unwrap_or_default(),
-        );
+        let instance = self.instance;
+        let definition = &self.instance.definition;
+        let topics = state.stored.source.topics_with_cache(scope, &mut self.pattern);
+        let (member, generation) = state.membership.clone().unwrap_or_default();
         let heartbeat = HeartbeatRequest {
             group: definition.group.clone(),
             generation,
@@ -148,10 +147,8 @@ impl Member<'_> {
         scope: Scope<'_>,
         member: String,
     ) -> Result<((String, i32), bytes::Bytes), ErrorCode> {
-        let (group, instance) = (
-            self.instance.definition.group.clone(),
-            Some(self.instance.definition.member.clone()),
-        );
+        let group = self.instance.definition.group.clone();
+        let instance = Some(self.instance.definition.member.clone());
         let request = JoinGroupRequest {
             group: group.clone(),
             session_timeout_ms: SESSION_TIMEOUT_MS,
@@ -203,11 +200,9 @@ impl Member<'_> {
         scope: Scope<'_>,
         mut state: MutexGuard<'_, State>,
     ) -> Result<Duration> {
-        let (instance, definition, topics) = (
-            self.instance,
-            &self.instance.definition,
-            state.stored.source.topics_with_cache(scope, &mut self.pattern),
-        );
+        let instance = self.instance;
+        let definition = &self.instance.definition;
+        let topics = state.stored.source.topics_with_cache(scope, &mut self.pattern);
         let epoch = state.membership.as_ref().map_or(0, |(_, epoch)| *epoch);
         if epoch == 0 {
             self.owned.clear();

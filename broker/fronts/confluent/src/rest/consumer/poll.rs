@@ -46,7 +46,8 @@ impl Instance {
             return Ok(b"[]".into());
         };
         self.begin_poll(context, &mut last).await?;
-        let (mut changes, mut charge) = (self.changes.subscribe(), context.caller.charge());
+        let mut changes = self.changes.subscribe();
+        let mut charge = context.caller.charge();
         loop {
             let mut state = self.lock().await?;
             context.caller.refresh()?;
@@ -101,10 +102,8 @@ impl Instance {
                 })
                 .collect();
             charge.set(0);
-            let (principal, retry) = (
-                context.caller.principal.clone(),
-                deadline.min(Instant::now() + BACKOFF),
-            );
+            let principal = context.caller.principal.clone();
+            let retry = deadline.min(Instant::now() + BACKOFF);
             let more = async {
                 if bytes > 0 {
                     sleep_until(retry).await;
@@ -189,7 +188,8 @@ impl Instance {
         let mut cursors: Vec<_> = state.assigned.iter().flatten().filter_map(cursor).collect();
         let first = rotation % cursors.len().max(1);
         cursors.rotate_left(first);
-        let (mut available, mut failure) = (Vec::new(), None);
+        let mut available = Vec::new();
+        let mut failure = None;
         for (mut found, cursor) in scope.read(&cursors, max_bytes).await.into_iter().zip(cursors) {
             match ErrorCode(found.error as i16) {
                 ErrorCode::NONE => {}

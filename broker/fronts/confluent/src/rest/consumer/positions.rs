@@ -132,7 +132,9 @@ impl Instance {
                 ..CommitPartition::default()
             }],
         }));
-        let (response, mut outcome, mut moved_backwards) = (scope.commit(request).await, Ok(()), false);
+        let response = scope.commit(request).await;
+        let mut outcome = Ok(());
+        let mut moved_backwards = false;
         for (commit, result) in commits
             .iter()
             .zip(response.topics.iter().flat_map(|topic| &topic.partitions))
@@ -181,10 +183,8 @@ impl Instance {
         if missing.is_empty() {
             return Ok(());
         }
-        let (found, mut was_reset) = (
-            Vec::from_iter(self.fetch_committed(scope, missing, true).await?),
-            false,
-        );
+        let found = Vec::from_iter(self.fetch_committed(scope, missing, true).await?);
+        let mut was_reset = false;
         for chunk in found.chunks(MAX_CONCURRENT_LOOKUPS) {
             let mut lookups = Vec::new();
             for (partition, found) in chunk {
@@ -217,10 +217,8 @@ impl Instance {
         found: &FoundOffset,
         before: Option<Position>,
     ) -> Option<Position> {
-        let (topic_id, committed) = (
-            scope.topic(name).filter(|_| found.error.is_none())?.id,
-            found.offset,
-        );
+        let topic_id = scope.topic(name).filter(|_| found.error.is_none())?.id;
+        let committed = found.offset;
         let offset = match (before, self.definition.reset) {
             (Some(before), _) if (before.topic_id, before.committed) == (topic_id, committed) => {
                 return Some(Position {
@@ -269,12 +267,11 @@ impl Instance {
     pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, SeekTarget)>) -> Result<()> {
         let mut state = self.lock_after_rebalance().await?;
         self.init_positions(scope, &mut state).await?;
-        let (assigned, mut stored) = (
-            state.assigned.as_ref().ok_or(ErrorCode::REBALANCE_IN_PROGRESS)?,
-            state.stored.clone(),
-        );
+        let assigned = state.assigned.as_ref().ok_or(ErrorCode::REBALANCE_IN_PROGRESS)?;
+        let mut stored = state.stored.clone();
         for (key, target) in BTreeMap::from_iter(targets) {
-            let (name, partition) = (&key.0, key.1);
+            let name = &key.0;
+            let partition = key.1;
             if !assigned.contains(&key) {
                 return Err(Code::ILLEGAL_STATE
                     .with_message(format!("{name}-{partition} is not assigned to this instance")));

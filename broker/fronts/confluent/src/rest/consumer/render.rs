@@ -103,7 +103,9 @@ pub(super) async fn render(
 
 impl Decoder {
     fn render(&self, found: Vec<(Cursor, PartitionRecords)>, max_bytes: usize) -> Result<RenderedPoll> {
-        let (mut body, mut positions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut body = Vec::new();
+        let mut positions = Vec::new();
+        let mut bytes = 0;
         for (Cursor { topic, partition, .. }, mut found) in found {
             for record in &found.records {
                 let offset = record.offset;

@@ -46,15 +46,11 @@ pub(super) async fn create(context: Context, body: Bytes) -> Result<Json<Value>>
             error
         }
     })?;
-    let (group, member) = (
-        context.path.group.clone(),
-        format!("rest-consumer-{:032x}", rand::random::<u128>()),
-    );
+    let group = context.path.group.clone();
+    let member = format!("rest-consumer-{:032x}", rand::random::<u128>());
     let name = request.id.or(request.name).unwrap_or_else(|| member.clone());
-    let (format, min_bytes) = (
-        request.format.map_or(Format::Binary, |format| format.0),
-        request.min_bytes.map_or(0, |bytes| bytes.0),
-    );
+    let format = request.format.map_or(Format::Binary, |format| format.0);
+    let min_bytes = request.min_bytes.map_or(0, |bytes| bytes.0);
     if [&group, &name]
         .iter()
         .any(|name| matches!(name.as_str(), "" | "." | "..") || name.len() > MAX_NAME_BYTES)
@@ -99,7 +95,8 @@ struct SubscribeRequest {
 }
 
 pub(super) async fn subscribe(context: Context, body: Bytes) -> Result<StatusCode> {
-    let (instance, scope) = (consumer::find(&context).await?, context.scope());
+    let instance = consumer::find(&context).await?;
+    let scope = context.scope();
     let SubscribeRequest {
         topics,
         topic_pattern,
@@ -168,11 +165,9 @@ fn parse_partitions(body: &[u8]) -> Result<Vec<Partition>> {
 }
 
 pub(super) async fn assign(context: Context, body: Bytes) -> Result<StatusCode> {
-    let (instance, scope, partitions) = (
-        consumer::find(&context).await?,
-        context.scope(),
-        parse_partitions(&body)?,
-    );
+    let instance = consumer::find(&context).await?;
+    let scope = context.scope();
+    let partitions = parse_partitions(&body)?;
     context.refresh_metadata().await;
     for (name, partition) in &partitions {
         let topic = scope
@@ -290,7 +285,8 @@ pub(super) async fn seek(context: Context, body: Bytes) -> Result<StatusCode> {
 
 /// Seeks partitions to their beginning or end. An empty list means all assigned partitions.
 pub(super) async fn seek_to_boundary(context: Context, body: Bytes, end: i64) -> Result<StatusCode> {
-    let (instance, mut partitions) = (consumer::find(&context).await?, parse_partitions(&body)?);
+    let instance = consumer::find(&context).await?;
+    let mut partitions = parse_partitions(&body)?;
     if partitions.is_empty() {
         partitions.extend(
             instance

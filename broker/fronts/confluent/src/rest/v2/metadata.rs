@@ -59,10 +59,8 @@ pub(super) async fn partition(context: Context) -> Result<Json<Option<Placement>
 }
 
 pub(super) async fn offsets(context: Context) -> Result<Json<Value>> {
-    let (topic, partition) = (
-        context.topic(Code::TOPIC_NOT_FOUND).await?,
-        context.path.partition.unwrap_or_default(),
-    );
+    let topic = context.topic(Code::TOPIC_NOT_FOUND).await?;
+    let partition = context.path.partition.unwrap_or_default();
     let beginning = context.scope().offset(&topic.name, partition, BEGINNING).await?;
     let end = context.scope().offset(&topic.name, partition, END).await?;
     Ok(Json(json!({"beginning_offset": beginning, "end_offset": end})))

@@ -79,10 +79,8 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
         return Err(Code::TOO_MANY_REQUESTS.with_message(ChargeError::Exhausted));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
-    let (keys, values) = (
-        resolve_encoder(&context, keys).await?,
-        resolve_encoder(&context, values).await?,
-    );
+    let keys = resolve_encoder(&context, keys).await?;
+    let values = resolve_encoder(&context, values).await?;
     let mut data = Vec::with_capacity(2 * records.len());
     for record in &records {
         for (encoder, json) in [(&keys, record.key), (&values, record.value)] {

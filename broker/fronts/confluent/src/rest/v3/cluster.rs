@@ -41,7 +41,8 @@ pub(super) async fn get(context: Context) -> Reply {
 }
 
 pub(super) async fn brokers(context: Context) -> Reply {
-    let (streams, cluster) = (context.proxy.topics.streams(), Resource::cluster(&context));
+    let streams = context.proxy.topics.streams();
+    let cluster = Resource::cluster(&context);
     let others = streams
         .connected_peers()
         .into_iter()
@@ -68,7 +69,8 @@ pub(super) async fn brokers(context: Context) -> Reply {
     brokers.sort_by_key(|(id, ..)| *id);
     let items = brokers.into_iter().map(|(id, address, reached_at)| {
         let [internal, ..] = address.listeners;
-        let (broker, (host, port)) = (cluster.broker(id), internal.unzip());
+        let broker = cluster.broker(id);
+        let (host, port) = internal.unzip();
         let host = host
             .filter(|host| !host.is_empty())
             .or_else(|| Some(reached_at.parse::<Uri>().ok()?.host()?.to_owned()));

@@ -64,13 +64,15 @@ fn describe(topic: &Resource, config: DescribedConfig) -> Value {
 
 /// Returns one config or all configs of a topic. The topic name `-` stands for all topics.
 pub(super) async fn get(context: Context) -> Reply {
-    let (cluster, wanted) = (Resource::cluster(&context), context.path.config.as_ref());
+    let cluster = Resource::cluster(&context);
+    let wanted = context.path.config.as_ref();
     let topics = match (context.path.topic.as_str(), wanted) {
         ("-", None) => context.scope().topics(),
         _ => vec![context.topic(Code::UNKNOWN_TOPIC).await?],
     };
     let items = topics.iter().flat_map(|topic| {
-        let (resource, mut configs) = (cluster.topic(&topic.name), context.topic_configs(topic));
+        let resource = cluster.topic(&topic.name);
+        let mut configs = context.topic_configs(topic);
         configs.retain(|config| wanted.is_none_or(|wanted| *wanted == config.name));
         configs.into_iter().map(move |config| describe(&resource, config))
     });

@@ -39,10 +39,8 @@ struct Lag<'a> {
 
 impl Group {
     async fn load(context: &Context, name: &str) -> Result<Self> {
-        let (scope, resource) = (
-            context.scope(),
-            Resource::cluster(context).child("consumer-group", "consumer_group_id", name),
-        );
+        let scope = context.scope();
+        let resource = Resource::cluster(context).child("consumer-group", "consumer_group_id", name);
         if let Ok(group) = scope.describe_assigned(name).await {
             let members = group.members.into_iter().map(|member| Member {
                 partitions: member
@@ -203,10 +201,8 @@ pub(super) async fn get(context: Context) -> Reply {
 }
 
 pub(super) async fn consumers(context: Context) -> Reply {
-    let (group, wanted) = (
-        Group::load(&context, &context.path.group).await?,
-        &context.path.consumer,
-    );
+    let group = Group::load(&context, &context.path.group).await?;
+    let wanted = &context.path.consumer;
     let items = group
         .members
         .iter()

@@ -104,7 +104,8 @@ impl Resource {
                     .ok_or_else(|| Code::NOT_FOUND.with_message(format!("{kind} not found")))?,
             );
         }
-        let (mut data, mut bytes) = (Vec::new(), 0);
+        let mut data = Vec::new();
+        let mut bytes = 0;
         for item in items {
             let item = to_raw_value(&item)?;
             bytes += item.get().len();

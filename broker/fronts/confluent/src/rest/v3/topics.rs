@@ -137,7 +137,8 @@ pub(super) async fn partitions(context: Context) -> Reply {
 
 pub(super) async fn replicas(context: Context) -> Reply {
     let placements = context.placements(&context.topic(Code::UNKNOWN_TOPIC).await?);
-    let (cluster, path) = (Resource::cluster(&context), &context.path);
+    let cluster = Resource::cluster(&context);
+    let path = &context.path;
     let partition = cluster
         .topic(&path.topic)
         .partition(path.partition.unwrap_or_default());

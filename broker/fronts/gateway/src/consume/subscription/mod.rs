@@ -101,15 +101,14 @@ struct Subscription {
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<SubscriptionHandle> {
-    let (gateway, access) = (&call.gateway, &call.clients().access);
-    let (token, (commands, received)) = (
-        Token {
-            node: gateway.node_id(),
-            id: rand::random(),
-            number: 0,
-        },
-        mpsc::channel(1),
-    );
+    let gateway = &call.gateway;
+    let access = &call.clients().access;
+    let token = Token {
+        node: gateway.node_id(),
+        id: rand::random(),
+        number: 0,
+    };
+    let (commands, received) = mpsc::channel(1);
     let handle = SubscriptionHandle {
         token,
         path: call.head.uri.path().into(),

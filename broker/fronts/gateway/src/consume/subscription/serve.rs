@@ -105,11 +105,9 @@ impl Subscription {
         let Some(reader) = &mut self.reader else {
             return Ok(false);
         };
-        let (unread, is_full, now) = (
-            self.source.inbox().count(),
-            self.source.inbox().is_full(),
-            Instant::now(),
-        );
+        let unread = self.source.inbox().count();
+        let is_full = self.source.inbox().is_full();
+        let now = Instant::now();
         if let Source::Stream(pull) = &mut self.source
             && !is_full
         {
@@ -131,8 +129,10 @@ impl Subscription {
 
     /// Returns the next batch, and the automatic acknowledgements for it.
     fn take_batch(&mut self, mode: ReadMode) -> Result<(Vec<Delivery>, Verdicts)> {
-        let (mut deliveries, mut acks, mut bytes, capacity) =
-            (Vec::new(), Vec::new(), 0, self.reader_capacity(mode));
+        let mut deliveries = Vec::new();
+        let mut acks = Vec::new();
+        let mut bytes = 0;
+        let capacity = self.reader_capacity(mode);
         let takes_all_live = self.is_unsubscribed && self.options.is_shared;
         while let Some(message) = self.source.inbox().pop_if(|next| {
             deliveries.len() < capacity && bytes < buffer_limit() || takes_all_live && next.tag.is_none()

@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn constant_rate_averages_to_that_rate() {
-        let (mut often, mut seldom) = (Load::default(), Load::default());
+        let mut often = Load::default();
+        let mut seldom = Load::default();
         for minute in 1..=60 {
             often.update(minute * 100, Duration::from_secs(60));
         }

@@ -96,11 +96,9 @@ pub(crate) fn send_initial_values(connection: &Connection, subscriptions: &Subsc
         return;
     }
     let Some(conn) = connection.conn() else { return };
-    let (front, local, subscriptions) = (
-        Arc::clone(front),
-        Rc::clone(&connection.local),
-        subscriptions.to_vec(),
-    );
+    let front = Arc::clone(front);
+    let local = Rc::clone(&connection.local);
+    let subscriptions = subscriptions.to_vec();
     tokio::task::spawn_local(async move {
         let messages = current_messages(&front).await;
         if let Some(pair) = local.pair(conn.id()) {

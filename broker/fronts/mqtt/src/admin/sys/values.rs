@@ -62,10 +62,8 @@ impl Loads {
 
 /// Samples all topics and their current values.
 pub(super) async fn sample(front: &Front) -> Vec<(String, String)> {
-    let (clients, stored) = (
-        summary::client_totals(front).await,
-        summary::stored_totals(front).await,
-    );
+    let clients = summary::client_totals(front).await;
+    let stored = summary::stored_totals(front).await;
     let counts = &front.counts;
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let dropped = read(&counts.dropped) + read(&counts.expired);
@@ -106,7 +104,8 @@ fn numeric_values(
     counts: &Counts,
     dropped: u64,
 ) -> Vec<(&'static str, u64)> {
-    let (traffic, connected) = (&clients.traffic, clients.connected_count());
+    let traffic = &clients.traffic;
+    let connected = clients.connected_count();
     let max_clients = counts
         .peak_clients
         .fetch_max(connected, Ordering::Relaxed)

@@ -113,7 +113,10 @@ impl ConnectionTracer {
         } else {
             (&mut self.to_client, &mut self.buffered)
         };
-        let (trace, conn, peer, version) = (&self.trace, self.conn, self.peer, self.version);
+        let trace = &self.trace;
+        let conn = self.conn;
+        let peer = self.peer;
+        let version = self.version;
         splitter.feed(bytes, trace.capture_limit(), |head, bytes| {
             let kind = CapturedKind::Packet {
                 is_from_client,

@@ -112,7 +112,9 @@ pub(crate) async fn begin(
         }
     })
     .await;
-    let (traces, node, name) = (Arc::clone(traces), Arc::clone(node), name.to_owned());
+    let traces = Arc::clone(traces);
+    let node = Arc::clone(node);
+    let name = name.to_owned();
     tokio::spawn(async move {
         let mut reloads = request.reloads;
         tokio::select! {

@@ -83,7 +83,8 @@ pub(super) fn time(value: &Value) -> SystemTime {
     let text = value.as_str().unwrap();
     let part = |from: usize, to: usize| text[from..to].parse::<u64>().unwrap();
     let leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let (year, month) = (part(0, 4), part(5, 7));
+    let year = part(0, 4);
+    let month = part(5, 7);
     let lengths = [
         31,
         28 + u64::from(leap(year)),
@@ -364,7 +365,8 @@ impl Recording {
     }
 
     fn cluster(&self) -> Option<ClusterSnapshot> {
-        let (routes, cluster) = (&self.value["routes"], &self.value["cluster"]);
+        let routes = &self.value["routes"];
+        let cluster = &self.value["cluster"];
         if routes.as_array().is_none() && cluster["name"].is_null() {
             return None;
         }

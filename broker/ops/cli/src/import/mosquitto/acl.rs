@@ -155,7 +155,8 @@ impl Acl {
                 .flat_map(Rule::subjects)
                 .collect()
         };
-        let (mut allow, mut deny) = (subjects(&[access, Access::ReadWrite]), subjects(&[Access::Deny]));
+        let mut allow = subjects(&[access, Access::ReadWrite]);
+        let mut deny = subjects(&[Access::Deny]);
         let verb = if access == Access::Read {
             "reading"
         } else {
@@ -228,7 +229,8 @@ mod tests {
     use crate::import::{convert_text, permits};
 
     fn translate(text: &str, user: Option<&str>) -> (Permissions, usize) {
-        let (mut acl, mut warnings) = (Acl::default(), BTreeSet::new());
+        let mut acl = Acl::default();
+        let mut warnings = BTreeSet::new();
         text.lines().for_each(|line| acl.add_line(line).unwrap());
         (acl.permissions(user, &mut warnings), warnings.len())
     }

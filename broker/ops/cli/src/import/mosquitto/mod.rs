@@ -122,7 +122,8 @@ impl<'a> Import<'a> {
 
 fn parse_user(line: &str) -> Result<(&str, &str), String> {
     let (name, hash) = line.split_once(':').ok_or("expected NAME:HASH")?;
-    let (name, hash) = (name.trim_ascii(), hash.trim_ascii());
+    let name = name.trim_ascii();
+    let hash = hash.trim_ascii();
     if !is_word(name) || name == ANONYMOUS_USER {
         return Err(format!(
             "user name {name:?} is empty, reserved or contains whitespace"

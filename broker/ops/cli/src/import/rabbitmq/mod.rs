@@ -52,7 +52,8 @@ pub(crate) fn auth_yaml(
             "user {name:?} is skipped: it has no permissions in an imported virtual host"
         ));
     }
-    let (mut yaml, mut used) = (String::new(), BTreeSet::new());
+    let mut yaml = String::new();
+    let mut used = BTreeSet::new();
     for (name, mut entries) in entries {
         if name == "guest" || !is_word(name) {
             let reason = match name {

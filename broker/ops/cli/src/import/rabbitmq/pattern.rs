@@ -67,7 +67,8 @@ impl Pattern {
     fn add(&mut self, pieces: &[Piece]) {
         let anchored = pieces.strip_prefix(&[Piece::Start]);
         self.is_partial |= anchored.is_none();
-        let (mut rest, mut literal) = (anchored.unwrap_or(pieces), Vec::new());
+        let mut rest = anchored.unwrap_or(pieces);
+        let mut literal = Vec::new();
         while let [Piece::Byte(byte), tail @ ..] = rest {
             literal.push(*byte);
             rest = tail;

@@ -77,7 +77,8 @@ impl<'a> Translator<'a> {
     }
 
     fn warn(&mut self, message: &str) {
-        let (user, vhost) = (str_field(self.entry, "user"), vhost_of(self.entry));
+        let user = str_field(self.entry, "user");
+        let vhost = vhost_of(self.entry);
         self.warnings
             .push(format!("user {user:?} in {vhost:?}: {message}"));
     }
@@ -125,7 +126,8 @@ impl<'a> Translator<'a> {
                 .map(|item| str_field(item, "name"))
                 .collect()
         };
-        let (mut queues, mut exchanges) = (names("queues"), names("exchanges"));
+        let mut queues = names("queues");
+        let mut exchanges = names("exchanges");
         exchanges.extend(PREDECLARED_EXCHANGES);
         for name in pattern.names.iter().map(String::as_str) {
             if !queues.contains(name) && !exchanges.contains(name) {
@@ -151,7 +153,8 @@ impl<'a> Translator<'a> {
             grant.topics.insert(ALL_TOPICS.to_owned());
         }
         for permission in self.topic_permissions() {
-            let (exchange, regex) = (str_field(permission, "exchange"), str_field(permission, right));
+            let exchange = str_field(permission, "exchange");
+            let regex = str_field(permission, right);
             let expanded = regex
                 .replace("{username}", &regex::escape(str_field(self.entry, "user")))
                 .replace("{vhost}", &regex::escape(vhost_of(self.entry)))

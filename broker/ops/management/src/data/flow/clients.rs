@@ -96,7 +96,8 @@ fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut 
 }
 
 async fn add_subscribers(service: &Service, account: &Account, subject: &str, found: &mut Observation) {
-    let (id, bytes) = (account.id, subject.as_bytes().to_vec());
+    let id = account.id;
+    let bytes = subject.as_bytes().to_vec();
     let by_worker = service.node.query_workers(move |worker| {
         worker
             .subscribers(id, &bytes)
@@ -107,15 +108,11 @@ async fn add_subscribers(service: &Service, account: &Account, subject: &str, fo
     });
     let mut subscribers: Vec<_> = by_worker.await.into_iter().flatten().collect();
     subscribers.sort_unstable();
-    let (subscribers, mut clients) = (
-        found.truncate_with_warning(subscribers, "subscribers", subject),
-        HashMap::new(),
-    );
+    let subscribers = found.truncate_with_warning(subscribers, "subscribers", subject);
+    let mut clients = HashMap::new();
     for (protocol, source) in &service.connection_sources {
-        let (protocol, conns) = (
-            *protocol,
-            subscribers.iter().map(|subscriber| subscriber.conn).collect(),
-        );
+        let protocol = *protocol;
+        let conns = subscribers.iter().map(|subscriber| subscriber.conn).collect();
         clients.extend(
             source
                 .collect(&service.node, Some(conns), move |client| {
@@ -169,8 +166,10 @@ async fn add_queue_consumers(
         if !matches!(protocol, Protocol::Amqp | Protocol::Stomp) {
             continue;
         }
-        let (protocol, account, queues, process) =
-            (*protocol, account.id, queues.clone(), service.process_id);
+        let protocol = *protocol;
+        let account = account.id;
+        let queues = queues.clone();
+        let process = service.process_id;
         let consumers = source.collect(&service.node, None, move |client| {
             let mut subscriptions =
                 (client.principal.account().id == account).then(|| (client.subscriptions)(usize::MAX))?;

@@ -52,7 +52,8 @@ impl Graph {
     /// Adds a node and its edge. Returns the node's ID, or `None` if the graph is full or lacks the parent. Adding a node again
     /// only fills in missing counters.
     pub(super) fn add(&mut self, link: Link, node: FlowNode) -> Option<String> {
-        let (id, count) = (node.id.clone(), self.flow.nodes.len());
+        let id = node.id.clone();
+        let count = self.flow.nodes.len();
         let parent = match &link.parent {
             Some(parent) => Some(*self.indexes.get(parent)?),
             None => None,

@@ -24,7 +24,8 @@ use crate::{Result, Service};
 impl Service {
     /// Builds the flow graph for a message. The graph stops at subjects, queues and topics that the actor may not read.
     pub async fn flow(&self, actor: &Actor, query: &FlowQuery) -> Result<Flow> {
-        let (store, mut cluster) = (self.store()?, self.cluster_query()?);
+        let store = self.store()?;
+        let mut cluster = self.cluster_query()?;
         let Trace {
             mut graph,
             request,

@@ -100,11 +100,9 @@ impl NodeCall for ObserveFlow {
     type Reply = Observation;
 
     async fn run(self, service: &Service) -> Result<Observation> {
-        let (account, store, mut all) = (
-            service.node.accounts.get_or_create(&self.account),
-            service.store(),
-            Observation::default(),
-        );
+        let account = service.node.accounts.get_or_create(&self.account);
+        let store = service.store();
+        let mut all = Observation::default();
         if let Some(name) = &self.exchange {
             let produced = account
                 .exchanges
@@ -151,7 +149,8 @@ impl NodeCall for ObserveFlow {
 
 impl ObserveFlow {
     async fn observe_streams(&self, store: &Store, leader: &str) -> Result<Observation> {
-        let (streams, mut found) = (&store.streams, Observation::default());
+        let streams = &store.streams;
+        let mut found = Observation::default();
         let is_led = |stream: &StreamRef| streams.leader_location(stream) == LeaderLocation::Local;
         for (id, target) in &self.streams {
             let Some(stream) = streams.by_id(StreamId(*id)).filter(is_led) else {
@@ -253,10 +252,8 @@ impl ObserveFlow {
     }
 
     async fn observe_sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
-        let (mut found, count_until) = (
-            Observation::default(),
-            Instant::now() + clients::BACKLOG_COUNT_BUDGET,
-        );
+        let mut found = Observation::default();
+        let count_until = Instant::now() + clients::BACKLOG_COUNT_BUDGET;
         for subject in &self.subjects {
             let sessions = stored_subscribers(
                 &*service.mqtt,

@@ -124,10 +124,12 @@ impl<'a> Trace<'a> {
     }
 
     async fn enter(&mut self, service: &Service, query: &FlowQuery) -> Result<()> {
-        let (name, key) = (&query.name, query.key.as_deref().filter(|key| !key.is_empty()));
+        let name = &query.name;
+        let key = query.key.as_deref().filter(|key| !key.is_empty());
         let fields = front_http_common::parse_json(query.headers.as_deref().unwrap_or("{}").as_bytes())
             .map_err(|_| Kind::Invalid.with("headers must be a JSON object"))?;
-        let (table, mut encoded) = (front_clients::amqp::table(&fields)?, Vec::new());
+        let table = front_clients::amqp::table(&fields)?;
+        let mut encoded = Vec::new();
         let properties = Properties {
             headers: Table::new(&table).ok(),
             ..Properties::default()
@@ -212,7 +214,8 @@ impl<'a> Trace<'a> {
         properties: &Properties<'_>,
         headers: Bytes,
     ) -> Result<()> {
-        let (store, account) = (self.store, &self.principal.account().name);
+        let store = self.store;
+        let account = &self.principal.account().name;
         let resource = if name == topics::EXCHANGE {
             topics::subject_of(key.as_bytes())
         } else {
@@ -310,7 +313,8 @@ impl<'a> Trace<'a> {
     }
 
     fn append(&mut self, step: &Step, stream: &StreamRef) -> Option<()> {
-        let (store, subject) = (self.store, &step.subject[..]);
+        let store = self.store;
+        let subject = &step.subject[..];
         let topic = store
             .topics
             .scope(self.principal)
@@ -425,7 +429,8 @@ impl<'a> Trace<'a> {
         if self.partitions.contains_key(id) {
             return;
         }
-        let (scope, mut streams) = (self.store.topics.scope(self.principal), vec![stream.id().0]);
+        let scope = self.store.topics.scope(self.principal);
+        let mut streams = vec![stream.id().0];
         if let Some(topic) = topic {
             self.request.topics.insert(topic.name.clone(), id.to_owned());
             let partitions = (0..topic.partitions as i32)

@@ -88,7 +88,8 @@ fn assign_uniform(
 
 impl TopicAssignment {
     fn assign_ranges(&mut self) {
-        let (partitions, members) = (self.owners.len(), self.subscribers.len());
+        let partitions = self.owners.len();
+        let members = self.subscribers.len();
         for (partition, owner) in self.owners.iter_mut().enumerate() {
             *owner = Some(self.subscribers[partition * members / partitions]);
         }

@@ -57,7 +57,8 @@ fn stabilize(group: &mut AssignedGroup, all: &mut [Consumer], now: Instant) {
 }
 
 fn stable_two_member_group(change: impl Fn(&mut Beat)) -> (AssignedGroup, Vec<Consumer>, Instant) {
-    let (mut group, now) = (AssignedGroup::default(), Instant::now());
+    let mut group = AssignedGroup::default();
+    let now = Instant::now();
     let mut all = vec![Consumer::new("a", &["12"]), Consumer::new("b", &["12"])];
     all.iter_mut().for_each(|one| change(&mut one.0));
     stabilize(&mut group, &mut all, now);
@@ -99,7 +100,8 @@ fn range_assignor_gives_contiguous_partitions() {
 fn static_member_regains_its_assignment() {
     let (mut group, mut all, now) =
         stable_two_member_group(|request| request.instance = Some(request.member.clone()));
-    let (had, epoch) = (all[0].owned(), group.epoch);
+    let had = all[0].owned();
+    let epoch = group.epoch;
     let mut again = Consumer::new("z", &["12"]);
     again.0.instance = Some("a".to_owned());
     assert_eq!(
@@ -120,7 +122,8 @@ fn members_expire_on_session_or_revocation_timeout() {
         all[0].heartbeat(&mut group, now + later).unwrap();
     }
     assert_eq!(all[0].owned().len(), 12);
-    let (mut new, now) = (Consumer::new("c", &["12"]), now + SESSION);
+    let mut new = Consumer::new("c", &["12"]);
+    let now = now + SESSION;
     new.heartbeat(&mut group, now).unwrap();
     all[0].heartbeat(&mut group, now).unwrap();
     new.heartbeat(&mut group, now + Duration::from_secs(10)).unwrap();
@@ -155,7 +158,8 @@ proptest! {
     #[test]
     fn no_partition_has_two_owners_and_each_gets_one(steps in prop::collection::vec((0..4_usize, 0..9_usize), 0..80)) {
         let wishes: [&[&str]; 3] = [&["3"], &["7"], &["3", "7"]];
-        let (mut group, now) = (AssignedGroup::default(), Instant::now());
+        let mut group = AssignedGroup::default();
+        let now = Instant::now();
         let mut all = ["a", "b", "c", "d"].map(|member| Consumer::new(member, wishes[2]));
         let mut stored = group.to_stored();
         for (who, what) in steps {

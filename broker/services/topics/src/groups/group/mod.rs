@@ -328,7 +328,8 @@ impl Group {
                 && deadline.is_some_and(|deadline| now >= deadline)
                 && member.sync_responder.is_none()
         };
-        let (state, deadline) = (self.state, self.deadline);
+        let state = self.state;
+        let deadline = self.deadline;
         let expired = self.members.iter();
         let expired =
             expired.filter(|(_, member)| is_expired(member) || has_missed_sync(state, deadline, member));

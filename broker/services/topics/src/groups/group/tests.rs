@@ -121,7 +121,8 @@ impl Fixture {
 
     /// Forms a stable group of two members, and returns the leader first.
     fn stable_pair(&mut self) -> (TestMember, TestMember) {
-        let (mut one, mut two) = (TestMember::default(), TestMember::default());
+        let mut one = TestMember::default();
+        let mut two = TestMember::default();
         let receivers = [self.join(&mut one, &["a"]), self.join(&mut two, &["a"])];
         self.advance(300);
         let [first, second] = receivers.map(|mut receiver| receiver.try_recv().unwrap());
@@ -144,13 +145,15 @@ impl Fixture {
 #[test]
 fn members_that_start_together_are_one_generation() {
     let mut fixture = Fixture::new();
-    let (mut one, mut two) = (TestMember::default(), TestMember::default());
+    let mut one = TestMember::default();
+    let mut two = TestMember::default();
     let mut first = fixture.join(&mut one, &["a", "b"]);
     fixture.advance(100);
     let mut second = fixture.join(&mut two, &["b", "c"]);
     assert!(first.try_recv().is_err());
     fixture.advance(200);
-    let (first, second) = (first.try_recv().unwrap(), second.try_recv().unwrap());
+    let first = first.try_recv().unwrap();
+    let second = second.try_recv().unwrap();
     assert_eq!((first.generation, second.generation), (1, 1));
     assert_eq!(
         (first.protocol.as_deref(), &first.leader),
@@ -300,7 +303,8 @@ fn static_member_rejoins_without_a_rebalance() {
         instance: Some(name.to_owned()),
         ..TestMember::default()
     };
-    let (mut one, mut two) = (named("one"), named("two"));
+    let mut one = named("one");
+    let mut two = named("two");
     let mut receivers = [
         fixture.send_join(&one, &["a"], 9),
         fixture.send_join(&two, &["a"], 9),

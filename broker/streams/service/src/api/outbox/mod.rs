@@ -57,7 +57,8 @@ impl Streams {
         stream: &StreamRef,
         seq: u64,
     ) -> Result<(Vec<OutboxMessage>, u64), Error> {
-        let (id, mut seen) = (stream.id(), None);
+        let id = stream.id();
+        let mut seen = None;
         let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
             let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
@@ -138,7 +139,8 @@ fn unpack(
     };
     let before = last_seq.checked_sub(batch.messages.max(1).into())?;
     let mut part = u32::try_from(after.saturating_sub(before)).ok()?;
-    let (unpacked, mut messages) = (Unpacked::new(events, &batch, part), Vec::new());
+    let unpacked = Unpacked::new(events, &batch, part);
+    let mut messages = Vec::new();
     while let Some(ordinal) = unpacked.ordinal(part) {
         let seq = before + u64::from(part) + 1;
         if let Ok(EntryRecord::Message(native)) = find_record(&unpacked.entry, ordinal as usize) {

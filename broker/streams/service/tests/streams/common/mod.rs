@@ -493,7 +493,8 @@ impl Harness {
         cluster: Option<ClusterSetup>,
     ) -> Self {
         let storage = open_store(&dir, segment_bytes).await;
-        let (log, state) = (Arc::clone(&storage.log), Arc::clone(&storage.state));
+        let log = Arc::clone(&storage.log);
+        let state = Arc::clone(&storage.state);
         let (streams, recorder) = start(log, state, &options, &clock, cluster).await;
         exit::wait_for_store_threads_at_exit();
         Self {
@@ -557,7 +558,8 @@ impl Harness {
         let watermark = std::fs::read(self.dir.path().join("watermark")).unwrap();
         copy_dir(self.dir.path(), dir.path());
         std::fs::write(dir.path().join("watermark"), watermark).unwrap();
-        let (options, clock) = (self.options.clone(), Arc::clone(&self.clock));
+        let options = self.options.clone();
+        let clock = Arc::clone(&self.clock);
         let segment_bytes = self.segment_bytes;
         drop(self);
         Self::open(dir, options, clock, segment_bytes, None).await

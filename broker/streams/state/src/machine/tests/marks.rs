@@ -169,7 +169,8 @@ fn full_outbox_accepts_messages_passing_through_a_cycle_and_drops_returning_ones
 
 #[test]
 fn each_stream_deduplicates_a_shared_message_independently() {
-    let (mut harness, mut encoded) = (harness(), Vec::new());
+    let mut harness = harness();
+    let mut encoded = Vec::new();
     let conditions = Conditions {
         msg_id: b"id",
         ..Conditions::default()

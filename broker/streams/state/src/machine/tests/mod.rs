@@ -94,7 +94,8 @@ fn config(number: u16, id: StreamId) -> StreamConfig {
 
 impl Harness {
     fn new() -> Self {
-        let (log, state) = (Arc::new(Log::default()), Arc::new(State::default()));
+        let log = Arc::new(Log::default());
+        let state = Arc::new(State::default());
         let machine = open(&log, &state);
         Self {
             log,
@@ -403,7 +404,8 @@ impl Harness {
             let position = self.machine.with(|view| view.position(id, seq)).unwrap();
             assert_eq!(position.is_some(), model.messages.contains_key(&seq), "{seq}");
             let Some(position) = position else { continue };
-            let (message, expected) = (self.machine.load(&position).unwrap(), &model.messages[&seq]);
+            let message = self.machine.load(&position).unwrap();
+            let expected = &model.messages[&seq];
             assert_eq!((message.seq, message.timestamp_ns), (seq, expected.at_ns));
             assert_eq!(message.subject, expected.subject.as_bytes());
             assert_eq!(message.payload, expected.payload);
@@ -454,7 +456,8 @@ impl Harness {
         expected.sort_unstable();
         let last = self.run_query(number, |view| view.last_per_subject(id, &filters, from));
         assert_eq!(seqs(&last), expected);
-        let (mut last, mut next): (Vec<_>, Option<Vec<u8>>) = (Vec::new(), None);
+        let mut last: Vec<_> = Vec::new();
+        let mut next: Option<Vec<u8>> = None;
         loop {
             let step = |view: &mut View| view.last_per_subject_page(id, &filters, from, (next.as_deref(), 2));
             let (some, then) = self.run_query(number, step);
@@ -691,7 +694,9 @@ fn purge_step_is_independent_of_the_cache() {
 
 #[test]
 fn newest_message_ids_survive_the_limit() {
-    let (stream, window_ns, count) = (StreamId(1), 1_000_000, 100_000);
+    let stream = StreamId(1);
+    let window_ns = 1_000_000;
+    let count = 100_000;
     let mut rows = Rows::new(GROUP.0, Arc::new(State::default()));
     let mut ids = MsgIds::default();
     for seq in 1..=count {

@@ -211,7 +211,8 @@ impl Stream {
         if self.config.discard != Discard::Old {
             return;
         }
-        let (max_msgs, max_bytes) = (self.config.max_msgs, self.config.max_bytes);
+        let max_msgs = self.config.max_msgs;
+        let max_bytes = self.config.max_bytes;
         while (max_msgs > 0 && self.messages.len() as i64 > max_msgs)
             || (max_bytes > 0 && self.bytes() as i64 > max_bytes)
         {
@@ -290,7 +291,8 @@ impl Stream {
             }
         }
         consumer.raise_floor();
-        let (consumer, end) = (consumer.clone(), consumer.delivered.stream);
+        let end = consumer.delivered.stream;
+        let consumer = consumer.clone();
         let consumers = &self.consumers;
         let unacked = consumer.ack == AckPolicy::None;
         self.messages.retain(|seq, message| {

@@ -123,7 +123,8 @@ impl Move {
 
     /// Copies the deletions made after the interior deletion count `since`. Returns the current count.
     fn copy_deletions(&mut self, since: Option<u64>) -> Option<u64> {
-        let (outgoing, stream) = (self.outgoing, self.stream());
+        let outgoing = self.outgoing;
+        let stream = self.stream();
         for command in self
             .source
             .machine
@@ -152,7 +153,8 @@ impl Move {
     }
 
     fn finish(&mut self, mark: MsgIdWatermark, removals: Option<u64>) {
-        let (outgoing, stream) = (self.outgoing, self.stream());
+        let outgoing = self.outgoing;
+        let stream = self.stream();
         let from = self.prepare();
         self.copy(from, true);
         let last = |harness: &Harness| {
@@ -200,7 +202,8 @@ impl Move {
         } else {
             (command::MoveStep::Forget, command::MoveStep::Thaw)
         };
-        let (to, from) = (self.outgoing.step(to), self.outgoing.step(from));
+        let to = self.outgoing.step(to);
+        let from = self.outgoing.step(from);
         for _ in 0..2 {
             assert_eq!(apply_until_done(&mut self.target, &to), NOTHING_REMOVED);
             assert_eq!(apply_until_done(&mut self.source, &from), NOTHING_REMOVED);
@@ -436,7 +439,8 @@ fn wide_gap_is_preserved_by_a_move() {
     let seen = |harness: &Harness| {
         harness.machine.with(|view| {
             let stream = view.stream(StreamId(0)).unwrap();
-            let (msgs, last_seq) = (stream.msgs, stream.last_seq);
+            let msgs = stream.msgs;
+            let last_seq = stream.last_seq;
             (
                 msgs,
                 last_seq,

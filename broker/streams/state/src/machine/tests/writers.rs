@@ -79,7 +79,8 @@ fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) 
 
 #[test]
 fn records_are_stored_once_and_in_order() {
-    let (mut harness, last) = (Harness::with_streams(1), u32::MAX >> 1);
+    let mut harness = Harness::with_streams(1);
+    let last = u32::MAX >> 1;
     for (epoch, numbers, wanted) in [
         (1, (last, 3), Outcome::Stored { seq: 3 }),
         (1, (3, 1), refused(WriterRefusal::OutOfOrder)),
@@ -101,7 +102,8 @@ fn records_are_stored_once_and_in_order() {
 
 #[test]
 fn record_stored_before_format_2_is_deduplicated() {
-    let (mut harness, write) = (Harness::with_streams(1), write(WRITER, (0, 2), false));
+    let mut harness = Harness::with_streams(1);
+    let write = write(WRITER, (0, 2), false);
     assert_eq!(harness.store(&write.publish), Outcome::Stored { seq: 2 });
     assert_eq!(harness.store(&write), Outcome::Duplicate { seq: 2 });
 }
@@ -128,11 +130,15 @@ struct ModelWriter {
 proptest! {
     #[test]
     fn transactions_are_seen_whole_or_not_at_all(steps in prop::collection::vec((0..14_u8, 0..3_usize, 1..6_u32), 0..90)) {
-        let (mut harness, mut authors) = (Harness::with_streams(1), <[ModelWriter; 3]>::default());
+        let mut harness = Harness::with_streams(1);
+        let mut authors = <[ModelWriter; 3]>::default();
         // `there` maps the sequence of each message still in the stream to its producer timestamp.
-        let (mut there, mut start, mut last) = (BTreeMap::new(), 1, 0);
+        let mut there = BTreeMap::new();
+        let mut start = 1;
+        let mut last = 0;
         for (moves, (what, who, count)) in (1..).zip(steps) {
-            let (author, writer) = (&mut authors[who], Writer { id: who as u64, epoch: 0 });
+            let author = &mut authors[who];
+            let writer = Writer { id: who as u64, epoch: 0 };
             let write = write(writer, (author.next, count), true);
             match (what, &mut author.open) {
                 (0..7, None) => {
@@ -160,7 +166,8 @@ proptest! {
                     prop_assert_eq!(harness.apply_marker(writer, author.ended, MarkerKind::Abort), NOTHING_REMOVED);
                 }
                 (8, _) => {
-                    let (from, to) = (start + who as u64, start + u64::from(count));
+                    let from = start + who as u64;
+                    let to = start + u64::from(count);
                     there.retain(|seq, _| !(from..=to).contains(seq));
                     apply_until_done(&mut harness, &Command::Compact { stream: STREAM, ranges: vec![(from, to)], note: [1].into() });
                 }
@@ -192,14 +199,16 @@ proptest! {
 
     #[test]
     fn a_shared_message_stays_as_long_as_one_stream_has_it(order in Just(vec![0, 1, 2, 3]).prop_shuffle(), moved in 0..5_usize) {
-        let (mut harness, mut entry) = (Harness::with_streams(4), EntryBuilder::new(1));
+        let mut harness = Harness::with_streams(4);
+        let mut entry = EntryBuilder::new(1);
         let record = Record::Native(Native { subject: b"0", payload: b"shared", ..Native::default() });
         entry.push_with(|out| Publish { conditions: Conditions::default(), record }.encode(STREAM, out));
         for distance in 1..4 {
             entry.push_with(|out| Share { distance, subject: distance.to_string().as_bytes(), conditions: b"" }.encode(StreamId(distance as u64), out));
         }
         prop_assert_eq!(harness.apply(entry), vec![Outcome::Stored { seq: 1 }; 4]);
-        let (index, mut left) = (harness.index, BTreeSet::from_iter(order.clone()));
+        let index = harness.index;
+        let mut left = BTreeSet::from_iter(order.clone());
         let check = |harness: &Harness, stream: u64| {
             let message = harness.machine.load(&harness.positions(StreamId(stream))[0]).unwrap();
             assert_eq!((&message.subject[..], &message.payload[..]), (stream.to_string().as_bytes(), &b"shared"[..]));

@@ -485,7 +485,8 @@ mod tests {
     #[test]
     fn used_groups_cannot_be_removed_and_ids_are_not_reused() {
         let mut state = state(&[1]);
-        let (empty, used) = (add_group(&mut state, &[1]), add_group(&mut state, &[1]));
+        let empty = add_group(&mut state, &[1]);
+        let used = add_group(&mut state, &[1]);
         let create = MetaCommand::Create {
             account: "A".into(),
             group: used.id,
@@ -502,7 +503,8 @@ mod tests {
         let remove = |group| MetaCommand::RemoveGroup { group };
         assert!(state.apply(remove(used.id)).is_err());
         // A group that is the target of a move cannot be removed either.
-        let (id, to) = (record.id, empty.id);
+        let id = record.id;
+        let to = empty.id;
         let end = |move_id| MetaCommand::EndMove {
             id,
             move_id,

@@ -80,10 +80,8 @@ impl RecordStreamReader {
             Some(b'{') => {}
             Some(_) => return Err(Code::BAD_REQUEST.with_message("malformed JSON: expected an object")),
         }
-        let (length, limit) = (
-            self.scanner.scan(&self.buffer)?,
-            self.context.caller.config().max_body_bytes,
-        );
+        let length = self.scanner.scan(&self.buffer)?;
+        let limit = self.context.caller.config().max_body_bytes;
         if length.unwrap_or(self.buffer.len()) > limit {
             return Err(
                 Code::TOO_LARGE.with_message(format!("record is too large (rest.max_body is {limit} bytes)"))

@@ -98,7 +98,8 @@ pub(super) async fn submit(context: &Context, objects: Vec<Bytes>) -> PendingRec
 
 async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<PendingReceipts> {
     let topic = context.writable_topic(Code::UNKNOWN_TOPIC).await?;
-    let (mut records, mut encoders) = (Vec::new(), Encoders::new());
+    let mut records = Vec::new();
+    let mut encoders = Encoders::new();
     for object in objects {
         records.push(prepare(context, object, &mut encoders).await);
     }
@@ -239,7 +240,8 @@ impl PendingReceipts {
     pub(super) async fn outcomes(self) -> Vec<Result<Receipt>> {
         let mut stored = self.producing.wait_for_commit().await.into_iter();
         let complete = |receipt: Result<Receipt>| {
-            let (receipt, produced) = (receipt?, stored.next().ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)??);
+            let receipt = receipt?;
+            let produced = stored.next().ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)??;
             Ok(Receipt {
                 partition_id: produced.partition,
                 offset: produced.offset,

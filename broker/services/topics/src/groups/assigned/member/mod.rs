@@ -216,7 +216,8 @@ impl Member {
         held: &mut Partitions,
         now: Instant,
     ) -> Option<Box<Assignment>> {
-        let (owned, previous_len) = (reported_partitions(request), self.assigned.len());
+        let owned = reported_partitions(request);
+        let previous_len = self.assigned.len();
         let is_released = |(revoked, _): &mut (Partitions, _)| {
             owned.as_ref().is_some_and(|owned| owned.is_disjoint(revoked))
         };

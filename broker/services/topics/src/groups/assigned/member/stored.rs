@@ -71,7 +71,8 @@ impl Member {
             .topics
             .iter()
             .map(|topic| Some((TopicId::try_from(&*topic.topic_id).ok()?, topic.count)));
-        let (assigned, revoked) = (decode(stored.assigned)?, decode(stored.revoked)?);
+        let assigned = decode(stored.assigned)?;
+        let revoked = decode(stored.revoked)?;
         let rebalance = Duration::from_millis(stored.rebalance_ms.into());
         held.extend(assigned.union(&revoked));
         Some(Self {
