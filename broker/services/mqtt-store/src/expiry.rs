@@ -18,7 +18,7 @@ use crate::index::Index;
 use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
 use crate::message::now_ms;
 use crate::record::Record;
-use crate::store::{AccountStreams, Store};
+use crate::store::{AccountStreams, Store, StoredSession};
 use crate::will::Will;
 
 /// Maximum number of stored wills being published at once. The others wait for the next pass.
@@ -234,6 +234,39 @@ impl Store {
         {
             tracing::debug!(account, "failed to update a session record: {error}");
         }
+    }
+
+    /// Detaches a session from the connection that its record names, so that this connection can no longer replace the record.
+    ///
+    /// # Errors
+    /// [`Error::WrongLastSequence`] if the record has changed since it was read.
+    pub async fn detach(
+        &self,
+        account_streams: &AccountStreams,
+        subject: &[u8],
+        session: &mut StoredSession,
+    ) -> Result<(), Error> {
+        let record = &mut session.record;
+        // The detached record no longer identifies the failed node, so an obsolete will must be discarded now.
+        if record.will.as_ref().is_some_and(|will| will.retain) {
+            let row = self
+                .session_at(&account_streams.account.name, session.seq)
+                .await?;
+            let (stored, _) = row.ok_or(Error::NotAvailable)?;
+            if self
+                .seq_to_replace(account_streams, &stored, record)
+                .await?
+                .is_none()
+            {
+                record.will = None;
+            }
+        }
+        record.attached_process = 0;
+        record.detached_ms = now_ms();
+        session.seq = self
+            .rewrite_record(account_streams, (subject, session.seq), record)
+            .await?;
+        Ok(())
     }
 
     /// Overwrites a session's record, unless it has changed since it was read.

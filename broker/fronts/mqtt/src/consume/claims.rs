@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_mqtt_store::claims::{ID_PREFIX, SUBJECT};
-use mainstem_mqtt_store::message::{SHARED_FLAG, now_ms};
+use mainstem_mqtt_store::message::SHARED_FLAG;
 use mainstem_mqtt_store::store::{AccountStreams, MESSAGES, Store, StoredSession, session_subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
@@ -231,15 +231,8 @@ pub(crate) async fn resume(
     stored_session: &mut StoredSession,
 ) -> Result<(), Error> {
     if stored_session.record.attached_process != 0 && !stored_session.record.extension.claims.is_empty() {
-        stored_session.record.attached_process = 0;
-        stored_session.record.detached_ms = now_ms();
-        let subject = session_subject(client_id);
-        stored_session.seq = store
-            .rewrite_record(
-                account_streams,
-                (&subject, stored_session.seq),
-                &stored_session.record,
-            )
+        store
+            .detach(account_streams, &session_subject(client_id), stored_session)
             .await?;
     }
     let mut claims = JoinSet::new();
