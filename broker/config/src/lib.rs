@@ -7,7 +7,8 @@
 //! nothing, and must not depend on the server or the CLI.
 
 pub mod aliases;
-mod check;
+mod cross_checks;
+mod key_table;
 mod kind;
 mod leaves;
 pub mod nats_server;
@@ -20,7 +21,6 @@ mod report;
 mod samples;
 mod schema;
 mod secret;
-mod table;
 #[cfg(test)]
 mod tests;
 mod topic_filters;
@@ -184,7 +184,7 @@ impl Sources {
         if report.is_clean() {
             close_ports(&mut options, &report);
             normalize(&mut options);
-            check::disable_apis_with_taken_default_ports(&mut options);
+            cross_checks::disable_apis_with_taken_default_ports(&mut options);
             for (key, warning) in topic_filters::translate(&mut options.auth) {
                 options
                     .warnings
@@ -197,7 +197,7 @@ impl Sources {
                 options.warnings.push(warning);
             }
             options.warnings.extend(secret::warnings(&options.auth));
-            check::check(&options, &mut report);
+            cross_checks::check(&options, &mut report);
         }
         if !report.is_clean() {
             return Err(LoadError {
@@ -250,7 +250,7 @@ impl Sources {
 
 /// Renders the effective configuration as commented YAML that loads to the same options.
 pub fn effective_yaml(options: &Options) -> String {
-    print::yaml(&schema::entries(table::ROOT, options, &Options::default()))
+    print::yaml(&schema::entries(key_table::ROOT, options, &Options::default()))
 }
 
 /// Whether generated YAML is small enough to load as a configuration file.
@@ -297,7 +297,7 @@ pub fn nearest_key(typo: &str) -> Option<String> {
 
 fn default_entries() -> Vec<Entry> {
     let default = Options::default();
-    schema::entries(table::ROOT, &default, &default)
+    schema::entries(key_table::ROOT, &default, &default)
 }
 
 fn read_file(path: &Path) -> Result<String, LoadError> {
@@ -318,7 +318,7 @@ fn read_file(path: &Path) -> Result<String, LoadError> {
 
 fn read_document(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
     if variables.expand(&mut node, "", report) {
-        schema::read_section(table::ROOT, &node, "", options, report);
+        schema::read_section(key_table::ROOT, &node, "", options, report);
     }
 }
 
@@ -384,7 +384,7 @@ fn close_ports(options: &mut Options, report: &Report) {
     for http in &mut options.http {
         // Setting a port enables an HTTP API that is off by default, unless `enabled` is set explicitly.
         http.enabled |= http.port.is_some() && !report.is_given(&format!("{}.enabled", http.api.section()));
-        http.enabled &= !report.is_off(check::http_port_key(http.api));
+        http.enabled &= !report.is_off(cross_checks::http_port_key(http.api));
     }
     if report.is_off("kafka.external.port") {
         options.kafka.external = None;

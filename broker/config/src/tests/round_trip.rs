@@ -15,7 +15,7 @@ use crate::options::{AccountStreams, Options};
 use crate::report::{Origin, Report};
 use crate::secret;
 use crate::yaml::{self, Body, Name, Node};
-use crate::{default_entries, effective_yaml, schema, table, units};
+use crate::{default_entries, effective_yaml, key_table, schema, units};
 
 /// Strings that are hard to quote in YAML, and at least one that each validation rule accepts.
 const TEXTS: &[&str] = &[
@@ -126,7 +126,7 @@ fn random_options(mut seed: u64) -> Options {
                 body: Body::Map(vec![(name, inner)]),
             }
         });
-        schema::read_section(table::ROOT, &node, "", &mut options, &mut report);
+        schema::read_section(key_table::ROOT, &node, "", &mut options, &mut report);
     }
     assert!(report.is_clean(), "{:?}", report.lines());
     // Fill in the files that TLS requires.
@@ -143,7 +143,7 @@ fn parse_printed(yaml: &str) -> Options {
     let mut options = Options::default();
     let mut report = Report::default();
     let node = yaml::parse("printed", yaml).unwrap_or_else(|problem| panic!("{problem}\n{yaml}"));
-    schema::read_section(table::ROOT, &node, "", &mut options, &mut report);
+    schema::read_section(key_table::ROOT, &node, "", &mut options, &mut report);
     assert!(report.is_clean(), "{:?}\n{yaml}", report.lines());
     options
 }

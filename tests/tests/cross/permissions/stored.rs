@@ -19,7 +19,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
     let removals: [(&str, RouteRemoval); 5] = [
         ("mainstem.from", remove_capture),
         ("subject", remove_subject),
-        ("transform", remove_transform),
+        ("transform", store_then_remove_transform),
         ("source", |cell| {
             remove_origin(cell, |origin| json!({"sources": [origin]}))
         }),
@@ -86,7 +86,7 @@ fn remove_subject(cell: &Cell) -> Result<()> {
     keep_only_open_subject(cell, &mut admin)
 }
 
-fn remove_transform(cell: &Cell) -> Result<()> {
+fn store_then_remove_transform(cell: &Cell) -> Result<()> {
     let mut admin = Nats::connect(&cell.admin)?;
     let transform = json!({"src": cell.open_subject, "dest": cell.subject});
     admin.create_stream(

@@ -1,4 +1,4 @@
-// Mirrors the types of broker/ops/management/src/data.
+// Mirrors the types of broker/ops/management/src/message_ops.
 import type { Protocol, U64 } from "./objects";
 
 /** Where messages are read from. */

@@ -73,7 +73,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .merge(streams::routes())
         .merge(queues::routes())
         .merge(clients::routes())
-        .merge(crate::data::routes())
+        .merge(crate::message_ops::routes())
         .merge(crate::access::routes())
         .split_for_parts();
     let document = Bytes::from(add_shared_openapi_fields(json!(api)).to_string());

@@ -12,8 +12,8 @@ use mainstem_core::{Subscription, address};
 use super::graph::{Link, node_id};
 use super::observe::{MAX_LISTED, Observation, ObserveFlow};
 use crate::Service;
-use crate::data::lossy_text;
-use crate::data::model::{FlowKind, FlowNode};
+use crate::message_ops::lossy_text;
+use crate::message_ops::model::{FlowKind, FlowNode};
 use crate::model::{Protocol, U64};
 
 /// Time budget for counting session backlogs. Counting can be slow, so later sessions may get no lag value.

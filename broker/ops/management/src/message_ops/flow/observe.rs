@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::clients::{self, shared_subscription};
 use super::graph::{Link, node_id};
 use crate::calls::NodeCall;
-use crate::data::lossy_text;
-use crate::data::model::{FlowKind, FlowNode};
+use crate::message_ops::lossy_text;
+use crate::message_ops::model::{FlowKind, FlowNode};
 use crate::model::{Protocol, U64};
 use crate::{Result, Service, Store};
 

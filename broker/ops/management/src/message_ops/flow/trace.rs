@@ -19,9 +19,9 @@ use wire_amqp::{Properties, Table};
 use super::ObserveFlow;
 use super::graph::{Graph, Link};
 use super::observe::StreamTarget;
-use crate::data::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
-use crate::data::publish::exchange_and_key;
-use crate::data::{authorize, lossy_text, require};
+use crate::message_ops::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
+use crate::message_ops::publish::exchange_and_key;
+use crate::message_ops::{authorize, lossy_text, require};
 use crate::model::Protocol;
 use crate::{Kind, Result, Service, Store};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::data::model::{Flow, FlowEdge, FlowKind, FlowNode};
+use crate::message_ops::model::{Flow, FlowEdge, FlowKind, FlowNode};
 
 const MAX_NODES: usize = 2000;
 
