@@ -5,7 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use wire_kafka::{Batch, BatchBuilder, HEADER_BYTES, Records, Seen};
+use wire_kafka::{Batch, BatchBuilder, HEADER_BYTES, NextRecord, Records};
 
 fuzz_target!(|data: &[u8]| {
     let _ = Batch::read(data);
@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
     let mut seen = 0;
     while let Ok(Some(record)) = records.next() {
         seen += 1;
-        if let Seen::Record(record) = record {
+        if let NextRecord::Record(record) = record {
             record.headers().for_each(drop);
         }
     }

@@ -35,12 +35,12 @@ fuzz_target!(|data: &[u8]| {
         match packet {
             Packet::Connect(connect) => {
                 version = Some(connect.version);
-                assert!(only_user_properties(&connect.user));
+                assert!(only_user_properties(&connect.user_properties));
             }
             Packet::Publish(message) => parses_again(&message, version.unwrap()),
             Packet::Subscribe(subscribe) => {
                 assert!(subscribe.filters().count() > 0);
-                assert!(only_user_properties(&subscribe.user));
+                assert!(only_user_properties(&subscribe.user_properties));
             }
             Packet::Unsubscribe(unsubscribe) => assert!(unsubscribe.filters().count() > 0),
             _ => {}

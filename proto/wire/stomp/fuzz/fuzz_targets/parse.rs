@@ -8,7 +8,7 @@
 use libfuzzer_sys::fuzz_target;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
-const PAYLOAD_BYTES: Limits = Limits {
+const LARGE: Limits = Limits {
     max_frame_bytes: 1 << 20,
     max_line_bytes: 1 << 10,
     max_headers: 100,
@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
         0 => None,
         version => Some(Version::ALL[usize::from(version) - 1]),
     };
-    let limits = if switches & 4 == 0 { PAYLOAD_BYTES } else { SMALL };
+    let limits = if switches & 4 == 0 { LARGE } else { SMALL };
     let whole = parse_all(wire, version, limits, wire.len().max(1));
     assert_eq!(parse_all(wire, version, limits, usize::from(*step) + 1), whole);
 });
@@ -38,7 +38,7 @@ fn parse_all(wire: &[u8], version: Option<Version>, limits: Limits, step: usize)
     let mut parser = Parser::new(limits);
     let mut agreed = version;
     if let Some(version) = version {
-        parser.connected(version, limits);
+        parser.on_connected(version, limits);
     }
     let mut parsed = Vec::new();
     let mut start = 0;
@@ -50,7 +50,7 @@ fn parse_all(wire: &[u8], version: Option<Version>, limits: Limits, step: usize)
                 parsed.push(format!("{frame:?}"));
                 if matches!(frame.command, Command::Connect | Command::Stomp) {
                     let version = frame.version().unwrap_or(Version::V1_2);
-                    parser.connected(version, limits);
+                    parser.on_connected(version, limits);
                     agreed = Some(version);
                 } else if agreed == Some(Version::V1_2) {
                     reads_again(&frame);
@@ -89,7 +89,7 @@ fn reads_again(frame: &Frame<'_>) {
         max_headers: usize::MAX,
     };
     let mut parser = Parser::new(limits);
-    parser.connected(version, limits);
+    parser.on_connected(version, limits);
     let Ok(Parsed::Frame(again, len)) = parser.parse(&wire) else {
         panic!("{frame:?} is written as {wire:x?}");
     };
