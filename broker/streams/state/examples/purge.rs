@@ -1,5 +1,5 @@
 //! Measures how long a group is blocked by a bulk removal of messages that each have their own subject: `cargo run --release -p
-//! mainstem-streams --example purge [messages]`.
+//! mainstem-streams-state --example purge [messages]`.
 
 use std::error::Error;
 use std::sync::Arc;
