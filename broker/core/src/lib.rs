@@ -30,7 +30,6 @@ mod route;
 mod route_cache;
 pub mod subject;
 mod subscription;
-mod sync;
 mod tap;
 mod trace;
 mod worker;
