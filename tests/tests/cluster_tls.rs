@@ -1,14 +1,11 @@
 //! Tests of mutual TLS between cluster nodes.
 
-#[allow(dead_code)] // This file uses only part of the module.
-mod common;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use crate::certificates::CertificateAuthority;
 use anyhow::{Result, ensure};
-use common::CertificateAuthority;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use serde_json::json;

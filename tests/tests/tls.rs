@@ -1,9 +1,7 @@
 //! TLS: client verification, mapping of certificates to users, and isolation from slow handshakes.
 
-mod common;
-
+use crate::certificates::{CertificateAuthority, TlsWire};
 use anyhow::{Context, Result, ensure};
-use common::{CertificateAuthority, TlsWire};
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::watch::{get_json, open_files, start_monitored_broker, until, until_open_files};
 use mainstem_tests::wire::Wire;

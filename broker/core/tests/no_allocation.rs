@@ -1,6 +1,8 @@
 //! Checks, with a counting allocator, that routing a cached subject does not allocate per message.
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "this program uses only part of the module")]
+#[path = "delivery/common/mod.rs"]
 mod common;
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,6 +1,8 @@
 //! Accepting without free file descriptors. A separate test binary, because it exhausts them for the whole process.
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "this program uses only part of the module")]
+#[path = "net/common.rs"]
 mod common;
 
 use std::fs::File;

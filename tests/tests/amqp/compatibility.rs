@@ -7,7 +7,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{start, start_cluster};
 use serde_json::json;
 
-use crate::operate::{run_json, run_ok};
+use crate::amqp::operate::{run_json, run_ok};
 
 fn run_pika_checks(server: &Server, vhost: &str, checks: &[&str]) -> Result<()> {
     let url = format!("amqp://guest:guest@{}/{vhost}", address(server)?);

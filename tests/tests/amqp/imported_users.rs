@@ -6,7 +6,7 @@ use mainstem_tests::stomp::start;
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::operate::run_ok;
+use crate::amqp::operate::run_ok;
 
 #[tokio::test]
 async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {

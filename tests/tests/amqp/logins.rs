@@ -6,7 +6,7 @@ use mainstem_tests::server::Signal;
 use mainstem_tests::stomp::start;
 use tokio::net::TcpStream;
 
-use crate::common::CertificateAuthority;
+use crate::certificates::CertificateAuthority;
 
 const USERS: &str = "
 auth:

@@ -9,7 +9,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 
-use crate::peer::{Mosquitto, bridge_yaml, bridges};
+use crate::bridges::peer::{Mosquitto, bridge_yaml, bridges};
 
 const NODES: u16 = 3;
 const MESSAGE_COUNT: usize = 100;

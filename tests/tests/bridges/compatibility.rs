@@ -6,11 +6,11 @@ use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Publish, Wire};
 use serde_json::Value;
 
-use crate::peer::{
+use crate::bridges::peer::{
     BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, retained_messages, send, start_connected,
     subscriber, until_connected, until_status,
 };
-use crate::proxy::Proxy;
+use crate::bridges::proxy::Proxy;
 
 const VERSION_SETTINGS: [&str; 2] = ["version: 5,", "version: 3.1.1,"];
 const CONNECT: u8 = 1;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use mainstem_tests::binaries;
 use mainstem_tests::mqtt::Publish;
 
-use crate::peer::{Mosquitto, assert_forwarded, send, start_connected, subscriber};
+use crate::bridges::peer::{Mosquitto, assert_forwarded, send, start_connected, subscriber};
 
 /// Runs the converter on a mosquitto configuration. Returns its exit code, stdout and stderr.
 fn convert(config: &str) -> Result<(Option<i32>, String, String)> {

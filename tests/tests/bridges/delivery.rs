@@ -8,7 +8,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::peer::{
+use crate::bridges::peer::{
     BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, send, start_connected, subscriber, until_status,
 };
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 
-use crate::peer::{Mosquitto, bridge_yaml, start_connected, subscriber};
+use crate::bridges::peer::{Mosquitto, bridge_yaml, start_connected, subscriber};
 
 const PREFIXED_TOPICS: &str = "{filter: \"a/#\", direction: out, qos: 2, remote_prefix: site/}, \
                         {filter: \"b/+\", direction: in, qos: 2, local_prefix: hub/}";

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::watch;
 
-use crate::common::CertificateAuthority;
-use crate::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
+use crate::bridges::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
+use crate::certificates::CertificateAuthority;
 
 #[tokio::test]
 async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {

@@ -5,7 +5,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::Signal;
 use mainstem_tests::watch;
 
-use crate::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
+use crate::bridges::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
 
 #[tokio::test]
 async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {

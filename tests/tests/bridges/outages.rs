@@ -6,8 +6,8 @@ use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 
-use crate::peer::{Mosquitto, bridge_yaml, send, start_connected, subscriber, until_connected};
-use crate::proxy::Proxy;
+use crate::bridges::peer::{Mosquitto, bridge_yaml, send, start_connected, subscriber, until_connected};
+use crate::bridges::proxy::Proxy;
 
 const MESSAGE_COUNT: usize = 300;
 

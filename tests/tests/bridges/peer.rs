@@ -12,7 +12,7 @@ use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 use serde_json::Value;
 
-use crate::proxy::Proxy;
+use crate::bridges::proxy::Proxy;
 
 /// A mosquitto process that keeps its port across restarts.
 pub struct Mosquitto {

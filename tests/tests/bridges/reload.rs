@@ -13,11 +13,11 @@ use mainstem_tests::watch;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::peer::{
+use crate::bridges::peer::{
     Mosquitto, assert_forwarded, bridge_yaml, bridges, start_connected, subscriber, until_connected,
     until_status,
 };
-use crate::proxy::Proxy;
+use crate::bridges::proxy::Proxy;
 
 const USERS: &str =
     "auth:\n  users:\n    - {name: m, password: m}\n    - {name: sys, password: sys, account: $SYS}\n";

@@ -8,11 +8,11 @@ use mainstem_tests::mqtt::{Broker, Publish};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 
-use crate::peer::{
+use crate::bridges::peer::{
     BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, send, start_connected, subscriber,
     until_connected, until_status,
 };
-use crate::proxy::Proxy;
+use crate::bridges::proxy::Proxy;
 
 const CONNECT: u8 = 1;
 const CONNACK: u8 = 2;

@@ -9,7 +9,9 @@ use mainstem_tests::mqtt::Publish;
 use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::watch::POLL_INTERVAL;
 
-use crate::peer::{BridgedPair, assert_forwarded, retained_messages, send, subscriber, until_status};
+use crate::bridges::peer::{
+    BridgedPair, assert_forwarded, retained_messages, send, subscriber, until_status,
+};
 
 const TOPICS: &str = "{filter: \"out/#\", direction: out, qos: 2}, {filter: \"in/#\", direction: in, qos: 2}, {filter: \"both/#\", qos: 2}";
 /// Topic prefixes, each with the side that writes to it (0 local, 1 remote).

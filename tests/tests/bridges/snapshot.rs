@@ -8,11 +8,11 @@ use anyhow::Result;
 use mainstem_tests::mqtt::{Login, Publish};
 use mainstem_tests::server::WAIT_TIMEOUT;
 
-use crate::peer::{
+use crate::bridges::peer::{
     BridgedPair, Mosquitto, assert_forwarded, bridge_yaml, retained_messages, send, start_connected,
     subscriber, until_status,
 };
-use crate::proxy::Proxy;
+use crate::bridges::proxy::Proxy;
 
 const VERSION_SETTINGS: [&str; 2] = ["version: 5,", "version: 3.1.1,"];
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";

@@ -9,7 +9,7 @@ use mainstem_tests::watch;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::peer::{Mosquitto, bridge_yaml};
+use crate::bridges::peer::{Mosquitto, bridge_yaml};
 
 /// Script that generates the test certificates. Without extensions, OpenSSL before 3.2 issues X.509 version 1.
 const CERTIFICATE_SCRIPT: &str = r#"

@@ -9,8 +9,8 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Violation};
-use crate::stream::acked_sequence;
+use crate::crash::findings::{Findings, Violation};
+use crate::crash::stream::acked_sequence;
 
 const STREAM: &str = "KV_crash";
 const KEY_COUNT: u64 = 5;

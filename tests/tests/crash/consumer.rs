@@ -8,8 +8,8 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Message;
 use serde_json::json;
 
-use crate::findings::{Findings, Violation};
-use crate::producer::STREAM;
+use crate::crash::findings::{Findings, Violation};
+use crate::crash::producer::STREAM;
 
 const CONSUMER_NAME: &str = "worker";
 const SECOND: u64 = 1_000_000_000;

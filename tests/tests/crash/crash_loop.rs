@@ -12,12 +12,12 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 
-use crate::bucket::Bucket;
-use crate::consumer::ConsumerWorkload;
-use crate::deletions::DeletionWorkload;
-use crate::findings::{Findings, RunSummary, Violation};
-use crate::producer::{Producer, StreamContents};
-use crate::weak_durability::WeakDurabilityWorkload;
+use crate::crash::bucket::Bucket;
+use crate::crash::consumer::ConsumerWorkload;
+use crate::crash::deletions::DeletionWorkload;
+use crate::crash::findings::{Findings, RunSummary, Violation};
+use crate::crash::producer::{Producer, StreamContents};
+use crate::crash::weak_durability::WeakDurabilityWorkload;
 
 /// Kind of crash to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

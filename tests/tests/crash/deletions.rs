@@ -7,8 +7,8 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Violation};
-use crate::stream;
+use crate::crash::findings::{Findings, Violation};
+use crate::crash::stream;
 
 const STREAM: &str = "scrap";
 const MESSAGE_DELETE_FAILED: u64 = 10057;

@@ -7,8 +7,8 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Violation};
-use crate::stream;
+use crate::crash::findings::{Findings, Violation};
+use crate::crash::stream;
 
 pub const STREAM: &str = "log";
 /// Maximum unacknowledged publishes per producer.

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use mainstem_tests::jetstream::Api;
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Violation};
-use crate::stream;
+use crate::crash::findings::{Findings, Violation};
+use crate::crash::stream;
 
 const ASYNC_STREAM: &str = "loose";
 const MEMORY_STREAM: &str = "ram";

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Protocol, retry};
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers};
+use crate::cross::brokers::{ADMIN, Brokers};
 
 // Each byte string logs in and starts a large message without finishing it.
 const NATS_PARTIAL_PUBLISH: &[u8] = b"CONNECT {}\r\nPUB a 1000000\r\n";

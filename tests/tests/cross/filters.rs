@@ -5,7 +5,7 @@ use mainstem_tests::protocols::{Client, Message, Mqtt, Nats, retry};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers, user};
+use crate::cross::brokers::{ADMIN, Brokers, user};
 
 #[test]
 fn a_large_filter_set_selects_the_same_messages_as_a_small_one() -> Result<()> {

@@ -9,7 +9,7 @@ use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::brokers::{ADMIN, Brokers, user};
+use crate::cross::brokers::{ADMIN, Brokers, user};
 
 /// A user that is restricted to the subjects and topics under `open`.
 const GUEST: &str = "guest";

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Property, Protocol, Stomp};
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
 
 const SERVICE_USER: &str = "service";
 

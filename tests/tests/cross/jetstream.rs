@@ -5,7 +5,7 @@ use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, retry};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::brokers::{ADMIN, Brokers, user};
+use crate::cross::brokers::{ADMIN, Brokers, user};
 
 pub fn config(permissions: Option<Value>) -> Value {
     let mut app = user("app");

@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use mainstem_tests::protocols::{Client, Endpoint, Kafka, Message, Protocol, is_timeout, retry};
 use serde_json::{Value, json};
 
-use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
 
 fn config(limits: Value, has_streams: bool) -> Value {
     let mut users = vec![user(ADMIN)];

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Property, Protocol, retry};
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
 
 const KEY: &str = "device7";
 const EXPIRY_MS: u64 = 3_600_000;

@@ -5,8 +5,8 @@ use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers, user};
-use crate::jetstream::{config, is_permissions_violation};
+use crate::cross::brokers::{ADMIN, Brokers, user};
+use crate::cross::jetstream::{config, is_permissions_violation};
 
 #[test]
 fn every_protocol_is_transformed_and_republished_to_every_protocol() -> Result<()> {

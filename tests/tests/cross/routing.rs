@@ -12,7 +12,7 @@ use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
 
 const FILTER: &str = "orders.>";
 const SUBJECT: &str = "orders.new";

@@ -5,8 +5,8 @@ use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::brokers::{ADMIN, Brokers};
-use crate::jetstream::{config, is_permissions_violation};
+use crate::cross::brokers::{ADMIN, Brokers};
+use crate::cross::jetstream::{config, is_permissions_violation};
 
 const PAST_SCHEDULE: &str = "@at 2001-01-01T00:00:00Z";
 

@@ -9,7 +9,7 @@ use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{kafka, watch};
 use serde_json::{Value, json};
 
-use crate::rest::{create_subscribed_instance, create_topic, produce};
+use crate::http::rest::{create_subscribed_instance, create_topic, produce};
 
 /// Each HTTP port, with a path that supports GET.
 pub const HTTP_PORTS: [(&str, &str); 6] = [

@@ -5,8 +5,8 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::json;
 
-use crate::availability::HTTP_PORTS;
-use crate::rest::create_topic;
+use crate::http::availability::HTTP_PORTS;
+use crate::http::rest::create_topic;
 
 #[test]
 fn the_header_limit_is_exact_on_every_port() -> Result<()> {

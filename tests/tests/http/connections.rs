@@ -1,9 +1,5 @@
 //! Tests of behavior common to the three HTTP APIs: authentication, origin checks, TLS and limits.
 
-#[allow(dead_code, reason = "shared by several test programs")]
-#[path = "../common/mod.rs"]
-mod certificates;
-
 use std::io::Read as _;
 
 use anyhow::{Result, ensure};
@@ -14,7 +10,7 @@ use mainstem_tests::{kafka, watch};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::rest::{create_subscribed_instance, create_topic, produce};
+use crate::http::rest::{create_subscribed_instance, create_topic, produce};
 
 fn await_connections(server: &Server, count: usize) -> Result<()> {
     retry(WAIT_TIMEOUT, || {
@@ -171,7 +167,7 @@ fn stalled_clients_are_disconnected() -> Result<()> {
 
 #[tokio::test]
 async fn a_client_certificate_names_the_user() -> Result<()> {
-    let authority = certificates::CertificateAuthority::new()?;
+    let authority = crate::certificates::CertificateAuthority::new()?;
     let [cert, key, ca] = ["server.pem", "server.key", "ca.pem"].map(|name| authority.path(name));
     let config = json!({
         "rest": {"tls": {"cert_file": cert, "key_file": key, "ca_file": ca, "verify_and_map": true, "timeout": "30s"}},

@@ -5,7 +5,7 @@ use mainstem_tests::jetstream::{Api, consumer_config, start};
 use mainstem_tests::operator;
 use serde_json::{Value, json};
 
-use crate::support::{request, retry};
+use crate::jetstream_features::support::{request, retry};
 
 async fn next_advisory(api: &mut Api, sid: &str) -> Result<Value> {
     Ok(serde_json::from_slice(&api.next(sid).await?.payload)?)

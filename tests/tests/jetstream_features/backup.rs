@@ -11,8 +11,8 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
 
-use crate::sources::{await_info, configure_stream};
-use crate::support::{self, Disruption};
+use crate::jetstream_features::sources::{await_info, configure_stream};
+use crate::jetstream_features::support::{self, Disruption};
 
 const ACCOUNTS: &str = r#"accounts {
     $SYS { users: [{user: sys, password: sys}] }

@@ -5,7 +5,7 @@ use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::{Api, encode_publish, start};
 use serde_json::{Value, json};
 
-use crate::support::{self, Disruption};
+use crate::jetstream_features::support::{self, Disruption};
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 

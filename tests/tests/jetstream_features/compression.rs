@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::{Api, start};
 use mainstem_tests::server::Signal;
 use serde_json::json;
 
-use crate::support;
+use crate::jetstream_features::support;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 

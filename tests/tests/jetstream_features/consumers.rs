@@ -6,7 +6,7 @@ use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, payload_te
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
-use crate::support::{self, Disruption, request, retry};
+use crate::jetstream_features::support::{self, Disruption, request, retry};
 
 const FOREVER: &str = "9999-01-01T00:00:00Z";
 const HOUR_NS: u64 = 3_600_000_000_000;

@@ -10,8 +10,8 @@ use mainstem_tests::jetstream::{self, Api, numbered_payloads};
 use mainstem_tests::server::{Launch, Server};
 use serde_json::{Value, json};
 
-use crate::sources::{await_info, configure_stream, get_message};
-use crate::support::{self, Disruption};
+use crate::jetstream_features::sources::{await_info, configure_stream, get_message};
+use crate::jetstream_features::support::{self, Disruption};
 
 fn start_origin() -> Result<Server> {
     let program = std::env::var_os("MIGRATE_FROM").map_or_else(binaries::broker, |path| Ok(path.into()))?;

@@ -6,8 +6,8 @@ use mainstem_tests::jetstream::{Api, start, stream_config};
 use mainstem_tests::watch::until_metric;
 use serde_json::{Value, json};
 
-use crate::sources::await_info;
-use crate::support::{self, Disruption};
+use crate::jetstream_features::sources::await_info;
+use crate::jetstream_features::support::{self, Disruption};
 
 async fn await_messages(api: &mut Api, stream: &str, count: u64) -> Result<()> {
     support::retry("the stream has all messages", async || {

@@ -6,7 +6,7 @@ use mainstem_tests::jetstream::{self, Api, numbered_payloads};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
-use crate::support::{self, Disruption};
+use crate::jetstream_features::support::{self, Disruption};
 
 pub async fn configure_stream(api: &mut Api, verb: &str, name: &str, mut config: Value) -> Result<Value> {
     config["name"] = name.into();

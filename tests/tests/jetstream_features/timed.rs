@@ -6,7 +6,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
-use crate::support::{self, Disruption};
+use crate::jetstream_features::support::{self, Disruption};
 
 const HOUR_NS: u64 = 3_600_000_000_000;
 

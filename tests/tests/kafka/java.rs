@@ -8,7 +8,7 @@ use mainstem_tests::clients::Client;
 use mainstem_tests::kafka::{addresses, bootstrap_servers, on_standalone_and_cluster, run, start_cluster};
 use mainstem_tests::server::Signal;
 
-use crate::common::reload;
+use crate::kafka::common::reload;
 
 fn java_command() -> Result<Command> {
     let libraries = std::env::var("KAFKA_LIBRARIES").context("run `make test-kafka-tools`")?;

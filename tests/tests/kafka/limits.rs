@@ -14,9 +14,9 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::common::{encode_array, encode_i32s, encode_string, endpoint, fetch_request, reload};
-use crate::malformed::gzip_batch;
-use crate::users::login;
+use crate::kafka::common::{encode_array, encode_i32s, encode_string, endpoint, fetch_request, reload};
+use crate::kafka::malformed::gzip_batch;
+use crate::kafka::users::login;
 
 const MEMORY_LIMIT_BYTES: u64 = 1 << 30;
 const MESSAGE_TOO_LARGE: i16 = 10;

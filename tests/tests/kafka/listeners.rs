@@ -8,7 +8,7 @@ use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
 use crate::certificates::CertificateAuthority;
-use crate::common::reload;
+use crate::kafka::common::reload;
 
 const HOST: &str = "127.0.0.1";
 /// Listener names, as in the ports file.

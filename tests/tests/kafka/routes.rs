@@ -9,7 +9,7 @@ use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::common::{await_metric, endpoint, reload};
+use crate::kafka::common::{await_metric, endpoint, reload};
 
 /// Runs checks of `clients/python/kafka_routes.py`, with the protocols spread over the nodes.
 fn run_python_checks(checks: &[&str]) -> Result<()> {

@@ -6,7 +6,7 @@ use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
-use crate::common::{encode_array, encode_i32s, encode_string, fetch_request, reload};
+use crate::kafka::common::{encode_array, encode_i32s, encode_string, fetch_request, reload};
 
 const USERS: &str = "
 auth:

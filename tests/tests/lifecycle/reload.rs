@@ -6,7 +6,7 @@ use mainstem_tests::watch::{start_monitored_broker, start_with_yaml};
 use mainstem_tests::wire::{Frame, Wire};
 use tokio::time::timeout;
 
-use crate::await_info;
+use crate::lifecycle::await_info;
 
 const KEPT_USER: &str = r#""user":"stays","pass":"p""#;
 const REMOVED_USER: &str = r#""user":"goes","pass":"p""#;

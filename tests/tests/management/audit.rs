@@ -5,8 +5,8 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::{Value, json};
 
-use crate::access::USERS;
-use crate::support::{Api, cli};
+use crate::management::access::USERS;
+use crate::management::support::{Api, cli};
 
 #[test]
 fn requests_without_a_role_are_only_logged() -> Result<()> {

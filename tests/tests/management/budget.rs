@@ -10,7 +10,7 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::{kafka, watch};
 use serde_json::json;
 
-use crate::support::Api;
+use crate::management::support::Api;
 
 const CONFIG: &str = "
 limits: {request_budget: 8MiB}

@@ -6,7 +6,7 @@ use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, re
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{Api, endpoint, first_item_field};
+use crate::management::support::{Api, endpoint, first_item_field};
 
 #[test]
 fn per_protocol_message_counts_survive_a_disconnect() -> Result<()> {

@@ -6,7 +6,7 @@ use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::{cluster, http, kafka};
 use serde_json::{Value, json};
 
-use crate::support::{Api, endpoint, first_item_field, json_contains};
+use crate::management::support::{Api, endpoint, first_item_field, json_contains};
 
 #[test]
 fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<()> {

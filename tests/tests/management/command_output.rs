@@ -6,8 +6,8 @@ use mainstem_tests::protocols::{Client, Kafka, Message};
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
-use crate::commands::{run, run_json, run_ok};
-use crate::support::endpoint;
+use crate::management::commands::{run, run_json, run_ok};
+use crate::management::support::endpoint;
 
 #[test]
 fn json_keeps_the_binary_headers_of_a_record() -> Result<()> {

@@ -6,7 +6,7 @@ use mainstem_tests::kafka;
 use mainstem_tests::server::Server;
 use serde_json::{Value, json};
 
-use crate::support::{cli, json_contains};
+use crate::management::support::{cli, json_contains};
 
 /// Creates a queue and an exchange named `old`, and returns definitions that redeclare them with different settings, along with
 /// new entities.

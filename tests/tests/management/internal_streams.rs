@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::{http, kafka};
 use serde_json::json;
 
-use crate::commands::{run_failing, run_json, run_ok};
+use crate::management::commands::{run_failing, run_json, run_ok};
 
 #[test]
 fn internal_streams_are_removed_only_with_the_override() -> Result<()> {

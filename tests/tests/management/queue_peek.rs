@@ -5,7 +5,7 @@ use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::operator::until;
 use mainstem_tests::stomp::{start, start_cluster};
 
-use crate::commands::{run_failing, run_json, run_ok};
+use crate::management::commands::{run_failing, run_json, run_ok};
 
 #[test]
 fn a_peek_is_not_a_delivery() -> Result<()> {

@@ -7,7 +7,7 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::{amqp, kafka};
 use serde_json::{Value, json};
 
-use crate::access::USERS;
+use crate::management::access::USERS;
 
 const PUBLISH_PATH: &str = "/api/exchanges/%2F/amq.default/publish";
 

@@ -7,7 +7,7 @@ use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Nats};
 use serde_json::{Value, json};
 
-use crate::support::{Api, endpoint, first_item_field, percent_encode};
+use crate::management::support::{Api, endpoint, first_item_field, percent_encode};
 
 #[test]
 fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {

@@ -8,8 +8,8 @@ use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::bursts::encode_publish_burst;
-use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
+use crate::mqtt::bursts::encode_publish_burst;
+use crate::mqtt::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
 /// Starts three nodes. Returns the cluster and its node indexes, with the leader of `$MQTT_msgs` first.
 async fn start() -> Result<(Cluster, [usize; 3])> {

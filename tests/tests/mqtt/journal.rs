@@ -8,7 +8,7 @@ use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
+use crate::mqtt::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
 const SUBSCRIPTION_COUNT: usize = 100;
 

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, frame, id, text};
 
-use crate::permissions::reload;
+use crate::mqtt::permissions::reload;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 const PACKET_TOO_LARGE: u8 = 0x95;

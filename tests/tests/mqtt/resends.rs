@@ -8,7 +8,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire};
 use serde_json::json;
 
-use crate::cluster::{MQTT_LISTEN_CONFIG, addresses};
+use crate::mqtt::cluster::{MQTT_LISTEN_CONFIG, addresses};
 
 const PUBACK: u8 = 4;
 

@@ -98,7 +98,7 @@ async fn limits_and_removed_sessions_release_messages() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_cluster_expires_only_the_sessions_that_are_due() -> Result<()> {
-    let mut cluster = Cluster::start_with(3, crate::cluster::MQTT_LISTEN_CONFIG).await?;
+    let mut cluster = Cluster::start_with(3, crate::mqtt::cluster::MQTT_LISTEN_CONFIG).await?;
     let absent = Login::v5("absent").persistent();
     subscribe_and_leave(cluster.node(0), &absent, "a/#").await?;
     subscribe_and_leave(cluster.node(1), &Login::v5("expiring").persistent_for(5), "#").await?;

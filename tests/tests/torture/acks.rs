@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::run_state::{Findings, Violation};
+use crate::torture::run_state::{Findings, Violation};
 
 /// Logical timestamp that orders pulls and confirmations.
 pub type LogicalTime = u64;

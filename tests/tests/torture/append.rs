@@ -11,7 +11,7 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
-use crate::run_state::{RunState, Violation, login, with_timeout};
+use crate::torture::run_state::{RunState, Violation, login, with_timeout};
 
 pub const STREAM: &str = "log";
 /// Maximum number of unacknowledged publishes per producer.

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::append::{self, Producer, PublishOutcome};
-use crate::run_state::{Findings, Violation};
+use crate::torture::append::{self, Producer, PublishOutcome};
+use crate::torture::run_state::{Findings, Violation};
 
 /// A message read back from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ fn check_producer(producer: &Producer, rows: &[AppendedMessage], findings: &Find
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::append::ProducerKind;
+    use crate::torture::append::ProducerKind;
 
     fn row(sequence: u64, n: u64) -> AppendedMessage {
         AppendedMessage {

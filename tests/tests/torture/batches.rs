@@ -10,11 +10,11 @@ use mainstem_tests::jetstream::{Api, encode_publish};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::append::PublishOutcome;
-use crate::final_check::{check_replicas, read_all_replicas};
-use crate::nemesis::Nemesis;
-use crate::nodes::Nodes;
-use crate::run_state::{Findings, RunState, Violation, login, with_timeout};
+use crate::torture::append::PublishOutcome;
+use crate::torture::final_check::{check_replicas, read_all_replicas};
+use crate::torture::nemesis::Nemesis;
+use crate::torture::nodes::Nodes;
+use crate::torture::run_state::{Findings, RunState, Violation, login, with_timeout};
 
 const STREAM: &str = "batches";
 const BATCH_SIZE: u64 = 8;

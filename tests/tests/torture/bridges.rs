@@ -13,13 +13,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::nemesis::Nemesis;
-use crate::nodes::Nodes;
-use crate::peer::{Mosquitto, assert_forwarded, retained_messages};
-use crate::proxy::Proxy;
-use crate::run::{RUN_LOCK, RunPlan, create_streams};
-use crate::run_state::{RunState, Violation, with_timeout};
-use crate::sessions::{PUBACK, PUBCOMP, PUBREC, PUBREL, Publisher, RESPONSE_TIMEOUT, check};
+use crate::bridges::peer::{Mosquitto, assert_forwarded, retained_messages};
+use crate::bridges::proxy::Proxy;
+use crate::torture::nemesis::Nemesis;
+use crate::torture::nodes::Nodes;
+use crate::torture::run::{RUN_LOCK, RunPlan, create_streams};
+use crate::torture::run_state::{RunState, Violation, with_timeout};
+use crate::torture::sessions::{PUBACK, PUBCOMP, PUBREC, PUBREL, Publisher, RESPONSE_TIMEOUT, check};
 
 /// Each bridge's name, which is also its topic prefix, and its version.
 const BRIDGES: [(&str, &str); 2] = [("v5", "5"), ("v3", "3.1.1")];

@@ -10,8 +10,8 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
-use crate::cas::History;
-use crate::run_state::{RunState, login, with_timeout};
+use crate::torture::cas::History;
+use crate::torture::run_state::{RunState, login, with_timeout};
 
 pub const STREAM: &str = "KV_torture";
 const KEY_COUNT: u64 = 4;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, Result};
 
-use crate::run_state::{Findings, Violation};
+use crate::torture::run_state::{Findings, Violation};
 
 /// A revision of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use mainstem_tests::wire::Message;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
-use crate::acks::{AckHistory, LogicalTime};
-use crate::run_state::{RunState, login, with_timeout};
+use crate::torture::acks::{AckHistory, LogicalTime};
+use crate::torture::run_state::{RunState, login, with_timeout};
 
 pub const STREAM: &str = "jobs";
 const SUBJECT: &str = "jobs.a";

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use mainstem_tests::replica;
 
-use crate::append::{self, Producer};
-use crate::append_checker::{AppendedMessage, check_producers};
-use crate::bucket::{self, Bucket};
-use crate::cas::KeyRevision;
-use crate::consumer::{self, ConsumerWorkload, Job};
-use crate::nemesis::Nemesis;
-use crate::nodes::Nodes;
-use crate::run_state::{Findings, RunState, Violation, login, with_timeout};
-use crate::sources;
+use crate::torture::append::{self, Producer};
+use crate::torture::append_checker::{AppendedMessage, check_producers};
+use crate::torture::bucket::{self, Bucket};
+use crate::torture::cas::KeyRevision;
+use crate::torture::consumer::{self, ConsumerWorkload, Job};
+use crate::torture::nemesis::Nemesis;
+use crate::torture::nodes::Nodes;
+use crate::torture::run_state::{Findings, RunState, Violation, login, with_timeout};
+use crate::torture::sources;
 
 /// Timeout for a node to report a stream's last sequence.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

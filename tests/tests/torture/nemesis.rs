@@ -11,12 +11,12 @@ use mainstem_tests::random::Random;
 use mainstem_tests::server::Signal;
 use tokio::time::sleep;
 
-use crate::append;
-use crate::damage::Damage;
-use crate::net::node_pairs;
-use crate::nodes::Nodes;
-use crate::run_state::{RunState, Violation, login, with_timeout};
-use crate::timeline::FaultEvent;
+use crate::torture::append;
+use crate::torture::damage::Damage;
+use crate::torture::net::node_pairs;
+use crate::torture::nodes::Nodes;
+use crate::torture::run_state::{RunState, Violation, login, with_timeout};
+use crate::torture::timeline::FaultEvent;
 
 /// Timeout for all nodes to work again. It is long enough that, even on a busy machine, exceeding it means the cluster is stuck.
 /// The report shows the actual times.

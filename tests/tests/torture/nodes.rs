@@ -16,8 +16,8 @@ use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
 
-use crate::damage::Damage;
-use crate::net::Network;
+use crate::torture::damage::Damage;
+use crate::torture::net::Network;
 
 /// Each node's listeners and their ports.
 const PORTS: [(&str, u16); 6] = [

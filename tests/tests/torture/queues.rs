@@ -15,7 +15,7 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 
-use crate::run_state::{Findings, RunState, Violation, with_timeout};
+use crate::torture::run_state::{Findings, RunState, Violation, with_timeout};
 
 const EXPIRING_QUEUE: &str = "dying";
 const DEAD_LETTER_QUEUE: &str = "dead";

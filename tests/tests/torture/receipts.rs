@@ -13,8 +13,8 @@ use mainstem_tests::stomp::Client;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
-use crate::queues::{DRAIN_TIMEOUT, QueueHistory, RESPONSE_TIMEOUT};
-use crate::run_state::{RunState, Violation};
+use crate::torture::queues::{DRAIN_TIMEOUT, QueueHistory, RESPONSE_TIMEOUT};
+use crate::torture::run_state::{RunState, Violation};
 
 const QUEUE: &str = "/queue/receipts";
 /// Number that identifies this queue in violation reports, which it shares with the AMQP workload's numbered queues. It is

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::nemesis::{FAULTS, Fault, FaultStats};
-use crate::run_state::{ALL_VIOLATIONS, Findings};
-use crate::timeline::Timeline;
+use crate::torture::nemesis::{FAULTS, Fault, FaultStats};
+use crate::torture::run_state::{ALL_VIOLATIONS, Findings};
+use crate::torture::timeline::Timeline;
 
 /// A run's injected faults, acknowledged operations and findings.
 pub struct Report {

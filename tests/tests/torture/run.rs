@@ -10,21 +10,21 @@ use serde_json::json;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
-use crate::append::{Producer, ProducerKind};
-use crate::batches::BatchWorkload;
-use crate::bucket::Bucket;
-use crate::consumer::ConsumerWorkload;
-use crate::crossings::CrossProtocolWorkload;
-use crate::final_check::check_streams;
-use crate::nemesis::{BULK_STREAM, Fault, Nemesis, PROBE_STREAM};
-use crate::nodes::{ClusterOptions, Nodes};
-use crate::queues::AmqpWorkload;
-use crate::receipts::StompWorkload;
-use crate::report::Report;
-use crate::run_state::{RunState, Violation, login, with_timeout};
-use crate::sessions::MqttWorkload;
-use crate::timeline::Timeline;
-use crate::transactions::KafkaWorkload;
+use crate::torture::append::{Producer, ProducerKind};
+use crate::torture::batches::BatchWorkload;
+use crate::torture::bucket::Bucket;
+use crate::torture::consumer::ConsumerWorkload;
+use crate::torture::crossings::CrossProtocolWorkload;
+use crate::torture::final_check::check_streams;
+use crate::torture::nemesis::{BULK_STREAM, Fault, Nemesis, PROBE_STREAM};
+use crate::torture::nodes::{ClusterOptions, Nodes};
+use crate::torture::queues::AmqpWorkload;
+use crate::torture::receipts::StompWorkload;
+use crate::torture::report::Report;
+use crate::torture::run_state::{RunState, Violation, login, with_timeout};
+use crate::torture::sessions::MqttWorkload;
+use crate::torture::timeline::Timeline;
+use crate::torture::transactions::KafkaWorkload;
 
 /// Timeout for the clients to finish. Each response has its own timeout, but a client may wait for many.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -177,7 +177,7 @@ pub async fn create_streams(nodes: &Nodes) -> Result<()> {
             Producer::create_stream(&mut api, replicas).await?;
             Bucket::create(&mut api, replicas).await?;
             BatchWorkload::create(&mut api, replicas).await?;
-            crate::sources::create(&mut api, replicas).await?;
+            crate::torture::sources::create(&mut api, replicas).await?;
             ConsumerWorkload::create(&mut api, replicas).await
         };
         match with_timeout(START_TIMEOUT, created).await {

@@ -12,12 +12,12 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Wire;
 use tokio::time::timeout;
 
-use crate::append::{Producer, ProducerKind};
-use crate::nemesis::{Fault, Nemesis, SMALL_DISK_FREE_BYTES};
-use crate::nodes::{ClusterOptions, Nodes};
-use crate::run::{RunPlan, create_streams, run};
-use crate::run_state::{RunState, Violation, with_timeout};
-use crate::symptoms::{Observer, Symptoms};
+use crate::torture::append::{Producer, ProducerKind};
+use crate::torture::nemesis::{Fault, Nemesis, SMALL_DISK_FREE_BYTES};
+use crate::torture::nodes::{ClusterOptions, Nodes};
+use crate::torture::run::{RunPlan, create_streams, run};
+use crate::torture::run_state::{RunState, Violation, with_timeout};
+use crate::torture::symptoms::{Observer, Symptoms};
 
 /// Timeout for a probe publish.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -170,7 +170,7 @@ async fn verify_damage_detected(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_fault_has_its_intended_effect() -> Result<()> {
-    verify_faults(&crate::selected_faults(), true).await
+    verify_faults(&crate::torture::selected_faults(), true).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,7 @@ use mainstem_tests::mqtt::{Login, Packet, Publish, Version, Wire};
 use mainstem_tests::random::Random;
 use parking_lot::Mutex;
 
-use crate::run_state::{Findings, RunState, Violation, with_timeout};
+use crate::torture::run_state::{Findings, RunState, Violation, with_timeout};
 
 /// Number of publishers for each of QoS 1 and QoS 2.
 const PUBLISHERS_PER_QOS: u64 = 2;

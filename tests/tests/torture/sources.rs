@@ -7,9 +7,9 @@ use anyhow::Result;
 use mainstem_tests::jetstream::Api;
 use serde_json::json;
 
-use crate::consumer::{self, Job};
-use crate::nodes::Nodes;
-use crate::run_state::{Findings, Violation, login, with_timeout};
+use crate::torture::consumer::{self, Job};
+use crate::torture::nodes::Nodes;
+use crate::torture::run_state::{Findings, Violation, login, with_timeout};
 
 const MIRROR_STREAM: &str = "jobs-mirror";
 const WORK_QUEUE_STREAM: &str = "jobs-queue";

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::nemesis::Fault;
-use crate::net::{Network, node_pairs};
-use crate::nodes::Nodes;
+use crate::torture::nemesis::Fault;
+use crate::torture::net::{Network, node_pairs};
+use crate::torture::nodes::Nodes;
 
 /// Timeout for a packet on a working link.
 const PACKET_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Formatter};
 
-use crate::nemesis::Fault;
+use crate::torture::nemesis::Fault;
 
 const LABEL_WIDTH: u64 = 230;
 const PLOT_WIDTH: u64 = 1200;

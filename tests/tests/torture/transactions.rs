@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::kafka::bootstrap_servers;
 
-use crate::run_state::{Findings, Violation};
+use crate::torture::run_state::{Findings, Violation};
 
 /// The partition of the idempotent producer. Transactions write to the lower partitions.
 const IDEMPOTENT_PARTITION: u64 = 3;

@@ -6,7 +6,7 @@ use mainstem_tests::kafka::{kcat, start_cluster_binary};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 
-use crate::UPGRADE_STEPS;
+use crate::upgrade::UPGRADE_STEPS;
 
 #[tokio::test]
 #[ignore = "needs the last binary of level 1: make upgrade FROM=ba538af"]

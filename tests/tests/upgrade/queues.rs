@@ -11,7 +11,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::start_cluster_binary;
 use serde_json::Value;
 
-use crate::UPGRADE_STEPS;
+use crate::upgrade::UPGRADE_STEPS;
 
 const QUEUE: &str = "kept";
 /// Messages published through each node per round. Half as many are consumed through the next node.

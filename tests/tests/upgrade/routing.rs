@@ -8,7 +8,7 @@ use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::protocols::{Endpoint, Kafka, Message, Protocol, retry};
 use mainstem_tests::server::{Server, Signal};
 
-use crate::UPGRADE_STEPS;
+use crate::upgrade::UPGRADE_STEPS;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Log line that shows format 4 is active: an MQTT connection activates format 5, which includes format 4.

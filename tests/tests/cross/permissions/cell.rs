@@ -7,7 +7,7 @@ use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Pro
 
 use super::TurnChannel;
 use super::rules::{AccessPolicy, Case, Resource, Timing};
-use crate::brokers::{ADMIN, Brokers};
+use crate::cross::brokers::{ADMIN, Brokers};
 
 pub struct Cell<'a> {
     pub brokers: &'a Brokers,

@@ -8,8 +8,8 @@ use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use super::stored::update_stream;
-use crate::brokers::{ADMIN, Brokers};
-use crate::jetstream::{config, is_permissions_violation};
+use crate::cross::brokers::{ADMIN, Brokers};
+use crate::cross::jetstream::{config, is_permissions_violation};
 
 const PULL_SUBJECT: &str = "$JS.API.CONSUMER.MSG.NEXT.s.c";
 

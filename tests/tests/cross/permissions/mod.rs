@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 use self::cell::Cell;
 use self::rules::{AccessPolicy, Case, Resource, RuleSide, Timing};
-use crate::brokers::{ADMIN, Brokers, join, user};
+use crate::cross::brokers::{ADMIN, Brokers, join, user};
 
 /// Number of access paths tested at once, which bounds the open sockets. Each batch reloads the configuration with its own
 /// users.

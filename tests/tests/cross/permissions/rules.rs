@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::AccessPath;
-use crate::brokers::user;
+use crate::cross::brokers::user;
 
 #[derive(Clone, Copy)]
 pub enum RuleSide {

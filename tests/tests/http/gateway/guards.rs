@@ -6,8 +6,8 @@ use mainstem_tests::protocols::retry;
 use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
-use super::brokers::{ADMIN, Brokers, user};
 use super::{EventStream, Scenario, TestGateway, send, text};
+use crate::cross::brokers::{ADMIN, Brokers, user};
 
 pub const SCENARIOS: &[Scenario] = &[
     ("bad input", check_bad_input),

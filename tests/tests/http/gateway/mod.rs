@@ -1,8 +1,5 @@
 //! Tests of the HTTP gateway. In a cluster, requests go to the nodes round-robin, as they would behind a load balancer.
 
-#[allow(dead_code, reason = "shared with the cross-protocol tests")]
-#[path = "../../cross/brokers.rs"]
-mod brokers;
 mod failures;
 mod guards;
 mod protocols;
@@ -15,7 +12,7 @@ use mainstem_tests::http::{Client, Connection, Response};
 use mainstem_tests::protocols::{Client as _, Endpoint, Nats};
 use serde_json::{Value, json};
 
-use self::brokers::{ADMIN, Brokers, in_parallel, user};
+use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
 
 struct TestGateway<'a> {
     brokers: &'a Brokers,

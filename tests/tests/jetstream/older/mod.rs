@@ -3,7 +3,7 @@
 //!
 //! Each archive is named after the commit that wrote it. To write one, set `MAINSTEM_PREVIOUS` to that commit's binary, and use
 //! a neutral host name, because RocksDB records it in its files:
-//! `unshare --uts sh -c 'hostname broker && cargo test --release -p mainstem-tests --test jetstream -- --ignored
+//! `unshare --uts sh -c 'hostname broker && cargo test --release -p mainstem-tests --test black_box -- --ignored
 //! store_is_written'`.
 
 mod buckets;

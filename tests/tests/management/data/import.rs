@@ -109,7 +109,10 @@ fn a_topic_import_restores_partitions_binary_keys_and_null_values() -> Result<()
     }
     let mut saved = admin.export_messages("kind=topic&name=saved")?;
     let expected = json!({"partition": 7, "key": {"base64": "AAE="}, "value": null, "headers": headers});
-    assert!(crate::support::json_contains(&saved[1], &expected), "{saved:?}");
+    assert!(
+        crate::management::support::json_contains(&saved[1], &expected),
+        "{saved:?}"
+    );
     saved
         .iter_mut()
         .for_each(|record| record["address"] = json!("restored"));

@@ -33,7 +33,7 @@ struct User {
 
 impl User {
     fn new(server: &Server, name: &str) -> Result<Self> {
-        let endpoint = crate::support::endpoint(server, name)?;
+        let endpoint = crate::management::support::endpoint(server, name)?;
         Ok(Self {
             http: Client::for_api(server, "console")?.login(name, name),
             endpoint,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_tests::protocols::{Message, Protocol};
 
-use crate::run_state::{Findings, Violation};
-use crate::timeline::ClientRow;
+use crate::torture::run_state::{Findings, Violation};
+use crate::torture::timeline::ClientRow;
 
 /// Writers whose messages must reach each destination exactly once: Kafka (through `mainstem.to`) and JetStream.
 const EXACTLY_ONCE_WRITERS: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];

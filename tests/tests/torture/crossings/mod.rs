@@ -15,9 +15,9 @@ use mainstem_tests::protocols::{Client, Endpoint, Message, Protocol, pause, retr
 use parking_lot::{Mutex, MutexGuard};
 
 use self::history::{CrossingHistory, ReaderHistory};
-use crate::nodes::Nodes;
-use crate::run_state::{RunState, Violation};
-use crate::timeline::ClientRow;
+use crate::torture::nodes::Nodes;
+use crate::torture::run_state::{RunState, Violation};
+use crate::torture::timeline::ClientRow;
 
 const NAMESPACE: &str = "crossing";
 const FILTER: &str = "crossing.>";

@@ -19,12 +19,6 @@ mod final_check;
 mod nemesis;
 mod net;
 mod nodes;
-#[allow(dead_code)] // shared with the bridge tests
-#[path = "../bridges/peer.rs"]
-mod peer;
-#[allow(dead_code)]
-#[path = "../bridges/proxy.rs"]
-mod proxy;
 mod queues;
 mod receipts;
 mod report;

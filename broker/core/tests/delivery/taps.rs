@@ -1,7 +1,4 @@
 //! Taps and injections.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use common::{connect, connect_to, on_worker};
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{
     BackpressureGate, BufferPool, Collector, Conn, ConnIo, DisconnectReason, Injection, Node, Outbound,
     Publisher, Run, Source, Tap, Worker,
 };
 use parking_lot::Mutex;
+
+use crate::common::{connect, connect_to, on_worker};
 
 /// A tap that records its messages.
 #[derive(Default)]

@@ -1,16 +1,14 @@
 //! Real TLS clients against a listener.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{Authority, GREETING, Server, THROTTLED, echo, handshake, read_greeting};
 use mainstem_net::accept::HandshakeError;
 use mainstem_net::config::{HandshakeFirst, TlsConfig};
 use mainstem_net::tls::server_config;
 use mainstem_net::{Decoded, Security};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::common::{Authority, GREETING, Server, THROTTLED, echo, handshake, read_greeting};
 
 fn tls_server(config: &TlsConfig) -> Server {
     Server::start(Security::with_tls(config, false).unwrap())

@@ -1,14 +1,12 @@
 //! Nodes that listen on a wildcard address find each other even if their host names do not resolve.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use common::{Member, wait_linked, wait_until};
 use mainstem_cluster::Discovery;
 use mainstem_transport::Hello;
+
+use crate::common::{Member, wait_linked, wait_until};
 
 /// Starts a node that probes these addresses and advertises an unresolvable host name.
 fn start(id: u64, list: &[String]) -> Member {

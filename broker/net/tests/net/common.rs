@@ -1,5 +1,4 @@
 //! Test helpers: an echo listener, generated certificates and TLS clients.
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,9 +1,6 @@
 //! MQTT bridges to mosquitto and to another Mainstem broker.
 
 mod cluster;
-#[allow(dead_code)] // these tests use only part of the module
-#[path = "../common/mod.rs"]
-mod common;
 mod compatibility;
 mod convert;
 mod delivery;
@@ -11,8 +8,8 @@ mod forwarding;
 mod login;
 mod loops;
 mod outages;
-mod peer;
-mod proxy;
+pub mod peer;
+pub mod proxy;
 mod reload;
 mod resubscribe;
 mod retained;

@@ -8,9 +8,6 @@ use mainstem_tests::stomp::{Client, address, start, start_cluster};
 use mainstem_tests::{amqp, watch};
 
 mod bench;
-#[allow(dead_code)] // these tests use only part of the module
-#[path = "../common/mod.rs"]
-mod common;
 mod compatibility;
 mod frames;
 mod imported_users;

@@ -1,5 +1,4 @@
 //! Nodes in one process, linked over real sockets.
-#![allow(dead_code, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

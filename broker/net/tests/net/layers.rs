@@ -1,18 +1,16 @@
 //! Tests the layers without a socket, using an in-memory TLS client and randomly split input.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::io::{Read as _, Write as _};
 use std::sync::OnceLock;
 
-use common::{Authority, decode_all};
 use mainstem_net::tls::server_config;
 use mainstem_net::ws::{WsOptions, status};
 use mainstem_net::{Decoded, LayerError, Layers};
 use proptest::prelude::*;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
+
+use crate::common::{Authority, decode_all};
 
 fn authority() -> &'static Authority {
     static AUTHORITY: OnceLock<Authority> = OnceLock::new();

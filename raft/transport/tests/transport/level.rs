@@ -1,7 +1,5 @@
 //! Nodes announce their format version in the handshake.
 
-#![allow(clippy::unwrap_used)] // tests may panic
-
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Test matrices across all five protocols, on one node and on three. Each test reports all its failing cells (combinations).
 
-mod brokers;
+pub mod brokers;
 mod budget;
 mod filters;
 mod fixtures;

@@ -1,7 +1,5 @@
 //! Tests the transport between nodes in one process, over real sockets.
 
-#![allow(clippy::unwrap_used)] // tests may panic
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! Mutual TLS between nodes.
 
-#![allow(clippy::unwrap_used)] // tests may panic
-
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -1,17 +1,15 @@
 //! Client certificate verification, pinning and mapping to users.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{Authority, CertificateNames, Server, echo, handshake};
 use mainstem_net::Security;
 use mainstem_net::accept::HandshakeError;
 use mainstem_net::config::TlsConfig;
 use mainstem_net::tls::PeerCertificate;
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::common::{Authority, CertificateNames, Server, echo, handshake};
 
 fn tls_server(config: &TlsConfig) -> Server {
     Server::start(Security::with_tls(config, false).unwrap())

@@ -1,9 +1,6 @@
 //! Kafka frontend tests, using stock clients and raw protocol requests.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
-#[allow(dead_code, reason = "shared with the TLS tests")]
-#[path = "../common/mod.rs"]
-mod certificates;
 mod clients;
 mod cluster;
 mod common;

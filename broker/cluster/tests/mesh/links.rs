@@ -1,7 +1,4 @@
 //! Message delivery between linked nodes in one process, over real sockets.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -9,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Member, TEST_TIMEOUT, join, limits, options, start_cluster, wait_linked, wait_until};
 use mainstem_cluster::ClientUrls;
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{Entry, ForwardReceiver, Injection, Run, Source, Span};
 use mainstem_transport::{Handler, Responder, Service, Transport};
 use parking_lot::Mutex;
+
+use crate::common::{Member, TEST_TIMEOUT, join, limits, options, start_cluster, wait_linked, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_are_sent_once_to_each_interested_node() {
@@ -77,7 +75,12 @@ async fn queue_group_gets_each_message_once_and_prefers_local_members() {
     .await;
     let publisher = nodes[0].client(1);
     publisher.publish("work", "", "x", 1000);
-    let lines = || members.iter().map(common::Client::received_count).sum::<usize>();
+    let lines = || {
+        members
+            .iter()
+            .map(crate::common::Client::received_count)
+            .sum::<usize>()
+    };
     wait_until(|| lines() == 1000).await;
     assert!(
         members.iter().all(|member| member.received_count() > 350),

@@ -1,14 +1,12 @@
 //! Behaviour at the core's limits.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use common::{connect, connect_to, on_worker};
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{BufferPool, ConnIo, DisconnectReason, Node, Outbound, SubscribeError};
+
+use crate::common::{connect, connect_to, on_worker};
 
 /// Runs `work` on the only worker of a new node.
 fn on_single_worker(limits: CoreLimits, work: impl FnOnce(&Rc<mainstem_core::Worker>) + Send + 'static) {

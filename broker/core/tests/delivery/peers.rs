@@ -1,15 +1,13 @@
 //! Routing and interest exchange between nodes, over links that the tests drive manually.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::cluster::{TestCluster, format_run};
-use common::on_worker;
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{ForwardError, ForwardReceiver, Injection, PeerError, Run, Source, Tap};
 use parking_lot::Mutex;
+
+use crate::common::cluster::{TestCluster, format_run};
+use crate::common::on_worker;
 
 #[test]
 fn a_message_goes_once_to_each_node_that_wants_it() {

@@ -1,5 +1,4 @@
 //! Test helpers: connections without sockets, and running code on a worker's thread.
-#![allow(dead_code, clippy::unwrap_used)]
 
 pub mod cluster;
 

@@ -1,0 +1,6 @@
+//! Integration tests of the transport. `descriptors.rs` is a separate program, because it needs its own process.
+#![allow(clippy::unwrap_used)]
+
+mod level;
+mod streams;
+mod tls;

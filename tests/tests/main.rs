@@ -1,0 +1,37 @@
+//! The black-box tests. They are one program, because every program links the harness and all the clients again.
+
+mod abuse;
+mod amqp;
+mod bridges;
+mod certificates;
+mod clients;
+mod cluster;
+mod cluster_tls;
+mod command_line;
+mod crash;
+mod cross;
+mod damage;
+mod dashboards;
+mod disk_full;
+mod faultfs;
+mod golden;
+mod http;
+mod jetstream;
+mod jetstream_features;
+mod kafka;
+mod layers;
+mod lifecycle;
+mod linking;
+mod logins;
+mod management;
+mod monitoring;
+mod mqtt;
+mod package;
+mod queues;
+mod slow_consumers;
+mod stomp;
+mod systemd;
+mod tls;
+mod torture;
+mod upgrade;
+mod websocket;
