@@ -5,9 +5,11 @@
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use mainstem_tests::binaries;
+use mainstem_tests::process::Timed as _;
+use mainstem_tests::server::Launch;
 
 fn mainstem_command(args: &[&str]) -> Command {
     let mut command = Command::new(binaries::broker().unwrap());
@@ -19,12 +21,16 @@ fn mainstem_command(args: &[&str]) -> Command {
     command
 }
 
-fn run(mut command: Command) -> (i32, String, String) {
+fn run(command: Command) -> (i32, String, String) {
+    run_with_stdin(command, Stdio::null())
+}
+
+fn run_with_stdin(mut command: Command, stdin: Stdio) -> (i32, String, String) {
     let Output {
         status,
         stdout,
         stderr,
-    } = command.output().unwrap();
+    } = command.timed_output_from(stdin).unwrap();
     (
         status.code().unwrap(),
         String::from_utf8(stdout).unwrap(),
@@ -196,9 +202,8 @@ fn user_command_creates_and_edits_the_users_file() {
         let input = dir.path().join("password");
         std::fs::write(&input, password).unwrap();
         let mut command = mainstem_command(&["user"]);
-        command.args(args).stdin(std::fs::File::open(input).unwrap());
-        command.env("MAINSTEM_AUTH_USERS_FILE", &file);
-        run(command)
+        command.args(args).env("MAINSTEM_AUTH_USERS_FILE", &file);
+        run_with_stdin(command, std::fs::File::open(input).unwrap().into())
     };
     assert_eq!(user(&["set", "a"], "s3cret\n").0, 0);
     let text = std::fs::read_to_string(&file).unwrap();
@@ -246,4 +251,58 @@ fn program_name_or_subcommand_selects_nats_server_mode() {
         assert_eq!(code, 0, "{err}");
         assert!(out.starts_with("nats-server: v2.14."), "{out}");
     }
+}
+
+const VERSION_LINE: &str = concat!("mainstem ", env!("CARGO_PKG_VERSION"), "\n");
+
+/// The commit that `version --verbose` prints after the version.
+fn reported_commit() -> String {
+    let (code, out, err) = run(mainstem_command(&["version", "--verbose"]));
+    assert_eq!((code, err.as_str()), (0, ""));
+    let commit = out.strip_prefix(&format!("{VERSION_LINE}commit "));
+    commit.expect(&out).trim_end().to_owned()
+}
+
+#[test]
+fn version_prints_the_commit_only_if_verbose() {
+    for argument in ["version", "--version"] {
+        let (code, out, _) = run(mainstem_command(&[argument]));
+        assert_eq!((code, out.as_str()), (0, VERSION_LINE));
+    }
+    let commit = reported_commit();
+    assert_eq!(commit.split_whitespace().count(), 1, "{commit:?}");
+}
+
+#[test]
+fn serve_logs_its_own_version_and_commit() -> anyhow::Result<()> {
+    let server = Launch::serve(&binaries::broker()?, "")?.start()?;
+    server.await_log("Server is ready")?;
+    let log = server.log();
+    let expected = format!(
+        "Starting {} (commit {})\n",
+        VERSION_LINE.trim_end(),
+        reported_commit()
+    );
+    assert!(log.contains(&expected), "{log}");
+    assert!(log.contains("Using configuration file: "), "{log}");
+    for unwanted in ["Version:", "[not set]", "()\n"] {
+        assert!(!log.contains(unwanted), "{unwanted:?}: {log}");
+    }
+    Ok(())
+}
+
+#[test]
+fn nats_server_mode_logs_the_version_of_nats_server() -> anyhow::Result<()> {
+    let server = Launch::nats_server(&binaries::broker()?, "")?.start()?;
+    server.await_log("Server is ready")?;
+    let log = server.log();
+    for expected in [
+        "] Starting nats-server\n",
+        "]   Version:  2.14.",
+        "]   Git:      [not set]\n",
+        " (sha256:",
+    ] {
+        assert!(log.contains(expected), "{expected:?}: {log}");
+    }
+    Ok(())
 }

@@ -17,6 +17,9 @@ use crate::fixtures::Fixtures;
 use crate::manual;
 use crate::users::User;
 
+/// The output of `mainstem version`.
+pub const VERSION_LINE: &str = concat!("mainstem ", env!("CARGO_PKG_VERSION"), "\n");
+
 /// The parsed subcommand.
 #[derive(Debug)]
 pub enum Action {
@@ -34,6 +37,8 @@ pub enum Action {
     NatsServer(Vec<OsString>),
     /// Text for standard output: help, version, reference.
     Print(String),
+    /// `mainstem version --verbose`.
+    VerboseVersion,
 }
 
 /// `mainstem serve`.
@@ -97,7 +102,8 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
                 .cloned()
                 .collect(),
         )),
-        Some(("version", _)) => Ok(Action::Print(format!("mainstem {}\n", env!("CARGO_PKG_VERSION")))),
+        Some(("version", matches)) if matches.get_flag("verbose") => Ok(Action::VerboseVersion),
+        Some(("version", _)) => Ok(Action::Print(VERSION_LINE.to_owned())),
         Some(("help", matches)) => help(matches.get_one::<String>("topic")),
         _ => Ok(Action::Print(command().render_help().to_string())),
     }
@@ -222,7 +228,10 @@ pub fn command() -> Command {
             "Generate a shell completion script",
         ))
         .subcommand(subcommand::<manual::Man>("man", "Write man pages to a directory"))
-        .subcommand(Command::new("version").about("Print the version"))
+        .subcommand(Command::new("version").about("Print the version").arg(switch(
+            "verbose",
+            "Also print the commit that this binary was built from",
+        )))
         .subcommand(
             Command::new("help")
                 .about("Show help for a command, or the configuration reference (`help config`)")
@@ -587,6 +596,12 @@ mod tests {
             panic!("no version")
         };
         assert_eq!(text, format!("mainstem {}\n", env!("CARGO_PKG_VERSION")));
+    }
+
+    #[test]
+    fn version_accepts_the_verbose_flag() {
+        let action = parse_line("mainstem version --verbose").unwrap();
+        assert!(matches!(action, Action::VerboseVersion), "{action:?}");
     }
 
     #[test]

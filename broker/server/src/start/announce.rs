@@ -5,21 +5,31 @@ use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, ListenAddrs, NATS_VERSION};
 use mainstem_config::options::{Options, Personality};
 
-pub(super) fn starting(options: &Options) {
+pub(super) fn starting(options: &Options, commit: &str) {
     match options.personality {
         Personality::NatsServer => tracing::info!("Starting nats-server"),
-        Personality::Mainstem => tracing::info!("Starting mainstem {}", env!("CARGO_PKG_VERSION")),
+        Personality::Mainstem => tracing::info!(
+            "Starting mainstem {} (commit {commit})",
+            env!("CARGO_PKG_VERSION")
+        ),
     }
 }
 
 pub(super) fn identity(front: &Front, options: &Options) {
-    tracing::info!("  Version:  {NATS_VERSION}");
-    tracing::info!("  Git:      [not set]");
+    let is_nats_server = matches!(options.personality, Personality::NatsServer);
+    if is_nats_server {
+        tracing::info!("  Version:  {NATS_VERSION}");
+        tracing::info!("  Git:      [not set]");
+    }
     tracing::info!("  Name:     {}", front.server_name());
     tracing::info!("  ID:       {}", front.server_id);
     if let Some(file) = &options.config_file {
-        let digest = options.config_digest.as_deref().unwrap_or_default();
-        tracing::info!("Using configuration file: {} ({digest})", file.display());
+        if is_nats_server {
+            let digest = options.config_digest.as_deref().unwrap_or_default();
+            tracing::info!("Using configuration file: {} ({digest})", file.display());
+        } else {
+            tracing::info!("Using configuration file: {}", file.display());
+        }
     }
     for warning in &options.warnings {
         tracing::warn!("{warning}");

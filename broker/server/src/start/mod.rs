@@ -57,8 +57,8 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the broker until it stops, and returns the exit code.
-pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
-    announce::starting(&options);
+pub fn run(options: Options, log: LogHandle, reload: Reload, commit: &str) -> ExitCode {
+    announce::starting(&options, commit);
     let runtimes = runtime("services", options.limits.pools.service_threads())
         .and_then(|services| Ok((services, runtime("monitor", MONITOR_THREADS)?)));
     let outcome = match runtimes {

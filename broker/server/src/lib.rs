@@ -1,6 +1,5 @@
-//! The `mainstem` binary.
+//! The `mainstem` program. The package in `main/` links it into a binary.
 
-mod checksums;
 mod cli;
 mod doctor;
 mod fixtures;
@@ -22,25 +21,21 @@ use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};
 use crate::start::Reload;
 
-/// jemalloc uses less CPU than the C library's allocator (a tenth to a seventh of the cost of a stored message), and returns
-/// freed memory to the OS after a burst. RocksDB uses it too.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 /// When invoked under this name, the binary emulates nats-server.
 const NATS_SERVER: &str = "nats-server";
 
-fn main() -> ExitCode {
+/// Runs the command in the process's arguments. `commit` identifies the source that the binary was built from.
+pub fn main(commit: &str) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    run(&args).unwrap_or_else(|failure| failure.print())
+    run(&args, commit).unwrap_or_else(|failure| failure.print())
 }
 
-fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
+fn run(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
     if args.first().is_some_and(is_nats_server) {
-        return nats_server(&args[1..]);
+        return nats_server(&args[1..], commit);
     }
     match cli::parse(args)? {
-        Action::Serve(command) => serve(command),
+        Action::Serve(command) => serve(command, commit),
         Action::Bench(args) => mainstem_load::cli::run(*args)
             .map(|()| Exit::Ok.into())
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
@@ -49,8 +44,9 @@ fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
         Action::Fixtures(args) => fixtures::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),
         Action::User(args) => users::run(&args).map(Into::into),
-        Action::NatsServer(args) => nats_server(&args),
+        Action::NatsServer(args) => nats_server(&args, commit),
         Action::Print(text) => print(&text),
+        Action::VerboseVersion => print(&format!("{}commit {commit}\n", cli::VERSION_LINE)),
     }
 }
 
@@ -60,7 +56,7 @@ fn is_nats_server(program: &OsString) -> bool {
         .is_some_and(|name| name == NATS_SERVER)
 }
 
-fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
+fn serve(Serve { sources, mode }: Serve, commit: &str) -> Result<ExitCode, Failure> {
     let options = sources.load().map_err(config_failure)?;
     match mode {
         Mode::Print => print(&config::effective_yaml(&options)),
@@ -75,6 +71,7 @@ fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
         Mode::Run => run_broker(
             options,
             Box::new(move |_| sources.load().map_err(|failure| failure.to_string())),
+            commit,
         ),
     }
 }
@@ -87,12 +84,12 @@ fn config_failure(error: config::LoadError) -> Failure {
 }
 
 /// Runs the broker until it exits.
-fn run_broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
+fn run_broker(options: Options, reload: Reload, commit: &str) -> Result<ExitCode, Failure> {
     let log = logging::init(&options.log).map_err(|error| match options.personality {
         Personality::NatsServer => Failure::new(Exit::General, format!("nats-server: {error}")),
         Personality::Mainstem => Failure::new(Exit::CannotCreate, error.to_string()),
     })?;
-    let code = start::run(options, log.clone(), reload);
+    let code = start::run(options, log.clone(), reload, commit);
     log.flush();
     if code == ExitCode::SUCCESS {
         // A background thread may still be closing RocksDB, which aborts once its static objects are destroyed.
@@ -112,7 +109,7 @@ fn print(text: &str) -> Result<ExitCode, Failure> {
     }
 }
 
-fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
+fn nats_server(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
     match nats_server::parse(args) {
         Ok(nats_server::Command::Run(options)) => run_broker(
             config::with_pool_variables(*options).map_err(config_failure)?,
@@ -120,6 +117,7 @@ fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
                 config::with_pool_variables(nats_server::reload(options)?)
                     .map_err(|failure| failure.to_string())
             }),
+            commit,
         ),
         Ok(nats_server::Command::Print(text, code)) => print(&text).map(|_| ExitCode::from(code)),
         Ok(nats_server::Command::TestConfig(line, options)) => match start::check(&options) {
