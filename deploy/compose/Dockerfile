@@ -1,16 +1,19 @@
 # The broker, built from this checkout, for amd64 and arm64:
 #
-#   docker build -f deploy/compose/Dockerfile -t mainstem .
+#   docker build -f deploy/compose/Dockerfile --build-arg MAINSTEM_COMMIT=$(git rev-parse HEAD) -t mainstem .
 #
-# and its debug information, as a file: docker build -f deploy/compose/Dockerfile --target debug --output . .
-FROM rust:1-bookworm AS build
+# Replace `-t mainstem` with `--target debug --output .` to export its debug information as a file.
+FROM rust:1.95-bookworm AS build
 ARG TARGETARCH
 RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev cmake && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# The context has no .git. Without this argument, the broker reports its commit as unknown.
+ARG MAINSTEM_COMMIT
 # RocksDB is compiled from source and linked statically, so the binary needs no lib/ directory.
 RUN --mount=type=cache,id=mainstem-$TARGETARCH,target=/target --mount=type=cache,target=/usr/local/cargo/registry \
-    CARGO_TARGET_DIR=/target .ci/precompiled cargo build --release --locked --package mainstem && mkdir /out && cd /out && \
+    CARGO_TARGET_DIR=/target CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+    .ci/precompiled cargo build --release --locked --package mainstem && mkdir /out && cd /out && \
     objcopy --only-keep-debug --compress-debug-sections /target/release/mainstem mainstem.debug && \
     objcopy --strip-all --add-gnu-debuglink=mainstem.debug /target/release/mainstem mainstem
 

@@ -53,6 +53,8 @@ services:
     build:
       context: ../..
       dockerfile: deploy/compose/Dockerfile
+      # Taken from the environment, if it is set there.
+      args: [MAINSTEM_COMMIT]
     hostname: n1
     command: *serve
     environment:
