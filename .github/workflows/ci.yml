@@ -1,0 +1,81 @@
+name: CI
+
+on:
+  push:
+    branches: ["**"]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.ref != 'refs/heads/main' }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    # Longer than the deadline of .ci/run, which then still prints its report.
+    timeout-minutes: 100
+    container:
+      # Debian, because Ubuntu's Chromium is a snap. A fixed Rust version, because each one adds lints.
+      image: rust:1.95-bookworm
+      # Tests mount file systems and create network namespaces, and init reaps the processes that they kill.
+      options: --privileged --init --ulimit nofile=131072
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
+    steps:
+      - name: Free disk space on the runner
+        run: find /unused -mindepth 2 -delete
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      # make installs the other tools. zstd compresses the cache.
+      - name: Prepare the container
+        run: |
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+          .ci/need python3 zstd
+      # Debian's Go and Node.js are too old.
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: tests/clients/go/go.sum
+      - uses: actions/setup-node@v6
+        id: node
+        with:
+          node-version: 22
+      # The cached clients link to the path of one Node.js version. No restore-keys: cargo never deletes outdated artifacts.
+      - uses: actions/cache@v5
+        with:
+          path: |
+            ~/.cache/mainstem
+            /usr/local/cargo/registry/cache
+            /usr/local/cargo/registry/index
+          key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
+      - run: .ci/run
+      - uses: actions/upload-artifact@v6
+        if: ${{ !cancelled() }}
+        with:
+          name: test-results
+          path: bin/test-results
+          if-no-files-found: ignore
+          overwrite: true
+
+  deny:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/cache@v5
+        with:
+          path: ~/.cargo/bin/cargo-deny
+          key: deny-${{ hashFiles('.github/workflows/ci.yml', '.config/deny.toml') }}
+      - run: make deny
