@@ -12,6 +12,7 @@
 #   PORT=P    P     P+100      P+200  P+300  P+400  P+500  P+600  P+700  P+800     P+900    P+2000   P+4000
 #
 # SIGHUP starts a rolling restart with the current BINARY. The script's pid is in DIRECTORY/pid.
+# Under nohup, a hangup of the terminal does the same.
 set -euo pipefail
 # Each node gets its own process group, so Ctrl-C reaches only this script, which signals each node once.
 set -m
@@ -19,6 +20,14 @@ set -m
 if (($# != 2)); then
     sed -n '/^#/!q; 1!s/^# \{0,1\}//p' "$0" >&2
     exit 2
+fi
+# Bash cannot trap a signal that was ignored at its start, as SIGHUP is under nohup.
+trap : HUP
+if [[ $(trap -p HUP) != *:* ]]; then
+    if env --default-signal=HUP true 2>/dev/null; then
+        exec env --default-signal=HUP "$BASH" "${BASH_SOURCE[0]}" "$@"
+    fi
+    echo "SIGHUP is ignored, so a rolling restart will not work." >&2
 fi
 users=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../users.yaml")
 binary=$(realpath "$1")
