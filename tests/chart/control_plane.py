@@ -39,7 +39,7 @@ class ControlPlane:
         folder = self._folder
         (folder / "tokens.csv").write_text(f"{self._token},admin,admin,system:masters\n")
         key = folder / "accounts.key"
-        subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
+        subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True, timeout=60)
         self._run(
             "etcd",
             f"--data-dir={folder}/etcd",

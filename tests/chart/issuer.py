@@ -74,4 +74,4 @@ class Issuer:
 
 
 def _openssl(arguments: str) -> None:
-    subprocess.run(["openssl", *arguments.split()], check=True, capture_output=True)
+    subprocess.run(["openssl", *arguments.split()], check=True, capture_output=True, timeout=60)

@@ -20,7 +20,9 @@ SCRAPED = {"serviceMonitor": {"enabled": True}}
 
 
 def run(program: str, *arguments: object, stdin: str = "") -> str:
-    result = subprocess.run([os.environ[program], *map(str, arguments)], input=stdin, capture_output=True, text=True)
+    result = subprocess.run(
+        [os.environ[program], *map(str, arguments)], input=stdin, capture_output=True, text=True, timeout=300
+    )
     if result.returncode:
         raise RuntimeError(result.stdout + result.stderr)
     return result.stdout

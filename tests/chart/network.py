@@ -121,4 +121,4 @@ def _ip(command: str) -> None:
 
 
 def _run(*command: str) -> None:
-    subprocess.run(command, check=True)
+    subprocess.run(command, check=True, timeout=60)

@@ -25,8 +25,10 @@ def upgrade_from_old_chart(world: World) -> None:
     """With Helm 4 and 3. The old chart runs the binary that OLD_BIN names, or else the current one."""
     image = ("--set", "image.tag=previous") if os.environ.get("OLD_BIN") else ()
     with tempfile.TemporaryDirectory() as chart:
-        archive = subprocess.check_output(["git", "archive", f"{OLD_RELEASE}:deploy/chart"], cwd=CHART.parents[1])
-        subprocess.run(["tar", "-x", "-C", chart], input=archive, check=True)
+        archive = subprocess.check_output(
+            ["git", "archive", f"{OLD_RELEASE}:deploy/chart"], cwd=CHART.parents[1], timeout=60
+        )
+        subprocess.run(["tar", "-x", "-C", chart], input=archive, check=True, timeout=60)
         for helm, space in ((world, "old-helm-4"), (world.with_helm_3(), "old-helm-3")):
             helm.namespace(space)
             helm.helm("install", RELEASE, chart, "--namespace", space, *SHORT_DRAIN, *image)

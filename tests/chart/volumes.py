@@ -43,12 +43,12 @@ def provide_claims(api: Api, claims: list[Object], folder: Path) -> None:
 def _resize(folder: Path, size: str) -> None:
     options = ("remount," if folder.exists() else "") + f"size={size.removesuffix('i')}"
     folder.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "volume", folder], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "volume", folder], check=True, timeout=60)
 
 
 def unmount(folder: Path) -> None:
     for volume in filter(Path.is_mount, folder.glob("*")):
-        subprocess.run(["umount", "--lazy", volume], check=True)
+        subprocess.run(["umount", "--lazy", volume], check=True, timeout=60)
 
 
 def mounts(api: Api, pod: Object, container: Object, folder: Path) -> list[str]:

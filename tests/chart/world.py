@@ -60,7 +60,7 @@ class World:
         return self._run(self.binary, *arguments, *given)
 
     def _run(self, program: Path, *arguments: str) -> str:
-        done = subprocess.run([program, *arguments], env=self.environment, capture_output=True, text=True)
+        done = subprocess.run([program, *arguments], env=self.environment, capture_output=True, text=True, timeout=1200)
         if done.returncode:
             raise Failed(f"{program.name} {' '.join(arguments[:4])} ...: {done.stderr}{done.stdout}")
         return done.stdout

@@ -105,7 +105,7 @@ def run(port, name, operations):
         for method, path, *body in operations:
             if method == "rabbitmqadmin":
                 command = [sys.executable, RABBITMQADMIN, "-H", HOST, "-P", str(port), "-V", name, *path.split()]
-                done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+                done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False, timeout=120)
                 yield done.returncode, done.stdout
             else:
                 yield request(port, method, path.replace("@", name), *body)

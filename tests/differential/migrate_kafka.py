@@ -86,7 +86,9 @@ def migrate(directory, source):
         )
         billing.close()
         tool = [*JVM, "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand", "--bootstrap-server", TARGET]
-        table = subprocess.check_output([*tool, "--describe", "--all-groups"], text=True, env=os.environ | JAVA)
+        table = subprocess.check_output(
+            [*tool, "--describe", "--all-groups"], text=True, env=os.environ | JAVA, timeout=120
+        )
         assert {line.split()[5] for line in table.splitlines() if line.startswith("billing")} == {"0"}, table
     internal = [topic.name for topic in mainstem.call("Metadata", 7, None).topics if topic.name.endswith(".internal")]
     assert {result.error_code for result in mainstem.call("DeleteTopics", 3, internal, 60_000).responses} == {0}

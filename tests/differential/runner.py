@@ -67,7 +67,7 @@ def server(command, directory, is_ready, env=None):
 @contextmanager
 def mainstem(binary, protocol, directory):
     """Runs the broker on free ports, and yields that of the protocol."""
-    usage = subprocess.check_output([binary, "serve", "--help"], text=True)
+    usage = subprocess.check_output([binary, "serve", "--help"], text=True, timeout=60)
     ports = [f"{flag}=0" for flag in sorted(set(re.findall(r"--\w+-port\b", usage)))]
     command = [binary, "serve", "--nats-host", HOST, "--data-dir", directory / "data", *ports]
     env = {"MAINSTEM_PORTS_FILE_DIR": str(directory)}

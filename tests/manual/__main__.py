@@ -1,6 +1,6 @@
 """Tests `make cluster`, `make demo`, compose.yaml and the examples in the manual.
 
-    MAINSTEM_CLIENTS=DIRECTORY python3 tests/manual MAINSTEM [CASE...]
+    MAINSTEM_CLIENTS=DIRECTORY python3 tests/manual MAINSTEM [CASE... | --list]
 
 MAINSTEM is the broker's binary. Use the directory and the Python environment that `make clients` installs.
 Each case runs in a temporary directory and in private network and PID namespaces, so no process outlives it.
@@ -20,6 +20,7 @@ import demo
 import pages
 import shell
 
+# Each is also a test in tests/tests/manual.rs.
 CASES = {
     "local_cluster_serves_five_protocols": clusters.local,
     "compose_serves_five_protocols": clusters.compose,
@@ -58,8 +59,6 @@ def passes(name: str, binary: Path) -> bool:
 
 def main(binary: Path, names: list[str]) -> int:
     started = time.monotonic()
-    # The output has cargo's format, which .ci/report.py parses.
-    print("     Running tests/manual", flush=True)
     with ThreadPoolExecutor(len(names)) as pool:
         failed = list(pool.map(lambda name: passes(name, binary), names)).count(False)
     counts = f"{len(names) - failed} passed; {failed} failed"
@@ -71,6 +70,8 @@ if __name__ == "__main__":
     if sys.argv[1:2] == ["--inside"]:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         ALL_CASES[sys.argv[2]]()
+    elif sys.argv[2:] == ["--list"]:
+        print("\n".join(CASES))
     elif len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(ALL_CASES) or "MAINSTEM_CLIENTS" not in os.environ:
         sys.exit(f"{__doc__}\nCases: {', '.join(ALL_CASES)}")
     else:

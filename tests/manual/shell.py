@@ -18,7 +18,7 @@ TIMEOUT = 60
 def prepare(binary: Path, directory: Path) -> dict[str, str]:
     """Turns the directory into a checkout in which `make` does not build. Returns the environment to use there."""
     shutil.copy(ROOT / "Makefile", directory)
-    for name in ("deploy", ".ci"):
+    for name in ("deploy", ".ci", "benches", "tests"):
         (directory / name).symlink_to(ROOT / name)
     programs = directory / "bin"
     programs.mkdir()

@@ -26,7 +26,7 @@ RESOURCES = {
 with serve(Path(sys.argv[1]).resolve()) as addresses, tempfile.TemporaryDirectory() as directory:
     base = f"http://{addresses['http']}"
     for path, body in RESOURCES.items():
-        urlopen(Request(f"{base}/v1/{path}", json.dumps(body).encode(), method="PUT")).close()
+        urlopen(Request(f"{base}/v1/{path}", json.dumps(body).encode(), method="PUT"), timeout=60).close()
     command = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{base}/openapi.json", f"--checks={CHECKS}"]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).resolve().parent), "SCHEMATHESIS_HOOKS": "hooks"}
-    sys.exit(subprocess.call([*command, *sys.argv[2:]], cwd=directory, env=environment))
+    sys.exit(subprocess.call([*command, *sys.argv[2:]], cwd=directory, env=environment, timeout=3600))

@@ -4,28 +4,39 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-/// Environment variable with the path of the broker under test. If unset, the binary that cargo built beside the tests is used.
+/// Environment variable with the path of the broker under test.
 pub const BROKER_VARIABLE: &str = "MAINSTEM_BIN";
 
 /// Environment variable with the path of an older broker, for upgrade tests.
 pub const PREVIOUS_VARIABLE: &str = "MAINSTEM_PREVIOUS";
 
-/// Returns the broker under test: `$MAINSTEM_BIN`, or else `mainstem` in this test executable's profile directory
-/// (`target/release/deps/x-123` looks for `target/release/mainstem`).
+/// Returns the broker under test: `$MAINSTEM_BIN`, or else the newer of the checkout's `bin/mainstem` and the binary that cargo
+/// built beside this test program.
 ///
 /// # Errors
-/// The file does not exist. Cargo builds another package's binary only on request.
+/// There is no such file. Cargo builds another package's binary only on request.
 pub fn broker() -> Result<PathBuf> {
-    let path = match std::env::var_os(BROKER_VARIABLE) {
-        Some(path) => PathBuf::from(path),
-        None => beside_this_executable()?,
-    };
-    ensure!(
-        path.is_file(),
-        "no broker at {}: run `cargo build --release -p mainstem` first, or set {BROKER_VARIABLE}",
-        path.display()
-    );
-    Ok(path)
+    if let Some(path) = std::env::var_os(BROKER_VARIABLE).map(PathBuf::from) {
+        ensure!(
+            path.is_file(),
+            "no broker at {} ({BROKER_VARIABLE}): run `make build`",
+            path.display()
+        );
+        // Brokers run in their own directories.
+        return Ok(std::path::absolute(path)?);
+    }
+    let candidates = [
+        crate::package_dir().with_file_name("bin/mainstem"),
+        beside_this_executable()?,
+    ];
+    let newest = candidates
+        .iter()
+        .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)))
+        .max();
+    let (_, path) = newest.with_context(|| {
+        format!("no broker at {candidates:?}: run `make build`, or set {BROKER_VARIABLE}")
+    })?;
+    Ok(path.clone())
 }
 
 /// Returns the older broker at `$MAINSTEM_PREVIOUS`.

@@ -14,10 +14,14 @@ use serde_json::Value;
 
 use crate::binaries;
 use crate::mqtt::Version;
+use crate::process::Timed as _;
 use crate::server::{Launch, Server, Signal};
 
 /// Environment variable that overrides the install directory of the client programs.
 pub const DIR_VARIABLE: &str = "MAINSTEM_CLIENTS";
+
+/// The Python interpreter, relative to the install directory.
+const PYTHON: &str = "python/venv/bin/python";
 
 /// Checks that every NATS client program runs, as listed in `tests/clients/README.md`.
 pub const CHECKS: [&str; 25] = [
@@ -138,6 +142,17 @@ pub fn natscli(url: &str) -> Result<Command> {
     Ok(command)
 }
 
+/// Builds a command for the Python interpreter that has the client libraries, and tells it where the other clients are.
+///
+/// # Errors
+/// The interpreter is not installed.
+pub fn python() -> Result<Command> {
+    let dir = install_dir()?;
+    let mut command = command_at_path(&dir.join(PYTHON))?;
+    command.env(DIR_VARIABLE, dir);
+    Ok(command)
+}
+
 /// Starts a broker and runs the client's NATS checks against it.
 ///
 /// # Errors
@@ -172,7 +187,7 @@ pub fn check_mqtt(client: Client, url: &str, version: Version) -> Result<()> {
     let output = client
         .command(&install_dir()?, "mqtt")?
         .args([url, &number])
-        .output()?;
+        .timed_output()?;
     verify_report(&output, &MQTT_CHECKS[..count])
 }
 
@@ -185,7 +200,7 @@ pub fn check_stomp(url: &str, version: &str) -> Result<()> {
     let output = Client::Python
         .command(&install_dir()?, "stomp_py")?
         .args([url, version])
-        .output()?;
+        .timed_output()?;
     verify_report(&output, &STOMP_CHECKS[..count])
 }
 
@@ -197,7 +212,7 @@ pub fn check_amqp(url: &str, part: &str) -> Result<()> {
     let output = Client::Python
         .command(&install_dir()?, "amqp")?
         .args([url, part])
-        .output()?;
+        .timed_output()?;
     match part {
         "all" => verify_report(&output, &AMQP_CHECKS),
         "queues" => verify_report(&output, &AMQP_QUEUE_CHECKS),
@@ -213,7 +228,7 @@ pub fn check_celery(url: &str) -> Result<()> {
     let output = Client::Python
         .command(&install_dir()?, "celery_tasks")?
         .arg(url)
-        .output()?;
+        .timed_output()?;
     verify_report(&output, &["defaults", "quorum_queues"])
 }
 
@@ -227,7 +242,7 @@ pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: 
         .command(&install_dir()?, "amqp_load")?
         .args([urls.join(","), count.to_string(), max_priority.to_string()])
         .stdout(Stdio::piped())
-        .spawn()?;
+        .timed_spawn()?;
     let mut stdout = BufReader::new(child.stdout.take().context("no output")?);
     let mut line = String::new();
     stdout.read_line(&mut line)?;
@@ -249,7 +264,7 @@ pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: 
 /// # Errors
 /// As for [`check`].
 pub fn check_kafka_python(brokers: &[SocketAddr]) -> Result<()> {
-    let output = kafka_python("checks", brokers)?.output()?;
+    let output = kafka_python("checks", brokers)?.timed_output()?;
     verify_report(&output, &KAFKA_CHECKS)
 }
 
@@ -271,7 +286,7 @@ pub fn kafka_python(task: &str, addresses: &[SocketAddr]) -> Result<Command> {
 /// MQTT.js is not installed, or the server's signature is invalid.
 pub fn scram_js(url: &str, user: &str, password: &str) -> Result<bool> {
     let mut command = Client::Node.command(&install_dir()?, "scram")?;
-    let output = command.args([url, user, password]).output()?;
+    let output = command.args([url, user, password]).timed_output()?;
     match output.status.code() {
         Some(0) => Ok(true),
         Some(2) => Ok(false),
@@ -361,7 +376,7 @@ impl Client {
     /// # Errors
     /// As for [`check`].
     pub fn run_checks(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
-        verify_report(&self.program(name)?.args(arguments).output()?, checks)
+        verify_report(&self.program(name)?.args(arguments).timed_output()?, checks)
     }
 
     /// Runs one part of the client's NATS program (see `tests/clients/README.md`) and requires exactly `checks` to pass.
@@ -370,7 +385,7 @@ impl Client {
         let output = self
             .command(&install_dir()?, "client")?
             .args([&url, part])
-            .output()?;
+            .timed_output()?;
         verify_report(&output, checks)
             .map_err(|error| anyhow!("{error:#}\nthe broker wrote:\n{}", server.log()))
     }
@@ -378,7 +393,7 @@ impl Client {
     /// Builds the command for the script `name` (Python, Node) or for the language's single binary (Go, Rust).
     fn command(self, dir: &Path, name: &str) -> Result<Command> {
         let (program, argument) = match self {
-            Self::Python => ("python/venv/bin/python", Some(format!("python/{name}.py"))),
+            Self::Python => (PYTHON, Some(format!("python/{name}.py"))),
             Self::Node => ("node/node", Some(format!("node/{name}.mjs"))),
             Self::Go => ("go/client", None),
             Self::Rust => ("rust/debug/client", None),

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::binaries;
 use crate::clients::installed_command;
 use crate::cluster::free_base;
+use crate::process::Timed as _;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Arguments that put the other protocols' listeners on ephemeral ports.
@@ -116,7 +117,7 @@ pub fn run(command: &mut Command, input: &str) -> Result<String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn()?;
+        .timed_spawn()?;
     let mut stdin = child.stdin.take().context("it has an input")?;
     stdin.write_all(input.as_bytes())?;
     drop(stdin);
@@ -175,6 +176,7 @@ impl Client {
     pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
         Ok(Self(stream))
     }
 

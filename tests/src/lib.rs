@@ -2,6 +2,8 @@
 //!
 //! - [`server`] starts any broker binary on free ports, captures its log and kills it on drop.
 //! - [`binaries`] locates the binary under test, and an older one.
+//! - [`process`] runs programs with a timeout, and [`deadline`] bounds other waits.
+//! - [`reservation`] keeps test processes from using the same ports and subnets.
 //! - [`cluster`] starts a cluster, and kills, pauses and restarts its nodes.
 //! - [`load`] publishes in the background, and checks that every node has all acknowledged messages.
 //! - [`replica`] reads one node's local copy of the data.
@@ -27,6 +29,7 @@ pub mod bulk;
 pub mod clients;
 pub mod cluster;
 mod cursor;
+pub mod deadline;
 pub mod faultfs;
 pub mod golden;
 pub mod http;
@@ -37,9 +40,11 @@ pub mod load;
 pub mod mount;
 pub mod mqtt;
 pub mod operator;
+pub mod process;
 pub mod protocols;
 pub mod random;
 pub mod replica;
+pub mod reservation;
 pub mod server;
 pub mod stomp;
 pub mod watch;

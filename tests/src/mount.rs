@@ -7,6 +7,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use rustix::fs::FallocateFlags;
 
+use crate::process::Timed as _;
+
 /// A tmpfs mounted on the broker's `store` directory. Unmounted when dropped.
 pub struct Mount(PathBuf);
 
@@ -22,7 +24,7 @@ impl Mount {
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])
             .arg(&mount_point)
-            .status()?;
+            .timed_status()?;
         ensure!(status.success(), "mount: {status}");
         Ok(Mount(mount_point))
     }
@@ -37,7 +39,7 @@ impl Mount {
         let status = Command::new("mount")
             .args(["-o", &format!("remount,size={bytes}")])
             .arg(&self.0)
-            .status()?;
+            .timed_status()?;
         ensure!(status.success(), "remount: {status}");
         Ok(())
     }
@@ -95,6 +97,6 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         // Unmount lazily: the broker may still have files open, and is killed right afterwards.
-        drop(Command::new("umount").arg("-l").arg(&self.0).status());
+        drop(Command::new("umount").arg("-l").arg(&self.0).timed_status());
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::binaries;
 use crate::cluster::Cluster;
+use crate::process::{Process, Timed as _};
 
 /// Accounts for these tests: a system user for `mainstem cluster`, and a default user with JetStream.
 pub const CONFIG: &str = "accounts {\n\
@@ -119,7 +120,7 @@ fn command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Command> {
 /// # Errors
 /// The command fails.
 pub fn run_command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
-    let output = command(cluster, at, args)?.output()?;
+    let output = command(cluster, at, args)?.timed_output()?;
     ensure!(output.status.success(), "{args:?}: {output:?}");
     Ok(())
 }
@@ -129,7 +130,7 @@ pub fn run_command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
 /// # Errors
 /// The command succeeds, or prints another reason.
 pub fn expect_command_failure(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result<()> {
-    let output = command(cluster, at, args)?.output()?;
+    let output = command(cluster, at, args)?.timed_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         !output.status.success() && stderr.contains(why),
@@ -140,7 +141,7 @@ pub fn expect_command_failure(cluster: &Cluster, at: usize, args: &[&str], why: 
 
 /// A long-running `mainstem cluster` command, killed on drop.
 pub struct RunningCommand {
-    child: Child,
+    child: Process,
     stderr: Lines<BufReader<ChildStderr>>,
 }
 
@@ -150,7 +151,7 @@ impl RunningCommand {
     /// # Errors
     /// The process fails to start.
     pub fn start(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Self> {
-        let mut child = command(cluster, at, args)?.stderr(Stdio::piped()).spawn()?;
+        let mut child = command(cluster, at, args)?.stderr(Stdio::piped()).timed_spawn()?;
         let stderr = child.stderr.take().context("what it says")?;
         let stderr = BufReader::new(stderr).lines();
         Ok(Self { child, stderr })
@@ -196,7 +197,7 @@ impl Drop for RunningCommand {
 /// # Errors
 /// The command fails or prints invalid JSON.
 pub fn status(cluster: &Cluster, at: usize) -> Result<Value> {
-    let output = command(cluster, at, &["status", "--json"])?.output()?;
+    let output = command(cluster, at, &["status", "--json"])?.timed_output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::binaries;
 use crate::cluster::free_base;
+use crate::deadline::Deadline;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Starts a broker with STOMP and STOMP over WebSocket on free ports; `yaml` is its configuration file.
@@ -110,6 +111,7 @@ impl Client {
     pub fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream: BufReader::new(stream),
@@ -178,7 +180,9 @@ impl Client {
         self.last_receipt_number += 1;
         let receipt = format!("r{}", self.last_receipt_number);
         self.send(command, &[headers, &[("receipt", &receipt)]].concat(), body)?;
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             let frame = self.frame()?;
             match &*frame.command {
                 "RECEIPT" if frame.header("receipt-id") == receipt => return Ok(()),
@@ -215,7 +219,9 @@ impl Client {
     /// The connection closes, or the read times out.
     pub fn frame(&mut self) -> Result<Frame> {
         let mut frame = Frame::default();
+        let deadline = Deadline::start();
         while frame.command.is_empty() {
+            deadline.check()?;
             frame.command = self.read_line().context("no frame came")?;
         }
         loop {

@@ -12,6 +12,8 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::deadline::Deadline;
+
 /// Timeout for reading or writing one frame; about a thousand times what a healthy broker needs.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -165,7 +167,9 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     pub async fn round_trip(&mut self) -> Result<Vec<Message>> {
         self.send("PING\r\n").await?;
         let mut messages = Vec::new();
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             match self.frame().await? {
                 Frame::Pong => return Ok(messages),
                 Frame::Message(message) => messages.push(message),
@@ -181,7 +185,9 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     /// A frame is malformed, or the connection stays open.
     pub async fn await_close(&mut self) -> Result<Vec<String>> {
         let mut errors = Vec::new();
+        let deadline = Deadline::start();
         while let Some(frame) = self.next().await? {
+            deadline.check()?;
             if let Frame::Error(text) = frame {
                 errors.push(text);
             }

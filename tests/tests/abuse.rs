@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::Launch;
 use mainstem_tests::watch::{
@@ -118,9 +119,9 @@ async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     stream.write_all(b"CONNECT {}\r\nPUB a 1000000\r\n").await?;
     // Wait until the server has sent the error and started closing the connection.
     until(&server, "/connz", |connz| connz["num_connections"] == 0).await?;
-    stream.write_all(&vec![b'x'; 1_000_000]).await?;
+    in_time(stream.write_all(&vec![b'x'; 1_000_000])).await??;
     let mut received = String::new();
-    stream.read_to_string(&mut received).await?;
+    in_time(stream.read_to_string(&mut received)).await??;
     ensure!(
         received.ends_with("-ERR 'Maximum Payload Violation'\r\n"),
         "{received}"
@@ -179,7 +180,9 @@ async fn file_descriptors_are_reserved_for_storage() -> Result<()> {
 
 /// Retries until a login succeeds, because the broker may still be closing earlier connections.
 async fn until_accepted(address: SocketAddr) -> Result<()> {
+    let deadline = Deadline::start();
     while Wire::login(address, "").await.is_err() {
+        deadline.check()?;
         tokio::task::yield_now().await;
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::wire::Wire;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, SanType};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -102,7 +103,7 @@ impl CertificateAuthority {
             }
         };
         let name = ServerName::try_from("localhost")?;
-        Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
+        Ok(in_time(TlsConnector::from(Arc::new(config)).connect(name, stream)).await??)
     }
 
     /// Reads `INFO` in plaintext, upgrades to TLS, and sends `CONNECT` with `fields`.

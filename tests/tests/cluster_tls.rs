@@ -4,11 +4,12 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::certificates::CertificateAuthority;
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use serde_json::json;
+
+use crate::certificates::CertificateAuthority;
 
 #[tokio::test]
 async fn mutual_tls_cluster_forms_and_rejects_plaintext_peers() -> Result<()> {

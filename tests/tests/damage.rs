@@ -12,6 +12,7 @@ use data_encoding::BASE64;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mount::Mount;
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::{binaries, bulk};
@@ -50,7 +51,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
         .args(["-a", "--reflink=auto"])
         .arg(from)
         .arg(to)
-        .status()?;
+        .timed_status()?;
     ensure!(status.success(), "cp: {status}");
     Ok(())
 }
@@ -340,7 +341,7 @@ async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<
             .arg("doctor")
             .arg(data)
             .args(arguments)
-            .output()
+            .timed_output()
             .context("doctor")
     };
     let before = fingerprint_files(dir)?;

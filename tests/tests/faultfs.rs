@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
 use tempfile::TempDir;
 
@@ -32,7 +33,7 @@ impl Disk {
             .args(["-ec", &format!("{helpers}\n{script}")])
             .envs(self.power.environment()?)
             .current_dir(self.dir.path().join("data"))
-            .status()?;
+            .timed_status()?;
         ensure!(status.success(), "{script}: {status}");
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::process::Timed as _;
 use serde_json::Value;
 
 /// Directories of the layers, lowest first. A crate may depend on its own layer and on earlier ones.
@@ -56,7 +57,7 @@ fn check_dependency(from: &Path, to: &Path) -> Result<()> {
 fn dependencies_point_to_earlier_layers() -> Result<()> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
-        .output()?;
+        .timed_output()?;
     ensure!(
         output.status.success(),
         "{}",

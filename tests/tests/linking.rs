@@ -2,26 +2,28 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::process::Timed as _;
 
 #[test]
 fn a_copy_of_bin_runs_and_replaces_the_checksum_of_a_shared_rocksdb() -> Result<()> {
     let binary = binaries::broker()?.canonicalize()?;
     let copy = tempfile::tempdir()?;
-    let bin = binary.parent().context("no directory")?;
-    ensure!(
-        Command::new("cp")
-            .arg("-aT")
-            .args([bin, copy.path()])
-            .status()?
-            .success()
-    );
+    // The rest of the directory is left out, because it may be cargo's target directory.
+    let lib = Some(binary.with_file_name("lib")).filter(|lib| lib.exists());
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(&binary)
+        .args(lib)
+        .arg(copy.path())
+        .timed_status()?;
+    ensure!(copied.success(), "cp: {copied}");
     let output = Command::new(copy.path().join("mainstem"))
         .arg("version")
         .env_clear()
         .envs([("LD_BIND_NOW", "1"), ("LD_DEBUG", "bindings")])
-        .output()?;
+        .timed_output()?;
     let bindings = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{:?}", bindings.lines().last());
     let expected = format!(

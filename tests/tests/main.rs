@@ -24,6 +24,7 @@ mod lifecycle;
 mod linking;
 mod logins;
 mod management;
+mod manual;
 mod monitoring;
 mod mqtt;
 mod package;
@@ -35,3 +36,22 @@ mod tls;
 mod torture;
 mod upgrade;
 mod websocket;
+
+/// Cargo does not discover the files of this directory, so the tests of an undeclared one would never run.
+#[test]
+fn every_file_is_a_module() -> anyhow::Result<()> {
+    for entry in std::fs::read_dir(mainstem_tests::package_dir().join("tests"))? {
+        let path = entry?.path();
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let is_module =
+            path.extension().is_some_and(|extension| extension == "rs") || path.join("mod.rs").exists();
+        if is_module && name != "main" {
+            let declaration = format!("mod {name};");
+            assert!(
+                include_str!("main.rs").lines().any(|line| line == declaration),
+                "main.rs lacks `{declaration}`"
+            );
+        }
+    }
+    Ok(())
+}

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -37,6 +38,7 @@ async fn round_trip(client: &Client) -> Result<()> {
 fn get(server: &Server, path: &str) -> Result<(String, String)> {
     let address: SocketAddr = server.address("monitoring")?;
     let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
@@ -55,7 +57,9 @@ fn get_json(server: &Server, path: &str) -> Result<Value> {
 
 /// Polls `/connz` until it lists connection `cid` as closed, and returns its entry.
 async fn await_closed_connection(server: &Server, cid: u64) -> Result<Value> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let connz = get_json(server, &format!("/connz?state=closed&cid={cid}"))?;
         if connz["num_connections"] == 1 {
             return Ok(connz["connections"][0].clone());
@@ -87,8 +91,8 @@ async fn varz_has_nats_servers_fields_and_the_clients_traffic() -> Result<()> {
     client.publish("a", "hello".into()).await?;
     client.publish("a", "world".into()).await?;
     client.publish("b", "!".into()).await?;
-    subscriber.next().await.context("a message")?;
-    subscriber.next().await.context("a message")?;
+    in_time(subscriber.next()).await?.context("a message")?;
+    in_time(subscriber.next()).await?.context("a message")?;
     round_trip(&client).await?;
 
     let mut recorded: Value = serde_json::from_str(NATS_SERVER_VARZ)?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::server::Server;
 use mainstem_tests::watch::start_with_yaml;
 use mainstem_tests::wire::{Message, WAIT_TIMEOUT, Wire};
@@ -159,7 +160,7 @@ async fn run_membership_churn(server: &Server, with_permanent_member: bool) -> R
     }
     ensure!(cycles > MEMBERS, "nobody came and went");
     others.shutdown().await;
-    let late = outcomes.recv().await;
+    let late = in_time(outcomes.recv()).await?;
     ensure!(late.is_none(), "after all: {late:?}");
     Ok(counts)
 }

@@ -1,12 +1,13 @@
 //! TLS: client verification, mapping of certificates to users, and isolation from slow handshakes.
 
-use crate::certificates::{CertificateAuthority, TlsWire};
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::watch::{get_json, open_files, start_monitored_broker, until, until_open_files};
 use mainstem_tests::wire::Wire;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::certificates::{CertificateAuthority, TlsWire};
 
 /// The first bytes of a ClientHello.
 const PARTIAL_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";

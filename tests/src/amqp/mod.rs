@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 pub use self::event::{Delivery, Event};
 use self::event::{read_delivery_tag_and_flags, read_short_string};
+use crate::deadline::in_time;
 use crate::server::WAIT_TIMEOUT;
 
 /// Class ID and method ID.
@@ -138,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         frame.extend(channel.to_be_bytes());
         write_long_string(&mut frame, payload);
         frame.push(FRAME_END);
-        Ok(self.stream.write_all(&frame).await?)
+        Ok(in_time(self.stream.write_all(&frame)).await??)
     }
 
     /// Sends a method on the channel and returns the arguments of its response.

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::preload_library;
 use crate::binaries;
+use crate::process::Timed as _;
 
 /// Controls I/O error injection for a broker process. Dropping it removes the rule file.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl ErrorInjector {
         std::fs::write(&source, script)?;
         let status = std::process::Command::new("install")
             .args([&source, &program])
-            .status()?;
+            .timed_status()?;
         anyhow::ensure!(status.success(), "cannot install {}", program.display());
         Ok(program)
     }

@@ -7,13 +7,13 @@ mod errors;
 mod journal;
 mod undo;
 
-use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use parking_lot::Mutex;
 
+use crate::process::Timed as _;
 use crate::random::Random;
 pub use errors::ErrorInjector;
 pub use undo::{Loss, LossStats};
@@ -86,41 +86,38 @@ impl PowerFailureSimulator {
     }
 }
 
-/// Returns the path of the shared library built from `faultfs/<name>.c`, compiling it once per test process.
+/// Returns the path of the shared library built from `faultfs/<name>.c`. It is cached beside the test program, under the checksum
+/// of its source.
 ///
 /// # Errors
 /// Compilation fails.
-pub fn preload_library(name: &'static str) -> Result<PathBuf> {
-    static BUILT: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
-    let mut built = BUILT.lock();
-    if let Some(library) = built.get(name) {
-        return Ok(library.clone());
+pub fn preload_library(name: &str) -> Result<PathBuf> {
+    let source = crate::package_dir().join(format!("faultfs/{name}.c"));
+    let checksum = crc32c::crc32c(&std::fs::read(&source)?);
+    let library = std::env::current_exe()?.with_file_name(format!("{name}-{checksum:08x}.so"));
+    // Tests that start together wait for one compilation.
+    let lock = File::create(library.with_extension("lock"))?;
+    lock.lock()?;
+    if !library.exists() {
+        compile(&source, &library)?;
     }
-    let library = build(name)?;
-    built.insert(name, library.clone());
     Ok(library)
 }
 
-fn build(name: &str) -> Result<PathBuf> {
-    let source = crate::package_dir().join(format!("faultfs/{name}.c"));
-    let dir = std::env::current_exe()?
-        .parent()
-        .context("an executable lies in a folder")?
-        .to_path_buf();
-    let target = dir.join(format!("{name}.so"));
-    let new = dir.join(format!("{name}.{}.so", std::process::id()));
+/// Renames the finished library into place, so that an interrupted compilation is not cached.
+fn compile(source: &Path, library: &Path) -> Result<()> {
+    let partial = library.with_extension(format!("{}.partial", std::process::id()));
     let compiler = Command::new("cc")
         .args(["-O2", "-Wall", "-shared", "-fPIC", "-o"])
-        .arg(&new)
-        .arg(&source)
+        .arg(&partial)
+        .arg(source)
         .args(["-ldl", "-lpthread"])
-        .output()
+        .timed_output()
         .context("cc is needed")?;
     ensure!(
         compiler.status.success(),
         "{}",
         String::from_utf8_lossy(&compiler.stderr)
     );
-    std::fs::rename(&new, &target)?;
-    Ok(target)
+    Ok(std::fs::rename(&partial, library)?)
 }

@@ -9,6 +9,7 @@ use super::connection::{Connection, Incoming, WriteSplit};
 use super::escape::escape;
 use super::script::{Action, Scenario, Step};
 use super::{masking, server_message};
+use crate::deadline::Deadline;
 
 /// Transcript marker for a read that timed out.
 pub const TIMED_OUT: &str = "(nothing more came)";
@@ -85,7 +86,9 @@ impl Run {
         let masks_responses = self.masks_responses;
         let connection = self.connection(step)?;
         let mut messages = Vec::new();
+        let deadline = Deadline::start();
         while !enough(&messages) {
+            deadline.check()?;
             let (rest, end) = match connection.receive()? {
                 Incoming::Message(bytes) if skips_pings && bytes == b"PING\r\n" => continue,
                 Incoming::Message(bytes) => {

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::binaries;
+use crate::deadline::Deadline;
 use crate::server::{Launch, Server};
 use crate::wire::{Frame, Message, WAIT_TIMEOUT, Wire};
 
@@ -317,7 +318,9 @@ impl Api {
         let wanted = request["batch"].as_u64().unwrap_or(1);
         let sid = self.pull(stream, consumer, request).await?;
         let mut messages: Vec<Message> = Vec::new();
+        let deadline = Deadline::start();
         while (messages.len() as u64) < wanted {
+            deadline.check()?;
             let message = self
                 .next(&sid)
                 .await

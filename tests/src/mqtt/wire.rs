@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Packet, Properties, Publish, Version, frame, id, text};
+use crate::deadline::Deadline;
 use crate::wire::WAIT_TIMEOUT;
 
 /// A raw MQTT connection. It acknowledges messages only on request. Dropping it closes the socket without DISCONNECT.
@@ -20,6 +21,8 @@ pub struct Wire {
     /// Session Present flag of the CONNACK.
     pub session_present: bool,
     pub connack_properties: Properties,
+    /// Number of messages that arrived with a topic alias in place of their topic.
+    pub omitted_topics: usize,
     last_packet_id: u16,
     /// Topic aliases assigned by the server.
     aliases: HashMap<u32, String>,
@@ -40,6 +43,7 @@ impl Wire {
             version,
             session_present: false,
             connack_properties: Properties::default(),
+            omitted_topics: 0,
             last_packet_id: 0,
             aliases: HashMap::new(),
             buffered: VecDeque::new(),
@@ -96,6 +100,7 @@ impl Wire {
         if let Some(alias) = publish.properties.number(id::TOPIC_ALIAS) {
             if publish.topic.is_empty() {
                 publish.topic = self.aliases.get(&alias).context("an unknown alias")?.clone();
+                self.omitted_topics += 1;
             } else {
                 self.aliases.insert(alias, publish.topic.clone());
             }
@@ -112,7 +117,9 @@ impl Wire {
 
     /// Reads the next packet other than PUBLISH, buffering messages for [`Wire::message`].
     async fn response(&mut self) -> Result<Packet> {
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             match self.packet().await? {
                 Packet::Publish(publish) => self.buffered.push_back(publish),
                 other => return Ok(other),
@@ -150,7 +157,9 @@ impl Wire {
     /// Another packet arrives, or the wait times out.
     pub async fn receive_until(&mut self, last: &str) -> Result<Vec<String>> {
         let mut payloads = Vec::new();
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             let publish = self.receive_and_ack().await?;
             if publish.payload_text() == last {
                 return Ok(payloads);
@@ -315,7 +324,9 @@ impl Wire {
     /// A packet is malformed, or the connection stays open.
     pub async fn await_close(&mut self) -> Result<Option<u8>> {
         let mut reason = None;
+        let deadline = Deadline::start();
         while let Some(packet) = self.next().await? {
+            deadline.check()?;
             if let Packet::Disconnect { code, .. } = packet {
                 reason = Some(code);
             }

@@ -6,16 +6,17 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 pub use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use self::log::Log;
+use crate::process::Process;
 
 /// Default limit for waits in tests, such as for a process to become ready or to exit.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +41,7 @@ pub struct Launch {
     environment: Vec<(OsString, OsString)>,
     dir: TempDir,
     ready: Ready,
+    stop_signal: Signal,
 }
 
 impl Launch {
@@ -54,6 +56,7 @@ impl Launch {
             environment: Vec::new(),
             dir: TempDir::with_prefix("mainstem-test-")?,
             ready: Ready::LogLine(ready_line.to_owned()),
+            stop_signal: Signal::KILL,
         })
     }
 
@@ -138,6 +141,13 @@ impl Launch {
         self
     }
 
+    /// Replaces SIGKILL as the signal that stops the process when the test ends, for a program that must stop its own children.
+    #[must_use]
+    pub fn stop_signal(mut self, signal: Signal) -> Self {
+        self.stop_signal = signal;
+        self
+    }
+
     /// Returns the working directory of the process, which is deleted when the [`Server`] is dropped.
     #[must_use]
     pub fn dir(&self) -> &Path {
@@ -160,16 +170,18 @@ impl Launch {
         Ok(server)
     }
 
-    fn spawn(&self) -> Result<(Child, Arc<Log>)> {
-        let mut child = Command::new(&self.program)
+    fn spawn(&self) -> Result<(Process, Arc<Log>)> {
+        let mut command = Command::new(&self.program);
+        command
             .args(&self.arguments)
             .envs(self.environment.iter().cloned())
             .current_dir(self.dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
+            .stderr(Stdio::piped());
+        let mut child = Process::spawn(&mut command, self.stop_signal)
             .with_context(|| format!("could not start {}", self.program.display()))?;
+        child.set_timeout(Duration::MAX);
         let log = Arc::new(Log::default());
         log.follow(child.stdout.take());
         log.follow(child.stderr.take());
@@ -180,7 +192,7 @@ impl Launch {
 /// A running broker. Dropping it kills the process and removes its directory.
 #[derive(Debug)]
 pub struct Server {
-    child: Child,
+    child: Process,
     launch: Launch,
     log: Arc<Log>,
     ports: Value,
@@ -267,7 +279,12 @@ impl Server {
     pub fn pause(&self) -> Result<()> {
         use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
         self.signal(Signal::STOP)?;
-        waitid(WaitId::Pid(Pid::from_child(&self.child)), WaitIdOptions::STOPPED)?;
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let status = waitid(WaitId::Pid(Pid::from_child(&self.child)), options)?;
+        ensure!(
+            status.is_some_and(|status| status.stopped()),
+            "the process has exited"
+        );
         Ok(())
     }
 
@@ -340,6 +357,10 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        if self.launch.stop_signal != Signal::KILL && matches!(self.child.try_wait(), Ok(None)) {
+            drop(self.signal(self.launch.stop_signal));
+            drop(self.await_exit());
+        }
         // Both calls fail only if the process no longer exists.
         drop(self.child.kill());
         drop(self.child.wait());

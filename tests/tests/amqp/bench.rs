@@ -4,6 +4,7 @@ use std::process::Command;
 
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::process::Timed as _;
 use serde_json::Value;
 
 use super::operate::run_json;
@@ -15,7 +16,7 @@ fn bench(server: &Server, protocol: &str, work: &str) -> Result<Value> {
         .args(work.split(' '))
         .args(["--url", &format!("{protocol}://{}", server.address(protocol)?)])
         .args(["--server-pid", &server.pid().to_string(), "--json"])
-        .output()?;
+        .timed_output()?;
     assert!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
 }

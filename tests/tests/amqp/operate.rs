@@ -4,6 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::amqp::{Client, address};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Server;
 use mainstem_tests::stomp::{self, start, start_cluster, start_cluster_with};
 use mainstem_tests::{binaries, watch};
@@ -17,7 +18,7 @@ fn run(server: &Server, line: &str, extra_args: &[&str]) -> Result<Output> {
         .args(["--server", &format!("nats://{}", server.nats_address()?)])
         .current_dir(server.dir())
         .stdin(Stdio::null())
-        .output()?;
+        .timed_output()?;
     Ok(output)
 }
 

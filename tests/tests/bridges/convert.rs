@@ -5,6 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 use mainstem_tests::binaries;
 use mainstem_tests::mqtt::Publish;
+use mainstem_tests::process::Timed as _;
 
 use crate::bridges::peer::{Mosquitto, assert_forwarded, send, start_connected, subscriber};
 
@@ -15,7 +16,7 @@ fn convert(config: &str) -> Result<(Option<i32>, String, String)> {
     let output = Command::new(binaries::broker()?)
         .args(["bridge", "convert"])
         .arg(file.path())
-        .output()?;
+        .timed_output()?;
     Ok((
         output.status.code(),
         String::from_utf8(output.stdout)?,

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::watch;
 
 use crate::bridges::peer::{Mosquitto, bridge_yaml, bridges, start_connected, subscriber, until_connected};
@@ -18,7 +19,7 @@ async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
         .args(["-b", "-c"])
         .arg(&known)
         .args(["hub", "right"])
-        .status()?;
+        .timed_status()?;
     ensure!(status.success(), "mosquitto_passwd: {status}");
     let mosquitto = Mosquitto::start_with(&format!("password_file {}", known.display()))?;
     std::fs::write(&used, "wrong\n")?;

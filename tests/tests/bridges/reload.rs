@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Login, Publish};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Signal;
 use mainstem_tests::watch;
 use serde_json::Value;
@@ -79,9 +81,11 @@ async fn a_reload_restarts_a_bridge_that_stopped_retrying() -> Result<()> {
     let broker = Broker::start_with(&yaml)?;
     broker.server.await_log("bridge b stopped retrying")?;
     mosquitto.start_again()?;
+    let deadline = Deadline::start();
     // Poll until mosquitto listens: the bridge has only two attempts, and mosquitto logs "running" before it accepts
     // connections.
     while TcpStream::connect(mosquitto.address()).await.is_err() {
+        deadline.check()?;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     reload(&broker, &yaml)?;
@@ -106,7 +110,7 @@ async fn operators_see_bridges() -> Result<()> {
                 &server,
             ])
             .args(arguments)
-            .output()?;
+            .timed_output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{stderr}");
         Ok(String::from_utf8(output.stdout)?)

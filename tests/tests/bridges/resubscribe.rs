@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc;
 
 use anyhow::Result;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Publish};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use parking_lot::Mutex;
@@ -206,7 +207,9 @@ async fn a_mainstem_peer_sends_a_snapshot_larger_than_its_window() -> Result<()>
     let broker = start_connected(&bridge_yaml(peer.address()?, "", TOPICS)).await?;
     let mut reader = subscriber(broker.address()?, "in/#").await?;
     let mut topics = std::collections::HashSet::new();
+    let deadline = Deadline::start();
     while topics.len() < COUNT {
+        deadline.check()?;
         topics.insert(reader.receive_and_ack().await?.topic);
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use anyhow::Result;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Login, Publish};
 use mainstem_tests::server::WAIT_TIMEOUT;
 
@@ -34,7 +35,9 @@ async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
         let broker = start_connected(&bridge_yaml(proxy.address, keys, TOPICS)).await?;
         let mut reader = subscriber(broker.address()?, "in/#").await?;
         let mut topics = HashSet::new();
+        let deadline = Deadline::start();
         while topics.len() < COUNT {
+            deadline.check()?;
             topics.insert(reader.receive_and_ack().await?.topic);
         }
         proxy.take_down().await;

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::mqtt::Broker;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::watch;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -57,7 +59,7 @@ async fn device_certificates_are_verified() -> Result<()> {
     let output = Command::new("sh")
         .args(["-ec", CERTIFICATE_SCRIPT])
         .current_dir(&directory)
-        .output()?;
+        .timed_output()?;
     ensure!(output.status.success(), "{output:?}");
     let expiry = tokio::time::sleep(std::time::Duration::from_secs(1));
     for (server, trusted) in [("self", "self"), ("v1", "ca"), ("v3", "ca"), ("chained", "ca")] {
@@ -91,7 +93,8 @@ async fn an_empty_tls_section_enables_tls() -> Result<()> {
     let _broker = Broker::start_with(&format!(
         "bridges:\n- name: b\n  address: {address}\n  tls:\n  topics: [{{filter: a}}]\n"
     ))?;
-    assert_eq!(listener.accept().await?.0.read_u8().await?, HANDSHAKE);
+    let (mut stream, _) = in_time(listener.accept()).await??;
+    assert_eq!(in_time(stream.read_u8()).await??, HANDSHAKE);
     let error = format!("{:?}", Broker::start_with("mqtt:\n  tls:\n").err());
     assert!(error.contains("mqtt.tls"), "{error}");
     Ok(())

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::clients::natscli;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::operator::{publish, run, status, until, until_replicas_on};
+use mainstem_tests::process::Timed as _;
 use serde_json::Value;
 
 /// User that a command logs in as: the default one, or the system user.
@@ -20,7 +21,7 @@ fn run_natscli(cluster: &Cluster, user: CliUser, line: &str) -> Result<String> {
     if let CliUser::Operator = user {
         command.args(["--user", "sys", "--password", "secret"]);
     }
-    let output = command.args(line.split(' ')).output()?;
+    let output = command.args(line.split(' ')).timed_output()?;
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "nats {line}: {}\n{text}", output.status);

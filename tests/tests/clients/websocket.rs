@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result, bail, ensure};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use futures_util::{SinkExt, StreamExt};
+use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::server::Server;
 use mainstem_tests::watch::{start_monitored_broker, until};
 use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
@@ -41,7 +42,7 @@ impl PlainClient {
     async fn open(server: &Server) -> Result<Self> {
         let address = server.address("websocket")?;
         let stream = TcpStream::connect(address).await?;
-        let (stream, _) = client_async(format!("ws://{address}/"), stream).await?;
+        let (stream, _) = in_time(client_async(format!("ws://{address}/"), stream)).await??;
         Ok(Self {
             stream,
             inbox: ReceiveBuffer::default(),
@@ -81,7 +82,9 @@ impl PlainClient {
 
     /// Returns the code of the server's close frame, skipping earlier messages.
     async fn close_code(&mut self) -> Result<CloseCode> {
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             if let Message::Close(frame) = self.next().await? {
                 return Ok(frame.context("a close frame with a code")?.code);
             }
@@ -157,7 +160,9 @@ async fn websocket_pings_get_pongs() -> Result<()> {
     let server = start_monitored_broker(CONFIG)?;
     let mut ws = PlainClient::login(&server).await?;
     ws.stream.send(Message::Ping("there?".into())).await?;
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         match ws.next().await? {
             Message::Pong(text) => {
                 assert_eq!(text, "there?");
@@ -223,7 +228,7 @@ impl DeflateClient {
             .await?;
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
-            head.push(stream.read_u8().await?);
+            head.push(in_time(stream.read_u8()).await??);
         }
         let head = String::from_utf8(head)?;
         ensure!(head.contains("permessage-deflate"), "{head}");
@@ -260,14 +265,14 @@ impl DeflateClient {
 
     /// Reads one frame, and returns whether it was compressed.
     async fn receive(&mut self) -> Result<bool> {
-        let kind = self.stream.read_u8().await?;
+        let kind = in_time(self.stream.read_u8()).await??;
         let len = match self.stream.read_u8().await? {
             126 => u64::from(self.stream.read_u16().await?),
             127 => self.stream.read_u64().await?,
             short => u64::from(short),
         };
         let mut body = vec![0; usize::try_from(len)?];
-        self.stream.read_exact(&mut body).await?;
+        in_time(self.stream.read_exact(&mut body)).await??;
         match kind {
             COMPRESSED_BINARY_FRAME => self.inbox.0.append(&mut inflate(&body)?),
             BINARY_FRAME => self.inbox.0.append(&mut body),

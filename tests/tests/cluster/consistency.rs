@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{try_join, try_join_all};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, payload_texts};
 use mainstem_tests::watch;
 use serde_json::{Value, json};
@@ -260,7 +261,9 @@ async fn waiting_pulls_survive_a_stream_move() -> Result<()> {
         }
         let config = json!({"name": "s", "subjects": ["s.>"], "num_replicas": 3});
         clients[0].call_ok("STREAM.UPDATE.s", &config).await?;
+        let deadline = Deadline::start();
         while follower_count(&mut clients[0]).await? != 2 {
+            deadline.check()?;
             let request = json!({"no_wait": true});
             let (_, status) = clients[1].fetch("s", "c", request).await?;
             ensure!([404, 408].contains(&status), "{status}");
@@ -304,7 +307,9 @@ async fn pulls_and_acks_during_an_election_wait_for_the_new_leader() -> Result<(
         let confirmed = client.send_request(&first[0].reply, &[], b"+ACK").await?;
         // The new leader knows only the delivery state that the old one replicated, so `a` may be redelivered.
         let mut got = client.consume("s", "c", 1).await?;
+        let deadline = Deadline::start();
         while !got.contains(&"b".to_owned()) {
+            deadline.check()?;
             got.extend(client.consume("s", "c", 1).await?);
         }
         if !got.contains(&"a".to_owned()) {

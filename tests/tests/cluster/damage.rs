@@ -14,6 +14,7 @@ use mainstem_tests::operator::{
     CONFIG, check_stored, connect_jetstream, publish, run, run_binary, until, until_replicas_on,
     until_three_voters,
 };
+use mainstem_tests::process::Timed as _;
 use rustix::io::Errno;
 use serde_json::json;
 
@@ -189,7 +190,7 @@ async fn leader_index(cluster: &Cluster) -> Result<usize> {
 }
 
 fn copy_dir(from: &Path, to: &Path) -> Result<()> {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
+    let copied = Command::new("cp").arg("-a").arg(from).arg(to).timed_status()?;
     ensure!(copied.success(), "cp: {copied}");
     Ok(())
 }

@@ -1,74 +1,51 @@
 //! Tests `deploy/local/cluster.sh`, which `make cluster` runs: clients need no password, the operator has one, and SIGHUP
 //! triggers a rolling restart.
 
-use std::io::{BufRead as _, BufReader, Lines};
-use std::path::PathBuf;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream;
 use async_nats::jetstream::stream::Config;
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_base;
 use mainstem_tests::operator::until;
 use mainstem_tests::package_dir;
-use mainstem_tests::server::Signal;
-use rustix::process::{Pid, kill_process};
+use mainstem_tests::process::Timed as _;
+use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
-use tempfile::TempDir;
 
-/// The running script and its standard output.
 struct Script {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
+    server: Server,
     url: String,
-    dir: TempDir,
 }
 
 impl Script {
     fn start() -> Result<Self> {
-        let port_offsets: Vec<u16> = [0, 100, 200, 300, 400, 500, 600, 700, 800, 2000, 4000]
+        let port_offsets: Vec<u16> = [0, 100, 200, 300, 400, 500, 600, 700, 800, 900, 2000, 4000]
             .iter()
             .flat_map(|kind| [*kind, kind + 1, kind + 2])
             .collect();
         let port = free_base(&port_offsets)?;
-        let dir = tempfile::tempdir()?;
-        let mut child = Command::new(script())
+        // Under `nohup` the script starts with SIGHUP ignored, and must still restart on it.
+        let server = Launch::program(Path::new("nohup"), "Stop the cluster")?
+            .arg(script())
             .arg(binary()?)
-            .arg(dir.path())
+            .arg(".")
             .env("PORT", port.to_string())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let stdout = child.stdout.take().context("what it says")?;
+            .stop_signal(Signal::TERM)
+            .start()?;
         Ok(Self {
-            child,
-            lines: BufReader::new(stdout).lines(),
+            server,
             url: format!("nats://127.0.0.1:{port}"),
-            dir,
         })
     }
 
-    /// Reads the script's output until it contains `text`.
-    fn await_output(&mut self, text: &str) -> Result<()> {
-        let mut all = String::new();
-        for line in &mut self.lines {
-            all.push_str(&line?);
-            all.push('\n');
-            if all.contains(text) {
-                return Ok(());
-            }
-        }
-        bail!("it did not say {text:?}: {all}{}", self.logs())
-    }
-
+    /// Returns the output of the script and of its nodes.
     fn logs(&self) -> String {
-        let log = |node| std::fs::read_to_string(self.dir.path().join(node).join("log")).unwrap_or_default();
-        ["n1", "n2", "n3"].map(log).concat()
-    }
-
-    fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = Pid::from_raw(self.child.id().try_into()?).context("a process")?;
-        Ok(kill_process(pid, signal)?)
+        let log =
+            |node| std::fs::read_to_string(self.server.dir().join(node).join("log")).unwrap_or_default();
+        self.server.log() + &["n1", "n2", "n3"].map(log).concat()
     }
 
     /// Runs `mainstem cluster status` with the operator credentials that the script prints.
@@ -84,7 +61,7 @@ impl Script {
                 "sys",
             ])
             .args(["--server", &self.url])
-            .output()?;
+            .timed_output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(serde_json::from_slice(&output.stdout)?)
     }
@@ -100,14 +77,6 @@ impl Script {
         })
         .await
         .map_err(|error| error.context(self.logs()))
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // The script stops its nodes on SIGTERM. It may already have exited.
-        let _ = self.signal(Signal::TERM);
-        let _ = self.child.wait();
     }
 }
 
@@ -137,16 +106,19 @@ async fn script_serves_clients_and_operators_across_a_rolling_restart() -> Resul
     context.publish("s", "kept".into()).await?.await?;
     drop(context);
 
-    script.signal(Signal::HUP)?;
-    script.await_output("All nodes were restarted.")?;
+    script.server.signal(Signal::HUP)?;
+    script
+        .server
+        .await_log("All nodes were restarted.")
+        .with_context(|| script.logs())?;
     script.await_three_voters().await?;
     let context = jetstream::new(async_nats::connect(&script.url).await?);
     let message = context.get_stream("s").await?.get_raw_message(1).await?;
     ensure!(message.payload == "kept", "{message:?}");
     drop(context);
 
-    script.signal(Signal::TERM)?;
-    let status = script.child.wait()?;
+    script.server.signal(Signal::TERM)?;
+    let status = script.server.await_exit()?;
     ensure!(status.success(), "{status}");
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::server::Server;
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
@@ -114,9 +115,11 @@ async fn each_node_reports_its_own_hop() -> Result<()> {
         let mut tracer = subscriber(cluster.node(0), "teller", "SUB told 1\r\n").await?;
         let mut remote_subscriber =
             subscriber(cluster.node(1), "there", "SUB a.b 1\r\nSUB a.b group 2\r\n").await?;
+        let deadline = Deadline::start();
         // Retry until both remote subscriptions have propagated. Before that, only the local node reports, or the remote report
         // is incomplete.
         let (local, remote) = loop {
+            deadline.check()?;
             tracer.send(traced_publish("a.b", true)).await?;
             let first = next_trace_report(&mut tracer).await?;
             let (local, remote) = if first["hops"] == 1 {

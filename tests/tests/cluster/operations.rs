@@ -10,6 +10,7 @@ use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -367,7 +368,7 @@ pub(super) fn cluster_status(cluster: &Cluster) -> Result<Value> {
             "secret",
         ])
         .args(["--server", &url])
-        .output()?;
+        .timed_output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
 }

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::operator::{check_stored, publish, run, until, until_replicas_on};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Signal;
 
 fn run_recover_command(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
@@ -15,7 +16,7 @@ fn run_recover_command(cluster: &Cluster, number: usize, force: &[&str]) -> Resu
         .args(["cluster", "recover"])
         .arg(dir)
         .args(force)
-        .output()?;
+        .timed_output()?;
     ensure!(output.status.success() != force.is_empty(), "{output:?}");
     Ok(String::from_utf8(output.stderr)?)
 }

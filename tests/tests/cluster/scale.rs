@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::json;
@@ -82,7 +83,7 @@ fn run_mainstem(directory: &Path, arguments: &[&str]) -> Result<()> {
     let output = Command::new(fs::canonicalize(binaries::broker()?)?)
         .current_dir(directory)
         .args(arguments)
-        .output()?;
+        .timed_output()?;
     ensure!(output.status.success(), "{arguments:?}: {output:?}");
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, Protocol, retry};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, watch};
@@ -75,7 +76,7 @@ impl FixtureSetup {
 fn run_mainstem(command: &str) -> Result<String> {
     let output = Command::new(binaries::broker()?.canonicalize()?)
         .args(command.split(' '))
-        .output()?;
+        .timed_output()?;
     ensure!(
         output.status.success(),
         "{}",

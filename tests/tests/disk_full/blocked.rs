@@ -3,6 +3,7 @@
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::amqp::{Client, Event, address};
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mount::Mount;
 use mainstem_tests::server::Launch;
 
@@ -31,7 +32,9 @@ async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
     mount.fill(0)?;
     // Publishes in flight when the disk fills may be nacked.
     let mut number = 0;
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         number += 1;
         publisher.publish("q", &body(number)).await?;
         match publisher.next().await? {
@@ -56,7 +59,10 @@ async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
         Event::Confirm { .. } => refused += 1,
         other => bail!("{other:?}"),
     }
-    while !publisher.publish_confirmed("q", "end").await? {}
+    let deadline = Deadline::start();
+    while !publisher.publish_confirmed("q", "end").await? {
+        deadline.check()?;
+    }
     let mut reader = Client::connect(address(&server)?).await?;
     reader.consume("q", 0).await?;
     for number in &stored {

@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mount::Mount;
 use mainstem_tests::mqtt::{Login, Publish, Version, address};
 use mainstem_tests::server::Launch;
@@ -38,11 +39,13 @@ async fn sessions_resume_and_drain_their_backlog_on_a_full_disk() -> Result<()> 
     wire.disconnect().await?;
     mount.fill(0)?;
     let mut count = 2;
+    let deadline = Deadline::start();
     while publisher
         .publish(&Publish::new("a", payload(count)).qos(1))
         .await?
         != QUOTA_EXCEEDED
     {
+        deadline.check()?;
         count += 1;
     }
     let new = Login::v5("new").persistent().expect_refusal(mqtt_address).await?;

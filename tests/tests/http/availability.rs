@@ -3,6 +3,7 @@
 use std::net::Shutdown;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::http::{Client, Connection};
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
@@ -41,7 +42,9 @@ fn await_connections(server: &Server, api: &str, count: usize) -> Result<()> {
 
 /// Reads the next message of a server-sent event stream.
 fn next_message(stream: &mut Connection) -> Result<Value> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let chunk = String::from_utf8(stream.read_chunk()?.context("the stream ended")?)?;
         if let Some((_, data)) = chunk.split_once("data: ") {
             return Ok(serde_json::from_str(data)?);

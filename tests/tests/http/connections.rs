@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
@@ -189,7 +190,7 @@ async fn a_client_certificate_names_the_user() -> Result<()> {
             .await?;
         stream.flush().await?;
         let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
+        in_time(stream.read_to_string(&mut response)).await??;
         assert!(response.contains(expected), "{response:.300}");
     }
     Ok(())

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, start};
 use mainstem_tests::random::Random;
 use mainstem_tests::server::Server;
@@ -58,7 +59,9 @@ async fn receive_until_pull_ends(
 ) -> Result<(Vec<u64>, PullOutcome)> {
     let batch = request["batch"].as_u64().unwrap_or(1);
     let mut sequences = Vec::new();
+    let deadline = Deadline::start();
     let end = loop {
+        deadline.check()?;
         if sequences.len() as u64 == batch {
             break PullOutcome::Complete;
         }

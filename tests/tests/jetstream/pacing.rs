@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, numbered_payloads, payload_texts, start};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
@@ -106,7 +107,9 @@ async fn idle_heartbeats_are_sent_before_and_after_the_first_delivery() -> Resul
     }
     api.publish_stored("s.a", "1").await?;
     let mut message = api.next(&sid).await?;
+    let deadline = Deadline::start();
     while is_heartbeat(&message) {
+        deadline.check()?;
         message = api.next(&sid).await?;
     }
     assert_eq!(message.text(), "1");
@@ -121,7 +124,9 @@ async fn idle_heartbeats_are_sent_before_and_after_the_first_delivery() -> Resul
     api.publish_stored("s.a", "2").await?;
     let new_sid = api.subscribe("d").await?;
     let mut message = api.next(&new_sid).await?;
+    let deadline = Deadline::start();
     while is_heartbeat(&message) {
+        deadline.check()?;
         message = api.next(&new_sid).await?;
     }
     assert_eq!(message.text(), "2");
@@ -142,7 +147,9 @@ async fn a_stalled_consumer_reports_its_flow_control_subject_in_heartbeats() -> 
     // Leave flow control requests unanswered until a heartbeat reports the stall.
     let mut received = 0;
     let mut flow_control_reply = None;
+    let deadline = Deadline::start();
     let stalled = loop {
+        deadline.check()?;
         let message = api.next(&sid).await?;
         match message.status() {
             None => received += 1,
@@ -159,7 +166,9 @@ async fn a_stalled_consumer_reports_its_flow_control_subject_in_heartbeats() -> 
     // A reply to an unknown flow control subject is ignored; a reply to the stalled one resumes delivery.
     api.send("$JS.FC.s.c.999999", "").await?;
     api.send(&stalled, "").await?;
+    let deadline = Deadline::start();
     while received < COUNT {
+        deadline.check()?;
         let message = api
             .next(&sid)
             .await

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, payload_texts, start};
 use mainstem_tests::watch;
 use mainstem_tests::wire::WAIT_TIMEOUT;
@@ -98,7 +99,9 @@ async fn a_waiting_pull_receives_heartbeats() -> Result<()> {
     }
     api.publish_stored("s.a", "x").await?;
     let mut message = api.next(&sid).await?;
+    let deadline = Deadline::start();
     while message.status() == Some(100) {
+        deadline.check()?;
         message = api.next(&sid).await?;
     }
     assert_eq!(message.text(), "x");
@@ -172,7 +175,9 @@ async fn waiting_pulls_share_new_messages() -> Result<()> {
         other.round_trip().await?;
         others.push((other, sid));
     }
+    let deadline = Deadline::start();
     while api.consumer_info("s", "c").await?["num_waiting"] != 4 {
+        deadline.check()?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     api.fill("s.a", 100).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, consumer_config, numbered_payloads, start};
 use mainstem_tests::wire::{Message, WAIT_TIMEOUT};
 use serde_json::{Value, json};
@@ -12,7 +13,9 @@ const SECOND: u64 = 1_000_000_000;
 
 /// Returns the next data message, skipping heartbeats and replying to flow control requests.
 async fn next_message(api: &mut Api, sid: &str) -> Result<Message> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let message = api.next(sid).await?;
         match (message.status(), message.reply.as_str()) {
             (None, _) => return Ok(message),
@@ -126,7 +129,9 @@ async fn flow_control_pauses_delivery_until_the_client_replies() -> Result<()> {
     api.consumer("s", "c", config).await?;
     let mut received = 0;
     let mut flow_control_replies = Vec::new();
+    let deadline = Deadline::start();
     while let Some(message) = api.next_within(&sid, Duration::from_millis(1500)).await? {
+        deadline.check()?;
         match message.status() {
             None => received += 1,
             Some(_) => flow_control_replies.push(message.reply),

@@ -6,7 +6,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::clients::{Client, natscli};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{self, Api, consumer_config};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
@@ -26,7 +28,7 @@ const ACCOUNTS: &str = r#"accounts {
 "#;
 
 fn run(command: &mut Command) -> Result<String> {
-    let output = command.output()?;
+    let output = command.timed_output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(output.status.success(), "{text}");
     Ok(text)
@@ -198,7 +200,10 @@ async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Re
         "restore_create",
         "restore_complete",
     ] {
-        while !api.next(&advisories).await?.text().contains(kind) {}
+        let deadline = Deadline::start();
+        while !api.next(&advisories).await?.text().contains(kind) {
+            deadline.check()?;
+        }
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, payload_texts, start};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
@@ -198,7 +199,9 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
     create_durable(&mut api, "c", config).await?;
     let mut last = 0;
     let mut acknowledged = 0;
+    let deadline = Deadline::start();
     while acknowledged < 4 {
+        deadline.check()?;
         let message = api.next(&pushed).await?;
         if message.status().is_none() {
             last = message.ack_subject_field(3)?;

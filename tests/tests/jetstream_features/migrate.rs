@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::{self, Api, numbered_payloads};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Server};
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ fn migrate(from: &Server, to: &Server, options: &[&str]) -> Result<Output> {
     Ok(Command::new(binaries::broker()?)
         .args(["migrate", "nats", &from, "--server", &to])
         .args(options)
-        .output()?)
+        .timed_output()?)
 }
 
 /// Runs a migration that must succeed, and returns its stdout and stderr.

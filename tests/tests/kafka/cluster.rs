@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::{kafka_python, natscli};
 use mainstem_tests::kafka::{Client, address, kcat, run, start_cluster};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 
 #[test]
@@ -33,7 +34,7 @@ fn producers_and_groups_survive_the_loss_of_a_node() -> Result<()> {
         let mut client = kafka_python("go-on", &addresses)?
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .spawn()?;
+            .timed_spawn()?;
         let stdout = client.stdout.take().context("it has an output")?;
         let mut lines = BufReader::new(stdout).lines();
         let first_line = lines.next().context("it said nothing")??;

@@ -7,6 +7,7 @@ use mainstem_tests::clients::Client;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{address, kcat, on_standalone_and_cluster, start_cluster};
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Server;
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ fn group_lag_is_shown_by_the_cli_and_metrics() -> Result<()> {
                 let output = command
                     .args(["kafka", "groups", "--server", &url])
                     .args(extra_args)
-                    .output()?;
+                    .timed_output()?;
                 Ok(String::from_utf8([output.stdout, output.stderr].concat())?
                     .split_whitespace()
                     .collect::<Vec<_>>()

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::kafka::{addresses, bootstrap_servers, on_standalone_and_cluster, run, start_cluster};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Signal;
 
 use crate::kafka::common::reload;
@@ -67,7 +68,7 @@ fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
         .arg("clients/java/Counts.java")
         .arg(bootstrap_servers(&addresses(&nodes)?))
         .arg(state.path());
-    let mut client = command.stdout(Stdio::piped()).spawn()?;
+    let mut client = command.stdout(Stdio::piped()).timed_spawn()?;
     let mut output = BufReader::new(client.stdout.take().context("it has an output")?).lines();
     for node in &mut nodes {
         assert_eq!(output.next().transpose()?.as_deref(), Some("a quarter"));

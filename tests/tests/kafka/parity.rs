@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{self, address, addresses, bootstrap_servers, kcat, run, start, start_cluster};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
@@ -20,7 +21,7 @@ fn run_python_checks(nodes: &mut [Server], checks: &str) -> Result<()> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn()?;
+        .timed_spawn()?;
     let (mut input, output) = client
         .stdin
         .take()

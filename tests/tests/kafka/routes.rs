@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use mainstem_tests::clients::Client::Python;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{kcat, on_standalone_and_cluster, start, start_cluster};
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Property, Protocol, retry};
@@ -78,8 +79,10 @@ fn crashes_neither_lose_nor_duplicate() -> Result<()> {
             let mut seen = Vec::new();
             for line in sent.lines() {
                 let mut message = reader.receive()?;
+                let deadline = Deadline::start();
                 // Leader balancing can redeliver a message that was stored only once.
                 while message.redelivered && seen.contains(&message.body) {
+                    deadline.check()?;
                     message = reader.receive()?;
                 }
                 assert_eq!(message.body, line, "{protocol}, {} nodes", nodes.len());

@@ -4,7 +4,9 @@ mod reload;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::watch::{start_monitored_broker, start_with_yaml};
 use mainstem_tests::wire::{Frame, Wire};
@@ -13,7 +15,9 @@ use tokio::net::TcpStream;
 
 /// Returns the next INFO that satisfies `predicate`, skipping other frames. Fails on `-ERR`.
 async fn await_info(wire: &mut Wire<TcpStream>, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         match wire.frame().await? {
             Frame::Info(info) if predicate(&info) => return Ok(info),
             Frame::Error(text) => bail!("-ERR {text}"),
@@ -197,7 +201,9 @@ async fn sigterm_ends_a_start_that_waits_for_the_store() -> Result<()> {
     let watermark = server.dir().join("store/jetstream/watermark");
     let saved = server.dir().join("watermark");
     std::fs::rename(&watermark, &saved)?;
-    let mkfifo_status = std::process::Command::new("mkfifo").arg(&watermark).status()?;
+    let mkfifo_status = std::process::Command::new("mkfifo")
+        .arg(&watermark)
+        .timed_status()?;
     ensure!(mkfifo_status.success(), "mkfifo: {mkfifo_status}");
     server.start_again()?;
     server.await_log("Store Directory")?;

@@ -4,6 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Server;
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ pub fn run(server: &Server, line: &str) -> Result<Output> {
         .args(line.split(' '))
         .args(["--server", &format!("nats://{}", server.nats_address()?)])
         .stdin(Stdio::null())
-        .output()?)
+        .timed_output()?)
 }
 
 /// Runs a command that must succeed, and returns its standard output.

@@ -3,6 +3,7 @@
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, http};
@@ -111,7 +112,7 @@ pub fn cli(server: &Server, arguments: &[&str]) -> Result<Output> {
         .args(["--server", &format!("nats://{}", server.nats_address()?)])
         .current_dir(server.dir())
         .stdin(Stdio::null())
-        .output()?)
+        .timed_output()?)
 }
 
 pub fn percent_encode(text: &str) -> String {

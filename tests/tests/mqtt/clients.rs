@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::{Client, check_mqtt, mosquitto};
 use mainstem_tests::mqtt::{Broker, Version};
+use mainstem_tests::process::Timed as _;
 
 /// Runs the client's checks over TCP and over WebSocket, each against a fresh broker.
 fn run_client_checks(client: Client, version: Version) -> Result<()> {
@@ -42,7 +43,7 @@ fn mqtt_js_speaks_5() -> Result<()> {
 }
 
 fn run(command: &mut Command) -> Result<String> {
-    let output = command.stdin(Stdio::null()).output()?;
+    let output = command.stdin(Stdio::null()).timed_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {stderr}");
     Ok(String::from_utf8(output.stdout)?)

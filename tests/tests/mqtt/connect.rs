@@ -1,6 +1,7 @@
 //! CONNECT handling, session takeover and keep-alive.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, frame, id, text};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -24,7 +25,7 @@ async fn an_unknown_protocol_version_is_refused() -> Result<()> {
     let body = [text("MQTT"), vec![9, 2, 0, 60, 0], text("c")].concat();
     stream.write_all(&frame(0x10, &body)).await?;
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).await?;
+    in_time(stream.read_to_end(&mut response)).await??;
     // Unsupported protocol version: code 1 in MQTT 3.1.1, or 0x84 in 5.0.
     ensure!(matches!(response[..], [0x20, _, 0, 1 | 0x84, ..]), "{response:?}");
     Ok(())

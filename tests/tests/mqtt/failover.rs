@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Login, Publish};
 use mainstem_tests::operator::until;
@@ -40,7 +41,9 @@ async fn a_retained_value_is_readable_before_the_next_message_arrives() -> Resul
     let mut controller = Login::v5("c").connect(nodes[leader]).await?;
     controller.subscribe("found", 0).await?;
     let mut device = Login::v5("d").connect(nodes[follower]).await?;
+    let deadline = Deadline::start();
     while controller.round_trip().await?.is_empty() {
+        deadline.check()?;
         device.publish(&Publish::new("found", "probe").qos(1)).await?;
     }
     for number in 0..20 {
@@ -109,7 +112,9 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
     // notices.
     first.subscribe("probe", 0).await?;
     let mut prober = Login::v5("").connect(nodes[paused]).await?;
+    let deadline = Deadline::start();
     while first.round_trip().await?.is_empty() {
+        deadline.check()?;
         prober.publish(&Publish::new("probe", "").qos(1)).await?;
     }
     let mut second = login.connect(nodes[paused]).await?;
@@ -160,7 +165,9 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     }
     cluster.kill(leader)?;
     let mut next = 1;
+    let deadline = Deadline::start();
     while next <= COUNT {
+        deadline.check()?;
         if publisher.expect_ack(4, next).await.is_ok() {
             next += 1;
             continue;

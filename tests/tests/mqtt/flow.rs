@@ -37,14 +37,8 @@ async fn the_broker_honors_the_clients_receive_maximum() -> Result<()> {
 async fn exceeding_the_brokers_receive_maximum_disconnects() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    let limit = client
-        .connack_properties
-        .number(id::RECEIVE_MAXIMUM)
-        .unwrap_or(65_535);
-    // A client cannot exceed this limit, because there are only 65,535 packet IDs.
-    if limit == 65_535 {
-        return Ok(());
-    }
+    let limit = client.connack_properties.number(id::RECEIVE_MAXIMUM);
+    let limit = limit.context("CONNACK has no Receive Maximum")?;
     for number in 0..=limit {
         let message = Publish {
             packet_id: u16::try_from(number + 1)?,
@@ -93,9 +87,8 @@ fn max_payload_size(qos: u8) -> usize {
 async fn a_packet_that_is_too_large_for_the_broker_ends_the_connection() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    let Some(limit) = client.connack_properties.number(id::MAXIMUM_PACKET_SIZE) else {
-        return Ok(());
-    };
+    let limit = client.connack_properties.number(id::MAXIMUM_PACKET_SIZE);
+    let limit = limit.context("CONNACK has no Maximum Packet Size")?;
     // The length in the fixed header is enough for the broker to reject the packet.
     let too_large = frame(0x30, &vec![0; limit as usize]);
     client.send(&too_large[..5]).await?;
@@ -144,20 +137,26 @@ async fn client_topic_aliases_are_resolved_and_validated() -> Result<()> {
     Ok(())
 }
 
-/// The broker need not assign topic aliases, but any that it uses must be in range and resolve correctly.
+/// The first topics get the aliases that the client allows, and keep them. QoS 0 and QoS 1 are encoded separately.
 #[tokio::test]
-async fn broker_topic_aliases_resolve_to_the_right_topic() -> Result<()> {
+async fn the_broker_replaces_repeated_topics_with_aliases() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("c").with(id::TOPIC_ALIAS_MAXIMUM, 3_u32);
-    let mut client = login.connect(broker.address()?).await?;
-    client.subscribe("#", 1).await?;
-    for number in 0..60 {
-        let topic = format!("topic/{}", number * number % 11);
-        client.publish(&Publish::new(&topic, &topic).qos(1)).await?;
-        let got = client.receive_and_ack().await?;
-        ensure!(got.topic == got.payload_text(), "{got:?}");
-        let alias = got.properties.number(id::TOPIC_ALIAS);
-        ensure!(alias.is_none_or(|alias| (1..=3).contains(&alias)), "{got:?}");
+    for qos in 0..2 {
+        let login = Login::v5("c").with(id::TOPIC_ALIAS_MAXIMUM, 3_u32);
+        let mut client = login.connect(broker.address()?).await?;
+        client.subscribe("#", qos).await?;
+        for round in 0..10 {
+            for number in 1..=6 {
+                let topic = format!("topic/{number}");
+                client.publish(&Publish::new(&topic, &topic).qos(qos)).await?;
+                let got = client.receive_and_ack().await?;
+                assert_eq!(got.topic, topic);
+                let alias = got.properties.number(id::TOPIC_ALIAS);
+                assert_eq!(alias, (number <= 3).then_some(number), "{got:?}");
+            }
+            assert_eq!(client.omitted_topics, 3 * round, "QoS {qos}");
+        }
+        client.disconnect().await?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::process::{Command, Output};
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::mqtt::{Login, Publish, address};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Signal};
 
 /// Written by mosquitto_passwd for the password `tulip`.
@@ -19,7 +20,7 @@ fn run_mainstem(directory: &Path, arguments: &str) -> Result<Output> {
     Ok(command
         .args(arguments.split(' '))
         .current_dir(directory)
-        .output()?)
+        .timed_output()?)
 }
 
 fn import_mosquitto_users(directory: &Path) -> Result<Output> {

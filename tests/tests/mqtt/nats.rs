@@ -1,6 +1,7 @@
 //! MQTT and NATS clients see each other's messages.
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 use mainstem_tests::wire::{Message, Wire};
 use tokio::net::TcpStream;
@@ -75,7 +76,9 @@ async fn crlf_in_a_user_property_cannot_inject_a_header() -> Result<()> {
 
 /// Returns the next message published by a client, skipping the broker's own `$` subjects.
 async fn next_client_message(nats: &mut Wire<TcpStream>) -> Result<Message> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let message = nats.message().await?;
         if !message.subject.starts_with('$') {
             return Ok(message);

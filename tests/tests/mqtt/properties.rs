@@ -1,6 +1,7 @@
 //! MQTT 5 message properties.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 
 #[tokio::test]
@@ -59,7 +60,9 @@ async fn an_expired_message_is_not_delivered_on_reconnect() -> Result<()> {
             .publish(&message.with(id::MESSAGE_EXPIRY, seconds))
             .await?;
     }
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         publisher.subscribe("clock", 0).await?;
         publisher.publish(&Publish::new("clock", "end")).await?;
         if publisher.receive_until("end").await?.is_empty() {

@@ -1,6 +1,7 @@
 //! Retained messages.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
 
@@ -146,8 +147,11 @@ async fn an_expired_retained_message_is_not_delivered() -> Result<()> {
         let message = Publish::new(topic, "kept").qos(1).retained();
         client.publish(&message.with(id::MESSAGE_EXPIRY, seconds)).await?;
     }
+    let deadline = Deadline::start();
     // Expiry produces no event, so poll for it.
-    while !retained_on_subscribe(&mut client, "short", 1).await?.is_empty() {}
+    while !retained_on_subscribe(&mut client, "short", 1).await?.is_empty() {
+        deadline.check()?;
+    }
     client.subscribe("long", 1).await?;
     let left = client
         .receive_and_ack()

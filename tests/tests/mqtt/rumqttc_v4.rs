@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::Broker;
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS};
 use tokio::time::timeout;
@@ -18,7 +19,9 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
 
 /// Polls the event loop until `pick` returns `Some` for an incoming packet.
 async fn poll_until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         if let Event::Incoming(packet) = timeout(TIMEOUT, connection.poll()).await??
             && let Some(found) = pick(packet)
         {
@@ -65,7 +68,10 @@ async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     })
     .await?;
     sender.disconnect().await?;
-    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {}
+    let deadline = Deadline::start();
+    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {
+        deadline.check()?;
+    }
 
     let (other, mut other_connection) = client(&broker, "other")?;
     other.publish("a/c", QoS::AtLeastOnce, true, "waits").await?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::Broker;
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::{Packet, Publish, PublishProperties};
@@ -22,7 +23,9 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
 
 /// Polls the event loop until `pick` returns `Some` for an incoming packet.
 async fn poll_until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         if let Event::Incoming(packet) = timeout(TIMEOUT, connection.poll()).await??
             && let Some(found) = pick(packet)
         {
@@ -69,7 +72,10 @@ async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     })
     .await?;
     sender.disconnect().await?;
-    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {}
+    let deadline = Deadline::start();
+    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {
+        deadline.check()?;
+    }
 
     let (other, mut other_connection) = client(&broker, "other")?;
     let properties = PublishProperties {

@@ -1,6 +1,7 @@
 //! MQTT 5 subscription options, identifiers and shared subscriptions.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::mqtt::{Broker, Login, Properties, Publish, Value, Version, id};
 use tokio::sync::mpsc;
 
@@ -100,7 +101,7 @@ async fn a_shared_subscription_gives_each_message_to_one_member() -> Result<()> 
         let mut got = Vec::new();
         let mut members = Vec::new();
         while got.len() < COUNT {
-            let (member, payload) = results.recv().await.expect("a member");
+            let (member, payload) = in_time(results.recv()).await?.expect("a member");
             got.push(payload);
             members.push(member);
         }
@@ -142,7 +143,9 @@ async fn resubscribing_loses_no_messages() -> Result<()> {
         anyhow::Ok(())
     });
     let mut numbers = Vec::new();
+    let deadline = Deadline::start();
     while numbers.last() != Some(&(COUNT - 1)) {
+        deadline.check()?;
         client.subscribe("a", 1).await?;
         numbers.push(client.receive_and_ack().await?.payload_text().parse()?);
     }

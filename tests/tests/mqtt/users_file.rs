@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::mqtt::scram::Scram;
 use mainstem_tests::mqtt::{Login, Publish, Version, Wire, address};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Signal};
 use mainstem_tests::wire;
 
@@ -28,7 +29,7 @@ fn run_user_command(dir: &Path, arguments: &[&str], password: &str) -> Result<()
         .args(arguments)
         .current_dir(dir)
         .stdin(Stdio::piped())
-        .spawn()?;
+        .timed_spawn()?;
     let mut input = child.stdin.take().context("no standard input")?;
     writeln!(input, "{password}")?;
     drop(input);

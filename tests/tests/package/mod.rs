@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::package_dir;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Signal};
 use serde_json::json;
 use tempfile::TempDir;
@@ -34,7 +35,7 @@ fn find_package(prefix: &str, suffix: &str) -> Result<PathBuf> {
 
 /// Runs `command` and returns its stdout. Fails if the command fails or writes to stderr.
 fn run_for_stdout(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("{command:?}"))?;
+    let output = command.timed_output().with_context(|| format!("{command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success() && errors.is_empty(),
@@ -79,7 +80,7 @@ fn the_debian_package_runs_under_systemd() -> Result<()> {
     let status = Command::new(scripts.join("boot"))
         .arg(scripts.join("life"))
         .arg(shared.path())
-        .status()?;
+        .timed_status()?;
     let log = std::fs::read_to_string(shared.path().join("log")).unwrap_or_default();
     ensure!(status.success(), "{status}:\n{log}");
     Ok(())

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::clients::natscli;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::stomp::{Client, Frame, address, start, start_cluster};
 
@@ -332,7 +333,7 @@ fn an_unused_queue_expires() -> Result<()> {
     let mut list = natscli(&format!("nats://{}", server.nats_address()?))?;
     list.args(["stream", "ls", "-a", "-n"]);
     let began = Instant::now();
-    while String::from_utf8_lossy(&list.output()?.stdout).contains("$QUEUE_q") {
+    while String::from_utf8_lossy(&list.timed_output()?.stdout).contains("$QUEUE_q") {
         ensure!(began.elapsed() < WAIT_TIMEOUT, "it is still there");
     }
     Ok(())

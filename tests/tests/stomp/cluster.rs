@@ -38,6 +38,7 @@ const HOLD_TIME: Duration = Duration::from_millis(1500);
 /// Subscribes to `>` over NATS, as a user inspecting traffic would.
 fn subscribe_to_everything(node: &Server) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(node.nats_address()?)?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(b"CONNECT {\"verbose\":true}\r\nSUB > 1\r\n")?;
     let mut lines = BufReader::new(&stream).lines();
     for wanted in ["INFO", "+OK", "+OK"] {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start};
 
@@ -112,7 +113,7 @@ fn a_queue_is_listed_as_a_jetstream_stream() -> Result<()> {
     let server = start("")?;
     fill(&server, "/queue/orders.new", 2)?;
     let mut list = mainstem_tests::clients::natscli(&format!("nats://{}", server.nats_address()?))?;
-    let output = list.args(["stream", "ls", "-a", "-n"]).output()?;
+    let output = list.args(["stream", "ls", "-a", "-n"]).timed_output()?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
         stdout.lines().any(|line| line == "$QUEUE_orders%2Enew"),

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use mainstem_tests::process::Timed as _;
+use mainstem_tests::reservation::Reservation;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// An unused MAC address; frames sent to it are dropped.
@@ -26,6 +28,7 @@ pub struct Network {
     prefix: String,
     /// Third octet of all addresses, within the range reserved for benchmarking (198.18.0.0/15).
     subnet: u8,
+    _subnet_reservation: Reservation,
     count: usize,
     cut: BTreeSet<(usize, usize)>,
     rate_limited_nodes: Vec<usize>,
@@ -38,22 +41,25 @@ impl Network {
             println!("without root there are no partitions");
             return None;
         }
+        Self::try_create(count)
+            .inspect_err(|error| println!("no partitions: {error:#}"))
+            .ok()
+    }
+
+    fn try_create(count: usize) -> Result<Network> {
         let index = NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
+        let (subnet, reservation) = reserve_subnet(pid as u8)?;
         let mut network = Network {
             prefix: format!("ms{pid}{}", char::from(b'a' + index % 26)),
-            subnet: (pid as u8).wrapping_mul(7).wrapping_add(index),
+            subnet,
+            _subnet_reservation: reservation,
             count: 0,
             cut: BTreeSet::new(),
             rate_limited_nodes: Vec::new(),
         };
-        match network.set_up(count) {
-            Ok(()) => Some(network),
-            Err(error) => {
-                println!("no partitions: {error:#}");
-                None
-            }
-        }
+        network.set_up(count)?;
+        Ok(network)
     }
 
     fn set_up(&mut self, count: usize) -> Result<()> {
@@ -173,6 +179,16 @@ impl Drop for Network {
     }
 }
 
+/// Reserves the first subnet from `start` on that no other test uses.
+fn reserve_subnet(start: u8) -> Result<(u8, Reservation)> {
+    for subnet in (start..=u8::MAX).chain(0..start) {
+        if let Some(reservation) = Reservation::try_new(&format!("subnets/{subnet}"))? {
+            return Ok((subnet, reservation));
+        }
+    }
+    bail!("no subnet is free")
+}
+
 /// All ordered pairs of different nodes.
 pub fn node_pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count)
@@ -191,7 +207,7 @@ fn ip(arguments: &str) -> Result<()> {
 fn iproute(program: &str, arguments: &str) -> Result<String> {
     let output = Command::new(program)
         .args(arguments.split(' '))
-        .output()
+        .timed_output()
         .with_context(|| format!("`{program}` is needed (iproute2)"))?;
     ensure!(
         output.status.success(),

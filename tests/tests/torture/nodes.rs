@@ -12,6 +12,7 @@ use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
 use mainstem_tests::faultfs::{self, Loss, LossStats, PowerFailureSimulator};
 use mainstem_tests::mount::Mount;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
@@ -291,7 +292,7 @@ impl Nodes {
                 "secret",
             ])
             .args(["--server", &format!("nats://{}", self.address(0))])
-            .output()?;
+            .timed_output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(serde_json::from_slice(&output.stdout)?)
     }

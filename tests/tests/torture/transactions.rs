@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::kafka::bootstrap_servers;
+use mainstem_tests::process::{PROGRAM_TIMEOUT, Process, Timed as _};
 
 use crate::torture::run_state::{Findings, Violation};
 
@@ -17,7 +19,7 @@ use crate::torture::run_state::{Findings, Violation};
 const IDEMPOTENT_PARTITION: u64 = 3;
 
 pub struct KafkaWorkload {
-    client: Child,
+    client: Process,
     client_output: JoinHandle<std::io::Result<String>>,
 }
 
@@ -28,9 +30,11 @@ impl KafkaWorkload {
             .arg(bootstrap_servers(nodes))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .spawn()?;
+            .timed_spawn()?;
         let mut output = BufReader::new(client.stdout.take().context("it has an output")?);
         ensure!(!output.fill_buf()?.is_empty(), "the client has ended");
+        // The client runs until `check`, however long the run is.
+        client.set_timeout(Duration::MAX);
         let client_output = std::thread::spawn(|| std::io::read_to_string(output));
         Ok(Self {
             client,
@@ -41,6 +45,7 @@ impl KafkaWorkload {
     /// Closes the client's stdin, which makes it stop and read back all partitions, then checks its output. Returns the number
     /// of committed transactions.
     pub fn check(mut self, findings: &Findings) -> Result<u64> {
+        self.client.set_timeout(PROGRAM_TIMEOUT);
         let status = self.client.wait()?;
         if !status.success() {
             findings.add(

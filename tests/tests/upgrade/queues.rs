@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::binaries;
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::start_cluster_binary;
 use serde_json::Value;
@@ -75,7 +76,7 @@ impl QueueWorkload {
             let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)
                 .args(["queue", "get", QUEUE, "--json", "--server"])
                 .arg(node.nats_address()?.to_string())
-                .output()?;
+                .timed_output()?;
             ensure!(
                 output.status.success(),
                 "{}",

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::protocols::{Endpoint, Kafka, Message, Protocol, retry};
 use mainstem_tests::server::{Server, Signal};
@@ -78,7 +79,9 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     }
     let last = endpoint(&nodes[2])?;
     let mut session = retry(TIMEOUT, || last.resume(Protocol::Mqtt, "offline", "sensors.>"))?;
+    let deadline = Deadline::start();
     while !sent.is_empty() {
+        deadline.check()?;
         let received = session.receive()?.subject;
         sent.retain(|subject| *subject != received);
     }

@@ -287,7 +287,9 @@ impl Drop for Member {
 /// Gives each node its own loopback IP address, so that its port is not reassigned while it is down.
 fn listener() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0x7f01_0001);
-    let own = Ipv4Addr::from(NEXT.fetch_add(1, Ordering::Relaxed));
+    // Tests may run in separate processes, each of which needs its own range.
+    let range = (std::process::id() % 0xf000) << 8;
+    let own = Ipv4Addr::from(range + NEXT.fetch_add(1, Ordering::Relaxed));
     TcpListener::bind((own, 0)).unwrap()
 }
 

@@ -2,6 +2,7 @@
 //! matrix.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::http;
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Mqtt, Nats, Protocol, Stomp, retry};
 use mainstem_tests::server::WAIT_TIMEOUT;
@@ -107,7 +108,9 @@ fn the_audit_advisory_omits_a_list_of_subjects() -> Result<()> {
     let mut app = Nats::connect(&brokers.endpoint(0, "app"))?;
     app.subscribe("$JS.EVENT.ADVISORY.API")?;
     admin.call("STREAM.INFO.s", &json!({"subjects_filter": ">"}))?;
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let advisory = app.receive()?.body;
         if advisory.contains("$JS.API.STREAM.INFO.s") {
             ensure!(!advisory.contains("hr.pay"), "{advisory}");

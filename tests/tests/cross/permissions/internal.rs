@@ -1,6 +1,7 @@
 //! Permission matrix entries for the broker's internal subjects, streams and headers, and for operator requests.
 
 use anyhow::{Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::protocols::{Amqp, Client, Message, Mqtt, Nats, Property, Protocol, Stomp};
 use serde_json::{Value, json};
 
@@ -301,7 +302,9 @@ pub fn forge_origin(cell: &Cell, protocol: Protocol) -> Result<bool> {
         cell.finish_attempt(cell.user.connect(protocol)?.publish(&cell.open_subject, message))?;
     }
     client.send(&queue, &cell.sentinel)?;
+    let deadline = Deadline::start();
     loop {
+        deadline.check()?;
         let message = admin.receive()?;
         let is_forged = message.subject == FORGED
             || message

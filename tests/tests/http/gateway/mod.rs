@@ -8,6 +8,7 @@ mod reads;
 use std::cell::Cell;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::http::{Client, Connection, Response};
 use mainstem_tests::protocols::{Client as _, Endpoint, Nats};
 use serde_json::{Value, json};
@@ -60,7 +61,9 @@ impl<'a> TestGateway<'a> {
     /// Polls `path`, checks that it returns exactly `payloads`, and returns the messages.
     fn expect_payloads(&self, path: &str, payloads: &[&str]) -> Result<Vec<Value>> {
         let mut messages = Vec::new();
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             let batch = self.request_ok(
                 &format!("GET {path}&wait={}", if payloads.is_empty() { 0 } else { 20 }),
                 "",
@@ -148,7 +151,9 @@ impl EventStream {
     fn next(&mut self) -> Result<(String, Value)> {
         let mut kind = String::new();
         let mut data = Value::Null;
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             let Some(end) = self.buffer.find('\n') else {
                 self.buffer += str::from_utf8(&self.connection.read_chunk()?.context("the stream ended")?)?;
                 continue;

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream::{self, Context, kv, object_store};
 use futures_util::TryStreamExt;
+use mainstem_tests::deadline::in_time;
 use mainstem_tests::server::Server;
 use tokio::io::AsyncReadExt;
 
@@ -61,10 +62,10 @@ pub async fn write_second_half(server: &Server) -> Result<()> {
 pub async fn check(server: &Server) -> Result<()> {
     let context = context(server).await?;
     let bucket = context.get_key_value(KV_BUCKET).await?;
-    let mut keys: Vec<String> = bucket.keys().await?.try_collect().await?;
+    let mut keys: Vec<String> = in_time(bucket.keys().await?.try_collect()).await??;
     keys.sort();
     ensure!(keys == ["changed", "late"], "{keys:?}");
-    let history: Vec<_> = bucket.history("changed").await?.try_collect().await?;
+    let history: Vec<_> = in_time(bucket.history("changed").await?.try_collect()).await??;
     let revisions: Vec<_> = history.iter().map(|entry| entry.revision).collect();
     ensure!(
         revisions == Vec::from_iter(VALUE_COUNT - HISTORY_DEPTH + 1..=VALUE_COUNT),
@@ -78,11 +79,11 @@ pub async fn check(server: &Server) -> Result<()> {
     ensure!(bucket.get("late").await?.is_some_and(|value| value == "there"));
 
     let files = context.get_object_store(OBJECT_BUCKET).await?;
-    let listed: Vec<_> = files.list().await?.try_collect().await?;
+    let listed: Vec<_> = in_time(files.list().await?.try_collect()).await??;
     ensure!(listed.len() == objects().len(), "{listed:?}");
     for (name, bytes) in objects() {
         let mut read = String::new();
-        files.get(name).await?.read_to_string(&mut read).await?;
+        in_time(files.get(name).await?.read_to_string(&mut read)).await??;
         ensure!(read == bytes, "{name} has {} bytes", read.len());
     }
     Ok(())

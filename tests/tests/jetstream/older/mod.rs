@@ -16,6 +16,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Launch, Signal};
 
 /// Files excluded from the archive: RocksDB's info logs and option dumps, which contain local paths, and the broker's reserved
@@ -27,7 +28,7 @@ fn stores_dir() -> PathBuf {
 }
 
 fn tar(arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
-    let status = arguments(&mut Command::new("tar")).status()?;
+    let status = arguments(&mut Command::new("tar")).timed_status()?;
     ensure!(status.success(), "tar ended with {status}");
     Ok(())
 }

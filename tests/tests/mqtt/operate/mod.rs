@@ -11,6 +11,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Server;
 use serde_json::Value;
 
@@ -31,7 +32,7 @@ fn subcommand(name: &str, server: &Server, arguments: &[&str]) -> Result<Command
 }
 
 fn run(server: &Server, arguments: &[&str]) -> Result<Output> {
-    Ok(mqtt_command(server, arguments)?.output()?)
+    Ok(mqtt_command(server, arguments)?.timed_output()?)
 }
 
 /// Runs a command that must succeed, and returns its stdout.

@@ -8,7 +8,9 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt as _;
 use mainstem_tests::clients::mosquitto;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::WAIT_TIMEOUT;
 
 const SHORT_INTERVAL: &str = "mqtt: { sys_interval: 100ms }";
@@ -19,7 +21,7 @@ async fn sys_values_arrive_on_subscribe_and_then_periodically() -> Result<()> {
     let broker = Broker::start_with("mqtt: { sys_interval: 1h }")?;
     let mut command = mosquitto("mosquitto_sub", broker.address()?)?;
     command.args(["-t", "$SYS/#", "-F", "%r %t %p", "-C", "40", "-W", "30"]);
-    let output = command.stdin(Stdio::null()).output()?;
+    let output = command.stdin(Stdio::null()).timed_output()?;
     let text = String::from_utf8(output.stdout)?;
     let read = |line: &str| {
         let (topic, value) = line.strip_prefix("1 $SYS/broker/")?.split_once(' ')?;
@@ -42,7 +44,9 @@ async fn sys_values_arrive_on_subscribe_and_then_periodically() -> Result<()> {
             "{first:?}"
         );
         let other = Login::v5("other").connect(broker.address()?).await?;
+        let deadline = Deadline::start();
         loop {
+            deadline.check()?;
             let next = client.message().await?;
             ensure!(!next.retain, "{next:?}");
             if next.payload_text() == "2" {
@@ -76,7 +80,9 @@ auth:
     let mut client = login("a").connect(broker.address()?).await?;
     client.subscribe("$SYS/broker/#", 0).await?;
     let mut uptimes = 0;
+    let deadline = Deadline::start();
     while uptimes < 3 {
+        deadline.check()?;
         let message = client.message().await?;
         ensure!(!message.topic.contains("/clients/"), "{message:?}");
         uptimes += u8::from(message.topic == "$SYS/broker/uptime");

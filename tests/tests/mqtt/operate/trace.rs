@@ -1,12 +1,13 @@
 //! Tracing one client's packets, on any node.
 
 use std::io::{BufRead as _, BufReader, Read};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, address};
+use mainstem_tests::process::{Process, Timed as _};
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -16,7 +17,7 @@ use super::{mqtt_command, subcommand};
 
 /// A running `mainstem mqtt trace` process.
 struct Trace {
-    child: Child,
+    child: Process,
     lines: Receiver<String>,
 }
 
@@ -50,7 +51,10 @@ impl Trace {
     }
 
     async fn spawn(mut command: Command) -> Result<Self> {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .timed_spawn()?;
         let lines = forward_lines(child.stdout.take().context("stdout")?);
         let mut stderr = forward_lines(child.stderr.take().context("stderr")?);
         let trace = Self { child, lines };

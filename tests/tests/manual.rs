@@ -1,0 +1,50 @@
+//! Runs the cases of `tests/manual`: the manual's examples, `make cluster`, `make demo` and compose.yaml.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::process::Timed as _;
+use mainstem_tests::{binaries, clients, package_dir};
+
+/// Runs the Python program with the broker and `argument`, and returns its stdout.
+fn run(argument: &str) -> Result<String> {
+    let output = clients::python()?
+        .arg("-B")
+        .arg(package_dir().join("manual"))
+        .arg(binaries::broker()?)
+        .arg(argument)
+        .timed_output()?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{stdout}{stderr}");
+    Ok(stdout.into_owned())
+}
+
+macro_rules! cases {
+    ($($name:ident,)*) => {
+        const CASES: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() -> Result<()> {
+                run(stringify!($name)).map(drop)
+            }
+        )*
+    };
+}
+
+cases! {
+    local_cluster_serves_five_protocols,
+    compose_serves_five_protocols,
+    image_keeps_its_data_directory,
+    getting_started_commands_run,
+    demo_order_crosses_five_protocols,
+    fixtures_commands_run,
+    http_commands_run,
+    readme_commands_run,
+    configuration_examples_are_valid,
+    console_works_under_a_prefix,
+}
+
+#[test]
+fn every_python_case_is_a_test() -> Result<()> {
+    assert_eq!(run("--list")?.lines().collect::<Vec<_>>(), CASES);
+    Ok(())
+}
