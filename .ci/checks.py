@@ -1,76 +1,105 @@
-"""Runs lints and all tests, and what failed once more; see `run`."""
+"""Runs the lints and all tests, and prints the totals; see `run`."""
 
 import os
-import re
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from io import StringIO
 from pathlib import Path
-from typing import TextIO
 
-from report import Failure, Report
+from report import Outcome, Result, read_chart, read_junit
 
-# A test that hangs must not keep the others' results to itself.
+# A step that hangs must not withhold the results of the others.
 DEADLINE = time.monotonic() + 80 * 60
-# More failures than that are no chance.
-MAX_AGAIN = 10
+JUNIT = Path("bin/test-results/ci/junit.xml")
+# More flaky tests than this are no coincidence.
+MAX_FLAKY = 10
 SLOWEST = 10
+# How much of a failed test's output is repeated.
+LINES = 60
 WIDTH = 400
-# For who must not wait until cargo is free, only to hear that there is nothing to build.
+# Steps that run in parallel must not wait for cargo's lock only to learn that there is nothing to build.
 BUILT = ("--assume-old=build", "--assume-old=clients")
 
 
-def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout, niceness: int = 0) -> None:
-    """Shows what `make` prints, and has the report read it. A target that fails without a test is a failure itself."""
+def show(line: str) -> None:
+    print(line, flush=True)
+
+
+def make(
+    target: str,
+    *arguments: str,
+    on_line: Callable[[str], None] = show,
+    read: Callable[[list[str]], list[Result]] = lambda _: [],
+    niceness: int = 0,
+) -> list[Result]:
+    """Returns what `read` finds, given the output. A target that fails without a failed test is a failure itself."""
     begun = time.monotonic()
     limit = ["timeout", "--kill-after=60", f"{max(1, DEADLINE - begun):.0f}", "nice", f"-n{niceness}"]
-    command = [*limit, "make", "--no-print-directory", target, *variables]
+    command = [*limit, "make", "--no-print-directory", target, *arguments]
     environment = {**os.environ, "CARGO_TERM_COLOR": "never"}
-    known = len(report.failures)
+    lines = []
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
     ) as process:
         assert process.stdout
         for line in process.stdout:
-            print(line, end="", file=out, flush=True)
-            report.read(line.rstrip("\n"))
-    report.end()
-    if process.returncode != 0 and len(report.failures) == known:
-        report.failures.append(Failure(f"make {target}"))
-    print(f"make {target} took {time.monotonic() - begun:.0f} s", file=out, flush=True)
+            lines.append(line.rstrip("\n"))
+            on_line(lines[-1])
+    on_line(f"make {target} took {time.monotonic() - begun:.0f} s")
+    results = read(lines)
+    if process.returncode != 0 and not having(Outcome.FAILED, results):
+        results.append(Result(f"make {target}", Outcome.FAILED, output="\n".join(lines)))
+    return results
 
 
-@contextmanager
-def meanwhile(report: Report, *targets: str) -> Iterator[None]:
-    """Tests wait much. These targets get the time that they leave, and are shown behind them."""
-    beside, out = Report(), StringIO()
-
-    def make_all() -> None:
-        for target in targets:
-            make(beside, target, *BUILT, out=out, niceness=19)
-
+def beside(foreground: Callable[[], list[Result]], *arguments: str, niceness: int) -> list[Result]:
+    """Runs `make` with the arguments during `foreground`, and shows its output afterwards."""
+    lines: list[str] = []
     with ThreadPoolExecutor() as pool:
-        made = pool.submit(make_all)
-        yield
-        made.result()
-    print(out.getvalue(), end="", flush=True)
-    report.add(beside)
+        background = pool.submit(make, *arguments, on_line=lines.append, niceness=niceness)
+        results = foreground() + background.result()
+    show("\n".join(lines))
+    return results
 
 
-def picked(*programs: str) -> str:
-    """`TESTS` for some programs. They are picked by name: by package they would be built anew, with other features."""
-    return " ".join(["TESTS=$(WORKSPACE)", *programs])
+def test_and_lint() -> list[Result]:
+    """Lints in the CPU time that tests leave. Clippy holds cargo's lock, so it starts once the tests have."""
+    started = threading.Event()
+
+    def on_line(line: str) -> None:
+        show(line)
+        if "Nextest run ID" in line:
+            started.set()
+
+    JUNIT.unlink(missing_ok=True)
+    with ThreadPoolExecutor() as pool:
+        tests = pool.submit(
+            make, "test", "NEXTEST_PROFILE=ci", *BUILT, on_line=on_line, read=lambda _: read_junit(JUNIT)
+        )
+        tests.add_done_callback(lambda _: started.set())
+        started.wait()
+        return beside(tests.result, "lint", niceness=19)
 
 
-def passes_alone(failure: Failure) -> bool:
-    report = Report()
-    program = re.sub(r"^-p \S+ ", "", failure.target)
-    make(report, "tests", *BUILT, picked(program, "--", "--exact", failure.test))
-    return report.passed_in[failure.running] == 1 and not report.failures
+def run_all() -> list[Result]:
+    """Pairs each step that mostly waits with one that needs the CPU."""
+
+    def test_chart() -> list[Result]:
+        return make("test-chart", "CASES=--quick", *BUILT, read=read_chart) + make("test-monitoring", *BUILT)
+
+    return [
+        *make("configure"),
+        *beside(lambda: make("build"), "clients", "nextest", "kubernetes", niceness=0),
+        *beside(test_chart, "test-programs", *BUILT, niceness=19),
+        *test_and_lint(),
+    ]
+
+
+def having(outcome: Outcome, results: list[Result]) -> list[Result]:
+    return [result for result in results if result.outcome is outcome]
 
 
 def note_passed() -> None:
@@ -88,33 +117,31 @@ def note_passed() -> None:
 
 
 def main() -> int:
-    report = Report()
     begun = time.monotonic()
-    make(report, "build", "clients")
-    with meanwhile(report, "test-programs", "lint"):
-        make(report, "test-chart", "CASES=--quick", "test-monitoring", *BUILT)
-    make(report, "test", *BUILT)
+    results = run_all()
+    passed = having(Outcome.PASSED, results)
+    flaky = having(Outcome.FLAKY, results)
+    failed = having(Outcome.FAILED, results)
+    if len(flaky) > MAX_FLAKY:
+        failed += flaky
+        flaky = []
 
-    suspects = [failure for failure in report.failures if failure.may_be_flaky]
-    flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
-    failures = [failure for failure in report.failures if failure not in flaky]
-
-    # Whoever has only the end of the output learns why.
-    for failure in [*flaky, *failures]:
-        print(f"\n{failure.name} printed:", *(line[:WIDTH] for line in failure.words), sep="\n    ")
-    print("\nslowest test programs:")
-    for seconds, program in sorted(report.times, reverse=True)[:SLOWEST]:
-        print(f"{seconds:6.0f} s  {program}")
+    # The end of the output is enough to learn why.
+    for result in [*flaky, *failed]:
+        lines = [line[:WIDTH] for line in result.output.splitlines() if line]
+        print(f"\n{result.name} printed:", *lines[-LINES:], sep="\n    ")
+    print("\nslowest tests:")
+    for result in sorted(results, key=lambda result: result.seconds, reverse=True)[:SLOWEST]:
+        print(f"{result.seconds:6.0f} s  {result.name}")
     print(f"{time.monotonic() - begun:6.0f} s  in all")
-    for failure in flaky:
-        print(f"flaky: {failure.name}")
-    for failure in failures:
-        print(f"failed: {failure.name}")
-    passed = report.passed
-    is_green = passed > 0 and not failures
+    for result in flaky:
+        print(f"flaky: {result.name}")
+    for result in failed:
+        print(f"failed: {result.name}")
+    is_green = bool(passed) and not failed
     if is_green:
         note_passed()
-    print(f"{passed} passed, {len(failures)} failed" + (f", {len(flaky)} flaky" if flaky else ""))
+    print(f"{len(passed)} passed, {len(failed)} failed" + (f", {len(flaky)} flaky" if flaky else ""))
     return 0 if is_green else 1
 
 

@@ -1,87 +1,51 @@
+import tempfile
 import unittest
+from pathlib import Path
 
-from report import Failure, Report
-
-HASH = "0123456789abcdef"
+from report import Outcome, Result, read_chart, read_junit
 
 
-def read(*lines: str) -> Report:
-    report = Report()
-    for line in lines:
-        report.read(line)
-    report.end()
-    return report
+def read(text: str) -> list[Result]:
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(text, file=file, flush=True)
+        return read_junit(Path(file.name))
+
+
+def read_case(body: str) -> Result:
+    (result,) = read(f'<testsuites><testcase classname="p" name="a::b" time="1.5">{body}</testcase></testsuites>')
+    return result
 
 
 class ReportTest(unittest.TestCase):
-    def test_programs_add_up(self) -> None:
-        report = read(
-            f"     Running unittests src/lib.rs (/a/release/deps/front_nats-{HASH})",
-            "running 2 tests",
-            "test a::b ... ok",
-            "test a::c ... ok",
-            "",
-            "test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.25s",
-            f"     Running tests/golden.rs (/a/release/deps/golden-{HASH})",
-            "test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 60.00s",
-            "   Doc-tests front_nats",
-            "test result: ok. 0 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s",
-        )
-        self.assertEqual(report.passed, 5)
-        self.assertEqual(report.failures, [])
+    def test_a_case_without_a_failure_has_passed(self) -> None:
+        self.assertEqual(read_case(""), Result("p a::b", Outcome.PASSED, 1.5))
+
+    def test_a_failure_keeps_its_output_without_the_backtrace(self) -> None:
+        stderr = "Error: 7 is lost\nStack backtrace:\n   0: main\n      at main.rs\nlast"
+        result = read_case(f'<failure type="exit"/><system-out>first</system-out><system-err>{stderr}</system-err>')
+        self.assertEqual((result.outcome, result.output), (Outcome.FAILED, "first\nError: 7 is lost\nlast\nexit"))
+
+    def test_a_test_that_hangs_or_cannot_start_has_failed(self) -> None:
+        for body in ('<failure type="test timeout"/>', "<error/>"):
+            self.assertEqual(read_case(body).outcome, Outcome.FAILED)
+
+    def test_a_test_that_passes_its_retry_is_flaky(self) -> None:
+        result = read_case("<flakyFailure><system-err>refused</system-err></flakyFailure>")
+        self.assertEqual((result.outcome, result.output.strip()), (Outcome.FLAKY, "refused"))
+
+    def test_a_property_test_that_passes_its_retry_has_failed(self) -> None:
+        result = read_case("<flakyFailure><system-err>minimal failing input: [1]</system-err></flakyFailure>")
+        self.assertEqual(result.outcome, Outcome.FAILED)
+
+    def test_a_missing_or_truncated_report_has_no_results(self) -> None:
+        self.assertEqual(read("<testsuites><testcase"), [])
+        self.assertEqual(read_junit(Path(__file__).with_name("missing.xml")), [])
+
+    def test_chart_cases_are_read_from_lines(self) -> None:
         self.assertEqual(
-            report.times, [(1.25, "front_nats"), (60.0, "golden"), (0.0, "front_nats (documentation)")]
+            read_chart(["     Running tests/chart", "test one ... ok (3 s)", "no pod", "test two ... FAILED"]),
+            [Result("tests/chart one", Outcome.PASSED, 3), Result("tests/chart two", Outcome.FAILED, output="no pod")],
         )
-
-    def test_programs_without_cargo_count_too(self) -> None:
-        report = read(
-            "     Running tests/chart",
-            "test one ... ok (3 s)",
-            "test two ... FAILED",
-            "test result: FAILED. 1 passed; 1 failed; finished in 61.50s",
-        )
-        self.assertEqual((report.passed, report.times), (1, [(61.5, "tests/chart")]))
-        self.assertEqual([failure.name for failure in report.failures], ["tests/chart two"])
-        self.assertFalse(report.failures[0].may_be_flaky)
-
-    def test_a_failure_knows_how_it_runs_again(self) -> None:
-        report = read(
-            f"     Running tests/golden.rs (/a/release/deps/golden-{HASH})",
-            "test x::y ... FAILED",
-            "---- x::y stdout ----",
-            "test result: FAILED. 7 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s",
-            "",
-            "error: test failed, to rerun pass `-p mainstem-tests --test golden`",
-        )
-        self.assertEqual(report.passed, 7)
-        self.assertEqual(report.failures, [Failure("golden", "x::y", "-p mainstem-tests --test golden")])
-        self.assertTrue(report.failures[0].may_be_flaky)
-
-    def test_what_chance_found_is_real(self) -> None:
-        property_test = read(
-            f"     Running unittests src/lib.rs (/a/release/deps/wire_nats-{HASH})",
-            "test parse::cuts_change_nothing ... FAILED",
-            "test parse::a ... FAILED",
-            "---- parse::cuts_change_nothing stdout ----",
-            "minimal failing input: cuts = [1]",
-            "---- parse::a stdout ----",
-            "test result: FAILED. 0 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s",
-            "error: test failed, to rerun pass `-p wire-nats --lib`",
-        )
-        self.assertEqual([failure.may_be_flaky for failure in property_test.failures], [False, True])
-        for program, test in [("torture", "a"), ("crash", "a"), ("raft", "simulation::a"), ("raft", "chaos::a")]:
-            self.assertFalse(Failure(program, test, "-p x").may_be_flaky)
-
-    def test_a_program_that_crashes_or_hangs_has_failed(self) -> None:
-        report = read(
-            f"     Running tests/tls.rs (/a/release/deps/tls-{HASH})",
-            "test a ... ok",
-            "error: test failed, to rerun pass `-p mainstem-tests --test tls`",
-            f"     Running tests/golden.rs (/a/release/deps/golden-{HASH})",
-            "test b ... ok",
-        )
-        self.assertEqual([failure.name for failure in report.failures], ["tls", "golden"])
-        self.assertFalse(any(failure.may_be_flaky for failure in report.failures))
 
 
 if __name__ == "__main__":

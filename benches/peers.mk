@@ -1,0 +1,29 @@
+# Installs the brokers that benchmarks and tests compare Mainstem with into the cache.
+
+NATS_SERVER_VERSION := v2.14.5
+NATS_SERVER := $(CACHE)/nats-server/$(NATS_SERVER_VERSION)/nats-server
+
+$(NATS_SERVER):
+	@.ci/need go
+	GOBIN=$(@D) go install github.com/nats-io/nats-server/v2@$(NATS_SERVER_VERSION)
+
+RMQTTD := $(CACHE)/rmqttd/0.24.0
+
+# rmqttd includes all its plugins, and takes longer to build than Mainstem.
+$(RMQTTD)/bin/rmqttd:
+	@.ci/need cargo cc c++ protoc
+	cargo install --locked --target-dir $(RMQTTD)/target --root $(RMQTTD) rmqttd@$(notdir $(RMQTTD))
+	@rm -r $(RMQTTD)/target
+
+RABBITMQ := $(CACHE)/rabbitmq/4.2.5
+
+$(RABBITMQ)/installed:
+	@.ci/conda $(@D) rabbitmq-server==$(notdir $(@D))
+	@touch $@
+
+KAFKA := $(CACHE)/kafka/4.3.1
+
+$(KAFKA)/installed: benches/kafka/pom.xml
+	@.ci/need java mvn
+	mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(@D)
+	@touch $@

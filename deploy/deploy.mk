@@ -1,0 +1,17 @@
+# Another kind of RocksDB invalidates every crate, so packages have their own target directory.
+PACKAGE_TARGET_DIR := $(CARGO_TARGET_DIR)-package
+
+##@ Package
+.PHONY: package
+package: ## build a self-contained Debian package and tarball in bin/packages; compiles RocksDB
+	@.ci/need cargo cc c++ libclang dh objcopy
+	ROCKSDB=source CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+	    $(WITH_ROCKSDB) cargo build $(CARGO_FLAGS) --package mainstem --target-dir $(PACKAGE_TARGET_DIR)
+	@rm -rf bin/packages
+	deploy/package/build $(PACKAGE_TARGET_DIR)/release/mainstem bin/packages
+	@ls -sh bin/packages
+
+.PHONY: test-package
+test-package: configure package nextest ## install and run the packages in a container; run it when packaging changes
+	@.ci/need man systemd-nspawn
+	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages $(RUN_TESTS) $(call module,package) --run-ignored only

@@ -1,0 +1,125 @@
+# The micro benchmarks are excluded: the features that they enable would rebuild half of the workspace.
+WORKSPACE := --workspace --exclude mainstem-micro
+TEST_FLAGS := $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
+# More tests at a time than cores, because they mostly wait for elections, timers and redeliveries.
+TEST_THREADS ?= $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN))
+# nextest does not follow the `include` in .cargo/config.toml, and needs the runner.
+RUN_TESTS = MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) NEXTEST_TEST_THREADS=$(TEST_THREADS) \
+    .ci/keep-nohup $(NEXTEST)/bin/cargo-nextest nextest run $(TEST_FLAGS) --config .cargo/local.toml
+
+# Without a package in TESTS, the libraries have the features of `make test`, so none is rebuilt. Without a target, no example is built.
+SELECTED = $(if $(filter -p% --package% --workspace,$(TESTS)),,$(WORKSPACE)) \
+    $(if $(filter --lib --bin% --test --test=% --tests,$(TESTS)),,--tests) $(TESTS)
+BLACK_BOX := $(WORKSPACE) --test black_box
+# Selects a top-level module of the black-box tests.
+module = $(BLACK_BOX) -E 'test(/^$(1)::/)'
+# For runs whose length the user chooses: no timeout, and output as it is printed.
+LONG := --profile long --no-capture
+
+##@ Test
+.PHONY: test-programs
+test-programs: build ## compile the tests, and run none
+	cargo test --no-run $(TEST_FLAGS) $(SELECTED)
+
+.PHONY: tests/torture tests/black-box tests/crates
+tests/torture: build clients nextest
+	$(RUN_TESTS) $(call module,torture)
+
+tests/black-box: build clients nextest
+	$(RUN_TESTS) $(BLACK_BOX) -E 'not test(/^(torture|manual)::/)'
+
+tests/crates: build nextest
+	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not binary(black_box)'
+
+.PHONY: test-scaled
+test-scaled: build clients nextest ## run the black-box tests and a short torture with pools sized for CORES (16)
+	MAINSTEM_LIMITS_CORES=$(or $(CORES),16) $(RUN_TESTS) $(BLACK_BOX) -E 'not test(/^manual::/)'
+
+.PHONY: test-manual
+test-manual: build clients nextest ## run the manual's examples, and all five protocols on `make cluster`, `make demo` and compose
+	$(RUN_TESTS) $(call module,manual)
+
+.PHONY: test-console
+test-console: build clients-python ## drive every console page on `make demo` and on three nodes with one killed; SCREENSHOTS=DIR saves pictures
+	@.ci/need ip chromium
+	MAINSTEM_CLIENTS=$(CLIENTS) SCREENSHOTS=$(abspath $(SCREENSHOTS)) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem console_on_demo console_on_degraded_cluster
+
+LOOPS ?= 200
+SEED ?= 1
+
+.PHONY: crash
+crash: build nextest ## crash the broker LOOPS (200) times in each way, with SEED (1)
+	CRASH_LOOPS=$(LOOPS) CRASH_SEED=$(SEED) $(RUN_TESTS) $(LONG) $(call module,crash)
+
+.PHONY: test-chart
+test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm chart on a Kubernetes of this machine, run its pods there; CASES="..." runs some
+	@.ci/need curl ip jq openssl unshare
+	OLD_BIN=$(wildcard $(PREVIOUS)/4662c1f*/mainstem) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
+
+.PHONY: test-monitoring
+test-monitoring: clients-python $(KUBERNETES)/installed $(PROMTOOL) ## test the alerts and dashboards with promtool and Helm
+	HELM=$(KUBERNETES)/bin/helm PROMTOOL=$(PROMTOOL) $(CLIENTS)/python/venv/bin/python -B tests/chart/monitoring.py
+
+.PHONY: test-openapi
+test-openapi: build $(SCHEMATHESIS)/installed ## run schemathesis against the HTTP gateway, with SEED (1) and ARGS
+	PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=benches $(SCHEMATHESIS)/bin/python tests/openapi bin/mainstem --seed $(SEED) $(ARGS)
+
+.PHONY: test-kafka-tools
+test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
+	KAFKA_LIBRARIES=$(KAFKA) $(RUN_TESTS) $(call module,kafka) --run-ignored only -- --skip mirror_maker
+
+.PHONY: test-kafka-migration
+test-kafka-migration: build clients-python nextest $(KAFKA)/installed ## follow docs/migrate-kafka.md with Kafka and MirrorMaker 2
+	$(RUN_TESTS) $(call module,kafka) --run-ignored only mirror_maker
+
+MINUTES ?= 30
+NODES ?= 3
+REPORT ?= bin/torture
+
+.PHONY: torture
+torture: build clients-python nextest ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), with SEED (1); report in REPORT (bin/torture)
+	@.ci/need ip
+	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) TORTURE_REPORT=$(abspath $(REPORT)) \
+	    $(RUN_TESTS) $(LONG) $(call module,torture) a_cluster_loses_nothing
+
+.PHONY: torture-bridge
+torture-bridge: build clients-mosquitto nextest ## the same faults and link outages under MQTT bridges to mosquitto, with NODES, MINUTES and SEED
+	@.ci/need ip
+	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
+	    $(RUN_TESTS) $(LONG) $(call module,torture) bridges_lose_nothing
+
+.PHONY: loom
+loom: configure nextest ## check the inbox between workers under every schedule with up to three preemptions
+	$(RUN_TESTS) --package mainstem-core --lib model
+
+FUZZ_SECONDS ?= 600
+FUZZ_TARGETS := $(wildcard proto/*/fuzz/fuzz_targets/*.rs proto/wire/*/fuzz/fuzz_targets/*.rs broker/*/fuzz/fuzz_targets/*.rs)
+
+.PHONY: fuzz
+fuzz: $(FUZZ_TARGETS:%.rs=fuzz/%) ## run every fuzz target for FUZZ_SECONDS (600)
+
+# fuzz/<crate>/fuzz/fuzz_targets/<target>: new inputs are kept in the cache, so that the corpus in git stays small.
+fuzz/%:
+	@.ci/need cargo cc
+	@rustup toolchain list | grep -q ^nightly || rustup toolchain install nightly --profile minimal
+	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
+	@mkdir -p $(CACHE)/corpus/$* $(dir $*)../corpus/$(notdir $*)
+	cargo +nightly fuzz run --fuzz-dir $(abspath $(dir $*)..) $(notdir $*) \
+	    $(CACHE)/corpus/$* $(abspath $(dir $*)../corpus/$(notdir $*)) \
+	    -- -max_total_time=$(FUZZ_SECONDS)
+
+PROTOCOL ?= mqtt
+SEQUENCES ?= 50
+PEER_mqtt := clients-mosquitto
+PEER_kafka := $(KAFKA)/installed
+PEER_amqp := $(RABBITMQ)/installed
+PEER_stomp := $(RABBITMQ)/installed
+PEER_management := $(RABBITMQ)/installed
+
+.PHONY: differential
+differential: export PATH := $(PATH):/usr/sbin
+differential: build clients-python $(PEER_$(PROTOCOL)) ## compare PROTOCOL (mqtt, kafka, amqp, stomp, management) with its reference broker on SEQUENCES (50) random sequences from SEED (1)
+	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/differential bin/mainstem $(PROTOCOL) \
+	    --seed $(SEED) --sequences $(SEQUENCES)
