@@ -112,11 +112,13 @@ pub const CONNECTION_TYPES: &[&str] = &[
     "REGISTRY",
     "CONSOLE",
     "MANAGEMENT",
+    "IN_PROCESS",
+    // A misspelling that existing files may contain.
     "INPROCESS",
 ];
 
 pub const CONNECTION_TYPE: Rule = Rule {
-    allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, INPROCESS",
+    allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, IN_PROCESS",
     accepts: |text| CONNECTION_TYPES.contains(&text),
 };
 

@@ -1,4 +1,4 @@
-//! Password hashes, virtual hosts and permissions written as topic filters.
+//! Password hashes, connection types, virtual hosts and permissions written as topic filters.
 
 use super::load;
 use crate::effective_yaml;
@@ -26,6 +26,16 @@ fn an_unknown_hash_is_refused_with_its_location() {
         );
     }
     load(&user_yaml("password: '$pa$$word'")).unwrap();
+}
+
+#[test]
+fn both_spellings_of_the_in_process_connection_type_are_accepted() {
+    for spelling in ["IN_PROCESS", "INPROCESS"] {
+        let keys = format!("password: p, allowed_connection_types: [{spelling}]");
+        let options = load(&user_yaml(&keys)).unwrap();
+        let types = options.auth.users[0].allowed_connection_types.as_deref();
+        assert_eq!(types.unwrap(), [spelling]);
+    }
 }
 
 #[test]

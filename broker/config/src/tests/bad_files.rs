@@ -639,8 +639,8 @@ fn invalid_users_and_accounts_are_rejected() {
             "auth: {users: [{name: a, password: b, allowed_connection_types: [TELNET]}]}\n",
             &[
                 "1:66: auth.users[0].allowed_connection_types: \"TELNET\" is not one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, INPROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, INPROCESS, or null",
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, IN_PROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, IN_PROCESS, or null",
             ],
         ),
         (
