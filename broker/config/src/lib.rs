@@ -260,7 +260,7 @@ pub fn is_within_limits(text: &str) -> bool {
 
 /// Renders the reference of all keys as a Markdown table.
 pub fn reference() -> String {
-    print::reference(&default_entries())
+    print::table(&leaves(&default_entries()))
 }
 
 /// Renders the reference of all keys as a man page.

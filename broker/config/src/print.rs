@@ -26,11 +26,11 @@ pub fn yaml(entries: &[Entry]) -> String {
     printer.out.trim_start().to_owned()
 }
 
-/// Renders all keys as a Markdown table.
-pub fn reference(entries: &[Entry]) -> String {
+/// Renders keys as a Markdown table.
+pub fn table(leaves: &[LeafInfo<'_>]) -> String {
     let mut out =
         String::from("| Key | Type | Default | Flag and variable | Description |\n|---|---|---|---|---|\n");
-    for leaf in leaves(entries) {
+    for leaf in leaves {
         let unset = leaf
             .unset
             .filter(|_| leaf.default_behavior().is_none())
@@ -49,7 +49,7 @@ pub fn reference(entries: &[Entry]) -> String {
             leaf.path,
             leaf.kind.type_name(),
             leaf.kind.allowed(),
-            default_of(&leaf),
+            default_of(leaf),
             leaf.doc,
         );
     }

@@ -82,8 +82,8 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         Kind::Size { min: 0, max: MAX_BYTES },
         at!(ClusterOptions, max_lag_bytes),
         "Maximum log size, across all Raft groups, retained only for lagging or offline replicas. Above it, those \
-         furthest behind catch up from a snapshot. Must be the same on all nodes. A third of the free disk \
-         space is a second limit. 0: only that limit.",
+         furthest behind catch up from a snapshot. Must be the same on all nodes. A quarter of the disk space \
+         that would be free without this log is a second limit. 0: only that limit.",
     ),
     Key::tree(
         "tls",

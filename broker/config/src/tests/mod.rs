@@ -6,6 +6,7 @@ mod auth;
 mod bad_files;
 mod chart;
 mod key_table;
+mod reference;
 mod round_trip;
 mod sources;
 mod variables;
