@@ -271,7 +271,11 @@ impl RaftStateMachine<Types> for Applier {
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let reply = self.apply_entry(entry).map_err(|error| self.shared.fail(error))?;
+            let index = entry.log_id.index;
+            let waiting = self.shared.read_ahead.release(entry);
+            let entry = waiting.map_or_else(|| self.log.entry(index), Ok);
+            let reply = entry.and_then(|entry| self.apply_entry(entry));
+            let reply = reply.map_err(|error| self.shared.fail(error))?;
             if let Some(responder) = responder {
                 responder.send(reply);
             }

@@ -14,6 +14,7 @@ use openraft::error::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::metrics::WaitError;
 use openraft::raft::ClientWriteResult;
+use send_sync::SendSync;
 use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Applier, Export};
@@ -48,6 +49,7 @@ pub struct GroupMetrics {
 }
 
 /// This node's replica of a Raft group.
+#[derive(SendSync)]
 pub struct Group {
     id: GroupId,
     /// `None` if the store is read-only.
@@ -295,7 +297,7 @@ impl Group {
         leads && self.failure().is_none()
     }
 
-    /// Whether the group is idle and this replica's timers are stopped.
+    /// Whether the group is idle and this replica's heartbeat timer is stopped.
     pub fn is_quiescent(&self) -> bool {
         self.shared.quiescence.is_quiescent()
     }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use mainstem_storage::{Batch, Durability, GroupId, LogStore, Pin, StateStore, StorageError};
 use mainstem_transport::Transport;
-use openraft::error::Fatal;
-use openraft::{Config, LogIdOptionExt, SnapshotPolicy};
+use openraft::error::RaftError;
+use openraft::{Config, ConfigError, LogIdOptionExt, SnapshotPolicy};
+use send_sync::SendSync;
 
 use crate::apply::{Applier, ApplierParts};
 use crate::bootstrap::{become_leader, bootstrap_group};
@@ -28,7 +29,7 @@ use crate::shared::Shared;
 use crate::snapshot::{self, RateLimiter, SnapshotReceiver};
 use crate::types::{NodeId, Raft, Types};
 
-/// Heartbeat interval in milliseconds. The heartbeat goes out on the first tick after it, which is every second tick.
+/// Heartbeat interval in milliseconds. Timer alignment rounds it up to two steps, or 120 ms.
 const HEARTBEAT_MS: u64 = 110;
 /// Minimum delay between an append, which also serves as a heartbeat, and the next heartbeat.
 const HEARTBEAT_GAP_MS: u64 = 100;
@@ -52,7 +53,7 @@ pub struct Options {
     /// Approximate limit, over all groups, on log bytes retained only for lagging replicas; 0 means unlimited. Above it, the
     /// replicas that lag most get a snapshot instead. Live data does not count, because it is retained anyway.
     pub max_lag_bytes: u64,
-    /// Time without writes after which a group stops its timers, until the next write.
+    /// Time without writes after which a group stops its heartbeat timer, until the next write.
     pub quiesce_after: Duration,
     /// Seeds random choices such as election timeouts, together with `node_id`. `None` uses a random seed.
     pub seed: Option<u64>,
@@ -73,6 +74,7 @@ impl Default for Options {
 }
 
 /// All groups of this process.
+#[derive(SendSync)]
 pub struct Groups {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
@@ -192,7 +194,16 @@ impl PendingGroup {
         machine: Arc<dyn Machine>,
         peers: impl Into<RejoinPeers>,
     ) -> Result<Arc<Group>, StartError> {
-        let peers = peers.into();
+        self.join_peers(machine, peers.into()).await
+    }
+
+    /// Boxed and not generic, so that it is compiled only in this crate.
+    #[crate::boxed]
+    async fn join_peers(
+        self,
+        machine: Arc<dyn Machine>,
+        peers: RejoinPeers,
+    ) -> Result<Arc<Group>, StartError> {
         let durability = self.durability;
         let prepared = self.prepare(machine)?;
         if prepared.is_read_only() {
@@ -358,7 +369,7 @@ fn start_raft(
     network: GroupNetwork,
     log: GroupLog,
     applier: Applier,
-) -> BoxFuture<'static, Result<Raft, Fatal<Types>>> {
+) -> BoxFuture<'static, Result<Raft, RaftError<Types, ConfigError>>> {
     Box::pin(Raft::new(node_id, config, network, log, applier))
 }
 
@@ -386,7 +397,7 @@ fn check_state_not_stale(id: GroupId, applier: &Applier, first: u64) -> Result<(
 fn raft_config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<Arc<Config>, String> {
     let config = Config {
         cluster_name: format!("group-{}", id.0),
-        // A sole voter needs no timers: there are no heartbeats or competing candidates.
+        // A sole voter sends no heartbeats. Its election timer stops by itself once it leads.
         enable_tick: !is_standalone,
         enable_heartbeat: !is_standalone,
         enable_elect: can_campaign,
@@ -400,8 +411,7 @@ fn raft_config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<A
         snapshot_policy: SnapshotPolicy::Never,
         // Never purge automatically after a snapshot: lagging replicas may need the entries.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A restarted leader may have lost the end of its log. If it resumed its old term, it could reuse log IDs that followers
-        // already hold with different entries.
+        // A restarted leader would otherwise campaign at once, without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
         // A follower's log can shrink, when an in-memory replica restarts or a disk loses synced writes. The leader must then
         // resend the entries instead of panicking. Whether that follower may vote is decided on the follower.

@@ -92,6 +92,6 @@ impl HeartbeatBatcher {
 
 fn reply_to_all(replies: Vec<oneshot::Sender<Outcome>>, outcome: &Outcome) {
     for reply in replies {
-        let _ = reply.send(outcome.clone());
+        let _ = reply.send(*outcome);
     }
 }

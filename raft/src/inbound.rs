@@ -10,7 +10,7 @@ use mainstem_storage::GroupId;
 use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use openraft::LogIdOptionExt;
 use openraft::error::RaftError;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::raft::TransferLeaderRequest;
 
 use crate::enqueue::{Enqueued, enqueue_now};
 use crate::log_store::GroupLog;
@@ -22,7 +22,8 @@ use crate::shared::Shared;
 use crate::snapshot::{SnapshotHandler, SnapshotReceiver};
 use crate::types::{Raft, Types};
 use crate::wire::{
-    self, AppendRequest, AppendResponse, ControlRequest, Heartbeat, PeerResult, Refusal, WireValue,
+    self, AppendRequest, AppendResponse, ControlRequest, Heartbeat, PeerResult, Refusal, VoteRequest,
+    WireValue,
 };
 
 /// Maximum wait for one group's heartbeat response, so that it cannot hold up the other responses in the batch.
@@ -42,15 +43,14 @@ pub struct Member {
 impl Member {
     /// Enqueues an append with openraft immediately, which preserves the order of requests.
     fn append(&self, append: AppendRequest) -> Enqueued<PeerResult<AppendResponse>> {
-        let raft = self.raft.clone();
-        let has_entries = !append.entries.is_empty();
-        let enqueued =
-            enqueue_now(async move { raft.append_entries(append).await.map_err(to_stopped_refusal) });
-        if has_entries {
-            // Resume timers only after enqueuing the entries. Otherwise the quiescent period could trigger an election timeout.
+        if !append.entries.is_empty() {
             self.shared.quiescence.wake(&self.raft);
         }
-        enqueued
+        let raft = self.raft.clone();
+        enqueue_now(async move {
+            let appended = raft.append_entries(append).await;
+            appended.map(AppendResponse::from).map_err(to_stopped_refusal)
+        })
     }
 
     fn on_heartbeat(
@@ -209,7 +209,7 @@ fn handle_heartbeats(network: &Network, heartbeats: Vec<Heartbeat>, responder: R
 fn handle_vote(
     network: &Network,
     group: GroupId,
-    request: VoteRequest<Types>,
+    request: VoteRequest,
     is_pre_vote: bool,
     responder: Responder,
 ) {
@@ -223,6 +223,7 @@ fn handle_vote(
             {
                 return Err(Refusal::NoGroup);
             }
+            let request = request.for_voter(member.log.vote());
             let raft = member.raft;
             let voted = if is_pre_vote {
                 raft.pre_vote(request).await

@@ -169,7 +169,7 @@ impl LagMonitor {
             let batcher = network.heartbeat_batcher(*id);
             let heartbeat = heartbeat.clone();
             // A follower that misses this gets the floor with a later heartbeat.
-            tokio::spawn(async move { drop(batcher.send_heartbeat(heartbeat, CHECK_INTERVAL, false).await) });
+            tokio::spawn(async move { batcher.send_heartbeat(heartbeat, CHECK_INTERVAL, false).await });
         }
     }
 

@@ -29,6 +29,7 @@ mod peer;
 mod pipeline;
 mod quiescence;
 mod read;
+mod read_ahead;
 mod rejoin;
 mod retention;
 mod retire;

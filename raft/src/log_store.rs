@@ -5,7 +5,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use mainstem_storage::log::Completion;
 use mainstem_storage::{Durability, Entry as StoredEntry, GroupId, LogStore, Note, StorageError};
 use openraft::entry::RaftEntry;
@@ -194,6 +194,13 @@ impl GroupLog {
         start.max(bounds.first)..end.min(bounds.next)
     }
 
+    /// Reads one entry, which must be in the log.
+    pub fn entry(&self, index: u64) -> Result<Entry, StorageError> {
+        let group = self.group.0;
+        let entry = self.entries(index..index + 1).read_next()?;
+        entry.ok_or(StorageError::Missing { group, index })
+    }
+
     /// Returns an iterator that reads the range lazily.
     pub fn entries(&self, range: Range<u64>) -> Entries {
         Entries {
@@ -254,12 +261,19 @@ impl Iterator for Entries {
 }
 
 impl RaftLogReader<Types> for GroupLog {
+    /// Openraft uses this only for entries to apply, and collects the whole stream first. See [`crate::read_ahead`].
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         let range = self.clamp_to_log(range);
-        stream::iter(self.entries(range))
+        let shared = self.shared.clone();
+        let admit = move |entry: Result<Entry, io::Error>| entry.map(|entry| shared.read_ahead.admit(entry));
+        stream::iter(self.entries(range).map(admit)).then(|entry| async {
+            // A long backlog must not block the other groups on this thread.
+            tokio::task::consume_budget().await;
+            entry
+        })
     }
 
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>

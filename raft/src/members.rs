@@ -1,19 +1,15 @@
 //! Group membership, membership changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::metrics::WaitError;
-use openraft::raft::VoteRequest;
 use openraft::{BasicNode, ChangeMembers, Instant as _, LogIdOptionExt, TokioInstant};
 
 use crate::group::Group;
 use crate::role::QUORUM_TIMEOUT;
-use crate::shared::Shared;
-use crate::types::{LogId, NodeId, Raft, Types, Vote};
+use crate::types::{NodeId, Raft, Types};
 
 /// Node IDs and their addresses.
 pub type Members = BTreeMap<NodeId, String>;
@@ -67,7 +63,7 @@ impl Group {
         let joint = membership.get_joint_config();
         Membership {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             addresses: membership
                 .nodes()
                 .map(|(id, node)| (*id, node.addr.clone()))
@@ -114,7 +110,7 @@ impl Group {
     }
 
     /// Replaces the voter set. Each new voter must already be a voter or learner, and omitted voters leave the group. Returns
-    /// once joint consensus has ended.
+    /// once the change is committed. It goes through joint consensus unless every old quorum intersects every new one.
     #[crate::boxed]
     pub async fn set_members(&self, voters: BTreeSet<NodeId>) -> Result<(), MemberError> {
         let raft = self.enable_replication()?;
@@ -159,7 +155,8 @@ impl Group {
         removed.map(drop).map_err(|error| to_member_error(&error))
     }
 
-    /// Transfers leadership to a voter. Returns once this node sees it, or a third node, become the leader.
+    /// Transfers leadership to a voter. Returns once this node sees the next leader. That may be a third node, or this one: it
+    /// campaigns again if the target has not taken over within an election timeout.
     #[crate::boxed]
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
@@ -178,20 +175,13 @@ impl Group {
         }
         let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
         for _ in 0..TRANSFER_ATTEMPTS {
-            let vote = raft.metrics().borrow_watched().vote;
-            tokio::spawn(step_down_if_transfer_stalls(
-                raft.clone(),
-                self.shared().clone(),
-                vote,
-            ));
             let started = raft.trigger().transfer_leader(to).await;
             started.map_err(|_| MemberError::Stopped)?;
-            let transferred = role.wait_for(|role| {
-                let is_next = |leader| leader != own_id && role.term > term;
-                role.leader.is_some_and(|leader| leader == to || is_next(leader))
-            });
+            let transferred =
+                role.wait_for(|role| role.leader.is_some_and(|leader| leader == to || role.term > term));
             match tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await {
                 Ok(Ok(role)) if role.leader == Some(to) => return Ok(()),
+                Ok(Ok(role)) if role.leader == Some(own_id) => break,
                 Ok(Ok(_)) => return Err(MemberError::Unknown),
                 Ok(Err(_)) => return Err(MemberError::Stopped),
                 // The target was not elected. Retry if this node is still the leader.
@@ -213,30 +203,6 @@ impl Group {
         config.tick(true);
         Ok(raft)
     }
-}
-
-/// Steps down if a leadership transfer does not complete. Openraft never aborts a transfer: the leader accepts no proposals and
-/// sends no heartbeats until a successor is elected. Restarted in-memory replicas cannot elect one before they have its log, so
-/// it must become a follower and campaign again.
-async fn step_down_if_transfer_stalls(raft: Raft, shared: Arc<Shared>, vote: Vote) {
-    let wait = raft.wait(Some(TRANSFER_TIMEOUT * TRANSFER_ATTEMPTS));
-    let transferred = wait.metrics(
-        |metrics| metrics.vote != vote || !metrics.state.is_leader(),
-        "the lead is taken",
-    );
-    let Err(WaitError::Timeout(..)) = transferred.await else {
-        return;
-    };
-    let last = raft.metrics().borrow_watched().last_log_index;
-    // Vote for a nonexistent node. That outranks this leader's own vote, but not the vote of any later term.
-    let request: VoteRequest<Types> = VoteRequest {
-        vote: Vote::new(vote.leader_id.term, NodeId::MAX),
-        last_log_id: last.map(|index| LogId::new(vote.leader_id, index)),
-        leadership_transfer: true,
-    };
-    shared.quiescence.wake(&raft);
-    // An error means that the group has stopped, so it is no longer the leader either.
-    let _ = raft.vote(request).await;
 }
 
 fn to_member_error(error: &RaftError<Types, ClientWriteError<Types>>) -> MemberError {

@@ -9,11 +9,10 @@ use futures_util::{Stream, StreamExt};
 use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::entry::RaftEntry;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
 use openraft::{BasicNode, LogIdOptionExt, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -30,9 +29,11 @@ use crate::wire::{
 
 /// Shortest and longest pause after a peer could not store a snapshot, usually for lack of space.
 const SNAPSHOT_REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
-/// Lower bound on openraft's timeout for heartbeat and vote requests. It is slightly below the minimum timeout of
-/// [`Runtime`](crate::runtime::Runtime).
-const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(550);
+/// The transport's timeout for heartbeat, vote and transfer requests.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(550);
+/// Time after which the response to such a request is discarded, even if the link makes progress. Openraft accepts responses of
+/// any age. Late ones would keep a leader that is too slow to commit from [suppressing](crate::suppression) its heartbeats.
+const RESPONSE_DEADLINE: Duration = Duration::from_millis(600);
 /// Delays between attempts to reach a peer, in milliseconds. The last one repeats.
 const RETRY_DELAYS_MS: [u64; 4] = [50, 100, 200, 300];
 
@@ -102,11 +103,10 @@ impl Peer {
         &self,
         control: ControlRequest,
         action: RPCTypes,
-        option: &RPCOption,
     ) -> Result<T, RPCError<Types>> {
-        let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
-        let response = self.network()?.call(self.target, &control, timeout).await;
-        let response = response.map_err(|error| self.to_rpc_error(error, action, timeout))?;
+        let network = self.network()?;
+        let response = with_deadline(network.call(self.target, &control, RESPONSE_TIMEOUT)).await;
+        let response = response.map_err(|error| self.to_rpc_error(error, action, RESPONSE_TIMEOUT))?;
         response.map_err(|refusal| unreachable(refusal).into())
     }
 
@@ -133,13 +133,11 @@ impl Peer {
         &self,
         network: Arc<Network>,
         input: S,
-        option: RPCOption,
-    ) -> impl Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<S>
+    ) -> impl Stream<Item = Result<AppendResult<Types>, RPCError<Types>>> + Send + use<S>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         let peer = self.clone();
-        let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
         input.then(move |append| {
             let peer = peer.clone();
             let network = network.clone();
@@ -154,38 +152,49 @@ impl Peer {
                     retention_floor: retention::retention_floor(&member.raft, &member.shared),
                 };
                 let batcher = network.heartbeat_batcher(peer.target);
-                let response = batcher.send_heartbeat(heartbeat, timeout, false).await;
+                let response =
+                    with_deadline(batcher.send_heartbeat(heartbeat, RESPONSE_TIMEOUT, false)).await;
                 match response {
-                    Ok(Ok(appended)) => to_stream_result(appended, bounds),
+                    Ok(Ok(appended)) => to_append_result(appended, bounds),
                     Ok(Err(refusal)) => {
                         if refusal == Refusal::TimedOut {
                             member.shared.followers.record_disk_wait();
                         }
                         Err(unreachable(refusal).into())
                     }
-                    Err(error) => Err(peer.to_rpc_error(error, RPCTypes::AppendEntries, timeout)),
+                    Err(error) => Err(peer.to_rpc_error(error, RPCTypes::AppendEntries, RESPONSE_TIMEOUT)),
                 }
             }
         })
     }
 }
 
+async fn with_deadline<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    let response = tokio::time::timeout(RESPONSE_DEADLINE, call).await;
+    response.unwrap_or(Err(CallError::TimedOut))
+}
+
 /// The log IDs of the entry preceding a request and of its last entry.
 type AppendBounds = (Option<LogId>, Option<LogId>);
 
 pub fn append_bounds(append: &AppendRequest) -> AppendBounds {
-    let last = append.entries.last().map(|entry| entry.log_id());
-    (append.prev_log_id, last.or(append.prev_log_id))
+    (append.prev_log_id, append.last_log_id())
 }
 
-pub fn to_stream_result(
+pub fn to_append_result(
     appended: AppendResponse,
     (prev, last): AppendBounds,
-) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
-    if appended.is_conflict() && prev.is_none() {
-        return Err(malformed(Malformed("conflict reported at the start of the log")));
-    }
-    Ok(appended.into_stream_result(prev, last))
+) -> Result<AppendResult<Types>, RPCError<Types>> {
+    Ok(match appended {
+        AppendResponse::Success => Ok(last),
+        AppendResponse::PartialSuccess(matched) => Ok(matched),
+        AppendResponse::Conflict => {
+            let log_id =
+                prev.ok_or_else(|| malformed(Malformed("conflict reported at the start of the log")))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+    })
 }
 
 fn malformed(error: Malformed) -> RPCError<Types> {
@@ -204,26 +213,24 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         rpc: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendResponse, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let network = self.network()?;
-        self.append(&network, &rpc, option.soft_ttl()).await
+        let response = self.append(&network, &rpc, option.soft_ttl()).await?;
+        to_append_result(response, append_bounds(&rpc))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         Box::pin(async move {
             let network = self.network()?;
             let responses: BoxStream<'s, _> = if self.is_for_heartbeats {
-                Box::pin(self.stream_heartbeats(network, input, option))
+                Box::pin(self.stream_heartbeats(network, input))
             } else {
                 Box::pin(pipeline::run(self.clone(), network, input))
             };
@@ -234,27 +241,27 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let control = ControlRequest::Vote {
             group: self.group.group,
-            request,
+            request: request.into(),
             is_pre_vote: false,
         };
-        self.call(control, RPCTypes::Vote, &option).await
+        self.call(control, RPCTypes::Vote).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let control = ControlRequest::Vote {
             group: self.group.group,
-            request,
+            request: request.into(),
             is_pre_vote: true,
         };
-        self.call(control, RPCTypes::Vote, &option).await
+        self.call(control, RPCTypes::PreVote).await
     }
 
     /// Sends the current state, which is at least as new as `snapshot`.
@@ -322,13 +329,13 @@ impl RaftNetworkV2<Types> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let control = ControlRequest::Transfer {
             group: self.group.group,
             request,
         };
-        let accepted: bool = self.call(control, RPCTypes::TransferLeader, &option).await?;
+        let accepted: bool = self.call(control, RPCTypes::TransferLeader).await?;
         if accepted {
             Ok(Ok(()))
         } else {

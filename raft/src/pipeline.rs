@@ -8,12 +8,12 @@ use futures_util::future::{Either, ready};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::LogIdOptionExt;
 use openraft::error::RPCError;
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use tokio::time::Instant;
 
 use crate::codec::entry_bytes;
 use crate::network::Network;
-use crate::peer::{Peer, append_bounds, to_stream_result, unreachable};
+use crate::peer::{Peer, append_bounds, to_append_result, unreachable};
 use crate::types::Types;
 use crate::window::Window;
 use crate::wire::{AppendRequest, AppendResponse};
@@ -28,7 +28,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Size from which a pipeline's first request is preceded by a probe for whether the peer needs it.
 const PROBE_BYTES: usize = 128 << 10;
 
-type Outcome = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Outcome = Result<AppendResult<Types>, RPCError<Types>>;
 
 struct Pipeline {
     peer: Peer,
@@ -79,7 +79,7 @@ impl Pipeline {
                 Ordering::Relaxed,
             );
             return Either::Left(ready(
-                response.and_then(|response| to_stream_result(response, bounds)),
+                response.and_then(|response| to_append_result(response, bounds)),
             ));
         }
         let permit = self.window.acquire(bytes).await;
@@ -87,7 +87,7 @@ impl Pipeline {
         Either::Right(async move {
             let response = response.await?;
             permit.on_response();
-            to_stream_result(response, bounds)
+            to_append_result(response, bounds)
         })
     }
 

@@ -1,8 +1,8 @@
-//! Quiescence: an idle group stops its timers, and only the leader's heartbeats continue.
+//! Quiescence: an idle group stops its heartbeat timer, and its leader sends fewer heartbeats.
 //!
-//! An active group ticks sixteen times per second on every node, and its leader sends nine heartbeats per second. For quiescent
-//! groups, one task per node runs four times per second instead. It triggers the leaders' heartbeats and restarts the timers of
-//! followers that receive none. Raft's timeouts count from the last heartbeat, so quiescence does not affect elections or
+//! An active group's leader sends nine heartbeats per second. For quiescent groups, one task per node runs four times per second
+//! instead. It triggers the leaders' heartbeats, and wakes followers that receive none, so that the next leader's timer is
+//! running. The election timer keeps running and counts from the last heartbeat, so quiescence does not affect elections or
 //! leadership.
 //!
 //! A group quiesces when its leader and all other replicas agree that their logs are equal. It wakes on new entries, or when a
@@ -31,14 +31,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Checks between requests for the followers' agreement to quiesce.
 const CHECKS_PER_REQUEST: u32 = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time without a heartbeat after which a follower restarts its timers. Shorter than the election timeout.
+/// Time without a heartbeat after which a follower wakes. Shorter than the election timeout.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// A replica's quiescence state.
 #[derive(Debug, Default)]
 pub struct Quiescence {
     is_quiescent: AtomicBool,
-    /// The start of quiescence, or the last heartbeat since then. `None` while timers are running.
+    /// The start of quiescence, or the last heartbeat since then. `None` while the replica is awake.
     last_heartbeat: Mutex<Option<Instant>>,
 }
 
@@ -60,7 +60,7 @@ impl Quiescence {
         }
     }
 
-    /// Restarts the replica's timers if it is quiescent.
+    /// Enables the replica's heartbeat timer if it is quiescent.
     pub fn wake(&self, raft: &Raft) {
         if !self.is_quiescent() {
             return;

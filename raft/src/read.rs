@@ -113,8 +113,7 @@ impl ReadBarriers {
 
 /// Confirms this node's leadership with a fresh round of heartbeats.
 ///
-/// Openraft's own confirmation is unsafe here: it accepts the response to an earlier request for a later empty request at the
-/// same log position. A deposed leader could thus be confirmed by responses that predate the read.
+/// Openraft's own confirmation would use its periodic heartbeats, which wait for those of other groups. These are sent at once.
 #[derive(Clone)]
 struct LeadershipConfirmation {
     raft: Raft,

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::log_store::GroupLog;
 use crate::members::Members;
 use crate::network::Network;
-use crate::types::{LogId, NodeId, Raft, Types, Vote};
+use crate::types::{LogId, NodeId, Raft, Vote};
 use crate::wire::{ControlRequest, PeerResult, Refusal};
 
 /// Delay between rounds of status requests.
@@ -278,11 +278,7 @@ impl RejoinTask {
     /// Adopts the peers' newest vote by granting it locally, so that older leaders are rejected.
     async fn adopt_vote(&self, vote: Vote, last: Option<LogId>) {
         let leader = vote.leader_id;
-        let request: VoteRequest<Types> = VoteRequest {
-            vote: Vote::new(leader.term, leader.node_id),
-            last_log_id: last,
-            leadership_transfer: true,
-        };
+        let request = VoteRequest::new(Vote::new(leader.term, leader.node_id), last);
         // An error means that the group has stopped, so the vote no longer matters.
         let _ = self.raft.vote(request).await;
     }

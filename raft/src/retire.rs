@@ -35,6 +35,7 @@ impl Groups {
     ///
     /// # Errors
     /// The store cannot be written. The next start then completes the removal.
+    #[crate::boxed]
     pub async fn remove(&self, id: GroupId, durability: Durability) -> Result<(), StorageError> {
         self.erase(id, durability, REMOVED).await
     }
@@ -44,6 +45,7 @@ impl Groups {
     ///
     /// # Errors
     /// The store cannot be read or written.
+    #[crate::boxed]
     pub async fn discard(&self, id: GroupId, durability: Durability) -> Result<(), StorageError> {
         let log = GroupLog::open(self.log.clone(), id, durability, Arc::new(Shared::new(id)))?;
         if let Some(last) = log.last()?.max(log.discarded()) {

@@ -106,6 +106,7 @@ impl Groups {
     ///
     /// # Errors
     /// [`StartError::RolledBack`].
+    #[crate::boxed]
     pub async fn check_for_rollback(
         &self,
         others: &BTreeSet<NodeId>,

@@ -16,10 +16,6 @@ const TIMER_STEP: Duration = Duration::from_millis(60);
 /// Shorter sleeps are not aligned: openraft uses them to pass on write completions, not as timers.
 const MIN_ALIGNED_SLEEP: Duration = Duration::from_millis(1);
 
-/// Lower bound on openraft's timeouts. Its own timeouts for heartbeats and votes are too short for a busy machine, where a
-/// leader would discard late responses, become unable to write, and be replaced.
-const MIN_TIMEOUT: Duration = Duration::from_millis(600);
-
 tokio::task_local! {
     /// The random generator state of a group's task.
     static SEED: Cell<u64>;
@@ -49,7 +45,7 @@ fn next_random() -> Option<u64> {
     SEED.try_with(next).ok()
 }
 
-/// The tokio runtime with `sleep_until` deadlines aligned, so that timers fire together.
+/// The tokio runtime with the deadlines of `sleep_until` and `timeout_at` aligned, so that timers fire together.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -109,14 +105,18 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(MIN_TIMEOUT), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        // Openraft's heartbeat and election timers wait here.
+        TokioRuntime::timeout_at(
+            wake_time(<TokioInstant as openraft::Instant>::now(), deadline),
+            future,
+        )
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -160,6 +160,20 @@ mod tests {
             assert_eq!(align(aligned), aligned);
             assert_eq!(align(at + TIMER_STEP) - aligned, TIMER_STEP);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_within_one_step_expire_together() {
+        align(now());
+        let step = align(now() + TIMER_STEP);
+        let expiry = |after_ms| async move {
+            let deadline = step + Duration::from_millis(after_ms);
+            let waited = Runtime::timeout_at(deadline, std::future::pending::<()>()).await;
+            assert!(waited.is_err());
+            now()
+        };
+        let (first, second) = tokio::join!(expiry(5), expiry(50));
+        assert_eq!(first, second);
     }
 
     #[test]

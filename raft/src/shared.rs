@@ -5,15 +5,17 @@ use std::sync::{Arc, OnceLock};
 
 use mainstem_storage::{GroupId, StorageError};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use crate::quiescence::Quiescence;
+use crate::read_ahead::ReadAhead;
 use crate::retention::FollowerRetention;
 use crate::types::NodeId;
 
 /// One group's log positions, notifications and fatal error.
-#[derive(Debug)]
+#[derive(Debug, SendSync)]
 pub struct Shared {
     group: GroupId,
     /// Next entry to apply.
@@ -34,6 +36,7 @@ pub struct Shared {
     /// Log retention for followers, used while this node is the leader.
     pub followers: FollowerRetention,
     pub quiescence: Quiescence,
+    pub read_ahead: ReadAhead,
     /// Term and node ID of the leader that created the last applied entry.
     applied_leader: Mutex<Option<(u64, NodeId)>>,
     applied_leader_notify: Arc<Notify>,
@@ -56,6 +59,7 @@ impl Shared {
             deferred_index: AtomicU64::new(0),
             followers: FollowerRetention::default(),
             quiescence: Quiescence::default(),
+            read_ahead: ReadAhead::default(),
             applied_leader: Mutex::new(None),
             applied_leader_notify: Arc::new(Notify::new()),
             failure: OnceLock::new(),

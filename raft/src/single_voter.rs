@@ -23,6 +23,7 @@ use crate::types::{Entry, LeaderId, LogId, Membership, NodeId, Vote};
 ///
 /// # Errors
 /// The log cannot be read or written.
+#[crate::boxed]
 pub async fn force_single_voter(
     log: &Arc<dyn LogStore>,
     id: GroupId,

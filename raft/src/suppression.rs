@@ -56,8 +56,10 @@ impl HeartbeatSuppressor {
             _ => Duration::ZERO,
         };
         let is_suppressed = unacked_for.as_millis() / SUPPRESSION_PERIOD.as_millis() % 2 == 1;
-        if leads || self.is_suppressed {
-            self.raft.runtime_config().heartbeat(!is_suppressed);
+        let config = self.raft.runtime_config();
+        // Setting the switch wakes the group's task, even if the value is the same.
+        if (leads || self.is_suppressed) && config.is_heartbeat_enabled() == is_suppressed {
+            config.heartbeat(!is_suppressed);
         }
         self.is_suppressed = is_suppressed;
         leads

@@ -368,7 +368,11 @@ pub fn get_membership(input: &mut &[u8]) -> Result<Membership, Malformed> {
     if sets.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(sets, nodes).map_err(|_| Malformed("invalid membership"))
+    let invalid = Malformed("invalid membership");
+    if sets.iter().any(BTreeSet::is_empty) {
+        return Err(invalid);
+    }
+    Membership::new(sets, nodes).map_err(|_| invalid)
 }
 
 /// Returns `value`, or an error if undecoded bytes remain.

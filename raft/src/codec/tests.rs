@@ -18,7 +18,7 @@ fn membership() -> impl Strategy<Value = Membership> {
     })
 }
 
-fn payloads() -> impl Strategy<Value = EntryPayload<Data, u64, BasicNode>> {
+fn payloads() -> impl Strategy<Value = EntryPayload<Data, Membership>> {
     prop_oneof![
         Just(EntryPayload::Blank),
         prop::collection::vec(any::<u8>(), 0..200).prop_map(|data| EntryPayload::Normal(Data(data.into()))),
@@ -106,4 +106,17 @@ fn data_with_trailer_capacity_is_not_copied() {
     let stored = encode_entry(Entry::new(id, EntryPayload::Normal(Data(data))));
     assert_eq!(stored.as_ptr(), at);
     assert_eq!(payload(&stored).as_ptr(), at);
+}
+
+#[test]
+fn membership_with_an_empty_voter_set_is_malformed() {
+    let mut bytes = BytesMut::new();
+    // One set, with no voters, and no nodes.
+    for count in [1, 0, 0] {
+        put_count(&mut bytes, count);
+    }
+    assert_eq!(
+        get_membership(&mut &bytes[..]),
+        Err(Malformed("invalid membership"))
+    );
 }

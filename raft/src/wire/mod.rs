@@ -5,9 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mainstem_storage::GroupId;
 use openraft::LogIdOptionExt;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteResponse};
 
 use crate::codec::{
     Malformed, TRUNCATED, expect_end, get_bool, get_count, get_entry_head, get_optional_log_id, get_u64,
@@ -21,8 +19,67 @@ use crate::types::{LogId, Types, Vote};
 const MAX_ELEMENTS: usize = 65_536;
 
 pub type AppendRequest = AppendEntriesRequest<Types>;
+
 /// A follower's response to an append or a heartbeat.
-pub type AppendResponse = AppendEntriesResponse<Types>;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppendResponse {
+    Success,
+    /// The follower has the entries only up to this one.
+    PartialSuccess(Option<LogId>),
+    /// The follower lacks the entry that precedes the request.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    pub fn is_success(&self) -> bool {
+        *self == AppendResponse::Success
+    }
+}
+
+impl From<AppendResult<Types>> for AppendResponse {
+    fn from(result: AppendResult<Types>) -> AppendResponse {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            // The encoding has no field for the hint. Without one, the leader finds the follower's position by bisection.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+}
+
+/// A candidate's request for a vote or pre-vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VoteRequest {
+    pub vote: Vote,
+    pub last_log_id: Option<LogId>,
+    /// A leader has asked the candidate to take over, so voters ignore their leader's lease.
+    pub leadership_transfer: bool,
+}
+
+impl VoteRequest {
+    /// Converts the request for a voter whose latest vote is `voted`.
+    ///
+    /// Openraft ignores a lease only if the request names its holder, which the encoding does not carry. So any transfer counts
+    /// as authorized by the voter's own leader. That is safe because no read relies on a lease.
+    pub fn for_voter(self, voted: Option<Vote>) -> openraft::raft::VoteRequest<Types> {
+        openraft::raft::VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: voted.filter(|_| self.leadership_transfer),
+        }
+    }
+}
+
+impl From<openraft::raft::VoteRequest<Types>> for VoteRequest {
+    fn from(request: openraft::raft::VoteRequest<Types>) -> VoteRequest {
+        VoteRequest {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+}
 
 /// The reason that a peer did not process a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +115,7 @@ pub enum ControlRequest {
     Heartbeats(Vec<Heartbeat>),
     Vote {
         group: GroupId,
-        request: VoteRequest<Types>,
+        request: VoteRequest,
         is_pre_vote: bool,
     },
     Transfer {

@@ -18,7 +18,7 @@ fn vote() -> impl Strategy<Value = Vote> {
     })
 }
 
-fn payload() -> impl Strategy<Value = EntryPayload<Data, u64, BasicNode>> {
+fn payload() -> impl Strategy<Value = EntryPayload<Data, Membership>> {
     let nodes = prop::collection::btree_map(any::<u64>(), "[a-z0-9:.]{0,20}", 1..6);
     prop_oneof![
         Just(EntryPayload::Blank),
@@ -175,4 +175,43 @@ fn data_is_not_copied_on_either_side() {
         panic!("data");
     };
     assert!(message.as_ptr_range().contains(&data.as_ptr()));
+}
+
+/// Nodes of different releases run in one cluster, so the bytes must not follow openraft's types.
+#[test]
+fn vote_request_carries_only_a_flag_for_a_transfer() {
+    let leader = Vote::new_committed(4, 1);
+    let sent = openraft::raft::VoteRequest::<Types> {
+        vote: Vote::new(5, 2),
+        last_log_id: None,
+        leadership_transfer_from: Some(leader),
+    };
+    let request = VoteRequest::from(sent.clone());
+    let message = encode_control(&ControlRequest::Vote {
+        group: GroupId(7),
+        request,
+        is_pre_vote: false,
+    });
+    let expected: [&[u8]; 4] = [
+        &[1, 2, 7, 0, 0, 0],
+        &5_u64.to_le_bytes(),
+        &2_u64.to_le_bytes(),
+        &[0, 0, 1],
+    ];
+    assert_eq!(message, expected.concat());
+    assert_eq!(request.for_voter(Some(leader)), sent);
+    let ordinary = VoteRequest {
+        leadership_transfer: false,
+        ..request
+    };
+    assert_eq!(ordinary.for_voter(Some(leader)).leadership_transfer_from, None);
+}
+
+#[test]
+fn append_response_carries_neither_a_position_nor_a_hint() {
+    let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, 9);
+    let hint = Some(openraft::raft::ConflictHint::new(vec![log_id]));
+    let encoded = |result: AppendResult<Types>| encode_response(&Ok(AppendResponse::from(result))).to_vec();
+    assert_eq!(encoded(Ok(Some(log_id))), [1, 0, 0]);
+    assert_eq!(encoded(Err(AppendError::Conflict { log_id, hint })), [1, 0, 2]);
 }

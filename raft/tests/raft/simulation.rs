@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use mainstem_raft::Options;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use mainstem_raft::{MemberError, Options};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Simulated};
@@ -76,6 +78,72 @@ async fn transfer_returns_when_a_third_node_becomes_leader() {
     });
     assert!(first.is_ok() || second.is_ok(), "{first:?}, {second:?}");
     assert!(started.elapsed() < 100 * MS, "{:?}", started.elapsed());
+}
+
+/// The voters still hold the lease of the outgoing leader, which the target's vote request must override.
+#[tokio::test(start_paused = true)]
+async fn transfer_takes_one_term_and_no_timeout() {
+    let cluster = three_nodes(1, MS).await;
+    cluster.propose(0..10).await;
+    cluster.wait_converged().await;
+    let leader = cluster.leader().await;
+    let to = leader % 3 + 1;
+    // Only the outgoing leader's own vote completes the quorum.
+    cluster.partition(&[to % 3 + 1]);
+    let group = &cluster.nodes[&leader].group;
+    let term = group.role().borrow().term;
+    let started = Instant::now();
+    assert_eq!(group.transfer_leader(to).await, Ok(()));
+    assert!(started.elapsed() < 100 * MS, "{:?}", started.elapsed());
+    assert_eq!(group.role().borrow().term, term + 1);
+}
+
+/// The outgoing leader or the third node wins the election that follows, depending on the seed.
+#[tokio::test(start_paused = true)]
+async fn transfer_to_a_dead_node_ends_with_the_next_election() {
+    for seed in 1..=8 {
+        let mut cluster = three_nodes(seed, MS).await;
+        cluster.propose(0..10).await;
+        cluster.wait_converged().await;
+        let leader = cluster.leader().await;
+        let dead = leader % 3 + 1;
+        cluster.kill(dead);
+        let group = &cluster.nodes[&leader].group;
+        let started = Instant::now();
+        let error = group.transfer_leader(dead).await.unwrap_err();
+        assert!(
+            started.elapsed() < 2000 * MS,
+            "seed {seed}: {:?}",
+            started.elapsed()
+        );
+        let still_leads = group.role().borrow().leader == Some(leader);
+        assert_eq!(
+            matches!(error, MemberError::Refused(_)),
+            still_leads,
+            "seed {seed}: {error}"
+        );
+        cluster.propose(10..20).await;
+        assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
+    }
+}
+
+/// The entries commit together, and exceed what may wait in memory to be applied.
+#[tokio::test(start_paused = true)]
+async fn large_backlog_is_applied_with_its_data() {
+    let simulated = Simulated {
+        net: Net::new(MS),
+        fsync_latency: MS,
+        seed: 1,
+    };
+    let cluster = Cluster::simulate(1, Options::default(), simulated).await;
+    let group = &cluster.nodes[&cluster.leader().await].group;
+    let proposals = (0..40_u64).map(|number| {
+        let mut data = number.to_le_bytes().to_vec();
+        data.resize(1 << 20, 0);
+        group.propose(Bytes::from(data))
+    });
+    try_join_all(proposals.collect::<Vec<_>>()).await.unwrap();
+    assert_eq!(cluster.wait_converged().await, (0..40).collect::<Vec<_>>());
 }
 
 /// The followers keep receiving heartbeats, but their responses arrive too late to count.
