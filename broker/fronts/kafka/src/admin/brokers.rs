@@ -30,9 +30,9 @@ pub(crate) struct Broker {
 pub(crate) struct Brokers(Mutex<BrokerCache>);
 
 #[derive(Default)]
-struct BrokerCache {
+pub(crate) struct BrokerCache {
     /// The last addresses reported by each node, including nodes that are currently unreachable.
-    advertised: BTreeMap<u64, AdvertisedListeners>,
+    pub(crate) advertised: BTreeMap<u64, AdvertisedListeners>,
     /// The time of the last refresh, and the peers that it queried.
     last_refresh: Option<(Instant, Vec<ReachablePeer>)>,
 }
@@ -42,7 +42,12 @@ type ReachablePeer = (u64, Box<str>);
 
 impl BrokerCache {
     /// Returns the peers to advertise on `listener`, omitting those that do not have it. `nodes` is the cluster size.
-    fn advertised_brokers(&self, reachable: &[ReachablePeer], nodes: usize, listener: usize) -> Vec<Broker> {
+    pub(crate) fn advertised_brokers(
+        &self,
+        reachable: &[ReachablePeer],
+        nodes: usize,
+        listener: usize,
+    ) -> Vec<Broker> {
         // In a minority, this node may be the partitioned one. Clients forget unlisted brokers and would have no other to try,
         // so list them all.
         let is_minority = 2 * (reachable.len() + 1) <= nodes;

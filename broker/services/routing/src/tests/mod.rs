@@ -1,0 +1,7 @@
+//! Tests of the routing rules, on a standalone node in this process.
+
+mod destinations;
+mod fixture;
+mod outcomes;
+mod permissions;
+mod publish;
