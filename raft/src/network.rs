@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service, Transport};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 
 use crate::disk_full::FullPeers;
 use crate::heartbeats::HeartbeatBatcher;
@@ -19,6 +20,7 @@ use crate::window::Window;
 use crate::wire::{self, ControlRequest, PeerResult, Refusal, WireValue};
 
 /// Routes peers' requests to groups, and holds the per-peer heartbeat batchers and flow control windows.
+#[derive(SendSync)]
 pub struct Network {
     pub transport: Arc<Transport>,
     /// Limits the combined rate of outgoing snapshots.

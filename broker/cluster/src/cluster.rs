@@ -9,6 +9,7 @@ use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 
 use crate::link::Link;
@@ -49,6 +50,7 @@ pub struct Cluster {
 pub(crate) type Links = BTreeMap<NodeId, Arc<Link>>;
 
 /// State shared by all links.
+#[derive(SendSync)]
 pub(crate) struct Shared {
     pub(crate) node: Arc<Node>,
     pub(crate) transport: Arc<Transport>,

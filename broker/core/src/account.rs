@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use send_sync::SendSync;
 
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
 use crate::counters::Counters;
@@ -20,6 +21,7 @@ use crate::tap::{self, Source, Tap, TapId, TapInterest};
 pub struct AccountId(pub u32);
 
 /// One subject namespace, with its interest, limits and counters.
+#[derive(SendSync)]
 pub struct Account {
     pub id: AccountId,
     pub name: String,

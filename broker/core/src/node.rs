@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
+use send_sync::SendSync;
+
 use crate::account::Accounts;
 use crate::auth::Guards;
 use crate::budget::Budget;
@@ -29,6 +31,7 @@ pub(crate) enum WorkerMessage {
 }
 
 /// The routing state shared by all threads of the process.
+#[derive(SendSync)]
 pub struct Node {
     pub accounts: Accounts,
     pub limits: CoreLimits,

@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::task::AbortHandle;
 
 use crate::calls::Calls;
 use crate::{FIRST_FORMAT_VERSION, NodeId, Service};
 
 /// A node that this node sends to.
+#[derive(SendSync)]
 pub struct Peer {
     pub id: NodeId,
     /// Host and port.

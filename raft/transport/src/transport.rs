@@ -14,6 +14,7 @@ use futures_util::{Stream, TryStreamExt};
 use mainstem_rpc::Body;
 use mainstem_rpc::cluster::Greeting;
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -100,6 +101,7 @@ pub struct Transport {
 }
 
 /// State shared by all streams.
+#[derive(SendSync)]
 pub struct Shared {
     pub options: Options,
     handlers: [OnceLock<Arc<dyn Handler>>; Service::ALL.len()],

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use send_sync::SendSync;
 use tokio::sync::watch;
 
 use super::principal::Proof;
@@ -17,6 +18,7 @@ use crate::config::AuthConfig;
 const MAX_LOGGED_NAME_CHARS: usize = 256;
 
 /// The node's authentication service, shared by all frontends.
+#[derive(SendSync)]
 pub struct Access {
     pub audit: Audit,
     users: ArcSwap<Authenticator>,

@@ -14,6 +14,8 @@ mod scram_login;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use send_sync::SendSync;
+
 use crate::account::{Account, Accounts};
 use crate::config::{AuthConfig, Credential, SYSTEM_ACCOUNT, UserConfig};
 use crate::permissions::Permissions;
@@ -100,6 +102,7 @@ enum Verdict {
 }
 
 /// Checks credentials against one configuration. Immutable; a reload creates a new one.
+#[derive(SendSync)]
 pub struct Authenticator {
     users: HashMap<Arc<str>, User>,
     /// User names that may be certificate distinguished names.

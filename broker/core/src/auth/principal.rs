@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
 use hmac::{Hmac, Mac as _};
+use send_sync::SendSync;
 use sha2::Sha256;
 
 use super::AuthError;
@@ -13,7 +14,7 @@ use crate::permissions::{Permissions, WildcardScope};
 use crate::{address, subject};
 
 /// An authenticated party in one account. It is a snapshot: [`Access`](super::Access) renews it after a reload.
-#[derive(Clone)]
+#[derive(Clone, SendSync)]
 pub struct Principal {
     pub(super) proof: Proof,
     pub(super) account: Arc<Account>,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use hmac::Hmac;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::distr::Alphanumeric;
 use sha2::Sha512;
 

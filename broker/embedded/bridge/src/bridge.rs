@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use front_mqtt::{BridgeStore, Front, SessionLeader, StoreError};
 use futures_util::FutureExt as _;
+use send_sync::SendSync;
 use tokio::sync::watch;
 
 use crate::config::BridgeConfig;
@@ -30,6 +31,7 @@ const MIN_STABLE_DURATION: Duration = Duration::from_secs(10);
 /// Interval between checks of which node should run the bridge.
 const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+#[derive(SendSync)]
 pub(crate) struct Bridge {
     pub(crate) front: Arc<Front>,
     pub(crate) config: BridgeConfig,

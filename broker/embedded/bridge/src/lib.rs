@@ -34,6 +34,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use front_mqtt::Front;
 use parking_lot::{Mutex, MutexGuard};
+use send_sync::SendSync;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -50,6 +51,7 @@ pub use crate::topics::is_filter;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// All bridges of this node.
+#[derive(SendSync)]
 pub struct Bridges {
     front: Arc<Front>,
     /// Prefix of the default client IDs at peers: the server's or the cluster's name.

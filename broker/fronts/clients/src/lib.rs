@@ -16,12 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use async_recursion::async_recursion as boxed;
 use front_common::embedded::Embedded;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_net::Pipe;
 use mainstem_routing::Router;
 use mainstem_streams::{ClientOnlyNode, Streams};
+use send_sync::SendSync;
 
 pub use error::{Error, Kind, Result};
 pub use message::{Headers, Inbox, Message, Verdict, buffer_limit, held_bytes};
@@ -33,6 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub type Connector = Box<dyn Fn(Arc<Embedded>) -> Pipe + Send + Sync>;
 
 /// The node's frontends and services, to which in-process clients connect.
+#[derive(SendSync)]
 pub struct Clients {
     pub node: Arc<Node>,
     pub access: Arc<Access>,

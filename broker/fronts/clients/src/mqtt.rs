@@ -75,6 +75,7 @@ pub struct Client {
 }
 
 impl Client {
+    #[crate::boxed]
     pub async fn connect(clients: &Clients, principal: &Principal, options: &Connect<'_>) -> Result<Self> {
         let packet = options.encode()?;
         let mut embedded = Embedded::new(principal);
@@ -116,6 +117,7 @@ impl Client {
 
     /// Like [`publish`](Self::publish), but sends a retained message whose MQTT properties are decoded from the header block
     /// `block`.
+    #[crate::boxed]
     pub async fn retain(&mut self, topic: &str, qos: u8, block: &[u8], payload: &[u8]) -> Result<()> {
         check_field(topic.as_bytes())?;
         let mut decoded = mainstem_message::mqtt::decode(block, b"");
@@ -159,6 +161,7 @@ impl Client {
         self.confirm().await
     }
 
+    #[crate::boxed]
     pub async fn unsubscribe(&mut self, filter: &str) -> Result<()> {
         check_field(filter.as_bytes())?;
         let pkid = self.next_id();

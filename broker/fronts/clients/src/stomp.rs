@@ -21,6 +21,7 @@ pub struct Client {
 }
 
 impl Client {
+    #[crate::boxed]
     pub async fn connect(clients: &Clients, principal: &Principal) -> Result<Self> {
         let link = Link::open(&clients.stomp, Embedded::new(principal));
         link.pipe.write(b"CONNECT\naccept-version:1.2\n\n\0");

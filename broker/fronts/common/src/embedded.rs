@@ -7,10 +7,12 @@ use std::time::{Instant, SystemTime};
 use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_net::{Pipe, Transport};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 
 use crate::{Connection, ConnectionInfo, Session};
 
 /// Out-of-band settings that an in-process client passes to its frontend.
+#[derive(SendSync)]
 pub struct Embedded {
     pub principal: Principal,
     /// An MQTT session keeps its stored expiry interval.

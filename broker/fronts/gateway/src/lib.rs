@@ -16,10 +16,12 @@ use axum::http::Method;
 use axum::response::IntoResponse;
 use front_clients::Clients;
 use front_http_common::App;
+use send_sync::SendSync;
 
 use crate::error::Error;
 use crate::session::registry::Registry;
 
+#[derive(SendSync)]
 struct Gateway {
     clients: Arc<Clients>,
     api: api::KnownQueryParams,

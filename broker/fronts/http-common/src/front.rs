@@ -11,6 +11,7 @@ use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use send_sync::SendSync;
 use tokio::sync::{Semaphore, watch};
 
 use crate::app::{App, Rejection};
@@ -24,6 +25,7 @@ const MAX_CONCURRENT_CHANGES: usize = 256;
 /// The epoch value during a drain. Connections and responses that start in this epoch also end immediately.
 const DRAINING: u64 = u64::MAX;
 
+#[derive(SendSync)]
 pub struct Front {
     pub(crate) config: ArcSwap<HttpConfig>,
     pub(crate) node: Arc<Node>,

@@ -18,6 +18,8 @@ mod origin;
 mod parsed;
 mod socket;
 
+use async_recursion::async_recursion as boxed;
+
 pub use administration::{LoggedIn, PublicRequest, RequestActor, SESSION_COOKIE, Sessions, session_token};
 pub use app::{App, Rejection};
 pub use caller::Caller;

@@ -6,10 +6,12 @@ use std::time::SystemTime;
 use arc_swap::ArcSwapOption;
 use mainstem_core::auth::Access;
 use mainstem_core::{Node, Run, Source};
+use send_sync::SendSync;
 
 use super::JetStream;
 
 /// The parts of the NATS frontend that JetStream needs. It outlives restarts of JetStream, and holds the current instance.
+#[derive(SendSync)]
 pub struct FrontContext {
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,

@@ -65,6 +65,7 @@ use api::{Api, ApiCounters};
 use hold::HoldBuffer;
 use json::info::ApiStats;
 use requester::Requester;
+use send_sync::SendSync;
 use tap::{AckTap, ForwardedPublishes};
 
 pub use client_only::ClientOnlyFront;
@@ -80,6 +81,7 @@ pub use tap::TRACE_CHANNEL;
 const GATE_COUNT: usize = 1024;
 
 /// The JetStream service of the NATS frontend.
+#[derive(SendSync)]
 pub struct JetStream {
     front: Arc<FrontContext>,
     config: JetStreamConfig,

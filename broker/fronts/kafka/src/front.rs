@@ -15,6 +15,7 @@ use mainstem_streams::{CallResponse, Published, Streams};
 use mainstem_topics::routes::TopicRoutes;
 use mainstem_topics::{Topics, calls, count, records};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -23,6 +24,7 @@ use crate::config::KafkaConfig;
 use crate::listener::Listener;
 
 /// Shared state of the Kafka frontend.
+#[derive(SendSync)]
 pub struct Front {
     pub config: ArcSwap<KafkaConfig>,
     pub(crate) node: Arc<Node>,

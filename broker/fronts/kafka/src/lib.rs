@@ -13,6 +13,8 @@ mod listener;
 mod publish;
 mod serve;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub use admin::metrics::register;
 pub use front::Front;

@@ -9,6 +9,7 @@ use front_common::ConnectionCount;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_mqtt_store::store::Store;
+use send_sync::SendSync;
 
 use crate::admin::startup_check;
 use crate::admin::sys::SysTopics;
@@ -16,6 +17,7 @@ use crate::admin::trace::Traces;
 use crate::config::MqttConfig;
 
 /// Shared state of the MQTT frontend.
+#[derive(SendSync)]
 pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open_connections: ConnectionCount,

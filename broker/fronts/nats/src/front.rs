@@ -13,6 +13,7 @@ use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_core::{Node, Run, Source};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 pub use wire_nats::NATS_VERSION;
 
 use crate::config::NatsConfig;
@@ -25,6 +26,7 @@ use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 const MAX_CLOSED_CONNECTIONS: usize = 10_000;
 
 /// Shared state of the NATS frontend.
+#[derive(SendSync)]
 pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open_connections: ConnectionCount,

@@ -25,6 +25,8 @@ mod service;
 mod sessions;
 mod streams;
 mod table;
+#[cfg(test)]
+mod tests;
 mod topics;
 
 pub use access::console_app;

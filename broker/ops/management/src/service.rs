@@ -14,6 +14,7 @@ use mainstem_routing::{Republisher, Router};
 use mainstem_storage::Storage;
 use mainstem_streams::{ClientOnlyNode, Streams};
 use mainstem_topics::Topics;
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 
 use crate::access::audit::AuditLog;
@@ -33,6 +34,7 @@ pub struct ServiceParts {
 }
 
 /// The broker components that exist only while streams are enabled.
+#[derive(SendSync)]
 pub struct Store {
     pub storage: Arc<Storage>,
     pub streams: Arc<Streams>,
@@ -44,6 +46,7 @@ pub struct Store {
     pub backend: Arc<Backend>,
 }
 
+#[derive(SendSync)]
 pub struct Service {
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,

@@ -47,6 +47,7 @@ impl Topology {
     /// # Errors
     /// [`Refusal::Inequivalent`], [`Refusal::Reserved`], [`Refusal::Kind`], [`Refusal::TooLong`], [`Refusal::TooMany`],
     /// [`Refusal::Failed`]
+    #[crate::boxed]
     pub async fn declare(&self, name: &str, exchange: &Exchange, user: Option<&str>) -> Result<(), Refusal> {
         check_name("the exchange name", name.as_bytes())?;
         check_arguments(&exchange.arguments)?;
@@ -86,6 +87,7 @@ impl Topology {
     ///
     /// # Errors
     /// [`Refusal::InUse`] if `if_unused` is set and it has bindings; [`Refusal::Reserved`], [`Refusal::Failed`]
+    #[crate::boxed]
     pub async fn delete(&self, name: &str, if_unused: bool) -> Result<(), Refusal> {
         if is_reserved(name) {
             return Err(Refusal::Reserved(name.into()));
@@ -109,10 +111,11 @@ impl Topology {
     /// # Errors
     /// [`Refusal::NoExchange`], [`Refusal::Binding`], [`Refusal::Reserved`], [`Refusal::TooLong`], [`Refusal::TooMany`],
     /// [`Refusal::Arguments`], [`Refusal::HashCollision`], [`Refusal::Failed`]
-    pub async fn bind(
+    #[crate::boxed]
+    pub async fn bind<'a>(
         &self,
-        source: &str,
-        destination: Destination<'_>,
+        source: &'a str,
+        destination: Destination<'a>,
         key: &[u8],
         arguments: &Table<'_>,
         user: Option<&str>,
@@ -157,10 +160,11 @@ impl Topology {
     ///
     /// # Errors
     /// [`Refusal::Reserved`], [`Refusal::TooLong`], [`Refusal::Arguments`], [`Refusal::Failed`]
-    pub async fn unbind(
+    #[crate::boxed]
+    pub async fn unbind<'a>(
         &self,
-        source: &str,
-        destination: Destination<'_>,
+        source: &'a str,
+        destination: Destination<'a>,
         key: &[u8],
         arguments: &Table<'_>,
     ) -> Result<(), Refusal> {
@@ -176,6 +180,7 @@ impl Topology {
     ///
     /// # Errors
     /// [`Refusal::Failed`]
+    #[crate::boxed]
     pub async fn unbind_queue(&self, queue: &str) -> Result<(), Refusal> {
         let target = Target::Queue(row::queue_number(queue));
         let next = |catalog: &Catalog| {

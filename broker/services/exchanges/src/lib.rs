@@ -46,6 +46,7 @@ mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 
 pub use crate::matching::Message;
@@ -55,6 +56,7 @@ use mainstem_record::Writer;
 use mainstem_streams::Streams;
 use mainstem_streams::error::Error;
 use mainstem_streams::table::{Mode, Query};
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 
 pub use crate::exchange::{Binding, Destination, Exchange};
@@ -72,6 +74,7 @@ use crate::shared::SharedState;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node's topologies, one per account. Recreated on each start of the stream service.
+#[derive(SendSync)]
 pub struct Topologies {
     shared: Arc<SharedState>,
     runtime: Handle,

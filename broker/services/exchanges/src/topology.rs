@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::matching::Message;
 use arc_swap::ArcSwap;
+use send_sync::SendSync;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -26,6 +27,7 @@ pub(crate) const MAX_CONCURRENT_CHANGES: u32 = 1_024;
 /// Minimum remaining lease time after [`Topology::wait_until_current`].
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
 
+#[derive(SendSync)]
 pub struct Topology {
     pub(crate) account: Arc<str>,
     pub(crate) shared: Arc<SharedState>,

@@ -270,6 +270,7 @@ impl Store {
     }
 
     /// Overwrites a session's record, unless it has changed since it was read.
+    #[crate::boxed]
     pub async fn rewrite_record(
         &self,
         account_streams: &AccountStreams,
@@ -292,6 +293,7 @@ impl Store {
     }
 
     /// Waits for `after`, then publishes the will of one offline session or expires it, if that is due.
+    #[crate::boxed]
     pub async fn process_session_after(
         self: Arc<Self>,
         account_streams: Arc<AccountStreams>,

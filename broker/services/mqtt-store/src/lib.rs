@@ -34,6 +34,7 @@ mod wills;
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use mainstem_core::account::AccountId;
 
 use crate::message::Message;

@@ -110,6 +110,7 @@ impl Store {
 
     /// Reads a page of the matching retained messages, including all that were acknowledged before this call. Continues after
     /// `previous_page` if given.
+    #[crate::boxed]
     pub async fn read_retained(
         &self,
         account_streams: &AccountStreams,
@@ -142,6 +143,7 @@ impl Store {
     }
 
     /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
+    #[crate::boxed]
     pub async fn read_messages(
         &self,
         account_streams: &AccountStreams,

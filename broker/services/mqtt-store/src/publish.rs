@@ -23,10 +23,11 @@ pub fn is_reserved(subject: &[u8]) -> bool {
 }
 
 /// Stores a refused message in the undeliverable stream, for operators.
-pub async fn quarantine(
-    routes: &Routes,
+#[crate::boxed]
+pub async fn quarantine<'a>(
+    routes: &'a Routes,
     client_id: &str,
-    message: Message<'_>,
+    message: Message<'a>,
     error: &Error,
 ) -> Result<(), Error> {
     let mut topic = Vec::new();

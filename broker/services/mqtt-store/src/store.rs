@@ -18,6 +18,7 @@ use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
 use mainstem_streams::{FrontId, PublishBatch, Stored, StreamPublisher, StreamRef, Streams};
 use parking_lot::{Mutex, MutexGuard};
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 
 use crate::message::{Message, now_ms};
@@ -82,6 +83,7 @@ pub struct Limits {
 }
 
 /// One account's internal streams and related state.
+#[derive(SendSync)]
 pub struct AccountStreams {
     pub account: Arc<Account>,
     pub messages: StreamRef,
@@ -111,6 +113,7 @@ pub struct StoredSession {
 }
 
 /// The frontend's access to the stream service.
+#[derive(SendSync)]
 pub struct Store {
     pub node: Arc<Node>,
     pub(crate) access: Arc<Access>,
@@ -234,6 +237,14 @@ impl Store {
         if let Some(account_streams) = self.cached_account_streams(&account.name) {
             return Ok(account_streams);
         }
+        self.open_account_streams(account).await
+    }
+
+    #[crate::boxed]
+    async fn open_account_streams<'a>(
+        self: &'a Arc<Self>,
+        account: &'a Arc<Account>,
+    ) -> Result<Arc<AccountStreams>, Error> {
         let open_lock = {
             let mut open_locks = self.open_locks.lock();
             Arc::clone(open_locks.entry(account.name.as_str().into()).or_default())
@@ -301,6 +312,7 @@ impl Store {
         }
     }
 
+    #[crate::boxed]
     pub async fn ensure_stream(&self, account: &str, stream: &InternalStream) -> Result<StreamRef, Error> {
         let config = StreamConfig {
             name: stream.name.into(),

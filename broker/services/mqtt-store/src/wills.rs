@@ -124,12 +124,13 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::WrongLastSequence`]: the conditions do not hold, and nothing was published. Any other error requires a retry.
-    pub async fn publish_will(
+    #[crate::boxed]
+    pub async fn publish_will<'a>(
         &self,
-        account_streams: &AccountStreams,
+        account_streams: &'a AccountStreams,
         authorized: &AuthorizedWill,
-        record_ref: RecordRef<'_>,
-        conditions: Conditions<'_>,
+        record_ref: RecordRef<'a>,
+        conditions: Conditions<'a>,
     ) -> Result<(), Error> {
         let will = authorized.will();
         let deadline = Instant::now() + RETRY_TIMEOUT;

@@ -17,6 +17,7 @@ use crate::queues::{QueueDeclaration, QueueError, Queues};
 impl Queues {
     /// Finds or creates a queue. A declaration without arguments may find an existing queue even without permission to create
     /// it.
+    #[crate::boxed]
     pub async fn resolve_queue(
         &self,
         principal: &Principal,
@@ -106,6 +107,7 @@ impl Queues {
     }
 
     /// Deletes a declared queue, with its messages and bindings.
+    #[crate::boxed]
     pub async fn delete(
         &self,
         principal: &Principal,
@@ -172,6 +174,7 @@ impl Queues {
             .ok_or(QueueError::Disabled)
     }
 
+    #[crate::boxed]
     pub async fn declare_exchange(
         &self,
         principal: &Principal,
@@ -183,6 +186,7 @@ impl Queues {
         Ok(topology.declare(name, exchange, principal.user()).await?)
     }
 
+    #[crate::boxed]
     pub async fn delete_exchange(
         &self,
         principal: &Principal,
@@ -195,10 +199,11 @@ impl Queues {
     }
 
     /// Adds a binding if the principal is permitted to. The caller has checked that a destination queue exists.
-    pub async fn bind(
+    #[crate::boxed]
+    pub async fn bind<'a>(
         &self,
-        principal: &Principal,
-        link: Link<'_>,
+        principal: &'a Principal,
+        link: Link<'a>,
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
         permissions::bind(principal, link)?;
@@ -207,6 +212,7 @@ impl Queues {
     }
 
     /// Creates the [`QueueDeclaration::binding`] of a subscription whose queue exists.
+    #[crate::boxed]
     pub async fn bind_subscription(
         &self,
         principal: &Principal,
@@ -236,10 +242,11 @@ impl Queues {
             .await?)
     }
 
-    pub async fn unbind(
+    #[crate::boxed]
+    pub async fn unbind<'a>(
         &self,
-        principal: &Principal,
-        link: Link<'_>,
+        principal: &'a Principal,
+        link: Link<'a>,
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
         permissions::unbind(principal, link)?;

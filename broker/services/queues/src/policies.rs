@@ -309,6 +309,7 @@ impl Queues {
     ///
     /// # Errors
     /// The policy is invalid, or cannot be stored now.
+    #[crate::boxed]
     pub async fn set_policy(&self, principal: &Principal, policy: &Policy) -> Result<(), PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
@@ -342,6 +343,7 @@ impl Queues {
     ///
     /// # Errors
     /// The policy stream or a queue is unavailable.
+    #[crate::boxed]
     pub async fn remove_policy(&self, principal: &Principal, name: &str) -> Result<bool, PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;

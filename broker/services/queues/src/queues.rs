@@ -14,6 +14,7 @@ use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfi
 use mainstem_streams::error::Error;
 use mainstem_streams::{Action, CallResponse, Format2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -100,7 +101,7 @@ fn stream_subjects(declaration: &QueueDeclaration) -> Vec<Box<str>> {
 }
 
 /// The services that a frontend with queues uses.
-#[derive(Clone)]
+#[derive(Clone, SendSync)]
 pub struct Backend {
     pub node: Arc<Node>,
     pub streams: Arc<Streams>,
@@ -120,6 +121,7 @@ impl Backend {
 }
 
 /// A node's queue service.
+#[derive(SendSync)]
 pub struct Queues {
     streams: OnceLock<Weak<Streams>>,
     topologies: OnceLock<Weak<Topologies>>,

@@ -25,6 +25,7 @@ pub enum VhostError {
 impl Queues {
     /// Creates a virtual host. Does nothing on a broker that requires authentication, where the configuration defines the
     /// accounts.
+    #[crate::boxed]
     pub async fn create_vhost(&self, name: &str) -> Result<(), VhostError> {
         if self.suspensions.access.users().is_required() || self.vhost_principal(name).is_some() {
             return Ok(());

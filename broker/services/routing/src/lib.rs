@@ -23,7 +23,11 @@ mod router;
 mod routes;
 pub mod sources;
 mod table;
+#[cfg(test)]
+mod tests;
 mod undeliverable;
+
+use async_recursion::async_recursion as boxed;
 
 pub use capture::Admission;
 pub use copies::{Committed, Copies};

@@ -7,6 +7,7 @@ use mainstem_core::Node;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Error, Published, ROUTE_LEASE, StreamEvents, StreamRef, Streams};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -17,6 +18,7 @@ use crate::{Admission, BoxFuture, Overflow, Routes};
 
 /// The node's routing tables. One is created before each start of the stream service, so that it is notified of the existing
 /// streams.
+#[derive(SendSync)]
 pub struct Router {
     shared: Arc<Shared>,
     accounts: Mutex<HashMap<Box<str>, Arc<Routes>>>,

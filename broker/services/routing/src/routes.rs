@@ -10,6 +10,7 @@ use mainstem_core::{Tap, TapId, subject};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 
 use crate::backlog::Backlog;
 use crate::capture::{RouteTap, StreamTap};
@@ -19,6 +20,7 @@ use crate::table::Table;
 use crate::{Destination, Message, RouteSource, Sessions, Target};
 
 /// The durable routes of one account on this node. Matching takes no lock.
+#[derive(SendSync)]
 pub struct Routes {
     pub(crate) shared: Arc<Shared>,
     pub(crate) account: Arc<Account>,

@@ -101,6 +101,7 @@ impl Routes {
     ///
     /// # Errors
     /// The store is temporarily unavailable: try again, and do not acknowledge the message.
+    #[crate::boxed]
     pub async fn quarantine(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
         let discarded = match self.store_undeliverable(item).await {
             Ok(()) => None,

@@ -21,6 +21,7 @@ mod view;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
+use async_recursion::async_recursion as boxed;
 use mainstem_core::auth::Principal;
 pub use mainstem_schema::{Format, Guid, Policy, Schema, SchemaId, schema_id};
 use mainstem_streams::Streams;

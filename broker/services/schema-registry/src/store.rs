@@ -14,6 +14,7 @@ use mainstem_streams::config::StreamConfig;
 use mainstem_streams::table::{Page, Query, RemoteReadCodec, Schema, WriteCondition};
 use mainstem_streams::{CAPTURES_KEY, Error as StreamError, StoredMessage, Streams};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::row::Row;
@@ -82,6 +83,7 @@ pub async fn serve_read_request(streams: Arc<Streams>, request: ReadRequest) -> 
 /// A planned change: the rows to write, and the result to return afterwards. Only the last row may have a visible effect.
 pub type Plan<T> = Result<(Vec<Row>, T), Error>;
 
+#[derive(SendSync)]
 pub struct Store {
     streams: Arc<OnceLock<Weak<Streams>>>,
     pub account: Box<str>,
@@ -136,6 +138,7 @@ impl Store {
     }
 
     /// Returns the state including every write acknowledged before this call.
+    #[crate::boxed]
     pub async fn current(&self) -> Result<Arc<State>, Error> {
         let called = Instant::now();
         let read = Box::pin(async {

@@ -61,6 +61,7 @@ impl Scope<'_> {
     }
 
     /// Looks a topic up for a client that is about to use it, optionally creating it with default settings.
+    #[crate::boxed]
     pub async fn open_topic(&self, name: &str, create: bool) -> Result<Topic, Refused> {
         let topic = match self.look_up(name).await {
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if create => {
@@ -92,6 +93,7 @@ impl Scope<'_> {
     }
 
     /// Creates a topic, and returns its partition count and configuration. A rejected topic leaves no streams behind.
+    #[crate::boxed]
     pub async fn create_topic(
         &self,
         spec: &TopicSpec<'_>,
@@ -156,6 +158,7 @@ impl Scope<'_> {
     }
 
     /// Changes settings; `None` restores the default. With `replace`, so does omitting a setting.
+    #[crate::boxed]
     pub async fn configure_topic(
         &self,
         name: &str,
@@ -198,6 +201,7 @@ impl Scope<'_> {
     }
 
     /// Raises the partition count. The new partitions exist before the count includes them.
+    #[crate::boxed]
     pub async fn grow_topic(&self, name: &str, count: i32, validate_only: bool) -> Result<(), Refused> {
         let topic = self.look_up_for_admin(name, Operation::Update).await?;
         if !topic.is_created_as_topic() {
@@ -243,6 +247,7 @@ impl Scope<'_> {
     }
 
     /// Deletes a topic, or the partitions that an interrupted deletion left.
+    #[crate::boxed]
     pub async fn delete_topic(&self, name: &str) -> Result<(), Refused> {
         match self.look_up_for_admin(name, Operation::Delete).await {
             Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {

@@ -21,6 +21,8 @@ pub mod settings;
 mod topic;
 mod transactions;
 
+use async_recursion::async_recursion as boxed;
+
 pub use admin::{Operation, TopicSpec};
 pub use scope::Scope;
 pub use service::{Counts, Options, Topics, broker_id, cluster_id, count};

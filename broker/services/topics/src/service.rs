@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use mainstem_core::auth::Principal;
 use mainstem_schema_registry::Registry;
 use mainstem_streams::{Published, Streams};
+use send_sync::SendSync;
 use tokio::task::JoinSet;
 
 use crate::commands::StripedLock;
@@ -73,6 +74,7 @@ pub fn cluster_id(streams: &Streams) -> String {
 }
 
 /// The topics of all accounts.
+#[derive(SendSync)]
 pub struct Topics {
     pub(crate) streams: Arc<Streams>,
     pub(crate) routes: Arc<TopicRoutes>,

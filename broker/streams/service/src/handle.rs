@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use send_sync::SendSync;
 
 use crate::account::AccountUsage;
 use crate::command::{ConsumerId, Storable, StreamId};
@@ -19,6 +20,7 @@ use crate::proposer::ProposalQueue;
 #[derive(Clone)]
 pub struct StreamRef(Arc<Handle>);
 
+#[derive(SendSync)]
 struct Handle {
     account: Arc<str>,
     name: Arc<str>,

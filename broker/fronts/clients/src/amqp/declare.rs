@@ -74,6 +74,7 @@ impl Client {
         Ok(self.state.counts)
     }
 
+    #[crate::boxed]
     pub async fn delete_queue(&mut self, name: &str, if_unused: bool, if_empty: bool) -> Result<()> {
         self.call(
             QueueDelete {
@@ -88,6 +89,7 @@ impl Client {
         .await
     }
 
+    #[crate::boxed]
     pub async fn declare_exchange(&mut self, name: &str, exchange: &Exchange) -> Result<()> {
         let Exchange {
             durable,
@@ -113,6 +115,7 @@ impl Client {
         .await
     }
 
+    #[crate::boxed]
     pub async fn delete_exchange(&mut self, name: &str, if_unused: bool) -> Result<()> {
         self.call(
             ExchangeDelete {
@@ -131,6 +134,7 @@ impl Client {
     }
 
     /// Adds or removes a binding.
+    #[crate::boxed]
     pub async fn set_binding(&mut self, binding: &Binding<'_>, exists: bool) -> Result<()> {
         let source = check_short_string(binding.source)?;
         let destination = check_short_string(binding.destination)?;

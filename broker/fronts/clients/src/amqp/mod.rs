@@ -66,6 +66,7 @@ pub fn check_short_string(text: &str) -> Result<&str> {
 }
 
 impl Client {
+    #[crate::boxed]
     pub async fn connect(clients: &Clients, principal: &Principal, vhost: &str) -> Result<Self> {
         let virtual_host = check_short_string(vhost)?;
         let state = State {
@@ -169,6 +170,7 @@ impl Client {
         self.wait(0).await
     }
 
+    #[crate::boxed]
     pub async fn consume(
         &mut self,
         queue: &str,
@@ -204,6 +206,7 @@ impl Client {
 
     /// Fetches the next message with `basic.get`; it must be settled. Use it only on a client without consumers. The message's
     /// properties also include `message_count`, and `amqp` with all AMQP properties and typed headers.
+    #[crate::boxed]
     pub async fn get(&mut self, queue: &str) -> Result<Option<Arc<Message>>> {
         self.state.has_fetched = false;
         self.call(
@@ -223,6 +226,7 @@ impl Client {
     }
 
     /// Stops deliveries. Earlier ones can still be settled.
+    #[crate::boxed]
     pub async fn cancel(&mut self, queue: &str) -> Result<()> {
         self.call(
             wire::BasicCancel {

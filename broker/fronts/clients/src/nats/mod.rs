@@ -125,6 +125,7 @@ impl Client {
     }
 
     /// Subscribes, and unsubscribes automatically after `limit` messages. 0 means no limit.
+    #[crate::boxed]
     pub async fn subscribe_up_to(&mut self, filter: &str, queue: Option<&str>, limit: u64) -> Result<()> {
         self.authorize_filter(filter, queue)?;
         let id = subscription_id(LIVE_PREFIX, filter);
@@ -184,6 +185,7 @@ impl Client {
     }
 
     /// Sends a request and waits for the response. Fails with [`Kind::NotFound`] if there is no responder.
+    #[crate::boxed]
     pub async fn request(&self, message: &Publish<'_>, timeout: Duration) -> Result<Arc<Message>> {
         // The broker's own APIs can return stored messages, so require permission to receive on the inbox.
         if message.subject.starts_with('$') && !self.principal.may_receive(self.new_inbox().as_bytes()) {
@@ -199,6 +201,7 @@ impl Client {
     }
 
     /// Calls `$JS.API.<operation>`. A null body is sent as an empty one.
+    #[crate::boxed]
     pub async fn api(&self, operation: &str, body: &Value) -> Result<Value> {
         let payload = if body.is_null() {
             String::new()

@@ -98,6 +98,7 @@ impl Client {
 
 impl Pull {
     /// Uses the durable consumer if it exists, and otherwise creates a consumer.
+    #[crate::boxed]
     pub async fn open(
         mut client: Client,
         filter: &str,
@@ -355,6 +356,7 @@ impl Pull {
 
     /// Requeues unsettled messages, and deletes a temporary consumer. On failure, the ack wait and the inactivity threshold do
     /// the same later.
+    #[crate::boxed]
     pub async fn close(&mut self) {
         let _ = self.pause().await;
         for subject in std::mem::take(&mut self.unsettled).values() {

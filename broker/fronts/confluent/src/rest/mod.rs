@@ -18,6 +18,7 @@ use axum::response::IntoResponse;
 use front_http_common::{App, Relay};
 use mainstem_topics::Topics;
 use mainstem_topics::calls::AdvertisedListeners;
+use send_sync::SendSync;
 
 /// The current settings of the node's Kafka frontend.
 pub struct KafkaSettings {
@@ -26,6 +27,7 @@ pub struct KafkaSettings {
     pub address: AdvertisedListeners,
 }
 
+#[derive(SendSync)]
 struct Proxy {
     topics: Arc<Topics>,
     relay: Arc<Relay>,

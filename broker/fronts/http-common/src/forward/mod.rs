@@ -53,6 +53,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`ForwardError::Unreachable`] also if the request was already forwarded once, or format 5 is not active.
+    #[crate::boxed]
     pub async fn forward(&self, node: u64, request: Request) -> Result<Response, ForwardError> {
         let relay = self
             .front

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mainstem_core::Injection;
 use mainstem_core::account::Account;
 use mainstem_streams::{Advisory, ConsumerEvent};
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 use serde_json::json;
 

@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// The session may or may not have been deleted.
+#[crate::boxed]
 pub async fn delete_session(
     store: &Arc<Store>,
     account: &Arc<Account>,

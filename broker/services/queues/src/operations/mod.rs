@@ -120,6 +120,7 @@ pub async fn counts(store: &Backend, stream: &StreamRef) -> Result<Counts, Error
 }
 
 /// Creates the declared queue, or checks that the existing one is equivalent.
+#[crate::boxed]
 pub async fn declare_queue(
     requester: &QueueRequester,
     store: &Backend,
@@ -162,6 +163,7 @@ fn check_equivalent(
 }
 
 /// Deletes a queue, optionally only if it is unused or empty. Returns its number of ready messages.
+#[crate::boxed]
 pub async fn delete_queue(
     requester: &QueueRequester,
     store: &Backend,
@@ -193,6 +195,7 @@ pub async fn delete_queue(
 }
 
 /// Removes a queue's ready messages, and returns their number.
+#[crate::boxed]
 pub async fn purge_queue(
     requester: &QueueRequester,
     store: &Backend,

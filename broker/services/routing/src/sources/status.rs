@@ -20,6 +20,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 impl Sources {
     /// The status of each origin of each stream. It waits for feeds that are starting, so that an interest stream keeps what is
     /// published after its mirror's creation was confirmed.
+    #[crate::boxed]
     pub async fn statuses(&self, account: &str, configs: &[&StreamConfig]) -> Vec<Vec<Status>> {
         let mut streams = Vec::new();
         for config in configs {
@@ -48,6 +49,7 @@ impl Sources {
         self.statuses(account, &configs).await;
     }
 
+    #[crate::boxed]
     pub async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
         if source.external.is_some() {
             return error_status(&FeedError::Paused(

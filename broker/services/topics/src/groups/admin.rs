@@ -23,6 +23,7 @@ impl Scope<'_> {
         self.may_administer(Operation::Purge, offsets::STREAM)
     }
 
+    #[crate::boxed]
     pub async fn describe_classic(&self, group: &str) -> Result<DescribedGroup, ErrorCode> {
         let entry = self.group_entry(group).await?;
         let mut described = entry.members().classic.describe(group);
@@ -50,6 +51,7 @@ impl Scope<'_> {
     }
 
     /// Lists the groups that have members or committed offsets. Each node reports only those that it coordinates.
+    #[crate::boxed]
     pub async fn list_groups(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
         let account = self.account();
         if self.store.coordinated_stream(account).is_err() {
@@ -94,6 +96,7 @@ impl Scope<'_> {
         }
     }
 
+    #[crate::boxed]
     pub async fn delete_groups(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
         let mut groups = Vec::with_capacity(request.groups.len());
         for group in request.groups {
@@ -136,6 +139,7 @@ impl Scope<'_> {
     }
 
     /// Deletes a group's offsets for partitions that no member subscribes to.
+    #[crate::boxed]
     pub async fn delete_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
         let entry = async {
             self.check_forwarder_group(&request.group)?;

@@ -31,6 +31,7 @@ pub(crate) fn fail_remaining(topics: &mut [CommittedTopic], error: ErrorCode) {
 }
 
 impl Scope<'_> {
+    #[crate::boxed]
     pub async fn commit(&self, request: OffsetCommitRequest) -> OffsetCommitResponse {
         let (mut topics, commits) = self.check_commits(&request.group, request.topics);
         let member_ref = MemberRef {
@@ -94,6 +95,7 @@ impl Scope<'_> {
     }
 
     /// A group's committed offsets for some partitions, or for all that the principal may read.
+    #[crate::boxed]
     pub async fn fetch_committed_offsets(
         &self,
         group: &str,

@@ -52,6 +52,7 @@ impl GroupLag {
 }
 
 /// An account's groups in name order, or just `only`, without end offsets and lag. Empty unless this node coordinates them.
+#[crate::boxed]
 pub async fn committed_groups(
     store: &Topics,
     account: &str,
@@ -104,6 +105,7 @@ pub async fn committed_groups(
 }
 
 /// Like [`committed_groups`], with end offsets and lag.
+#[crate::boxed]
 pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     let mut groups = committed_groups(store, account, only).await?;
     let id = |partition: &PartitionLag| {

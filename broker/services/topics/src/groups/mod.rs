@@ -21,6 +21,7 @@ use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Leadership, StreamRef};
 use parking_lot::{Mutex, MutexGuard};
+use send_sync::SendSync;
 use tokio::sync::OnceCell;
 use wire_kafka::ErrorCode;
 
@@ -62,6 +63,7 @@ struct AccountGroups {
 }
 
 /// A group's state, valid for one leadership term of the offsets stream.
+#[derive(SendSync)]
 pub(crate) struct GroupEntry {
     name: String,
     stream: StreamRef,

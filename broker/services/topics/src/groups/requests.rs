@@ -41,6 +41,7 @@ impl Scope<'_> {
     }
 
     /// The node that coordinates all groups and transactions of the account.
+    #[crate::boxed]
     pub async fn coordinator(&self) -> Result<u64, Refused> {
         let streams = &self.store.streams;
         if !self.is_enabled {
@@ -56,6 +57,7 @@ impl Scope<'_> {
         }
     }
 
+    #[crate::boxed]
     pub async fn join(&self, request: JoinGroupRequest, caller: Caller) -> JoinGroupResponse {
         let refused = |error| JoinGroupResponse {
             error,
@@ -89,6 +91,7 @@ impl Scope<'_> {
             .unwrap_or_else(refused)
     }
 
+    #[crate::boxed]
     pub async fn sync(&self, request: SyncGroupRequest) -> SyncGroupResponse {
         let refused = |error| SyncGroupResponse {
             error,
@@ -207,6 +210,7 @@ impl Scope<'_> {
         Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
     }
 
+    #[crate::boxed]
     pub async fn heartbeat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
         let member_ref = MemberRef {
             member: &request.member,
@@ -224,6 +228,7 @@ impl Scope<'_> {
         }
     }
 
+    #[crate::boxed]
     pub async fn leave(
         &self,
         group: &str,

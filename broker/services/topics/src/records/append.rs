@@ -38,6 +38,7 @@ pub struct PendingAppend {
 impl Scope<'_> {
     /// Validates a batch and submits it. Batches are stored in the order of these calls. `enlisted` is the outcome of
     /// [`add_to_transaction`](Self::add_to_transaction), if the producer relies on it.
+    #[crate::boxed]
     pub async fn append(
         &self,
         topic: &str,
@@ -71,6 +72,7 @@ impl Scope<'_> {
     }
 
     /// Stores a batch without a producer ID, on any node, unless one with this `id` is within the duplicate window.
+    #[crate::boxed]
     pub async fn append_once(
         &self,
         topic: &str,

@@ -81,6 +81,7 @@ impl Fetch {
     }
 
     /// Reads a partition that this node leads.
+    #[crate::boxed]
     pub async fn read_partition(
         &mut self,
         scope: &Scope<'_>,

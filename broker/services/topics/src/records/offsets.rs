@@ -25,6 +25,7 @@ pub enum Seek {
 
 impl Scope<'_> {
     /// Deletes the records before an offset, or all. Returns the first remaining offset.
+    #[crate::boxed]
     pub async fn delete_records(
         &self,
         topic: Option<&Topic>,
@@ -67,6 +68,7 @@ impl Scope<'_> {
     }
 
     /// Returns an offset and, for a timestamp lookup, its record's timestamp. Missing values are -1.
+    #[crate::boxed]
     pub async fn find_offset(
         &self,
         topic: Option<&Topic>,

@@ -38,10 +38,11 @@ pub struct PendingProduce {
 
 impl Scope<'_> {
     /// Submits records in order. One without a partition is placed by its key; those without a key share a random partition.
-    pub async fn produce(
+    #[crate::boxed]
+    pub async fn produce<'a>(
         &self,
-        topic: &Topic,
-        records: &[(Option<i32>, RecordContents<'_>)],
+        topic: &'a Topic,
+        records: &[(Option<i32>, RecordContents<'a>)],
     ) -> PendingProduce {
         let mut producing = PendingProduce::default();
         let limit = settings::max_batch_bytes(&topic.config, self.store.options.load().max_batch_bytes);

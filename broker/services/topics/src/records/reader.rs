@@ -82,6 +82,7 @@ impl Scope<'_> {
     }
 
     /// Waits until there may be records at one of the cursors. It can return early.
+    #[crate::boxed]
     pub async fn wait(&self, cursors: &[Cursor], mut limit: Duration) {
         let (leader_reads, results) = self.group_by_leader(cursors);
         if results.iter().any(|result| result.error != 0) {
@@ -107,6 +108,7 @@ impl Scope<'_> {
     }
 
     /// The offset of the first record at or after a time, or -1; or [`BEGINNING`] or [`END`].
+    #[crate::boxed]
     pub async fn offset(&self, topic: &str, partition: i32, timestamp_ms: i64) -> Result<i64, ErrorCode> {
         let stream = self.partition(self.topic(topic).as_ref(), partition, Topic::may_read)?;
         let request = OffsetRequest {

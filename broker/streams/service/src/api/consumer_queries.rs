@@ -77,6 +77,7 @@ impl Streams {
     }
 
     /// Returns a page of [consumer infos](Self::consumer_info), sorted by name.
+    #[crate::boxed]
     pub async fn consumer_list(
         &self,
         account: &str,

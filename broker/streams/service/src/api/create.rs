@@ -100,6 +100,7 @@ impl Streams {
     }
 
     /// Checks, without changing anything, that `count` streams could be created with `config`, or updated to it from `before`.
+    #[crate::boxed]
     pub async fn check_streams(
         &self,
         account: &str,
@@ -132,6 +133,7 @@ impl Streams {
     ///
     /// # Errors
     /// As [`create_stream`](Streams::create_stream).
+    #[crate::boxed]
     pub async fn create_replicated(&self, account: &str, config: &StreamConfig) -> Result<(), Error> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut num_replicas = self.default_replicas();

@@ -210,6 +210,7 @@ impl Streams {
     }
 
     /// Purges messages, and returns how many were removed.
+    #[crate::boxed]
     pub async fn purge(&self, account: &str, name: &str, purge: PurgeOptions) -> Result<u64, Error> {
         let (record, replica) = self.locate_arrived(account, name).await?;
         let mut below_seq = purge.below_seq;
@@ -327,6 +328,7 @@ impl Streams {
         page(all, offset, limit, |record| record.config.name.clone())
     }
 
+    #[crate::boxed]
     pub async fn stream_list(
         &self,
         account: &str,
@@ -344,6 +346,7 @@ impl Streams {
 
     /// Returns an account's limits and cluster-wide usage, counting every replica. Streams whose leader is unavailable are not
     /// counted.
+    #[crate::boxed]
     pub async fn cluster_account_info(&self, account: &str) -> AccountInfo {
         let mut info = self.account_info(account);
         if self.peers.is_none() {

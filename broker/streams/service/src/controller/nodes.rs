@@ -96,6 +96,7 @@ impl Controller {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: the metadata group has no quorum.
+    #[crate::boxed]
     pub async fn node_list(&self) -> Result<Vec<NodeInfo>, Error> {
         let service = self.service()?;
         self.refresh().await?;

@@ -132,6 +132,7 @@ impl Streams {
     ///
     /// # Errors
     /// As [`call`](Streams::call).
+    #[crate::boxed]
     pub async fn call_leader(&self, stream: &StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
         match self.await_leader_location(stream).await {
             LeaderLocation::Local => return Ok(None),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use mainstem_transport::{CallError, NodeId, Service, Transport};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 
 pub(crate) use self::client_only::CapturePage;
 pub use self::client_only::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
@@ -42,6 +43,7 @@ pub(crate) struct LeaderReport {
 }
 
 /// The stream service's client for requests to other nodes.
+#[derive(SendSync)]
 pub(crate) struct Peers {
     transport: Arc<Transport>,
     /// The cluster's name.

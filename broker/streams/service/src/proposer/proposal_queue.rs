@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crossbeam::queue::SegQueue;
+use send_sync::SendSync;
 use tokio::sync::oneshot;
 
 use super::chunk::{Chunk, ChunkResult};
@@ -26,6 +27,7 @@ const BACKPRESSURE_BYTES: usize = 16 << 20;
 const REFUSE_BYTES: usize = 64 << 20;
 
 /// Accepts commands for one group from any thread, without blocking.
+#[derive(SendSync)]
 pub(crate) struct ProposalQueue {
     pub(super) queue: Arc<Queue<Chunk>>,
     pub(super) events: Arc<dyn StreamEvents>,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use mainstem_raft::{Group, ProposeError};
 use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
+use send_sync::SendSync;
 
 use crate::command::Outcome;
 use crate::command::share::nth;
@@ -82,6 +83,7 @@ pub(crate) enum Leader {
 }
 
 /// The route to a group's current leader.
+#[derive(SendSync)]
 pub(crate) struct LeaderRoute {
     group_number: u32,
     /// This node's replica. It can be added or removed while commands are queued.

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use mainstem_raft::Group;
 use mainstem_record::Native;
 use mainstem_storage::{Durability, StorageError};
+use send_sync::SendSync;
 
 use crate::delivery::EngineInbox;
 use crate::error::Error;
@@ -33,6 +34,7 @@ const MAX_PARALLEL_READS: usize = 4;
 pub(crate) const META: u32 = 0;
 
 /// This node's replica of a data group, with its log, state machine and consumer engine.
+#[derive(SendSync)]
 pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
     pub(crate) machine: Arc<GroupMachine>,

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use mainstem_raft::{Group, GroupMetrics, Groups, ProposeError};
 use mainstem_storage::{LogStore, StateStore};
 use parking_lot::Mutex;
+use send_sync::SendSync;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -47,6 +48,7 @@ pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(20);
 const PUBLISH_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's stream service, which manages its streams and consumers.
+#[derive(SendSync)]
 pub struct Streams {
     pub(crate) options: Options,
     pub(crate) groups: Arc<Groups>,

@@ -81,8 +81,9 @@ impl Table<'_> {
     ///
     /// # Errors
     /// [`Error::WrongLastSequence`] on a conflict; otherwise as [`Streams::store`].
+    #[crate::boxed]
     pub async fn compare_and_set(
-        self,
+        &self,
         key: &str,
         headers: &[u8],
         value: &[u8],

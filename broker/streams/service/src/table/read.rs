@@ -72,7 +72,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    pub async fn read(self, query: &Query) -> Result<Page, Error> {
+    #[crate::boxed]
+    pub async fn read(&self, query: &Query) -> Result<Page, Error> {
         if let Some(remote) = self.schema.remote
             && !self.is_local()
         {
@@ -85,12 +86,13 @@ impl<'a> Table<'a> {
         self.read_local(query).await
     }
 
-    pub async fn read_local(self, query: &Query) -> Result<Page, Error> {
+    #[crate::boxed]
+    pub async fn read_local(&self, query: &Query) -> Result<Page, Error> {
         let Self {
             streams,
             account,
             schema,
-        } = self;
+        } = *self;
         if query.is_fresh {
             streams.catch_up(account, schema.stream).await?;
         }
@@ -154,6 +156,7 @@ impl<'a> Table<'a> {
 }
 
 impl Scan<'_> {
+    #[crate::boxed]
     pub async fn next(&mut self) -> Result<Option<StoredMessage>, Error> {
         while self.page.len() == 0
             && let Some(query) = self.query.take()

@@ -10,6 +10,7 @@ use mainstem_core::auth::Principal;
 use mainstem_rpc::http::Identity;
 use mainstem_topics::groups::InstanceTable;
 use mainstem_topics::{Scope, Topics};
+use send_sync::SendSync;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use wire_kafka::ErrorCode;
@@ -23,6 +24,7 @@ use crate::rest::request::Context;
 /// How long a request waits for a rebalance. Native consumers notice one within three seconds.
 const REBALANCE_WAIT: Duration = Duration::from_secs(5);
 
+#[derive(SendSync)]
 pub(crate) struct Instance {
     pub(crate) definition: Definition,
     pub(super) topics: Arc<Topics>,
