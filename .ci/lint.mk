@@ -63,8 +63,13 @@ $(ACTIONLINT)/installed:
 	@.ci/conda $(@D) actionlint==$(notdir $(@D))
 	@touch $@
 
+DENY := $(CACHE)/linters/cargo-deny/0.19.0
+
 .PHONY: deny
-deny: ## check licences, duplicates and sources of dependencies
+deny: $(DENY)/installed ## check licences, duplicates and sources of dependencies
 	@.ci/need cargo
-	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
-	cargo deny --locked check --config .config/deny.toml bans licenses sources
+	$(DENY)/bin/cargo-deny --locked check --config .config/deny.toml bans licenses sources
+
+$(DENY)/installed:
+	@.ci/conda $(@D) cargo-deny==$(notdir $(@D))
+	@touch $@

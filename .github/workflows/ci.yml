@@ -74,8 +74,4 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/cache@v5
-        with:
-          path: ~/.cargo/bin/cargo-deny
-          key: deny-${{ hashFiles('.github/workflows/ci.yml', '.config/deny.toml') }}
       - run: make deny
