@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Simulated, encode};
+use crate::cluster::{Cluster, Simulated, TEST_TIMEOUT, encode};
 use crate::sim::Disk;
 use crate::sim::net::Net;
 use mainstem_raft::{Options, ProposeError};
@@ -52,6 +52,18 @@ impl ProposalOutcomes {
         }
     }
 
+    /// Keeps proposing until one more proposal is acknowledged.
+    async fn propose_until_acknowledged(&mut self, cluster: &Cluster, seed: u64) {
+        let before = self.acknowledged.len();
+        let proposing = async {
+            while self.acknowledged.len() == before {
+                self.propose_rounds(cluster, 1).await;
+            }
+        };
+        let outcome = tokio::time::timeout(TEST_TIMEOUT, proposing).await;
+        assert!(outcome.is_ok(), "nothing was acknowledged, seed {seed}");
+    }
+
     fn check(&self, numbers: &[u64], seed: u64) {
         let applied: BTreeSet<u64> = numbers.iter().copied().collect();
         assert_eq!(
@@ -86,6 +98,8 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
     let mut proposed = ProposalOutcomes::default();
     cluster.leader().await;
     proposed.propose_rounds(&cluster, 3).await;
+    // A voter that starts late can depose the first leader, and the faults may leave no quorum until the end.
+    proposed.propose_until_acknowledged(&cluster, seed).await;
     for _ in 0..steps {
         let id = random.below(voters) + 1;
         match random.below(if cluster.is_simulated() { 7 } else { 6 }) {
@@ -120,10 +134,7 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
     cluster.wait_idle().await;
     let numbers = cluster.wait_converged().await;
     proposed.check(&numbers, seed);
-    assert!(
-        !proposed.acknowledged.is_empty(),
-        "nothing was acknowledged, seed {seed}"
-    );
+    proposed.propose_until_acknowledged(&cluster, seed).await;
 }
 
 fn seeds(count: u64) -> Vec<u64> {
