@@ -47,13 +47,40 @@ async fn kill_leaders(seed: u64) -> Vec<(u64, Duration)> {
 async fn the_same_seed_gives_the_same_history() {
     let began = Instant::now();
     let mut histories = Vec::new();
-    for (number, seed) in (1..).zip([1, 1, 2, 3]) {
+    for seed in [1, 1, 2, 3] {
         histories.push(kill_leaders(seed).await);
-        // Timer alignment is process-wide, so start each run at the same phase.
-        tokio::time::sleep_until(began + number * Duration::from_secs(60)).await;
+        // Timers are aligned to 60 ms across the process, so start each run at the same phase.
+        let next = (began.elapsed().as_secs() + 1).next_multiple_of(3);
+        tokio::time::sleep_until(began + Duration::from_secs(next)).await;
     }
     assert_eq!(histories[0], histories[1]);
     assert!(histories[2..].iter().any(|history| *history != histories[0]));
+}
+
+/// Every initial voter campaigns when it starts. Depending on the latencies, a late one deposes the first leader and cannot win
+/// itself, so the group has to wait for the followers' leases to end.
+#[tokio::test(start_paused = true)]
+async fn new_group_commits_within_two_seconds() {
+    for voters in [3, 5] {
+        for (delay, fsync_latency) in [(1, 1), (1, 4), (3, 1), (3, 4)] {
+            let simulated = Simulated {
+                net: Net::new(delay * MS),
+                fsync_latency: fsync_latency * MS,
+                seed: 1,
+            };
+            let mut cluster = Cluster::simulate(voters, Options::default(), simulated).await;
+            let started = Instant::now();
+            cluster.propose(0..10).await;
+            let elapsed = started.elapsed();
+            assert!(
+                elapsed < 2000 * MS,
+                "{voters} voters, delay {delay} ms, fsync {fsync_latency} ms: {elapsed:?}"
+            );
+            for id in 1..=voters {
+                cluster.stop(id).await;
+            }
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

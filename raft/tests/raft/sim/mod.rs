@@ -184,7 +184,8 @@ impl Disk {
     /// Creates a disk from a crash image.
     pub fn from(image: CrashImage) -> Disk {
         let state = DiskState::from_image(image);
-        let (writer, queue) = channel::bounded(1 << 16);
+        // A bounded channel initializes all its slots, which takes longer than most disks live.
+        let (writer, queue) = channel::unbounded();
         let writing = state.clone();
         thread::spawn(move || {
             while let Ok(waiting) = queue.recv() {
@@ -523,11 +524,10 @@ impl LogStore for Disk {
 
     fn bytes(&self, group: GroupId, range: Range<u64>) -> u64 {
         let state = self.state();
-        let Some(log) = state.logs.get(&group) else {
+        let Some(log) = state.logs.get(&group).filter(|_| !range.is_empty()) else {
             return 0;
         };
-        let entries = range.filter_map(|index| log.entries.get(&index));
-        entries.map(|data| data.len() as u64).sum()
+        log.entries.range(range).map(|(_, data)| data.len() as u64).sum()
     }
 
     fn set_liveness(&self, _group: GroupId, _liveness: Arc<dyn mainstem_storage::log::Liveness>) {}
