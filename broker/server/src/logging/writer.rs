@@ -222,7 +222,7 @@ mod tests {
         let log = Writer::start(sink).unwrap();
         let line = vec![b'x'; 1 << 20];
         for _ in 0..100 {
-            (&log).write_all(&line).unwrap();
+            log.enqueue_line(&line);
         }
         assert!(log.counters.bytes.load(Ordering::Relaxed) <= MAX_QUEUED_BYTES);
         let lost = log.counters.lost_lines.load(Ordering::Relaxed);
