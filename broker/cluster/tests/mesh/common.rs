@@ -85,6 +85,16 @@ impl Client {
         });
     }
 
+    /// Subscribes to `count` numbered subjects in one call to the worker.
+    pub fn subscribe_many(&self, prefix: &'static str, count: usize) {
+        self.with_conn(move |worker, conn| {
+            for number in 0..count {
+                let filter = format!("{prefix}.{number}").into_bytes();
+                worker.subscribe(conn, &filter, None, &filter).unwrap();
+            }
+        });
+    }
+
     pub fn unsubscribe_all(&self) {
         self.with_conn(|worker, conn| worker.unsubscribe_all(conn));
     }

@@ -163,7 +163,7 @@ async fn large_interest_and_large_messages_arrive() {
         .map(|id| Member::start(id, TcpListener::bind("127.0.0.1:0").unwrap()))
         .collect();
     let many = nodes[1].client(0);
-    (0..20_000).for_each(|number| many.subscribe(&format!("some.longer.filter.{number}"), None));
+    many.subscribe_many("some.longer.filter", 20_000);
     let mut subscriber = nodes[1].subscriber(1, "large", None);
     join(&nodes).await;
     wait_until(|| nodes[0].peer(2).traffic.interest_entries == 20_001).await;
@@ -236,7 +236,7 @@ async fn interest_is_never_missing_during_a_resync() {
     (0..100).for_each(|_| publisher.publish("a", "", &body, 64));
     removed.unsubscribe_all();
     let many = nodes[0].client(1);
-    (0..40_000).for_each(|number| many.subscribe(&format!("many.{number}"), None));
+    many.subscribe_many("many", 40_000);
     assert!(nodes[0].peer(2).traffic.pending_bytes < 4 << 20);
     let requester = nodes[1].client(1);
     drop(blocked);

@@ -50,11 +50,8 @@ pub fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
 /// Generates entry data that identifies its group and index.
 pub fn data(group: GroupId, index: u64, len: usize) -> Bytes {
     let text = format!("{}/{index}/", group.0);
-    text.bytes()
-        .cycle()
-        .take(len.max(text.len()))
-        .collect::<Vec<u8>>()
-        .into()
+    let len = len.max(text.len());
+    Bytes::from(text.repeat(len.div_ceil(text.len()))).slice(..len)
 }
 
 /// Appends entries of `len` bytes up to, not including, `to`.

@@ -295,8 +295,13 @@ async fn consistent_hash_weight_is_limited() {
     let node = Node::start_on_disk(&Disk::new(1), None).await;
     let topology = node.topology().await;
     declare(&topology, "hash", "x-consistent-hash").await;
-    for queue in 0..20 {
-        bind(&topology, "hash", &queue.to_string(), "1000").await;
+    bind(&topology, "hash", "0", "1000").await;
+    bind(&topology, "hash", "1", "1000").await;
+    // The limit covers all exchanges of the account, and small rings are built faster than one large ring.
+    for number in 0..180 {
+        let exchange = format!("hash{number}");
+        declare(&topology, &exchange, "x-consistent-hash").await;
+        bind(&topology, &exchange, "0", "100").await;
     }
     let refused = topology
         .bind("hash", Destination::Queue("q"), b"1", &Table::default(), None)

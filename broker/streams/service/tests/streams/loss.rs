@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::common::{ACCOUNT, Harness, store_options};
+use futures_util::future::join_all;
 use mainstem_storage::Storage;
 use mainstem_streams::{Error, GetMessage, Options};
 
 const SEGMENT_BYTES: u64 = 256 << 10;
 const SUBJECTS: usize = 2000;
+/// Low enough that the messages are spread over many log entries.
+const MAX_IN_FLIGHT: usize = 10;
 
 fn options() -> Options {
     let mut options = Options {
@@ -29,11 +32,14 @@ async fn fill_retained_stream(harness: &Harness) -> BTreeMap<u64, String> {
         .await;
     harness.create_consumer("kept", "reader", |_| {}).await;
     let mut kept = BTreeMap::new();
-    for number in 0..SUBJECTS {
-        let payload = format!("{number} {}", "p".repeat(number % 300));
-        let subject = format!("kept.{number}");
-        let stored = harness.publish("kept", &subject, &payload);
-        kept.insert(stored.await.unwrap().seq, payload);
+    for first in (0..SUBJECTS).step_by(MAX_IN_FLIGHT) {
+        let publishes = (first..SUBJECTS).take(MAX_IN_FLIGHT).map(async |number| {
+            let payload = format!("{number} {}", "p".repeat(number % 300));
+            let subject = format!("kept.{number}");
+            let stored = harness.publish("kept", &subject, &payload).await.unwrap();
+            (stored.seq, payload)
+        });
+        kept.extend(join_all(publishes).await);
     }
     kept
 }
