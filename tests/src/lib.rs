@@ -2,7 +2,7 @@
 //!
 //! - [`server`] starts any broker binary on free ports, captures its log and kills it on drop.
 //! - [`binaries`] locates the binary under test, and an older one.
-//! - [`process`] runs programs with a timeout, and [`deadline`] bounds other waits.
+//! - [`process`] runs programs with a timeout, [`deadline`] bounds other waits, and [`backoff`] paces polls.
 //! - [`reservation`] keeps test processes from using the same ports and subnets.
 //! - [`cluster`] starts a cluster, and kills, pauses and restarts its nodes.
 //! - [`load`] publishes in the background, and checks that every node has all acknowledged messages.
@@ -24,6 +24,7 @@
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
 
 pub mod amqp;
+pub mod backoff;
 pub mod binaries;
 pub mod bulk;
 pub mod clients;

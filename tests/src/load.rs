@@ -12,6 +12,7 @@ use tokio::sync::watch::{Receiver, Sender};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::backoff::Backoff;
 use crate::cluster::Cluster;
 use crate::jetstream::Api;
 use crate::{replica, watch};
@@ -236,11 +237,12 @@ pub async fn until_healthy(cluster: &Cluster, number: usize) -> Result<()> {
         let urls = varz["connect_urls"].as_array();
         urls.is_some_and(|urls| urls.iter().any(|url| *url == address))
     };
+    let backoff = Backoff::start(RETRY_DELAY);
     let polling = async {
         while watch::get_json(cluster.node(number), "/healthz").is_err()
             || !(0..cluster.len()).all(advertises)
         {
-            sleep(RETRY_DELAY).await;
+            backoff.sleep().await;
         }
     };
     let result = timeout(PROGRESS_TIMEOUT, polling).await;

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::backoff::Backoff;
 use crate::binaries;
 use crate::cluster::Cluster;
 use crate::process::{Process, Timed as _};
@@ -27,11 +28,13 @@ pub const CONFIG: &str = "accounts {\n\
 
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Delay between attempts in [`until`].
+/// Shortest delay between attempts in [`until`].
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time to wait for a PubAck before retrying with the same message ID.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
+
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 async fn start(program: &Path, nodes: usize) -> Result<Cluster> {
     let cluster = Cluster::start_binary(program, nodes, CONFIG).await?;
@@ -88,6 +91,7 @@ pub async fn until_three_voters(cluster: &Cluster) -> Result<()> {
 /// The wait times out; the error includes the last error of `poll`.
 pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let mut last = String::new();
+    let backoff = Backoff::start(POLL_INTERVAL);
     let polling = async {
         loop {
             match poll().await {
@@ -95,7 +99,7 @@ pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T
                 Ok(None) => {}
                 Err(error) => last = format!("{error:#}"),
             }
-            sleep(POLL_INTERVAL).await;
+            backoff.sleep().await;
         }
     };
     let result = timeout(CONDITION_TIMEOUT, polling).await;
@@ -285,6 +289,8 @@ impl Publisher {
                 if let Ok(Ok(sequence)) = timeout(PUBLISH_TIMEOUT, publishing).await {
                     acknowledged.insert(sequence, payload);
                     number += 1;
+                } else {
+                    sleep(RETRY_DELAY).await;
                 }
             }
             Ok(acknowledged)

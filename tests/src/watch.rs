@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::backoff::Backoff;
 use crate::binaries;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
-/// Delay between polls while waiting for a condition.
+/// Shortest delay between polls while waiting for a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the broker under test in nats-server mode, with `config` and monitoring enabled.
@@ -75,13 +76,14 @@ pub fn read_stat(server: &Server, path: &str, name: &str) -> Result<u64> {
 /// [`WAIT_TIMEOUT`] elapses first; the error includes the last document.
 pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let backoff = Backoff::start(POLL_INTERVAL);
     loop {
         let document = get_json(server, path)?;
         if holds(&document) {
             return Ok(document);
         }
         ensure!(Instant::now() < deadline, "{path} stays {document}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        backoff.sleep().await;
     }
 }
 
@@ -91,6 +93,7 @@ pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) 
 /// [`WAIT_TIMEOUT`] elapses first; the error lists the lines with the same metric name.
 pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let backoff = Backoff::start(POLL_INTERVAL);
     let name = line.split([' ', '{']).next().unwrap_or_default();
     loop {
         let metrics = get_text(server, "/metrics")?;
@@ -102,7 +105,7 @@ pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
             .filter(|candidate| candidate.starts_with(name))
             .collect();
         ensure!(Instant::now() < deadline, "no {line}, but {same_metric:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        backoff.sleep().await;
     }
 }
 
@@ -125,13 +128,14 @@ pub async fn until_no_clients(server: &Server, subscriptions_before: u64) -> Res
 /// More are still open after [`WAIT_TIMEOUT`].
 pub async fn until_open_files(server: &Server, max: usize) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let backoff = Backoff::start(POLL_INTERVAL);
     loop {
         let open = open_files(server)?;
         if open <= max {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{open} open files");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        backoff.sleep().await;
     }
 }
 

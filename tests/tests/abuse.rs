@@ -10,7 +10,8 @@ use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::Launch;
 use mainstem_tests::watch::{
-    memory, open_files, read_stat, start_monitored_broker, until, until_no_clients, until_open_files,
+    POLL_INTERVAL, memory, open_files, read_stat, start_monitored_broker, until, until_no_clients,
+    until_open_files,
 };
 use mainstem_tests::wire::{Frame, Wire, encode_publish};
 use mainstem_tests::{binaries, faultfs};
@@ -183,7 +184,7 @@ async fn until_accepted(address: SocketAddr) -> Result<()> {
     let deadline = Deadline::start();
     while Wire::login(address, "").await.is_err() {
         deadline.check()?;
-        tokio::task::yield_now().await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

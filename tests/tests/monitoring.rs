@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use mainstem_tests::binaries;
 use mainstem_tests::deadline::{Deadline, in_time};
 use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
+use mainstem_tests::watch::POLL_INTERVAL;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -64,7 +65,7 @@ async fn await_closed_connection(server: &Server, cid: u64) -> Result<Value> {
         if connz["num_connections"] == 1 {
             return Ok(connz["connections"][0].clone());
         }
-        tokio::task::yield_now().await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

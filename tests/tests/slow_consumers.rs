@@ -38,10 +38,7 @@ async fn publish_and_read(
         let sent: Vec<Vec<u8>> = (first..first + MESSAGES_IN_FLIGHT)
             .map(numbered_payload)
             .collect();
-        let batch: Vec<u8> = sent
-            .iter()
-            .flat_map(|payload| encode_publish("feed", payload))
-            .collect();
+        let batch = Vec::from_iter(sent.iter().map(|payload| encode_publish("feed", payload))).concat();
         let read = async {
             for payload in &sent {
                 ensure!(reader.message().await?.payload == *payload, "another message");
@@ -54,8 +51,9 @@ async fn publish_and_read(
 }
 
 fn numbered_payload(number: usize) -> Vec<u8> {
-    let mut payload = number.to_string().into_bytes();
-    payload.resize(PAYLOAD_BYTES, b'.');
+    let digits = number.to_string();
+    let mut payload = vec![b'.'; PAYLOAD_BYTES];
+    payload[..digits.len()].copy_from_slice(digits.as_bytes());
     payload
 }
 

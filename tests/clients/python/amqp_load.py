@@ -53,7 +53,7 @@ class Publisher(Client):
                 channel.basic_publish("", QUEUE, str(self.sent), about, mandatory=True)
                 self.sent += 1
             except NackError:
-                pass
+                time.sleep(PAUSE_S)
 
 
 class Reader(Client):

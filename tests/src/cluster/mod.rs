@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
 use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::node::{Node, node_config, route, standalone_config, start_node};
 pub use self::ports::{free_base, free_ports};
+use crate::backoff::Backoff;
 use crate::binaries;
 use crate::jetstream::Api;
 use crate::server::{Server, Signal, WAIT_TIMEOUT};
@@ -349,6 +350,7 @@ impl Cluster {
     /// The node is not ready within [`WAIT_TIMEOUT`]; the error includes its last response.
     pub async fn await_node(&self, number: usize) -> Result<()> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
+        let backoff = Backoff::start(POLL_INTERVAL);
         loop {
             let last = match account_info(self.node(number)).await {
                 Ok(info) if info.get("error").is_none() => return Ok(()),
@@ -358,7 +360,7 @@ impl Cluster {
             if Instant::now() > deadline {
                 bail!("n{number} is not ready for streams: {last}");
             }
-            sleep(POLL_INTERVAL).await;
+            backoff.sleep().await;
         }
     }
 }
@@ -371,6 +373,7 @@ impl Cluster {
     /// The node refuses for another reason, or is still unavailable after [`WAIT_TIMEOUT`].
     pub async fn create_stream(&self, number: usize, name: &str, config: Value) -> Result<Value> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
+        let backoff = Backoff::start(POLL_INTERVAL);
         let mut api = Api::open(self.node(number)).await?;
         loop {
             let is_unavailable = |error: &Error| {
@@ -381,7 +384,7 @@ impl Cluster {
             match timeout(RESPONSE_TIMEOUT, api.stream(name, config.clone())).await {
                 Err(elapsed) if is_late => return Err(elapsed.into()),
                 Err(_) => {}
-                Ok(Err(error)) if is_unavailable(&error) && !is_late => sleep(POLL_INTERVAL).await,
+                Ok(Err(error)) if is_unavailable(&error) && !is_late => backoff.sleep().await,
                 Ok(created) => return created,
             }
         }

@@ -16,12 +16,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use self::log::Log;
+use crate::backoff::Backoff;
 use crate::process::Process;
 
 /// Default limit for waits in tests, such as for a process to become ready or to exit.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum delay between checks for the ports file. New log output triggers a check sooner.
+/// Initial delay between checks for the ports file. New log output triggers a check sooner.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Condition that marks a process as ready.
@@ -338,6 +339,7 @@ impl Server {
     fn await_ports_file(&mut self) -> Result<Value> {
         let suffix = format!("_{}.ports", self.child.id());
         let deadline = Instant::now() + WAIT_TIMEOUT;
+        let backoff = Backoff::start(POLL_INTERVAL);
         loop {
             if let Some(ports) = read_ports_file(self.launch.dir(), &suffix)? {
                 return Ok(ports);
@@ -350,7 +352,7 @@ impl Server {
             if Instant::now() > deadline {
                 bail!("wrote no *{suffix} within {WAIT_TIMEOUT:?}");
             }
-            self.log.wait_for_a_line(POLL_INTERVAL);
+            self.log.wait_for_a_line(backoff.delay());
         }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use mainstem_tests::cluster::free_base;
 use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
-use mainstem_tests::watch;
+use mainstem_tests::watch::{self, POLL_INTERVAL};
 
 use crate::bridges::peer::{Mosquitto, bridge_yaml, bridges};
 
@@ -76,7 +76,7 @@ async fn publish_end_marker(address: SocketAddr) -> Result<()> {
         let mut wire = Login::v5("last").connect(address).await?;
         match wire.publish(&Publish::new("a", "end").qos(2)).await {
             Err(error) if Instant::now() >= deadline => return Err(error),
-            Err(_) => {}
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             Ok(_) => return Ok(()),
         }
     }

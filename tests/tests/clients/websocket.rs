@@ -348,8 +348,8 @@ async fn decompression_bomb_closes_only_its_connection() -> Result<()> {
     let mut bomb = DeflateClient::login(&server).await?;
     let before = mainstem_tests::watch::memory(&server)?.resident;
     // A single unterminated command of 256 MiB, about 250 KiB when compressed.
-    let mut line = b"PUB a ".to_vec();
-    line.resize(256 << 20, b' ');
+    let mut line = vec![b' '; 256 << 20];
+    line[..5].copy_from_slice(b"PUB a");
     drop(bomb.send(line).await);
     let rest = async { while bomb.receive().await.is_ok() {} };
     timeout(WAIT_TIMEOUT, rest).await.context("it is still served")?;

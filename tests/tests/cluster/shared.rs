@@ -8,8 +8,9 @@ use async_nats::jetstream::stream::Config;
 use async_nats::jetstream::{self, Context, Message, kv};
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
+use mainstem_tests::backoff::Backoff;
 use mainstem_tests::cluster::Cluster;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -46,11 +47,12 @@ fn stream_config(name: &str, replicas: usize) -> Config {
 
 /// Retries `attempt` until it succeeds, as a client does during an election.
 async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let backoff = Backoff::start(RETRY_DELAY);
     let attempts = async {
         loop {
             match attempt().await {
                 Ok(response) => return response,
-                Err(_) => sleep(RETRY_DELAY).await,
+                Err(_) => backoff.sleep().await,
             }
         }
     };

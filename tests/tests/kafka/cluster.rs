@@ -2,13 +2,16 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::{kafka_python, natscli};
 use mainstem_tests::kafka::{Client, address, kcat, run, start_cluster};
 use mainstem_tests::process::Timed as _;
+use mainstem_tests::protocols::pause;
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[test]
 fn every_node_lists_all_brokers_and_serves_the_topic() -> Result<()> {
@@ -63,6 +66,7 @@ fn await_brokers(node: &Server, count: usize) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{listed}");
+        pause(POLL_INTERVAL);
     }
 }
 
@@ -101,6 +105,7 @@ fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
             return Ok(leaders[0].1);
         }
         ensure!(Instant::now() < deadline, "{leaders:?} after {after}");
+        pause(POLL_INTERVAL);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
-use mainstem_tests::watch::{start_monitored_broker, start_with_yaml};
+use mainstem_tests::watch::{POLL_INTERVAL, start_monitored_broker, start_with_yaml};
 use mainstem_tests::wire::{Frame, Wire};
 use tokio::time::timeout;
 
@@ -242,7 +242,7 @@ async fn a_reload_toggles_protocol_tracing() -> Result<()> {
     reload(&server, &config("trace: false"))?;
     let reloaded = async {
         while server.log().matches("Reloaded server configuration").count() < 2 {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     timeout(WAIT_TIMEOUT, reloaded).await?;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::deadline::Deadline;
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
+use mainstem_tests::watch::POLL_INTERVAL;
 
 #[tokio::test]
 async fn all_publish_properties_are_delivered() -> Result<()> {
@@ -68,6 +69,7 @@ async fn an_expired_message_is_not_delivered_on_reconnect() -> Result<()> {
         if publisher.receive_until("end").await?.is_empty() {
             break;
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut session = login.connect(broker.address()?).await?;
     let got = session.receive_and_ack().await?;

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
+use mainstem_tests::watch::POLL_INTERVAL;
 
 /// Subscription options of MQTT 5.
 const RETAIN_AS_PUBLISHED: u8 = 1 << 3;
@@ -151,6 +152,7 @@ async fn an_expired_retained_message_is_not_delivered() -> Result<()> {
     // Expiry produces no event, so poll for it.
     while !retained_on_subscribe(&mut client, "short", 1).await?.is_empty() {
         deadline.check()?;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     client.subscribe("long", 1).await?;
     let left = client

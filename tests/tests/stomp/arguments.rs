@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use mainstem_tests::clients::natscli;
 use mainstem_tests::process::Timed as _;
+use mainstem_tests::protocols::pause;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::stomp::{Client, Frame, address, start, start_cluster};
 
@@ -335,6 +336,7 @@ fn an_unused_queue_expires() -> Result<()> {
     let began = Instant::now();
     while String::from_utf8_lossy(&list.timed_output()?.stdout).contains("$QUEUE_q") {
         ensure!(began.elapsed() < WAIT_TIMEOUT, "it is still there");
+        pause(Duration::from_millis(200));
     }
     Ok(())
 }

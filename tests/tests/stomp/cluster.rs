@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::protocols::pause;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::stomp::{Client, address, start_cluster};
+use mainstem_tests::watch::POLL_INTERVAL;
 use serde_json::Value;
 
 #[test]
@@ -133,6 +135,7 @@ impl Load {
         let mut bodies = (0..).map(|number| format!("{node_index}.{number}"));
         while !self.stop_producers.load(Ordering::Relaxed) {
             let Ok(mut client) = self.connect(node_index) else {
+                pause(POLL_INTERVAL);
                 continue;
             };
             while !self.stop_producers.load(Ordering::Relaxed)
@@ -148,6 +151,7 @@ impl Load {
         while !self.stop_consumers.load(Ordering::Relaxed) {
             // Errors are expected, because the node may have been killed.
             let _ = self.consume_once(node_index);
+            pause(POLL_INTERVAL);
         }
     }
 
