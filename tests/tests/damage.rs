@@ -22,6 +22,7 @@ use tempfile::TempDir;
 const STREAM: &str = "kept";
 /// Long enough for the watermark file to catch up with the durable log.
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
+const READS_IN_FLIGHT: usize = 250;
 
 /// An undamaged store and the messages that it acknowledged.
 struct IntactStore {
@@ -46,9 +47,10 @@ fn store_dir(dir: &Path) -> PathBuf {
     dir.join("store")
 }
 
+/// Copies sparsely, because the ballast is far larger than the data.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let status = Command::new("cp")
-        .args(["-a", "--reflink=auto"])
+        .args(["-a", "--sparse=always"])
         .arg(from)
         .arg(to)
         .timed_status()?;
@@ -233,20 +235,26 @@ fn corrupt(file: &Path, corruption: Corruption, random: &mut Random) -> Result<u
 /// Reads every message by sequence and checks that none is altered. Returns the sequences whose read failed.
 async fn find_missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
     let mut missing = Vec::new();
-    for (sequence, stored) in messages {
-        let response = api
-            .call(&format!("STREAM.MSG.GET.{STREAM}"), &json!({"seq": sequence}))
-            .await?;
-        if !response["error"].is_null() {
-            missing.push(*sequence);
-            continue;
+    let subject = format!("$JS.API.STREAM.MSG.GET.{STREAM}");
+    for batch in Vec::from_iter(messages).chunks(READS_IN_FLIGHT) {
+        let requests = batch
+            .iter()
+            .map(|(sequence, _)| format!(r#"{{"seq":{sequence}}}"#));
+        let responses = api.request_all(&subject, requests).await?;
+        for (&(sequence, stored), response) in batch.iter().zip(responses) {
+            ensure!(response.status().is_none(), "sequence {sequence}: {response:?}");
+            let response = response.json()?;
+            if !response["error"].is_null() {
+                missing.push(*sequence);
+                continue;
+            }
+            let data = response["message"]["data"].as_str().unwrap_or_default();
+            let read = BASE64.decode(data.as_bytes())?;
+            ensure!(
+                read == stored.as_bytes(),
+                "sequence {sequence} is served with other bytes"
+            );
         }
-        let data = response["message"]["data"].as_str().unwrap_or_default();
-        let read = BASE64.decode(data.as_bytes())?;
-        ensure!(
-            read == stored.as_bytes(),
-            "sequence {sequence} is served with other bytes"
-        );
     }
     Ok(missing)
 }

@@ -13,6 +13,13 @@ use super::{nkey, server_message};
 /// Read and write timeout of the socket.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Lets the server read each byte separately. Yielding instead would cost whole time slices on a busy machine, and the server's
+/// timers would expire in the middle of a scenario.
+const BYTE_PAUSE: Duration = Duration::from_micros(1);
+
+/// Number of equal bytes that count as padding.
+const PADDING_RUN: usize = 64;
+
 /// Strategy for splitting a step's bytes into writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteSplit {
@@ -90,17 +97,17 @@ impl Connection {
     }
 
     pub fn send_bytes(&mut self, bytes: &[u8]) {
-        let size = if self.split == WriteSplit::Whole {
-            bytes.len().max(1)
-        } else {
-            1
-        };
-        for part in bytes.chunks(size) {
-            if self.stream.write_all(part).is_err() {
+        if self.split == WriteSplit::Whole {
+            drop(self.stream.write_all(bytes));
+            return;
+        }
+        for (at, byte) in bytes.iter().enumerate() {
+            if self.stream.write_all(&[*byte]).is_err() {
                 return;
             }
-            if self.split == WriteSplit::Bytes {
-                thread::yield_now();
+            // Long runs of one byte are padding. With pauses, they would take seconds.
+            if bytes.get(at..at + PADDING_RUN) != Some(&[*byte; PADDING_RUN]) {
+                thread::sleep(BYTE_PAUSE);
             }
         }
     }

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, ensure};
 use super::script::{self, Scenario};
 use crate::server::{Launch, Server};
 
-/// Number of scenarios run concurrently. Most of their time is spent waiting for a timer or for a process to start.
-const WORKERS: usize = 8;
+/// Number of scenarios run concurrently. Keep it equal to the replay's `threads-required` in `.config/nextest.toml`.
+const WORKERS: usize = 4;
 
 #[derive(Debug)]
 pub struct TranscriptLibrary {

@@ -1,6 +1,7 @@
 //! Accessors for the status, headers and delivery metadata of JetStream messages.
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 
 use crate::wire::Message;
 
@@ -33,6 +34,15 @@ impl Message {
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.payload).into_owned()
+    }
+
+    /// Parses the payload as JSON.
+    ///
+    /// # Errors
+    /// The payload is not JSON.
+    pub fn json(&self) -> Result<Value> {
+        // Unlike the generic `from_slice`, this parser is compiled in `serde_json`, with optimization.
+        Ok(std::str::from_utf8(&self.payload)?.parse()?)
     }
 
     /// Parses a numeric token of the `$JS.ACK` reply subject. `part` indexes: stream, consumer, delivery count, stream sequence,

@@ -118,12 +118,41 @@ impl Api {
         headers: &[(&str, &str)],
         payload: &[u8],
     ) -> Result<String> {
-        self.last_request += 1;
-        let reply = format!("{}.answer.{}", self.inbox, self.last_request);
+        let reply = self.next_reply_subject();
         self.wire
             .send(encode_publish(subject, &reply, headers, payload))
             .await?;
         Ok(reply)
+    }
+
+    /// Sends one request per payload in a single write, and returns the responses in the order of the requests.
+    ///
+    /// # Errors
+    /// A wait times out, or the server sends `-ERR`.
+    pub async fn request_all(
+        &mut self,
+        subject: &str,
+        payloads: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Vec<Message>> {
+        let mut requests = Vec::new();
+        let mut replies = Vec::new();
+        for payload in payloads {
+            let reply = self.next_reply_subject();
+            requests.extend_from_slice(&encode_publish(subject, &reply, &[], payload.as_ref()));
+            replies.push(reply);
+        }
+        self.wire.send(requests).await?;
+        let mut responses = Vec::with_capacity(replies.len());
+        for reply in replies {
+            let response = self.await_response(&reply).await;
+            responses.push(response.with_context(|| format!("no answer from {subject}"))?);
+        }
+        Ok(responses)
+    }
+
+    fn next_reply_subject(&mut self) -> String {
+        self.last_request += 1;
+        format!("{}.answer.{}", self.inbox, self.last_request)
     }
 
     /// Waits for the response on the subject `reply`.
@@ -153,7 +182,7 @@ impl Api {
             .request(&format!("$JS.API.{api}"), &[], body.as_bytes())
             .await?;
         ensure!(response.status().is_none(), "{api}: {response:?}");
-        Ok(serde_json::from_slice(&response.payload)?)
+        response.json()
     }
 
     /// Like [`Api::call`], but requires success.
@@ -242,7 +271,7 @@ impl Api {
     ) -> Result<Value> {
         let response = self.request(subject, headers, payload.as_ref()).await?;
         ensure!(response.status().is_none(), "{subject}: {response:?}");
-        Ok(serde_json::from_slice(&response.payload)?)
+        response.json()
     }
 
     /// Publishes a message that must be stored, and returns its sequence number.
@@ -259,16 +288,9 @@ impl Api {
     /// # Errors
     /// A message is not acknowledged.
     pub async fn fill(&mut self, subject: &str, count: usize) -> Result<()> {
-        let mut replies = Vec::with_capacity(count);
-        for number in 1..=count {
-            replies.push(
-                self.send_request(subject, &[], number.to_string().as_bytes())
-                    .await?,
-            );
-        }
-        for reply in replies {
-            let response = self.await_response(&reply).await?;
-            let ack: Value = serde_json::from_slice(&response.payload)?;
+        let payloads = (1..=count).map(|number| number.to_string());
+        for response in self.request_all(subject, payloads).await? {
+            let ack = response.json()?;
             ensure!(ack["seq"].is_u64(), "{ack}");
         }
         Ok(())

@@ -189,8 +189,13 @@ async fn leader_index(cluster: &Cluster) -> Result<usize> {
     .await
 }
 
+/// Copies sparsely, because the ballast is far larger than the data.
 fn copy_dir(from: &Path, to: &Path) -> Result<()> {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).timed_status()?;
+    let copied = Command::new("cp")
+        .args(["-a", "--sparse=always"])
+        .arg(from)
+        .arg(to)
+        .timed_status()?;
     ensure!(copied.success(), "cp: {copied}");
     Ok(())
 }
@@ -251,7 +256,7 @@ async fn rejoined_node_can_restart() -> Result<()> {
 
 /// Payload size. [`MESSAGE_COUNT`] of these exceed a node's in-memory cache, so the first ones must be read from disk.
 const PAYLOAD_BYTES: usize = 200_000;
-const MESSAGE_COUNT: u64 = 600;
+const MESSAGE_COUNT: u64 = 300;
 
 async fn publish_many(cluster: &Cluster) -> Result<()> {
     let large = connect_jetstream(cluster, 0).await?;

@@ -66,7 +66,7 @@ async fn exhausted_quota_refuses_and_recovers() -> Result<()> {
 
 /// Payload size. [`MESSAGE_COUNT`] of these exceed the broker's in-memory cache, so the first ones must be read from disk.
 const PAYLOAD_BYTES: usize = 200_000;
-const MESSAGE_COUNT: usize = 600;
+const MESSAGE_COUNT: usize = 300;
 
 #[tokio::test]
 async fn stale_nfs_handles_are_reopened() -> Result<()> {

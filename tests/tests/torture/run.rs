@@ -127,8 +127,11 @@ async fn run_workloads_with_faults(
     if let Some(batches) = batches {
         batches.check(nemesis, &world.findings).await?;
     }
-    sessions.check().await;
-    queues.check().await;
+    // These checks wait minutes for lost messages, and a run with fake fsyncs only has to detect one loss.
+    if real_fsync || world.findings.count_of(Violation::Lost) == 0 {
+        sessions.check().await;
+        queues.check().await;
+    }
     let (crossings, timeline_rows) = crossings
         .map(CrossProtocolWorkload::finish)
         .transpose()?
