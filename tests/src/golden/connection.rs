@@ -107,6 +107,7 @@ impl Connection {
             }
             // Long runs of one byte are padding. With pauses, they would take seconds.
             if bytes.get(at..at + PADDING_RUN) != Some(&[*byte; PADDING_RUN]) {
+                #[allow(clippy::disallowed_methods)] // a blocking client, on its own thread
                 thread::sleep(BYTE_PAUSE);
             }
         }
