@@ -10,7 +10,7 @@ import (
 
 // runAMQP checks a broker with amqp091-go.
 func runAMQP(url string) *report {
-	within, cancel := context.WithTimeout(context.Background(), 6*patience)
+	within, cancel := context.WithTimeout(context.Background(), checkTimeout)
 	defer cancel()
 	if err := amqpWork(within, url); err != nil {
 		return &report{Client: "amqp091-go", Failed: map[string]string{"work": err.Error()}}

@@ -33,7 +33,7 @@ func withJetStream(run func(ctx context.Context, js jetstream.JetStream) error) 
 		if err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), 3*patience)
+		ctx, cancel := context.WithTimeout(context.Background(), checkTimeout)
 		defer cancel()
 		return run(ctx, js)
 	}

@@ -18,7 +18,7 @@ func runKafka(brokers []string) *report {
 		name string
 		run  func(context.Context, []string) error
 	}{{"records", kafkaRecords}, {"group", kafkaGroup}, {"topics", kafkaTopics}, {"transactions", kafkaTransactions}} {
-		within, cancel := context.WithTimeout(context.Background(), 4*patience)
+		within, cancel := context.WithTimeout(context.Background(), checkTimeout)
 		if err := check.run(within, brokers); err != nil {
 			result.Failed[check.name] = err.Error()
 		} else {

@@ -19,6 +19,9 @@ import (
 
 const patience = 10 * time.Second
 
+// checkTimeout ends a check that hangs. A check makes up to thousands of round trips, so it must allow for a loaded machine.
+const checkTimeout = 2 * time.Minute
+
 type report struct {
 	Client string            `json:"client"`
 	Passed []string          `json:"passed"`

@@ -10,7 +10,7 @@ import (
 
 // readWithKafkaGo prints a topic with segmentio/kafka-go. Once the reader idles at the end, it appends "end" and stops there.
 func readWithKafkaGo(broker, topic string) error {
-	within, cancel := context.WithTimeout(context.Background(), 4*patience)
+	within, cancel := context.WithTimeout(context.Background(), checkTimeout)
 	defer cancel()
 	reader := kafka.NewReader(kafka.ReaderConfig{Brokers: []string{broker}, Topic: topic, MaxWait: time.Second})
 	defer reader.Close()

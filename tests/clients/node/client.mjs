@@ -161,7 +161,7 @@ async function run(url, checks) {
   const failed = {};
   for (const check of checks) {
     try {
-      await within(check(client, url), 3 * PATIENCE_MS);
+      await within(check(client, url), 12 * PATIENCE_MS);
       passed.push(check.name);
     } catch (problem) {
       failed[check.name] = String(problem);

@@ -151,7 +151,7 @@ async def run(url, checks):
     for check in checks:
         arguments = (client, url) if check is drain else (client,)
         try:
-            await asyncio.wait_for(check(*arguments), 3 * PATIENCE_S)
+            await asyncio.wait_for(check(*arguments), 12 * PATIENCE_S)
             passed.append(check.__name__)
         except Exception as problem:  # every failure belongs in the report
             failed[check.__name__] = repr(problem)
