@@ -90,6 +90,14 @@ torture-bridge: build clients-mosquitto nextest ## the same faults and link outa
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) bridges_lose_nothing
 
+.PHONY: soak
+soak: MINUTES = 120
+soak: REPORT = bin/soak
+soak: build clients-python ## create, use and delete things on every protocol of three nodes for MINUTES (120), and fail on growth; samples in REPORT (bin/soak)
+	@.ci/need openssl
+	PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=benches/report $(CLIENTS)/python/venv/bin/python tests/soak bin/mainstem \
+	    --minutes $(MINUTES) --report $(REPORT)
+
 .PHONY: loom
 loom: configure nextest ## check the inbox between workers under every schedule with up to three preemptions
 	$(RUN_TESTS) --package mainstem-core --lib model

@@ -90,6 +90,8 @@ pub struct Snapshot {
     /// Entry bytes appended to all on-disk groups.
     pub appended_bytes: u64,
     pub written: WrittenBytes,
+    /// Memory of RocksDB's write buffers, for the log and the state.
+    pub memtable_bytes: u64,
     pub tail_bytes: u64,
     pub tail_hits: u64,
     pub cache_hits: u64,

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
+use rocksdb::properties::{NUM_IMMUTABLE_MEM_TABLE, SIZE_ALL_MEM_TABLES};
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRawIterator, DBRecoveryMode,
@@ -234,6 +234,16 @@ impl LogDb {
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {
         storage_error(&self.dir, error)
+    }
+
+    /// The memory of both databases' memtables, including those that are being flushed.
+    pub fn memtable_bytes(&self) -> u64 {
+        let families = FAMILIES.iter().filter_map(|name| self.db.cf_handle(name));
+        families
+            .map(|family| self.db.property_int_value_cf(family, SIZE_ALL_MEM_TABLES))
+            .chain([self.cold.property_int_value(SIZE_ALL_MEM_TABLES)])
+            .filter_map(|bytes| bytes.ok().flatten())
+            .sum()
     }
 
     /// Sums a RocksDB statistics counter over both databases.

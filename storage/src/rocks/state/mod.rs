@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use rocksdb::properties::SIZE_ALL_MEM_TABLES;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, ReadOptions,
@@ -69,6 +70,11 @@ impl RocksState {
 
     pub fn ticker(&self, ticker: Ticker) -> u64 {
         self.options.get_ticker_count(ticker)
+    }
+
+    pub fn memtable_bytes(&self) -> u64 {
+        let bytes = self.db.property_int_value(SIZE_ALL_MEM_TABLES);
+        bytes.ok().flatten().unwrap_or_default()
     }
 
     /// Reads and verifies every block. Returns the number of rows.

@@ -36,9 +36,31 @@ impl MetricSource for CurrentStreams {
             }
             families.push(undeliverable);
             families.extend(replication_metrics(&streams));
+            families.extend(clock_metrics());
             families
         })
     }
+}
+
+fn clock_metrics() -> [Family; 3] {
+    let status = mainstem_streams::trusted_time::status();
+    [
+        Family::gauge(
+            "mainstem_clock_skew_seconds",
+            "The system clock minus the time that this node uses.",
+        )
+        .with(&[], status.skew_ns as f64 / 1e9),
+        Family::gauge(
+            "mainstem_clock_peer_skew_seconds",
+            "The time of the peer that differs most, minus this node's.",
+        )
+        .with(&[], status.peer_skew_ns as f64 / 1e9),
+        Family::counter(
+            "mainstem_clock_steps_total",
+            "Steps of the system clock, accepted or not.",
+        )
+        .with(&[], status.steps),
+    ]
 }
 
 fn replication_metrics(streams: &Streams) -> [Family; 3] {
@@ -172,6 +194,11 @@ fn store_metrics(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
             "mainstem_log_tail_bytes",
             "Bytes of recent entries in memory.",
             store.tail_bytes,
+        ),
+        gauge(
+            "mainstem_log_memtable_bytes",
+            "Memory of RocksDB's write buffers, for the log and the state.",
+            store.memtable_bytes,
         ),
         gauge("mainstem_log_segments", "Number of log segments.", store.segments),
         gauge(
