@@ -31,6 +31,16 @@ pub struct Counters {
     /// Each name's totals at the last snapshot, and when they last changed.
     names: ByName<(Totals, Instant)>,
     shards: [CachePadded<ByName<Totals>>; SHARDS],
+    /// The sum over the names that were removed.
+    removed: Mutex<Totals>,
+}
+
+impl Totals {
+    fn add(&mut self, other: Self) {
+        self.produced += other.produced;
+        self.consumed += other.consumed;
+        self.routed += other.routed;
+    }
 }
 
 impl Counters {
@@ -69,15 +79,38 @@ impl Counters {
         add(shard.lock().entry(name.into()).or_default());
     }
 
+    /// Removes the name of something that was deleted.
+    pub fn forget(&self, name: impl AsRef<[u8]>) {
+        let mut names = self.names.lock();
+        if names.remove(name.as_ref()).is_some() {
+            self.remove_from_shards(name.as_ref());
+        }
+    }
+
+    fn remove_from_shards(&self, name: &[u8]) {
+        for shard in &self.shards {
+            let totals = shard.lock().remove(name);
+            self.removed.lock().add(totals.unwrap_or_default());
+        }
+    }
+
+    /// The sum over all names, including removed ones, so that it never decreases.
+    pub fn total(&self) -> Totals {
+        let _names = self.names.lock();
+        let mut sum = *self.removed.lock();
+        for shard in &self.shards {
+            shard.lock().values().for_each(|totals| sum.add(*totals));
+        }
+        sum
+    }
+
     pub fn snapshot(&self, now: Instant) -> BTreeMap<String, Totals> {
         let mut names = self.names.lock();
         let mut sums = BTreeMap::<String, Totals>::new();
         for shard in &self.shards {
             for (name, totals) in shard.lock().iter() {
                 let sum = sums.entry(String::from_utf8_lossy(name).into()).or_default();
-                sum.produced += totals.produced;
-                sum.consumed += totals.consumed;
-                sum.routed += totals.routed;
+                sum.add(*totals);
             }
         }
         let is_full = names.len() >= MAX_NAMES;
@@ -87,15 +120,12 @@ impl Counters {
             {
                 (*seen, *changed) = (*sum, now);
             }
-            !is_full || now.saturating_duration_since(*changed) < IDLE_TIMEOUT
-        });
-        if is_full && names.len() < MAX_NAMES {
-            for shard in &self.shards {
-                shard
-                    .lock()
-                    .retain(|name, _| **name == *OVERFLOW_LABEL || names.contains_key(name));
+            let is_kept = !is_full || now.saturating_duration_since(*changed) < IDLE_TIMEOUT;
+            if !is_kept && **name != *OVERFLOW_LABEL {
+                self.remove_from_shards(name);
             }
-        }
+            is_kept
+        });
         sums
     }
 }
@@ -103,6 +133,16 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_forgotten_name_stays_only_in_the_total() {
+        let counters = Counters::default();
+        counters.count_produced("kept", 1);
+        counters.count_produced("deleted", 2);
+        counters.forget("deleted");
+        assert_eq!(Vec::from_iter(counters.snapshot(Instant::now()).keys()), ["kept"]);
+        assert_eq!(counters.total().produced, 3);
+    }
 
     #[test]
     fn names_are_bounded_and_idle_ones_make_room() {

@@ -260,6 +260,27 @@ async fn changed_node_id_is_refused() {
 }
 
 #[tokio::test]
+async fn memory_group_purges_its_log_long_before_the_snapshot_interval() {
+    let disk = Disk::new();
+    let options = Options::default();
+    let groups = Groups::new(Arc::new(disk.clone()), Arc::new(disk.clone()), options, None).unwrap();
+    let machine = ListMachine::open(GROUP, &disk);
+    let group = groups.start(GROUP, Durability::Memory, machine).await.unwrap();
+    let entry = Bytes::from(vec![0; 1 << 20]);
+    for _ in 0..options.snapshot_bytes / 4 / entry.len() as u64 {
+        group.propose(entry.clone()).await.unwrap();
+    }
+    let purged = async {
+        while disk.bounds(GROUP).first == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), purged)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
 async fn removed_replica_leaves_no_data() {
     for durability in [Durability::Synced, Durability::Async, Durability::Memory] {
         let disk = Disk::new();

@@ -203,6 +203,11 @@ impl NodeInterest {
         found
     }
 
+    /// Whether the filter of any subscription or tap starts with this literal token.
+    pub fn has_filter_under(&self, token: &[u8]) -> bool {
+        self.shards[shard_of(token)].trie.load().has_first_token(token)
+    }
+
     pub(crate) fn has_exact_subscribers(&self, subject: &[u8]) -> bool {
         let trie = self.shards[shard_of(subject)].trie.load();
         trie.get(subject)

@@ -84,6 +84,11 @@ impl<V: Value> Trie<V> {
         has_literal_child(&self.root, subject::tokens(parent))
     }
 
+    /// Whether any filter starts with this literal token.
+    pub(super) fn has_first_token(&self, token: &[u8]) -> bool {
+        self.root.children.get(token).is_some()
+    }
+
     /// Visits every filter and its value, in no particular order.
     pub fn for_each<'t>(&'t self, visit: &mut dyn FnMut(&[u8], &'t V)) {
         visit_subtree(&self.root, &mut Vec::new(), visit);

@@ -73,6 +73,9 @@ use crate::shared::SharedState;
 /// Timeout for the first load of an account's topology.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Receives the account and the name of each deleted exchange.
+pub type DeletionObserver = Box<dyn Fn(&str, &str) + Send + Sync>;
+
 /// A node's topologies, one per account. Recreated on each start of the stream service.
 #[derive(SendSync)]
 pub struct Topologies {
@@ -140,6 +143,11 @@ impl Topologies {
     /// Sets the observer of changes to `amq.topic` bindings. Call it before any account's topology is loaded.
     pub fn observe_topic(&self, observer: TopicObserver) {
         self.shared.observer.get_or_init(|| observer);
+    }
+
+    /// Sets the observer of deleted exchanges. Call it before any account's topology is loaded.
+    pub fn observe_deletions(&self, observer: DeletionObserver) {
+        self.shared.deletion_observer.get_or_init(|| observer);
     }
 
     /// Like [`load`](Self::load), but does not wait for loading to finish.

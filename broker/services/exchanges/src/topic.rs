@@ -46,7 +46,7 @@ impl TopicChange {
 }
 
 impl Topology {
-    /// Applies changes to the view and notifies the observer.
+    /// Applies changes to the view and notifies the observers.
     pub(crate) async fn apply(&self, writer: &mut ViewWriter, changes: Vec<Change>) {
         if changes.iter().any(|change| matches!(change, Change::Bind { .. })) {
             // Publishers skip queues that this node does not know, so refresh the account's metadata before adding bindings. If
@@ -54,6 +54,11 @@ impl Topology {
             let expiry = Instant::now() + ROUTE_LEASE;
             if self.shared.streams.refresh_account(&self.account).await.is_err() {
                 sleep_until(expiry).await;
+            }
+        }
+        for change in &changes {
+            if let (Change::Delete(name), Some(observer)) = (change, self.shared.deletion_observer.get()) {
+                observer(&self.account, name);
             }
         }
         let topic_changes: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::matching::Message;
+use crate::matching::{Message, Target};
 use arc_swap::ArcSwap;
 use send_sync::SendSync;
 use tokio::sync::{Semaphore, watch};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::catalog::Catalog;
 use crate::exchange::{Binding, Exchange};
 use crate::lease::Lease;
-use crate::row::RowRef;
+use crate::row::{self, RowRef};
 use crate::shared::SharedState;
 use crate::sweep::Garbage;
 use crate::view::{Change, View, ViewWriter};
@@ -221,6 +221,12 @@ impl Topology {
     /// Up to `limit` bindings after `after`, grouped by exchange. Each comes with the cursor for the next page.
     pub fn bindings(&self, after: Option<RowRef>, limit: usize) -> Vec<(RowRef, Binding)> {
         self.catalog().page(after, limit)
+    }
+
+    /// Whether the queue has a binding, according to this node.
+    pub fn has_bindings_to(&self, queue: &str) -> bool {
+        let target = Target::Queue(row::queue_number(queue));
+        self.catalog().bindings_to(target).next().is_some()
     }
 
     /// Waits until this node has applied the row at `seq`, or has no valid lease.

@@ -1,7 +1,7 @@
 //! Deletes auto-delete queues after their last consumer leaves, and exclusive queues after their connection closes.
 
 use std::collections::HashMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
@@ -32,7 +32,7 @@ pub fn keepalive_subject(queue: &StreamRef) -> String {
 }
 
 pub(crate) fn clock_us() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+    mainstem_streams::trusted_time::now_ns() / 1000
 }
 
 impl Backend {
@@ -55,7 +55,6 @@ impl Backend {
             (1, 2)
         };
         self.runtime.spawn(async move {
-            let account = this.node.accounts.get_or_create(queue.account());
             let mut unused = 0;
             // The time at which the consumer left, on each leader's clock. Network delay can only make the estimate too early,
             // so a later declaration always keeps the queue.
@@ -68,7 +67,7 @@ impl Backend {
                 let best = left_us.entry(counts.leader).or_default();
                 *best = estimate.max(*best);
                 unused += 1;
-                if account.has_named_interest(keepalive_subject(&queue).as_bytes()) {
+                if this.queues.has_live_consumer(&queue) {
                     // The queue will probably stay, so declarations need not wait. The first check may still see a closing
                     // connection.
                     pending_deletion.take_if(|_| check > 0);

@@ -70,6 +70,9 @@ impl Queues {
         if !declaration.topics.is_empty() {
             self.enforce_subscription(&queue).await?;
         }
+        if declaration.is_for_consumer {
+            self.record_consumer(&queue).await;
+        }
         Ok(queue)
     }
 

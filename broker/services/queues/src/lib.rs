@@ -29,6 +29,7 @@ mod records;
 mod routes;
 mod stream_queues;
 mod suspension;
+mod sweep;
 mod tickets;
 pub mod topics;
 mod vhosts;

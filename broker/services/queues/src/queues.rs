@@ -25,12 +25,14 @@ use crate::dead_letters::{DeathCounts, InFlightPublishes};
 use crate::lifetime::Lifetime;
 use crate::limits::refine_limits;
 use crate::names::{self, TOPIC_INFIX};
+use crate::ownership::{CONSUMED, CONSUMED_KEY, is_marked_consumed};
 use crate::pending_deletions::PendingDeletions;
 use crate::permissions::Denied;
 use crate::policies;
 use crate::routes::QueueRoutes;
 use crate::stream_queues;
 use crate::suspension::{self, Suspensions};
+use crate::sweep::SweepInbox;
 
 /// The name of each queue stream's single consumer.
 pub const CONSUMER: &str = "queue";
@@ -46,6 +48,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failure to recreate a queue's consumer.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
+const CONSUMER_LOCK_STRIPES: usize = 64;
 
 /// A client's request to find or create a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -63,6 +66,8 @@ pub struct QueueDeclaration {
     pub binding: Option<(Box<str>, Box<str>)>,
     /// The broker generated the name for a subscription, so publish and subscribe allow lists need not include it.
     pub is_implicit: bool,
+    /// The client is about to consume from the queue; see [`Queues::record_consumer`].
+    pub is_for_consumer: bool,
 }
 
 impl QueueDeclaration {
@@ -131,6 +136,9 @@ pub struct Queues {
     pub(crate) death_counts: DeathCounts,
     pub pending_deletions: Arc<PendingDeletions>,
     pub(crate) declared_at_us: Mutex<HashMap<StreamId, u64>>,
+    pub(crate) sweep_inbox: SweepInbox,
+    /// Serialize the updates of an auto-delete queue's consumer, by stream ID.
+    consumer_locks: [tokio::sync::Mutex<()>; CONSUMER_LOCK_STRIPES],
     /// Serializes read-modify-write updates of stream configurations.
     pub(crate) config_update_lock: tokio::sync::Mutex<()>,
 }
@@ -146,6 +154,8 @@ impl Queues {
             death_counts: DeathCounts::default(),
             pending_deletions: Arc::default(),
             declared_at_us: Mutex::default(),
+            sweep_inbox: SweepInbox::default(),
+            consumer_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             config_update_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -160,6 +170,10 @@ impl Queues {
             if let Some(queues) = queues.upgrade() {
                 queues.on_topic_bindings_changed(account, changes);
             }
+        }));
+        let node = Arc::clone(&self.suspensions.node);
+        topologies.observe_deletions(Box::new(move |account, exchange| {
+            node.accounts.get_or_create(account).exchanges.forget(exchange);
         }));
         let _ = self.topologies.set(Arc::downgrade(topologies));
         self.reauthorize_queues();
@@ -400,18 +414,31 @@ impl Queues {
         let stream = request.stream;
         match request.command {
             QueueCommand::CreateConsumer if self.is_stream_queue_by_name(account, stream) => {}
+            QueueCommand::CreateConsumer if request.name == Some(CONSUMED) => {
+                self.create_consumer_on_leader(account, stream, Some(true))
+                    .await?;
+            }
             QueueCommand::CreateConsumer if request.name.is_some() => {
                 let streams = self.streams()?;
                 let queue = streams.find(account, stream)?;
                 self.declaration_times().insert(queue.id(), clock_us());
                 self.pending_deletions.wait(account, Some(stream)).await;
-                self.create_consumer_on_leader(account, stream).await?;
+                // Without consumers the queue counts as new, and awaits its first one.
+                let is_consumed = (!self.has_live_consumer(&queue)).then_some(false);
+                self.create_consumer_on_leader(account, stream, is_consumed)
+                    .await?;
                 streams.cancel_deletion(&queue).await?;
             }
-            QueueCommand::CreateConsumer => self.create_consumer_on_leader(account, stream).await?,
+            QueueCommand::CreateConsumer => self.create_consumer_on_leader(account, stream, None).await?,
             QueueCommand::Delete => {
                 let [id, since_us] = [request.name, request.text].map(|text| text?.parse().ok());
                 if !self.delete_on_leader(account, stream, id, since_us).await? {
+                    // The declaration that keeps the queue may have arrived while the last consumer was still visible.
+                    let queue = self.streams()?.find(account, stream)?;
+                    if id == Some(queue.id().0) && !self.has_live_consumer(&queue) {
+                        self.create_consumer_on_leader(account, stream, Some(false))
+                            .await?;
+                    }
                     return Ok(Bytes::from_static(b"kept"));
                 }
             }
@@ -427,8 +454,22 @@ impl Queues {
         Ok(Bytes::new())
     }
 
-    async fn create_consumer_on_leader(&self, account: &str, stream: &str) -> Result<(), Error> {
+    /// Creates or updates the queue's consumer. `is_consumed` sets or clears [`CONSUMED_KEY`]; `None` keeps it.
+    async fn create_consumer_on_leader(
+        &self,
+        account: &str,
+        stream: &str,
+        is_consumed: Option<bool>,
+    ) -> Result<(), Error> {
         let streams = self.streams()?;
+        let queue = streams.look_up(account, stream).await?;
+        let is_auto_delete = self.lifetime_of(&queue).is_auto_delete;
+        let _updating = if is_auto_delete {
+            let stripe = queue.id().0 as usize % CONSUMER_LOCK_STRIPES;
+            Some(self.consumer_locks[stripe].lock().await)
+        } else {
+            None
+        };
         let mut config = ConsumerConfig {
             durable: CONSUMER.into(),
             ack_policy: AckPolicy::Explicit,
@@ -439,8 +480,11 @@ impl Queues {
             metadata: [(OWNED_KEY.into(), "true".into())].into(),
             ..ConsumerConfig::default()
         };
+        if is_auto_delete && is_consumed.unwrap_or_else(|| is_marked_consumed(&streams, &queue)) {
+            config.metadata.insert(CONSUMED_KEY.into(), "true".into());
+        }
         if streams.is_clustered()
-            && let Some(declared_us) = self.last_declared(&streams, &streams.find(account, stream)?)
+            && let Some(declared_us) = self.last_declared(&streams, &queue)
         {
             config
                 .metadata

@@ -167,6 +167,13 @@ impl Queues {
                 all
             });
         }
+        if names::is_queue(stream) {
+            self.sweep_inbox.on_queue_changed(stream, config);
+            if config.is_none() {
+                let account = self.suspensions.node.accounts.get_or_create(stream.account());
+                account.redeliveries.forget(names::name_of(stream));
+            }
+        }
         if config.is_none() {
             self.declaration_times().remove(&stream.id());
             self.suspensions.subscriptions.update(stream.id(), |_| false);

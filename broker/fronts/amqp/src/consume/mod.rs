@@ -71,6 +71,7 @@ pub(crate) fn consume(
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let queue_name = name.clone();
     let is_exclusive = consume.exclusive;
+    let has_offset = offset.is_some();
     let work = async move {
         let stream = requester.find(&store, &queue_name).await?;
         let account = store.node.accounts.get_or_create(stream.account());
@@ -95,6 +96,10 @@ pub(crate) fn consume(
             );
             Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
         } else {
+            // An offset is refused below for any queue that can be auto-deleted.
+            if !has_offset {
+                store.queues.record_consumer(&stream).await;
+            }
             Ok((stream, is_stream_queue))
         }
     };

@@ -64,9 +64,10 @@ pub(crate) fn find_for_subscribe(
     connection: &Connection,
     conn: &Conn,
     frame: &Frame<'_>,
-    declaration: QueueDeclaration,
+    mut declaration: QueueDeclaration,
 ) -> Result<Option<StreamRef>, Refusal> {
     check_subscription(connection, frame, &declaration)?;
+    declaration.is_for_consumer = true;
     if declaration.lifetime.owner.is_some() {
         connection.with_client(|client| client.exclusive_queues.insert(declaration.name.clone()));
     }

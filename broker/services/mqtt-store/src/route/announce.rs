@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::SessionRoute;
 use super::levels::{ANNOUNCEMENT_TTL, CATCH_ALL, Levels};
+use super::prune::PASS_INTERVAL;
 use crate::message::now_ms;
 use crate::store::{SESSIONS, Store};
 
@@ -22,8 +23,8 @@ use crate::store::{SESSIONS, Store};
 const PREFIX: &[u8] = b"$MQTT.sess.level.";
 const CATCH_ALL_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
 /// How long this node reuses an announcement for new subscriptions. Far less than [`ANNOUNCEMENT_TTL`], so that their sessions
-/// are stored before it expires.
-const ANNOUNCEMENT_REUSE_PERIOD: Duration = Duration::from_secs(120);
+/// are stored before it expires. It is also less than the two passes after which a node whose clock is wrong may forget it.
+const ANNOUNCEMENT_REUSE_PERIOD: Duration = Duration::from_secs(PASS_INTERVAL.as_secs() * 3 / 2);
 /// A starting node treats an older row as expired. The margin covers any clock skew.
 const MAX_ROW_AGE_MS: u64 = 24 * 3_600_000;
 /// A SUBSCRIBE with more filters than this announces the catch-all levels instead of each filter's first level.
@@ -36,8 +37,15 @@ const MAX_ATTEMPTS: usize = 3;
 /// This node's latest announcement of a level.
 pub struct Announcement {
     key: Box<[u8]>,
-    started: Instant,
+    pub(super) started: Instant,
     done: OnceCell<()>,
+}
+
+/// The stored row of a level's latest announcement.
+#[derive(Clone, Copy)]
+pub(super) struct AnnouncementRow {
+    pub(super) seq: u64,
+    pub(super) expires: Instant,
 }
 
 impl SessionRoute {
@@ -151,11 +159,13 @@ impl SessionRoute {
         };
         let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > MAX_ROW_AGE_MS;
         let now = Instant::now();
+        let expires = if is_expired { now } else { now + ANNOUNCEMENT_TTL };
+        let seq = row.seq;
+        self.announcement_rows
+            .lock()
+            .insert(key.into(), AnnouncementRow { seq, expires });
         self.update_level(self.levels.load().key(key), |level| {
-            level.announced_until =
-                level
-                    .announced_until
-                    .max(Some(if is_expired { now } else { now + ANNOUNCEMENT_TTL }));
+            level.announced_until = level.announced_until.max(Some(expires));
             level.announcement_seen_at = is_new.then_some(now);
         });
     }

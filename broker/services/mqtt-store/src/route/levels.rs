@@ -25,8 +25,10 @@ pub(super) struct Levels {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Level {
-    /// Whether a stored session has subscribed to it since this node started.
+    /// Whether a stored session has subscribed to it since this node last read all sessions.
     pub(super) is_stored: bool,
+    /// Set while the sessions are read again, until one of them has the level.
+    pub(super) is_unconfirmed: bool,
     /// Expiry of its last announcement.
     pub(super) announced_until: Option<Instant>,
     /// The time at which this node saw an announcement being committed.
@@ -68,6 +70,44 @@ impl Levels {
     pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Level)) {
         self.count += usize::from(self.get(key).is_empty());
         self.trie.update(key, change);
+        self.count -= usize::from(self.get(key).is_empty());
+    }
+
+    /// Applies a change to each level that `is_wanted` selects.
+    fn update_where(&mut self, is_wanted: impl Fn(&Level) -> bool, change: impl Fn(&mut Level)) {
+        let before = self.trie.clone();
+        before.for_each(&mut |key, level| {
+            if is_wanted(level) {
+                self.update(key, &change);
+            }
+        });
+    }
+
+    pub(super) fn unconfirm_stored(&mut self) {
+        self.update_where(|level| level.is_stored, |level| level.is_unconfirmed = true);
+    }
+
+    pub(super) fn remove_unconfirmed(&mut self) {
+        self.update_where(
+            |level| level.is_unconfirmed,
+            |level| (level.is_stored, level.is_unconfirmed) = (false, false),
+        );
+    }
+
+    pub(super) fn stored_count(&self) -> usize {
+        let mut count = 0;
+        self.trie
+            .for_each(&mut |_, level| count += usize::from(level.is_stored));
+        count
+    }
+
+    /// The announced levels, and when their announcements expire.
+    pub(super) fn announced(&self) -> Vec<(Box<[u8]>, Instant)> {
+        let mut found = Vec::new();
+        self.trie.for_each(&mut |key, level| {
+            found.extend(level.announced_until.map(|until| (Box::<[u8]>::from(key), until)));
+        });
+        found
     }
 
     pub(super) fn may_match(&self, subject: &[u8], has_subscriber: impl Fn() -> bool) -> bool {
@@ -114,6 +154,18 @@ mod tests {
         (0..=MAX_LEVELS).for_each(|level| store(levels, &format!("{level}.x")));
         store(levels, "$KV.>");
         assert!(levels.may_match(b"other", || false) && levels.may_match(b"$KV.a", || false));
+    }
+
+    #[test]
+    fn unconfirmed_levels_are_removed_and_make_room() {
+        let levels = &mut Levels::default();
+        (0..=MAX_LEVELS).for_each(|level| store(levels, &format!("{level}.x")));
+        levels.unconfirm_stored();
+        assert!(levels.may_match(b"8", || false));
+        levels.update(b"7", |level| level.is_unconfirmed = false);
+        levels.remove_unconfirmed();
+        assert!(levels.may_match(b"7", || false) && !levels.may_match(b"8", || true));
+        assert_eq!((levels.count, levels.key(b"new.x")), (1, &b"new"[..]));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod announce;
 mod exact;
 mod levels;
+mod prune;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +16,11 @@ use mainstem_routing::{BoxFuture, RouteSource, Router, Sessions, Target};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StoredMessage, StreamRef};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use wire_mqtt::QoS;
 
-use self::announce::Announcement;
+use self::announce::{Announcement, AnnouncementRow};
 use self::levels::{Level, Levels};
 use crate::journal;
 use crate::store::{MESSAGES, SESSIONS, Store};
@@ -32,7 +33,7 @@ pub(crate) struct SessionRoutes {
     pub(crate) router: Arc<Router>,
     store: watch::Sender<Weak<Store>>,
     accounts: Mutex<HashMap<Box<str>, Arc<SessionRoute>>>,
-    /// The task that follows each session stream. Dropping its `JoinSet` aborts it.
+    /// The tasks that follow and prune each session stream. Dropping their `JoinSet` aborts them.
     followers: Mutex<HashMap<StreamId, JoinSet<()>>>,
 }
 
@@ -41,12 +42,14 @@ pub struct SessionRoute {
     store: watch::Receiver<Weak<Store>>,
     messages: ArcSwapOption<StreamRef>,
     levels: ArcSwap<Levels>,
+    levels_changed: Notify,
     /// While the stored sessions are being read, every subject may match. Changes only under the lock of `progress`.
     is_loading: AtomicBool,
     /// Whether some nodes predate format 4, and so do not announce their subscriptions.
     has_old_peers: AtomicBool,
     progress: watch::Sender<Progress>,
     announcements: Mutex<HashMap<Box<[u8]>, Arc<Announcement>>>,
+    announcement_rows: Mutex<HashMap<Box<[u8]>, AnnouncementRow>>,
     exact: tokio::sync::Mutex<exact::Index>,
 }
 
@@ -80,10 +83,12 @@ impl SessionRoutes {
                 store: self.store.subscribe(),
                 messages: ArcSwapOption::empty(),
                 levels: ArcSwap::default(),
+                levels_changed: Notify::new(),
                 is_loading: AtomicBool::new(false),
                 has_old_peers: AtomicBool::new(false),
                 progress: watch::Sender::default(),
                 announcements: Mutex::default(),
+                announcement_rows: Mutex::default(),
                 exact: tokio::sync::Mutex::default(),
             });
             routes.set_sessions(Arc::<SessionRoute>::clone(&route));
@@ -113,9 +118,11 @@ impl SessionRoutes {
                     route.is_loading.store(true, Ordering::Release);
                 });
                 route.announcements.lock().clear();
+                route.announcement_rows.lock().clear();
                 self.router
                     .routes(stream.account())
                     .set_source(stream, Arc::<SessionRoute>::clone(&route));
+                task.spawn_on(Arc::clone(&route).prune(), self.router.runtime());
                 task.spawn_on(route.follow(), self.router.runtime());
                 task
             });
@@ -135,11 +142,30 @@ impl SessionRoute {
     }
 
     fn update_level(&self, key: &[u8], change: impl Fn(&mut Level)) {
+        self.update_levels(|levels| levels.update(key, &change));
+    }
+
+    fn update_levels(&self, change: impl Fn(&mut Levels)) {
         self.levels.rcu(|levels| {
             let mut levels = Levels::clone(levels);
-            levels.update(key, &change);
+            change(&mut levels);
             levels
         });
+        self.levels_changed.notify_one();
+    }
+
+    /// Routes the levels that a stored session subscribes to.
+    fn apply_subscriptions(&self, row: &StoredMessage) {
+        for filter in filters_of(row) {
+            let levels = self.levels.load();
+            let key = levels.key(&filter);
+            let level = levels.get(key);
+            if !level.is_stored || level.is_unconfirmed {
+                self.update_level(key, |level| {
+                    (level.is_stored, level.is_unconfirmed) = (true, false)
+                });
+            }
+        }
     }
 
     /// The rows of up to `limit` stored sessions that subscribe to the subject with QoS 1 or 2.
@@ -182,13 +208,7 @@ impl SessionRoute {
         loop {
             for row in rows.next(READ_BATCH_SIZE).await? {
                 self.apply_announcement(&row, row.seq > end);
-                for filter in filters_of(&row) {
-                    let levels = self.levels.load();
-                    let key = levels.key(&filter);
-                    if !levels.get(key).is_stored {
-                        self.update_level(key, |level| level.is_stored = true);
-                    }
-                }
+                self.apply_subscriptions(&row);
             }
             self.progress.send_modify(|progress| {
                 progress.next_seq = rows.position();

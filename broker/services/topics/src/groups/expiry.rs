@@ -1,12 +1,16 @@
-//! Group maintenance: stores session expiries, and removes expired offsets and the rows of unused groups.
+//! Group maintenance: stores session expiries, and removes expired offsets, those of deleted topics, and the rows of
+//! unused groups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use mainstem_streams::Error;
+use mainstem_core::subject;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, StoredMessage, Streams};
 
+use super::offsets::CommittedOffset;
 use super::{GroupEntry, offsets, stored};
 use crate::routes::position::GROUP_PREFIX;
 use crate::service::Topics;
@@ -14,6 +18,8 @@ use crate::topic::Topic;
 
 /// Interval between scans of an account's rows, unless the retention is shorter.
 const SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// The interval for a new coordinator, and after a partition was deleted.
+const DELETION_SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// Rows that are removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 256;
 
@@ -32,53 +38,80 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
         .filter(|ms| *ms > 0)
         .map(Duration::from_millis);
     let last_seq = store.streams.bounds(account, offsets::STREAM)?.last_seq;
+    let has_deletions = store.routes.deletions.lock().remove(account);
     let (entries, is_due) = {
         let mut accounts = store.groups.lock();
         let account_groups = accounts.get_mut(account).ok_or(Error::NotAvailable)?;
-        let (at, seq) = *account_groups.last_cleanup.get_or_insert((Instant::now(), 0));
-        let is_due = at.elapsed() >= retention.unwrap_or(SCAN_INTERVAL).min(SCAN_INTERVAL)
-            && (retention.is_some() || seq != last_seq);
+        if has_deletions {
+            account_groups.cleaned_seq = None;
+        }
+        let cleaned_seq = account_groups.cleaned_seq;
+        let interval = cleaned_seq.map_or(DELETION_SCAN_INTERVAL, |_| SCAN_INTERVAL);
+        let at = account_groups.last_cleanup.get_or_insert_with(Instant::now);
+        let is_due = at.elapsed() >= retention.unwrap_or(interval).min(interval)
+            && (retention.is_some() || cleaned_seq != Some(last_seq));
         if is_due {
-            account_groups.last_cleanup = Some((Instant::now(), last_seq));
+            *at = Instant::now();
+            account_groups.cleaned_seq = None;
         }
         (Vec::from_iter(account_groups.groups.values().cloned()), is_due)
     };
     for entry in entries {
         entry.save(store).await.map_err(|_| Error::NotAvailable)?;
     }
-    // Before format 5 membership is not stored, so it is unknown how long a group has been empty.
-    if !is_due || store.streams.load_format_version() < 5 {
+    if !is_due {
         return Ok(());
     }
+    // Before format 5 membership is not stored, so it is unknown how long a group has been empty.
+    let retention = retention.filter(|_| store.streams.load_format_version() >= 5);
     let before_ns = retention.map_or(0, |age| {
         store.streams.wall_ns().saturating_sub(age.as_nanos() as u64)
     });
+    remove_unused_rows(store, account, before_ns).await?;
+    if let Some(account_groups) = store.groups.lock().get_mut(account) {
+        account_groups.cleaned_seq = Some(last_seq);
+    }
+    Ok(())
+}
+
+async fn remove_unused_rows(store: &Topics, account: &str, before_ns: u64) -> Result<(), Error> {
     let mut groups = BTreeSet::new();
-    for filter in retention
-        .map(|_| "*.*.*")
-        .into_iter()
-        .chain([stored::MEMBERSHIP_FILTER])
-    {
-        let mut rows = offsets::TABLE.table(&store.streams, account).scan(Some(filter));
-        while let Some(row) = rows.next().await? {
-            if row.timestamp_ns < before_ns || row.payload.is_empty() {
-                groups.insert(offsets::group_of(&row.subject));
-            }
+    let mut rows = offsets::TABLE.table(&store.streams, account).scan(None);
+    while let Some(row) = rows.next().await? {
+        let is_unused = match subject::tokens(&row.subject).count() {
+            // `GROUP.members`
+            2 => row.timestamp_ns < before_ns || row.payload.is_empty(),
+            // `GROUP.TOPIC.PARTITION`
+            3 => row.timestamp_ns < before_ns || unknown_partition(&store.streams, &row).is_some(),
+            _ => false,
+        };
+        if is_unused {
+            groups.insert(offsets::group_of(&row.subject));
         }
     }
     for group in groups {
-        // Keep the offsets of the broker's own topic forwarders (`mainstem.to`), which would otherwise start over.
-        if !group.starts_with(GROUP_PREFIX)
-            && let Ok(entry) = store.group(account, &group).await
-        {
+        // The offsets of the broker's own topic forwarders (`mainstem.to`) do not expire: they would start over.
+        let before_ns = if group.starts_with(GROUP_PREFIX) {
+            0
+        } else {
+            before_ns
+        };
+        if let Ok(entry) = store.group(account, &group).await {
             entry.expire(store, before_ns).await?;
         }
     }
     Ok(())
 }
 
+/// The stream of an offset row's partition, if this node does not know it. Stream IDs are never reused.
+fn unknown_partition(streams: &Streams, row: &StoredMessage) -> Option<StreamId> {
+    let id = StreamId(CommittedOffset::decode(&row.payload).ok()?.stream);
+    streams.by_id(id).is_none().then_some(id)
+}
+
 impl GroupEntry {
-    /// Removes the offsets that no member reads, if neither they nor the membership have changed since `before_ns`.
+    /// Removes the offsets of deleted partitions, and those that no member reads if neither they nor the membership have changed
+    /// since `before_ns`.
     async fn expire(&self, store: &Topics, before_ns: u64) -> Result<(), Error> {
         let streams = &store.streams;
         let account = self.stream.account();
@@ -86,10 +119,13 @@ impl GroupEntry {
         let mut cached = self.offsets.lock().await;
         let mut rows = table.scan(Some(&format!("{}.*.*", offsets::name_token(&self.name))));
         let mut expired = Vec::new();
+        let mut unknown = Vec::new();
         let mut count = 0;
         while let Some(row) = rows.next().await? {
             let topic = || Topic::find(streams, account, &offsets::partition_of(&row.subject)?.0);
-            if row.timestamp_ns < before_ns
+            if let Some(partition) = unknown_partition(streams, &row) {
+                unknown.push((row.seq, partition));
+            } else if row.timestamp_ns < before_ns
                 && !topic().is_some_and(|topic| self.members().subscribes_to(&topic))
             {
                 expired.push(row.seq);
@@ -107,8 +143,16 @@ impl GroupEntry {
             expired.clear();
         }
         if !expired.is_empty() {
-            *cached = None;
             tracing::info!(%account, group = self.name, count = expired.len(), "removing expired offsets");
+        }
+        if !unknown.is_empty() {
+            // This node may not have learned of a new partition yet.
+            streams.refresh_account(account).await?;
+            unknown.retain(|(_, partition)| streams.by_id(*partition).is_none());
+            expired.extend(unknown.into_iter().map(|(seq, _)| seq));
+        }
+        if !expired.is_empty() {
+            *cached = None;
         }
         if expired.len() == count {
             expired.extend(membership.filter(|row| row.payload.is_empty()).map(|row| row.seq));

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use foldhash::HashMap;
+use mainstem_core::limits::Limit;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Leadership, StreamRef};
 use parking_lot::{Mutex, MutexGuard};
@@ -53,8 +54,10 @@ struct AccountGroups {
     term: Option<(StreamId, Leadership)>,
     /// Set once the stored groups are in `groups`.
     loaded: Arc<OnceCell<()>>,
-    /// The time of the last removal of expired rows, and the stream's last sequence then.
-    last_cleanup: Option<(Instant, u64)>,
+    /// When the last scan for unused rows began, or else this term's maintenance.
+    last_cleanup: Option<Instant>,
+    /// The stream's last sequence at that scan. `None` if the scan failed, or a partition has been deleted since.
+    cleaned_seq: Option<u64>,
     groups: HashMap<String, Arc<GroupEntry>>,
     /// The number of groups left after the last eviction.
     count_after_eviction: usize,
@@ -179,6 +182,7 @@ impl Topics {
                 .sum();
         }
         if account.bytes + bytes > MAX_ACCOUNT_BYTES {
+            Limit::KafkaGroupMemory.report_in(entry.stream.account(), "refused a group member");
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
         account.bytes += bytes;

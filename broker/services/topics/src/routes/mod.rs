@@ -15,7 +15,7 @@ mod stats;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
 use mainstem_routing::Router;
@@ -50,6 +50,8 @@ pub struct TopicRoutes {
     pub(crate) registry: Registry,
     stats: Stats,
     accounts: Mutex<HashMap<Arc<str>, Entries>>,
+    /// The accounts that lost a partition since their offsets were last checked.
+    pub(crate) deletions: Mutex<HashSet<Arc<str>>>,
     changes: watch::Sender<()>,
     chunks: Semaphore,
     position_requests: Semaphore,
@@ -113,6 +115,7 @@ impl TopicRoutes {
             registry: Registry::default(),
             stats: Stats::default(),
             accounts: Mutex::default(),
+            deletions: Mutex::default(),
             changes: watch::Sender::default(),
             chunks: Semaphore::new(MAX_NODE_CHUNKS),
             position_requests: Semaphore::new(MAX_POSITION_REQUESTS),
@@ -133,10 +136,16 @@ impl TopicRoutes {
                 .routes(stream.account())
                 .set_source(stream, Arc::new(source));
         }
-        let Some((name, _)) = topic::partition_of(stream.name()) else {
+        let Some((name, partition)) = topic::partition_of(stream.name()) else {
             return;
         };
         let account = stream.account();
+        if config.is_none() {
+            self.deletions.lock().insert(Arc::clone(account));
+            if partition == 0 {
+                self.node.accounts.get_or_create(account).topics.forget(&name);
+            }
+        }
         let mut accounts = self.lock();
         let entries = accounts.entry(Arc::clone(account)).or_default();
         let topic = config

@@ -1,0 +1,150 @@
+//! Forgets the topic levels that no session subscribes to any more, and removes the rows that announced them.
+//!
+//! Each node does this for itself. An expired announcement matters only while the level has a live subscriber, which this node
+//! can tell only while it is linked to all the others.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mainstem_streams::Error;
+use tokio::time::{Instant, sleep};
+
+use super::SessionRoute;
+use super::levels::{ANNOUNCEMENT_TTL, Levels};
+use crate::store::{SESSIONS, Store};
+
+/// A level is forgotten at the second pass that finds it unused.
+pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(20);
+/// The sessions are read again once they have added this many levels, and a quarter of those found last time.
+const MIN_NEW_LEVELS: usize = 16;
+/// The pause after reading the sessions, as a multiple of the time that it took.
+const SCAN_PAUSE_FACTOR: u32 = 100;
+
+#[derive(Default)]
+struct Pruner {
+    /// The levels that the last pass found unused.
+    unused: HashSet<Box<[u8]>>,
+    /// The node's count of opened links at that pass. Interest arrives only after a link has opened.
+    links_opened: u64,
+    /// The number of stored levels after the sessions were last read.
+    stored_levels: Option<usize>,
+    next_scan: Option<Instant>,
+}
+
+impl SessionRoute {
+    /// Runs until it is aborted.
+    pub(super) async fn prune(self: Arc<Self>) {
+        let mut pruner = Pruner::default();
+        loop {
+            if !pruner.has_work(&self) {
+                self.levels_changed.notified().await;
+            }
+            sleep(PASS_INTERVAL).await;
+            if let Err(error) = pruner.pass(&self).await {
+                tracing::debug!(
+                    account = self.account.name,
+                    "failed to remove unused MQTT topic levels; will retry: {error}"
+                );
+            }
+        }
+    }
+
+    /// The levels that have an announcement or its row, except the catch-alls, and when that expires.
+    fn announced_levels(&self) -> Vec<(Box<[u8]>, Instant)> {
+        let mut levels = self.levels.load().announced();
+        let rows = self.announcement_rows.lock();
+        levels.extend(rows.iter().map(|(key, row)| (key.clone(), row.expires)));
+        levels.retain(|(key, _)| !Levels::ALL.iter().any(|catch_all| **catch_all == **key));
+        levels
+    }
+
+    /// Removes a level's announcement and its row, unless they have been renewed.
+    async fn forget_announcement(&self, store: &Store, key: &[u8]) -> Result<(), Error> {
+        let now = Instant::now();
+        let row = self.announcement_rows.lock().get(key).copied();
+        if let Some(row) = row.filter(|row| row.expires <= now) {
+            store.try_remove(&self.account.name, &SESSIONS, row.seq).await?;
+            let mut rows = self.announcement_rows.lock();
+            if rows.get(key).is_some_and(|current| current.seq == row.seq) {
+                rows.remove(key);
+            }
+        }
+        self.update_level(key, |level| {
+            level.announced_until = level.announced_until.filter(|until| *until > now);
+        });
+        Ok(())
+    }
+
+    /// Reads all sessions, as a restart would, and keeps only the stored levels that they or newer rows have.
+    async fn rescan_sessions(&self, store: &Store) -> Result<(), Error> {
+        self.update_levels(Levels::unconfirm_stored);
+        let mut rows = store.table(&self.account.name, &SESSIONS).scan(None);
+        while let Some(row) = rows.next().await? {
+            self.apply_subscriptions(&row);
+        }
+        self.update_levels(Levels::remove_unconfirmed);
+        Ok(())
+    }
+}
+
+impl Pruner {
+    fn has_work(&self, route: &SessionRoute) -> bool {
+        self.needs_scan(route) || !route.announced_levels().is_empty()
+    }
+
+    fn needs_scan(&self, route: &SessionRoute) -> bool {
+        let count = route.levels.load().stored_count();
+        self.stored_levels
+            .is_none_or(|before| count >= before + MIN_NEW_LEVELS.max(before / 4))
+    }
+
+    async fn pass(&mut self, route: &SessionRoute) -> Result<(), Error> {
+        let store = route.store()?;
+        if route.is_loading.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        if self.needs_scan(route) && self.next_scan.is_none_or(|at| at <= started) {
+            // At the first pass, the sessions have only just been loaded.
+            if self.stored_levels.is_some() {
+                route.rescan_sessions(&store).await?;
+            }
+            self.stored_levels = Some(route.levels.load().stored_count());
+            self.next_scan = Some(started + started.elapsed() * SCAN_PAUSE_FACTOR);
+        }
+        self.forget_unused(route, &store).await
+    }
+
+    async fn forget_unused(&mut self, route: &SessionRoute, store: &Store) -> Result<(), Error> {
+        let mut was_unused = std::mem::take(&mut self.unused);
+        let links_opened = store.node.links_opened();
+        if std::mem::replace(&mut self.links_opened, links_opened) != links_opened {
+            was_unused.clear();
+        }
+        let now = Instant::now();
+        for (key, expires) in route.announced_levels() {
+            tokio::task::coop::consume_budget().await;
+            if expires > now || route.account.interest.has_filter_under(&key) {
+                continue;
+            }
+            if !is_linked_to_all(store) || store.node.links_opened() != links_opened {
+                return Ok(());
+            }
+            if was_unused.contains(&key) {
+                route.forget_announcement(store, &key).await?;
+            } else {
+                self.unused.insert(key);
+            }
+        }
+        let mut announcements = route.announcements.lock();
+        announcements.retain(|_, announcement| announcement.started.elapsed() < ANNOUNCEMENT_TTL);
+        Ok(())
+    }
+}
+
+fn is_linked_to_all(store: &Store) -> bool {
+    let is_linked = |id: u64| id == store.streams.node_id() || store.node.is_connected(id);
+    !store.streams.is_clustered() || store.streams.node_ids().into_iter().all(is_linked)
+}

@@ -1,0 +1,215 @@
+//! Removes what a failed node leaves behind: the exclusive and auto-delete queues of its clients, and the bindings of queues
+//! that it was deleting. The timer runs only while there are such queues, or after a deletion.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{LeaderLocation, StreamRef};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::lifetime::Lifetime;
+use crate::names;
+use crate::ownership::{is_marked_consumed, is_owner_connected};
+use crate::queues::{Backend, QueueError};
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a queue must have been without its consumers, which may resume through another node.
+const CONSUMER_GRACE: Duration = SWEEP_INTERVAL;
+/// How long a queue must have been without its owner in a cluster, where the owner's node may only be unreachable.
+const OWNER_GRACE: Duration = Duration::from_secs(60);
+/// Page size for listing bindings.
+const PAGE_SIZE: usize = 1_024;
+
+/// Queues by account and name.
+type QueueNames = HashSet<(Arc<str>, Box<str>)>;
+
+/// What the sweep has yet to look at.
+#[derive(Default)]
+pub(crate) struct SweepInbox {
+    /// The queues deleted since the last sweep.
+    deleted: Mutex<QueueNames>,
+    changes: watch::Sender<()>,
+}
+
+impl SweepInbox {
+    pub(crate) fn on_queue_changed(&self, queue: &StreamRef, config: Option<&StreamConfig>) {
+        if config.is_none() {
+            let name = (Arc::clone(queue.account()), names::name_of(queue).into());
+            self.deleted.lock().insert(name);
+        }
+        if config.is_none_or(is_temporary) {
+            self.changes.send_replace(());
+        }
+    }
+}
+
+fn is_temporary(config: &StreamConfig) -> bool {
+    let lifetime = Lifetime::from_metadata(&config.metadata);
+    names::is_queue_name(&config.name) && (lifetime.is_auto_delete || lifetime.owner.is_some())
+}
+
+/// A queue that this node leads and has found without its clients.
+#[derive(Clone, Copy)]
+struct Orphan {
+    since: Instant,
+    /// The queue's last declaration at that time. A later one keeps an auto-delete queue.
+    declared_us: Option<u64>,
+}
+
+#[derive(Default)]
+struct Sweep {
+    orphans: HashMap<StreamId, Orphan>,
+    /// Deleted queues whose bindings should be gone by the next sweep.
+    deleted: QueueNames,
+    has_scanned_bindings: bool,
+}
+
+impl Backend {
+    /// Starts the sweep, which runs until the result is dropped.
+    pub fn start(self) -> Arc<Self> {
+        let store = Arc::new(self);
+        let changes = store.queues.sweep_inbox.changes.subscribe();
+        store.runtime.spawn(run(Arc::downgrade(&store), changes));
+        store
+    }
+}
+
+async fn run(store: Weak<Backend>, mut changes: watch::Receiver<()>) {
+    let mut sweep = Sweep::default();
+    while let Some(store) = store.upgrade() {
+        changes.mark_unchanged();
+        let queues = store.streams.select(is_temporary);
+        sweep.delete_orphans(&store, &queues).await;
+        sweep.remove_bindings(&store).await;
+        drop(store);
+        let is_idle = queues.is_empty() && sweep.deleted.is_empty() && sweep.has_scanned_bindings;
+        if is_idle && changes.changed().await.is_err() {
+            return;
+        }
+        sleep(SWEEP_INTERVAL).await;
+    }
+}
+
+impl Sweep {
+    async fn delete_orphans(&mut self, store: &Backend, queues: &[StreamRef]) {
+        let earlier = std::mem::take(&mut self.orphans);
+        for queue in queues {
+            tokio::task::coop::consume_budget().await;
+            if store.streams.leader_location(queue) != LeaderLocation::Local {
+                continue;
+            }
+            let declared_us = store.queues.last_declared(&store.streams, queue);
+            let owner = store.queues.lifetime_of(queue).owner;
+            let (is_orphan, grace, kept_since_us) = if let Some(owner) = owner {
+                let account = store.node.accounts.get_or_create(queue.account());
+                let grace = OWNER_GRACE * u32::from(store.streams.is_clustered());
+                (!is_owner_connected(&account, &owner), grace, u64::MAX)
+            } else {
+                let since_us = declared_us.unwrap_or_default().saturating_add(1);
+                (has_lost_consumers(store, queue).await, CONSUMER_GRACE, since_us)
+            };
+            if !is_orphan {
+                continue;
+            }
+            let known = earlier
+                .get(&queue.id())
+                .filter(|known| known.declared_us == declared_us);
+            let orphan = known.copied().unwrap_or(Orphan {
+                since: Instant::now(),
+                declared_us,
+            });
+            self.orphans.insert(queue.id(), orphan);
+            if orphan.since.elapsed() < grace {
+                continue;
+            }
+            tracing::info!("deleting {queue:?}, whose clients were lost with their node");
+            if let Err(error) = store.queues.expire_unless_declared(queue, kept_since_us).await {
+                tracing::warn!("failed to delete {queue:?}; will retry: {error}");
+            }
+        }
+    }
+
+    async fn remove_bindings(&mut self, store: &Backend) {
+        let recent = std::mem::take(&mut *store.queues.sweep_inbox.deleted.lock());
+        let mut due = std::mem::replace(&mut self.deleted, recent);
+        // Queues may also have gone while this node was down, as a standalone node's in-memory queues do.
+        if !self.has_scanned_bindings {
+            self.has_scanned_bindings = find_missing_queues(store, &mut due).await.is_ok();
+        }
+        for name in due {
+            if !self.deleted.contains(&name)
+                && let Err(error) = unbind_if_missing(store, &name.0, &name.1).await
+            {
+                tracing::warn!(
+                    "failed to remove the bindings of deleted queue {:?}; will retry: {error}",
+                    name.1
+                );
+                self.deleted.insert(name);
+            }
+        }
+    }
+}
+
+/// Whether an auto-delete queue had consumers, and has none now. Records a consumer that its own node did not record.
+async fn has_lost_consumers(store: &Backend, queue: &StreamRef) -> bool {
+    let is_marked = is_marked_consumed(&store.streams, queue);
+    if !store.queues.has_live_consumer(queue) {
+        return is_marked;
+    }
+    if !is_marked {
+        store.queues.record_consumer(queue).await;
+    }
+    false
+}
+
+fn has_exchanges(store: &Backend, account: &str) -> bool {
+    store.streams.find(account, mainstem_exchanges::STREAM).is_ok()
+}
+
+fn is_missing(store: &Backend, account: &str, queue: &str) -> bool {
+    store
+        .streams
+        .find(account, &names::stream_name_of(queue))
+        .is_err()
+}
+
+/// Adds the queues that have bindings, but that this node does not know.
+async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Result<(), QueueError> {
+    store.streams.refresh().await?;
+    for account in store.streams.accounts() {
+        if !has_exchanges(store, &account) {
+            continue;
+        }
+        let topology = store.topologies.load(&account).await?;
+        let mut after = None;
+        loop {
+            let page = topology.bindings(after, PAGE_SIZE);
+            let Some((last, _)) = page.last() else { break };
+            after = Some(*last);
+            for (_, binding) in page {
+                if !binding.leads_to_exchange && is_missing(store, &account, &binding.destination) {
+                    missing.insert((Arc::clone(&account), Box::from(&*binding.destination)));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+async fn unbind_if_missing(store: &Backend, account: &str, queue: &str) -> Result<(), QueueError> {
+    if !has_exchanges(store, account) || !store.topologies.follow(account).has_bindings_to(queue) {
+        return Ok(());
+    }
+    let topology = store.topologies.load(account).await?;
+    store.streams.refresh_account(account).await?;
+    if is_missing(store, account, queue) {
+        topology.unbind_queue(queue).await?;
+    }
+    Ok(())
+}
