@@ -1,6 +1,7 @@
 //! Reads and sends snapshots.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -122,21 +123,24 @@ pub enum SendError {
 }
 
 /// Sends a view at the rate that `limiter` allows. Returns the receiver's vote once it has installed the snapshot, or rejected
-/// it because it knows a newer leader.
+/// it because it knows a newer leader. `sent` counts the bytes that the receiver has staged, until the transfer ends.
 pub async fn send(
     (transport, limiter): (&Transport, &RateLimiter),
+    sent: &AtomicU64,
     to: NodeId,
     group: GroupId,
     vote: Vote,
     mut view: SnapshotView,
 ) -> Result<Vote, SendError> {
+    sent.store(0, Ordering::Relaxed);
     let (session, first) = begin(transport, to, group, vote, &view).await?;
     // If the reader has exited, the chunk channel carries its error.
     let _ = view.first.send(first);
     let mut number = 0;
     while let Some(chunk) = view.chunks.recv().await {
         let chunk = chunk?;
-        limiter.acquire(chunk.len()).await;
+        let bytes = chunk.len();
+        limiter.acquire(bytes).await;
         number += 1;
         let chunk = SnapshotMessage::Chunk {
             group,
@@ -145,6 +149,7 @@ pub async fn send(
             chunk,
         };
         let _: bool = call(transport, to, &chunk, CHUNK_TIMEOUT).await?;
+        sent.fetch_add(bytes as u64, Ordering::Relaxed);
     }
     let end = SnapshotMessage::End {
         group,
@@ -152,7 +157,9 @@ pub async fn send(
         session,
         chunks: number,
     };
-    call(transport, to, &end, INSTALL_TIMEOUT).await
+    let installed = call(transport, to, &end, INSTALL_TIMEOUT).await;
+    sent.store(0, Ordering::Relaxed);
+    installed
 }
 
 /// Starts a transfer. Returns the session number and the first index that the receiver lacks.

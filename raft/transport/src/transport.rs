@@ -28,6 +28,7 @@ use crate::liveness::{MonitoredIo, ProgressCallback};
 use crate::log_throttle::LogThrottle;
 use crate::login::Login;
 use crate::network::{Network, Wire};
+use crate::node_names::{self, Source};
 use crate::peer::{Peer, PeerStatus};
 use crate::rpc;
 use crate::tls::Tls;
@@ -163,6 +164,7 @@ impl Shared {
         if greeting.node_id == self.options.node_id {
             return Err(StreamError::SameNodeId(greeting.node_id));
         }
+        node_names::record(greeting.node_id, &greeting.name, Source::Node);
         let theirs = greeting.level.max(FIRST_FORMAT_VERSION);
         let used = self.min_format_version.load(Ordering::Relaxed);
         if theirs < used {
@@ -235,6 +237,7 @@ fn peer_address(greeting: &Greeting, from: Option<SocketAddr>) -> Option<String>
 impl Transport {
     /// Must be called on a tokio runtime, which then runs the transport's streams.
     pub fn new(options: Options) -> Arc<Transport> {
+        node_names::record(options.node_id, &options.name, Source::Node);
         let hello = Hello {
             cluster: options.cluster.clone(),
             node_id: options.node_id,
@@ -340,6 +343,10 @@ impl Transport {
         let _guard = self.peers_lock.lock();
         let previous = self.peers.load_full();
         let own_id = self.node_id();
+        node_names::record(own_id, &self.shared.options.name, Source::Node);
+        for (id, address) in &peers {
+            node_names::record(*id, address, Source::Address);
+        }
         let existing = |id: &NodeId, address: &String| {
             let peer = previous.get(id)?;
             (peer.address == *address).then(|| peer.clone())
@@ -447,6 +454,7 @@ impl Transport {
         let result = result.unwrap_or(Err(PeerConnectError::TimedOut));
         let result = result.and_then(|hello| {
             if hello.cluster == self.shared.options.cluster {
+                node_names::record(hello.node_id, &hello.name, Source::Node);
                 Ok(hello)
             } else {
                 Err(PeerConnectError::Cluster {
@@ -456,7 +464,17 @@ impl Transport {
                 })
             }
         });
-        result.inspect_err(|error| self.shared.log_connect_error(address, error))
+        result.inspect_err(|error| {
+            use PeerConnectError::{Dns, Network, Refused, TimedOut};
+            // The address may be that of a removed node. A member that is down is reported by its own streams.
+            if matches!(error, Dns(_) | Network(_) | Refused | TimedOut)
+                && !self.shared.removed.load().is_empty()
+            {
+                tracing::debug!("no node at {address}: {error}");
+            } else {
+                self.shared.log_connect_error(address, error);
+            }
+        })
     }
 
     /// Sets this node's response to identity requests.
@@ -468,6 +486,11 @@ impl Transport {
     /// they learn of their removal.
     pub fn set_removed(&self, nodes: BTreeSet<NodeId>) {
         self.shared.removed.store(Arc::new(nodes));
+    }
+
+    /// Whether the node was [removed](Self::set_removed) from the cluster.
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        self.shared.removed.load().contains(&node)
     }
 
     /// Refuses streams of nodes that do not support this format version. The requirement never decreases.

@@ -169,7 +169,7 @@ async fn a_dead_node_is_replaced() -> Result<()> {
 }
 
 /// Creates the single-replica streams x, y and z, and returns their names keyed by hosting node.
-async fn create_stream_per_node(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>> {
+pub(super) async fn create_stream_per_node(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>> {
     // Groups are created one at a time and streams go only to existing ones, so wait for all three.
     until("each node has a group of its own", async || {
         let status = status(cluster, 0)?;

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
 use mainstem_net::{Accepted, Listener, Security, SharedSecurity};
@@ -46,6 +47,8 @@ pub struct BoundPorts {
     clients: Vec<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
+    /// While this is set, new connections are closed at once.
+    pub(crate) is_refusing: Arc<AtomicBool>,
 }
 
 /// The addresses that the listeners are bound to.
@@ -127,6 +130,7 @@ impl Ports<'_> {
         Ok(Some(BoundPorts {
             clients: clients.map(|listener| listener.with_limit(permits)).collect(),
             security: securities.clients.shared(),
+            is_refusing: Arc::default(),
             websocket,
         }))
     }
@@ -182,6 +186,14 @@ impl BoundPorts {
 
     /// Like [`open`](Self::open), for a frontend that does not use workers. `sink` receives each connection and must not block.
     pub fn open_with_sink(self, sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static) -> OpenPorts {
+        let is_refusing = self.is_refusing;
+        let sink = move |accepted: Accepted<()>| {
+            if is_refusing.load(Ordering::Relaxed) {
+                tracing::debug!(peer = %accepted.peer, "connection refused: this node is out of service");
+            } else {
+                sink(accepted);
+            }
+        };
         let mut accepting = AcceptLoops::default();
         for listener in self.clients {
             accepting.add_with_sink(listener, &self.security, (), sink.clone());

@@ -1,6 +1,7 @@
-//! Lifecycle of a frontend that has its own ports: bind, open, reload, drain.
+//! Lifecycle of a frontend that has its own ports: bind, open, reload, suspend, drain.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -23,6 +24,9 @@ pub trait FrontLifecycle: Send + Sync + 'static {
 
     /// Disconnects all clients, and waits up to `timeout` for them to close.
     fn disconnect_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
+
+    /// Undoes what [`disconnect_clients`](Self::disconnect_clients) did to keep new clients from staying.
+    fn resume(&self) {}
 }
 
 /// A frontend and its listeners, if it has any.
@@ -33,6 +37,7 @@ pub struct Serving<F> {
     listening: ListenAddrs,
     /// The connection limit that its listeners share with all others.
     permits: Option<Arc<Semaphore>>,
+    is_refusing: Arc<AtomicBool>,
 }
 
 /// A new configuration whose certificates are loaded.
@@ -49,6 +54,7 @@ impl<F: FrontLifecycle> Serving<F> {
             open: None,
             listening: ListenAddrs::default(),
             permits: None,
+            is_refusing: Arc::default(),
         }
     }
 
@@ -71,7 +77,8 @@ impl<F: FrontLifecycle> Serving<F> {
 
     /// Starts accepting on the bound sockets. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn open(&mut self) -> &ListenAddrs {
-        if let Some(bound) = self.bound.take() {
+        if let Some(mut bound) = self.bound.take() {
+            bound.is_refusing = Arc::clone(&self.is_refusing);
             self.listening = bound.listening();
             self.open = Some(self.front.accept(bound));
         }
@@ -144,6 +151,23 @@ impl<F: FrontLifecycle> Serving<F> {
                 }
                 Err(error) => tracing::error!("{error}; reload or restart to try again"),
             }
+        }
+    }
+
+    /// Closes new connections from now on, or serves them again. The ports stay bound, so that no other program takes them.
+    pub fn set_refusing(&self, is_refusing: bool) {
+        if !is_refusing {
+            self.front.resume();
+        }
+        self.is_refusing.store(is_refusing, Ordering::Relaxed);
+    }
+
+    /// [Disconnects](FrontLifecycle::disconnect_clients) all clients of a frontend that [refuses](Self::set_refusing) new ones.
+    pub async fn release_clients(&self, timeout: Duration) {
+        if self.open.is_some() {
+            self.front.disconnect_clients(timeout).await;
+            // A connection that was accepted just before may have reached its worker only now.
+            self.front.disconnect_clients(Duration::ZERO).await;
         }
     }
 

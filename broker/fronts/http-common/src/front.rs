@@ -11,6 +11,7 @@ use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_core::limits::Usage;
 use send_sync::SendSync;
 use tokio::sync::{Semaphore, watch};
 
@@ -65,6 +66,12 @@ impl Lifecycle {
 }
 
 impl Front {
+    pub fn connection_usage(&self) -> Option<Usage> {
+        let config = self.config.load();
+        let open = self.connections.receiver_count() as u64;
+        Usage::new(config.api.connection_limit(), None, open, config.max_connections)
+    }
+
     pub fn new(node: Arc<Node>, config: HttpConfig, access: Arc<Access>) -> Self {
         Self {
             config: ArcSwap::from_pointee(config),
@@ -142,5 +149,9 @@ impl FrontLifecycle for Front {
             self.connections.send_replace(());
             let _ = tokio::time::timeout(connection::GRACE_PERIOD, self.connections.closed()).await;
         }
+    }
+
+    fn resume(&self) {
+        self.epoch.send_replace(0);
     }
 }

@@ -129,7 +129,12 @@ impl Front {
     /// Handles a request from another node.
     pub fn handle_peer_request(self: &Arc<Self>, request: Bytes) -> CallResponse {
         let topics = self.topics();
-        let address = self.advertised();
+        // Without addresses, the other nodes leave this one out of their broker lists.
+        let address = if *self.stopping.borrow() {
+            calls::AdvertisedListeners::default()
+        } else {
+            self.advertised()
+        };
         Box::pin(async move { calls::handle_peer_request(topics.as_deref(), &address, &request).await })
     }
 }

@@ -43,6 +43,10 @@ impl FrontLifecycle for Front {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
+
+    fn resume(&self) {
+        self.stopping.send_replace(false);
+    }
 }
 
 /// The external listener. Its connections belong to the [`Front`], which reloads and ends them.

@@ -29,6 +29,8 @@ pub enum CloseReason {
     Write(String),
     Read(String),
     ServerShutdown,
+    /// The client connected to a node that was removed from its cluster, or is in maintenance.
+    OutOfService,
     /// A reload revoked the user's credentials.
     CredentialsChanged,
     /// An operator closed the connection.
@@ -48,6 +50,7 @@ impl CloseReason {
             Self::MaxAccountConnections => "maximum account active connections exceeded",
             Self::MaxSubscriptions => "maximum subscriptions exceeded",
             Self::StaleConnection => "Stale Connection",
+            Self::OutOfService => "server is out of service",
             Self::CredentialsChanged => "Authorization Violation",
             _ => return None,
         })
@@ -74,6 +77,7 @@ impl CloseReason {
             Self::Write(_) => "Write Error",
             Self::Read(_) => "Read Error",
             Self::ServerShutdown => "Server Shutdown",
+            Self::OutOfService => "Server Out Of Service",
             Self::CredentialsChanged => "Credentials Revoked",
             Self::Kicked => "Kicked",
         }
@@ -109,7 +113,7 @@ impl CloseReason {
             Self::Protocol(ProtocolError::Payload { .. }) => 1009,
             Self::Protocol(ProtocolError::ControlLine) => 1009,
             Self::Protocol(_) | Self::BadJson(_) | Self::ClientError(_) | Self::BadProtocolVersion => 1002,
-            Self::ServerShutdown => 1001,
+            Self::ServerShutdown | Self::OutOfService => 1001,
             _ => 1011,
         }
     }

@@ -42,6 +42,7 @@ pub struct Front {
     cluster: OnceLock<ClusterSnapshotFn>,
     connect_urls: ArcSwap<ConnectUrls>,
     lame_duck: AtomicBool,
+    out_of_service: AtomicBool,
     pub total_connections: AtomicU64,
     pub slow_consumers: AtomicU64,
     pub stale_connections: AtomicU64,
@@ -92,6 +93,7 @@ impl Front {
             cluster: OnceLock::new(),
             connect_urls: ArcSwap::default(),
             lame_duck: AtomicBool::new(false),
+            out_of_service: AtomicBool::new(false),
             total_connections: AtomicU64::new(0),
             slow_consumers: AtomicU64::new(0),
             stale_connections: AtomicU64::new(0),
@@ -149,7 +151,21 @@ impl Front {
     }
 
     pub fn is_lame_duck(&self) -> bool {
-        self.lame_duck.load(Ordering::Relaxed)
+        self.lame_duck.load(Ordering::Relaxed) || self.is_out_of_service()
+    }
+
+    pub fn is_out_of_service(&self) -> bool {
+        self.out_of_service.load(Ordering::Relaxed)
+    }
+
+    /// Refuses new clients from now on, or admits them again.
+    pub fn set_out_of_service(&self, is_out: bool) {
+        self.out_of_service.store(is_out, Ordering::Relaxed);
+    }
+
+    /// Whether clients of the account are served. Operators need the system account even on a node that is out of service.
+    pub(crate) fn serves(&self, account: &str) -> bool {
+        !self.is_out_of_service() || account == self.system_account
     }
 
     pub(crate) fn set_lame_duck(&self) {

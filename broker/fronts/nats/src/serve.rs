@@ -161,6 +161,25 @@ impl Serving {
         self.close_all(&CloseReason::ServerShutdown).await;
     }
 
+    /// Sends the lame duck notice, and closes the connections that a node [out of service](Front::set_out_of_service) does not
+    /// serve. They get no `-ERR`, which clients may treat as fatal.
+    pub async fn release_clients(&self) {
+        self.front.send_info().await;
+        let release = |_: &_| {
+            for pair in open_pairs::<Session>() {
+                let front = &pair.connection.local.front;
+                let session = pair.connection.session.borrow();
+                let identity = session.identity.as_ref();
+                let is_served = identity.is_none_or(|identity| front.serves(&identity.account().name));
+                drop(session);
+                if !is_served {
+                    pair.connection.close(CloseReason::ServerShutdown);
+                }
+            }
+        };
+        self.front.node.query_workers(release).await;
+    }
+
     pub async fn close_all(&self, reason: &CloseReason) {
         close_all::<Session>(&self.front, reason).await;
     }
@@ -267,7 +286,10 @@ fn reload_worker() {
         drop(session);
         match rechecked {
             // Close without `-ERR`, as nats-server does: clients may treat an error as fatal, and these only need to reconnect.
-            Err(AuthError::NoAccess) => pair.connection.close(CloseReason::ClientClosed),
+            Err(error @ AuthError::NoAccess) => {
+                mainstem_net::disconnects::log(pair.connection.label(&pair.conn), error);
+                pair.connection.close(CloseReason::ClientClosed);
+            }
             Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
             Err(_) => pair.connection.close(CloseReason::CredentialsChanged),
             Ok(_) if exceeds_subscription_limit => pair.connection.close(CloseReason::MaxSubscriptions),

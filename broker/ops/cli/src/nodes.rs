@@ -13,14 +13,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval for repeating an unchanged progress message.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Fail after a node's replicas have had no destination for this long. The wait allows for another node that is only restarting.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Fail after an operation has been blocked for this long. The wait allows for a node that is only restarting.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time for which an obstacle must last before it is reported. An election is over sooner.
+const OBSTACLE_DELAY: Duration = Duration::from_secs(5);
+
+/// The error code for a node that is not a member of the cluster.
+const NOT_A_MEMBER: u64 = 10044;
+
+/// The server's refusal of a node request.
+#[derive(Debug, thiserror::Error)]
+#[error("{description}")]
+struct Refusal {
+    code: u64,
+    description: String,
+}
 
 /// Prints rate-limited progress messages while waiting for a node operation.
 struct ProgressReporter {
     last: String,
     printed_at: Instant,
-    stuck_since: Option<Instant>,
+    blocked_since: Option<Instant>,
 }
 
 impl ProgressReporter {
@@ -28,14 +42,14 @@ impl ProgressReporter {
         Self {
             last: String::new(),
             printed_at: Instant::now(),
-            stuck_since: None,
+            blocked_since: None,
         }
     }
 
-    /// Prints the message if it differs from the last one, or if `REPEAT_INTERVAL` has passed.
-    fn report(&mut self, text: String) {
+    /// Prints the message with its figures if it differs from the last one, or if `REPEAT_INTERVAL` has passed.
+    fn report(&mut self, text: String, figures: &str) {
         if text != self.last || self.printed_at.elapsed() >= REPEAT_INTERVAL {
-            eprintln!("{text}");
+            eprintln!("{text}{figures}");
             self.last = text;
             self.printed_at = Instant::now();
         }
@@ -44,32 +58,103 @@ impl ProgressReporter {
     /// Prints the message only if nothing was printed for `REPEAT_INTERVAL`.
     fn report_if_idle(&mut self, text: String) {
         if self.printed_at.elapsed() >= REPEAT_INTERVAL {
-            self.report(text);
+            self.report(text, "");
         }
     }
 
-    fn is_stuck_past_timeout(&mut self, is_stuck: bool) -> bool {
-        if !is_stuck {
-            self.stuck_since = None;
-            return false;
+    /// Returns for how long the operation has been blocked without a break.
+    fn blocked_for(&mut self, is_blocked: bool) -> Duration {
+        if !is_blocked {
+            self.blocked_since = None;
+            return Duration::ZERO;
         }
-        self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_TIMEOUT
+        self.blocked_since.get_or_insert_with(Instant::now).elapsed()
     }
 }
 
-/// Describes how many replicas remain on a node, and which ones no other node can host.
+/// Estimates when an amount reaches zero, from its average decrease since it was highest.
+#[derive(Default)]
+struct Countdown(Option<(u64, Instant)>);
+
+impl Countdown {
+    fn time_left(&mut self, left: u64, now: Instant) -> Option<Duration> {
+        self.0.take_if(|(highest, _)| *highest < left);
+        let (highest, since) = *self.0.get_or_insert((left, now));
+        let seconds = (now - since).as_secs_f64() * left as f64 / (highest - left) as f64;
+        Duration::try_from_secs_f64(seconds).ok()
+    }
+}
+
+/// Estimates the rest of a drain. Large groups take their time for bytes, and small ones for their number.
+#[derive(Default)]
+struct Estimate {
+    bytes: Countdown,
+    replicas: Countdown,
+}
+
+impl Estimate {
+    /// Formats the bytes and time left, as far as they are known.
+    fn describe(&mut self, member: &Value, now: Instant) -> String {
+        let bytes = member["bytes_left"].as_u64();
+        let replicas = member["replicas"].as_u64();
+        let for_bytes = bytes.and_then(|left| self.bytes.time_left(left, now));
+        let for_replicas = replicas.and_then(|left| self.replicas.time_left(left, now));
+        let bytes = bytes.map(|bytes| format!("{} to copy", print::bytes(&bytes.into())));
+        let time = for_bytes.max(for_replicas).map(|time| {
+            let ns = time.as_secs().saturating_add(1).saturating_mul(1_000_000_000);
+            format!("about {} to go", print::duration(&ns.into()))
+        });
+        let known: Vec<String> = bytes.into_iter().chain(time).collect();
+        if known.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", known.join(", "))
+        }
+    }
+}
+
+/// Describes how many replicas remain on a node.
 fn describe_progress(node: &str, member: &Value) -> String {
     let state = print::text(&member["state"]);
-    let left = &member["replicas"];
-    let left = format!("{node} is {state}: {left} replicas are left");
-    if member["stuck"].is_array() {
-        format!(
-            "{left}, and no other node can host the replicas of {}: add a node",
-            print::list(&member["stuck"])
-        )
+    let offline = if member["online"] == false {
+        " and offline"
     } else {
-        left
+        ""
+    };
+    format!(
+        "{node} is {state}{offline}: {} replicas are left",
+        member["replicas"]
+    )
+}
+
+/// Describes what keeps replicas on a node, if anything, and what to do about it.
+fn describe_obstacle(node: &str, member: &Value) -> Option<String> {
+    if member["unavailable"].is_array() {
+        Some(format!(
+            "these streams are unavailable without it: {}; start {node} again, or give them up with `mainstem \
+             cluster remove {node} --force --accept-loss`",
+            print::list(&member["unavailable"])
+        ))
+    } else if member["stuck"].is_array() {
+        Some(format!(
+            "no other node can host the replicas of {}: add a node",
+            print::list(&member["stuck"])
+        ))
+    } else {
+        let count = member["leaderless_groups"].as_u64()?;
+        Some(format!(
+            "{count} groups have no leader: start the offline nodes, or remove them with --force"
+        ))
     }
+}
+
+/// Finds a member by name or ID. If its host has rejoined with a new ID, the name means the one that is online.
+fn find_member<'a>(nodes: &'a [Value], node: &str) -> Option<&'a Value> {
+    let is_target = |member: &&Value| member["name"] == node || member["id"] == node;
+    let members = nodes.iter().filter(|member| member["state"] != "gone");
+    members
+        .filter(is_target)
+        .max_by_key(|member| member["online"] == true)
 }
 
 impl Server {
@@ -85,45 +170,64 @@ impl Server {
     }
 
     /// Waits until the node is in one of `states` or, if `states` is empty, has left the cluster. Prints progress meanwhile.
-    /// Fails if its replicas have no destination for `STUCK_TIMEOUT`.
+    /// Fails if the operation is blocked, or its progress is unknown, for `BLOCKED_TIMEOUT`.
     pub(super) async fn await_node(&self, node: &str, states: &[&str]) -> Result<()> {
         let mut reporter = ProgressReporter::new();
+        let mut estimate = Estimate::default();
+        let mut id = node.to_owned();
+        let mut name = node.to_owned();
         loop {
-            // The departing node may be the metadata leader. A new leader responds shortly, so keep polling after errors.
             match self.nodes().await {
-                Err(error) => reporter.report_if_idle(format!("cannot get the progress of {node}: {error}")),
+                Err(error) if states.is_empty() && self.is_removed_node(&name, &error) => return Ok(()),
+                // The departing node may be the metadata leader. A new leader responds shortly, so keep polling after errors.
+                Err(error) => {
+                    let unknown = format!("cannot get the progress of {node}: {error}");
+                    if reporter.blocked_for(true) >= BLOCKED_TIMEOUT {
+                        bail!("{unknown}; the operation continues: check it with `mainstem cluster status`");
+                    }
+                    reporter.report_if_idle(unknown);
+                }
                 Ok(nodes) => {
-                    let is_target = |member: &&Value| member["name"] == node || member["id"] == node;
-                    let member = nodes
-                        .iter()
-                        .filter(is_target)
-                        .find(|member| member["state"] != "gone");
-                    let Some(member) = member else {
+                    let Some(member) = find_member(&nodes, &id) else {
                         if states.is_empty() {
                             return Ok(());
                         } else {
                             bail!("{node} is no longer a cluster member")
                         }
                     };
+                    id = print::text(&member["id"]);
+                    name = print::text(&member["name"]);
                     let state = print::text(&member["state"]);
                     if states.contains(&&*state) {
                         return Ok(());
                     }
-                    if state == "active" {
+                    if state == "active" || state == "maintenance" {
                         bail!("{node} was returned to service");
                     }
                     let left = describe_progress(node, member);
-                    if reporter.is_stuck_past_timeout(member["stuck"].is_array()) {
-                        bail!("{left}; the operation resumes automatically when one joins");
+                    let obstacle = describe_obstacle(node, member);
+                    let blocked_for = reporter.blocked_for(obstacle.is_some());
+                    match obstacle.filter(|_| blocked_for >= OBSTACLE_DELAY) {
+                        Some(obstacle) if blocked_for >= BLOCKED_TIMEOUT => {
+                            bail!("{left}, and {obstacle}; the operation then resumes automatically")
+                        }
+                        Some(obstacle) => reporter.report(format!("{left}, and {obstacle}"), ""),
+                        None => reporter.report(left, &estimate.describe(member, Instant::now())),
                     }
-                    reporter.report(left);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Starts group moves one at a time until the cluster is balanced.
+    /// Whether the error says that the connected node, which has this name, was removed from the cluster.
+    fn is_removed_node(&self, name: &str, error: &anyhow::Error) -> bool {
+        let refusal = error.downcast_ref::<Refusal>();
+        refusal.is_some_and(|refusal| refusal.code == NOT_A_MEMBER)
+            && self.client.server_info().server_name == name
+    }
+
+    /// Starts moves of groups, and then of crowded streams, one at a time until the cluster is balanced.
     pub(super) async fn rebalance(&self) -> Result<()> {
         let mut moved = 0;
         loop {
@@ -131,6 +235,8 @@ impl Server {
             if let Some(group) = response["began"].as_u64() {
                 moved += 1;
                 eprintln!("moving group {group}");
+            } else if let Some(stream) = response["stream"].as_str() {
+                eprintln!("moving stream {stream} to another leader");
             } else if response["moving"] == 0 {
                 eprintln!("{moved} groups were moved");
                 return Ok(());
@@ -151,7 +257,10 @@ impl Server {
         };
         let response: Value = serde_json::from_slice(&response.payload)?;
         match response["error"]["description"].as_str() {
-            Some(refused) => bail!("{refused}"),
+            Some(description) => bail!(Refusal {
+                code: response["error"]["err_code"].as_u64().unwrap_or_default(),
+                description: description.to_owned(),
+            }),
             None => Ok(response),
         }
     }
@@ -168,10 +277,25 @@ mod tests {
             describe_progress("n2", &member),
             "n2 is draining: 4 replicas are left"
         );
+        assert_eq!(describe_obstacle("n2", &member), None);
         member["stuck"] = json!(["a of account A", "b of account A"]);
         assert_eq!(
-            describe_progress("n2", &member),
-            "n2 is draining: 4 replicas are left, and no other node can host the replicas of a of account A, b of account A: add a node"
+            describe_obstacle("n2", &member).unwrap(),
+            "no other node can host the replicas of a of account A, b of account A: add a node"
         );
+    }
+
+    #[test]
+    fn time_left_follows_the_slower_of_bytes_and_replicas() {
+        let mut estimate = Estimate::default();
+        let start = Instant::now();
+        let mut after =
+            |seconds, member: Value| estimate.describe(&member, start + Duration::from_secs(seconds));
+        let left = |replicas: u64, mib: u64| json!({"replicas": replicas, "bytes_left": mib << 20});
+        assert_eq!(after(0, left(10, 100)), " (100.0 MiB to copy)");
+        assert_eq!(after(10, left(5, 90)), " (90.0 MiB to copy, about 1m31s to go)");
+        assert_eq!(after(20, left(5, 0)), " (0 B to copy, about 21s to go)");
+        // Nodes of an earlier release report no bytes.
+        assert_eq!(after(30, json!({"replicas": 4})), " (about 21s to go)");
     }
 }

@@ -237,6 +237,36 @@ impl Frontends {
         }
     }
 
+    /// The HTTP APIs for clients, as opposed to operators.
+    fn client_apis(&self) -> impl Iterator<Item = &Serving<front_http_common::Front>> {
+        let all = self.http.iter().zip(Api::ALL);
+        all.filter(|(_, api)| !api.is_administrative())
+            .map(|(http, _)| http)
+    }
+
+    /// Refuses new clients, or admits them again. The administrative APIs stay open.
+    pub(super) fn set_refusing(&self, is_refusing: bool) {
+        self.mqtt.set_refusing(is_refusing);
+        self.stomp.set_refusing(is_refusing);
+        self.amqp.set_refusing(is_refusing);
+        self.kafka.set_refusing(is_refusing);
+        self.kafka_external.set_refusing(is_refusing);
+        self.client_apis().for_each(|http| http.set_refusing(is_refusing));
+    }
+
+    /// Like [`drain`](Self::drain), for frontends that [refuse](Self::set_refusing) new clients and keep their ports.
+    pub(super) async fn release_clients(&self) {
+        for http in self.client_apis() {
+            http.release_clients(NOTIFY_TIMEOUT).await;
+        }
+        tokio::join!(
+            self.mqtt.release_clients(NOTIFY_TIMEOUT),
+            self.stomp.release_clients(NOTIFY_TIMEOUT),
+            self.amqp.release_clients(NOTIFY_TIMEOUT),
+            self.kafka.release_clients(NOTIFY_TIMEOUT)
+        );
+    }
+
     /// Disconnects all clients, which then reconnect elsewhere: these protocols have no lame duck notice. HTTP requests get
     /// `timeout` to finish first, because the gateway is a client of the other frontends.
     pub(super) async fn drain(&mut self, timeout: Duration) {

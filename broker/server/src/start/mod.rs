@@ -13,6 +13,7 @@ mod http;
 mod monitoring;
 mod process;
 mod reload;
+mod service_state;
 mod stop;
 mod stream_events;
 mod streams;
@@ -206,6 +207,7 @@ impl Broker {
             cluster.rename(&options).await?;
         }
         let permits = open_files.permits();
+        monitoring::limits::measure_connections(&front, &frontends, &permits);
         let bind = {
             let nats = options.nats.clone();
             let permits = Arc::clone(&permits);
@@ -252,6 +254,9 @@ impl Broker {
         announce::admin(&options, &admin);
         if let Some(cluster) = &mut cluster {
             cluster.await_links().await;
+        }
+        if let Some(running) = &streams {
+            service_state::restore_removal(&options, running, (&front, &frontends));
         }
         let serving = bound.serve(front);
         frontends.open();

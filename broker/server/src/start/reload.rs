@@ -64,19 +64,25 @@ impl Broker {
         }
         if let Some(cluster) = &self.cluster {
             cluster_tls.iter().for_each(|tls| cluster.renew_tls(tls));
-            cluster.advertise_urls(&self.serving.front);
+            if self.is_in_service() {
+                cluster.advertise_urls(&self.serving.front);
+            }
         }
         self.reload_streams(&mut new).await;
         if let Some(client_only) = &self.client_only {
             client_only.tap_accounts();
         }
-        bridges::apply_config(&self.bridges, &new).await;
+        if self.is_in_service() {
+            bridges::apply_config(&self.bridges, &new).await;
+        }
         self.write_files(&new);
         if let Err(error) = log.reload(&new.log) {
             tracing::error!("cannot reconfigure logging: {error}");
         }
         self.options = new;
-        self.update_fixtures().await;
+        if self.is_in_service() {
+            self.update_fixtures().await;
+        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use mainstem_config::options::Personality;
 use super::config_watcher::ConfigWatcher;
 use super::process::signals::{SignalAction, Signals};
 use super::process::systemd;
+use super::service_state::ServiceStates;
 use super::{Broker, NOTIFY_TIMEOUT, Reload};
 use crate::logging::LogHandle;
 
@@ -20,8 +21,13 @@ impl Broker {
         log: &LogHandle,
         reload: &Reload,
     ) -> ExitCode {
+        let mut service_states = ServiceStates::of(self.streams.as_ref());
         loop {
             let trapped = tokio::select! {
+                state = service_states.next() => {
+                    self.apply_service_state(state).await;
+                    continue;
+                }
                 trapped = signals.next() => trapped,
                 () = config_watcher.next_change(&self.options, reload) => SignalAction::Reload,
             };
@@ -100,8 +106,12 @@ impl Broker {
     /// Waits until all groups have a quorum without this node.
     async fn wait_for_quorum_without_self(&self, timeout: Duration) {
         let Some(streams) = &self.streams else { return };
-        let left =
-            tokio::time::timeout(timeout, streams.streams.controller().wait_until_safe_to_stop()).await;
+        let controller = streams.streams.controller();
+        // A removed node's view of its groups is outdated.
+        if controller.is_removed() {
+            return;
+        }
+        let left = tokio::time::timeout(timeout, controller.wait_until_safe_to_stop()).await;
         if left.is_err() {
             tracing::warn!("some groups will have no quorum while this node is down");
         }

@@ -129,6 +129,9 @@ fn find_problem(jetstream: &JetStream, request: &Request) -> Option<String> {
         return None;
     }
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
+    if streams.controller().is_removed() {
+        return Some("this node was removed from the cluster".to_owned());
+    }
     if streams.metadata_group_info().leader.is_none() {
         return Some("JetStream has not established contact with a meta leader".to_owned());
     }

@@ -1,5 +1,7 @@
 //! Node administration: `SERVER.REMOVE`, `STREAM.PEER.REMOVE`, and Mainstem's own `NODE.*`.
 
+use std::num::NonZeroUsize;
+
 use mainstem_streams::{NodeCommand, NodeError, NodeInfo, NodeState, Replication};
 use serde::Serialize;
 
@@ -37,6 +39,15 @@ struct Node {
     /// Streams whose replicas cannot currently be moved off it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stuck: Vec<String>,
+    /// While it departs and is offline, the streams that are unavailable until it returns.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unavailable: Vec<String>,
+    /// Number of groups that its departure waits for, because they have no leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leaderless_groups: Option<NonZeroUsize>,
+    /// Approximate bytes that its departure has yet to copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_left: Option<u64>,
     /// The newest format version that it supports.
     level: u32,
 }
@@ -60,6 +71,9 @@ impl From<NodeInfo> for Node {
             voter: node.is_voter,
             replicas: node.replicas,
             stuck: node.stuck,
+            unavailable: node.unavailable,
+            leaderless_groups: NonZeroUsize::new(node.leaderless_groups),
+            bytes_left: node.bytes_left,
             level: node.format_version,
         }
     }
@@ -68,11 +82,14 @@ impl From<NodeInfo> for Node {
 /// The result of one rebalancing step.
 #[derive(Debug, Default, Serialize)]
 struct RebalanceStep {
-    /// Number of groups whose replicas are being moved.
+    /// Number of groups whose replicas are being moved or, once there are none, of streams that are moving.
     moving: usize,
     /// The group whose move this step started.
     #[serde(skip_serializing_if = "Option::is_none")]
     began: Option<u32>,
+    /// The stream that this step started to move to another group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<String>,
 }
 
 pub(super) async fn execute(context: &Context<'_>, verb: NodeVerb) -> ApiResponse {
@@ -82,20 +99,41 @@ pub(super) async fn execute(context: &Context<'_>, verb: NodeVerb) -> ApiRespons
         NodeVerb::Drain => run_checked("node_drain", context, change_node(context, verb)).await,
         NodeVerb::Remove => run_checked("node_remove", context, change_node(context, verb)).await,
         NodeVerb::Rebalance => run_checked("node_rebalance", context, rebalance(context)).await,
+        NodeVerb::Maintenance => {
+            run_checked("node_maintenance", context, super::maintenance::execute(context)).await
+        }
     }
 }
 
-async fn list(context: &Context<'_>) -> Result<NodeListResponse, ApiError> {
+/// Fails on a standalone node, and on one that was removed from its cluster.
+fn require_member(context: &Context<'_>) -> Result<(), ApiError> {
     require_cluster(context)?;
+    if context.streams.controller().is_removed() {
+        let reason = "this node was removed from the cluster: connect to another one";
+        return Err(ApiError::new(400, 10044, reason));
+    }
+    Ok(())
+}
+
+async fn list(context: &Context<'_>) -> Result<NodeListResponse, ApiError> {
+    require_member(context)?;
     let nodes = context.streams.controller().node_list().await?;
+    let describe = |info: NodeInfo| {
+        let is_in_maintenance = context.streams.controller().is_in_maintenance(info.id);
+        let mut node = Node::from(info);
+        if is_in_maintenance && node.state == "active" {
+            node.state = "maintenance";
+        }
+        node
+    };
     Ok(NodeListResponse {
-        nodes: nodes.into_iter().map(Node::from).collect(),
+        nodes: nodes.into_iter().map(describe).collect(),
         replication: context.streams.replication(),
     })
 }
 
 async fn change_node(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiError> {
-    require_cluster(context)?;
+    require_member(context)?;
     let request: request::NodeRequest = context.parse_body()?;
     if request.node.is_empty() {
         return Err(ApiError::bad_request());
@@ -126,11 +164,12 @@ async fn change_node(context: &Context<'_>, verb: NodeVerb) -> Result<Success, A
 }
 
 async fn rebalance(context: &Context<'_>) -> Result<RebalanceStep, ApiError> {
-    require_cluster(context)?;
+    require_member(context)?;
     let step = context.streams.controller().rebalance_step().await?;
     Ok(RebalanceStep {
         moving: step.moving,
         began: step.started,
+        stream: step.stream,
     })
 }
 

@@ -168,6 +168,9 @@ pub(crate) fn join_global_account(connection: &Connection, conn: &Rc<Conn>) -> R
 
 fn join_account(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -> Result<(), CloseReason> {
     connection.session.borrow_mut().identity = None;
+    if !connection.local.front.serves(&identity.account().name) {
+        return Err(CloseReason::OutOfService);
+    }
     let identity = identity.connect()?;
     connection.local.worker.set_principal(conn, &identity);
     let mut session = connection.session.borrow_mut();

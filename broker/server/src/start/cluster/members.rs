@@ -30,6 +30,8 @@ struct PeerAddresses {
     /// Set after a cluster rename until a known member is reached under the new name. Until then, other reachable nodes may
     /// belong to a different cluster.
     is_renamed: bool,
+    /// This node was removed from the cluster.
+    is_removed: bool,
 }
 
 impl Members {
@@ -111,10 +113,21 @@ impl Members {
         self.publish(&peers_state);
     }
 
+    /// Closes the live links for good, because this node was removed. The peers then do not count as down.
+    pub(super) fn close_links(&self) {
+        let mut peers_state = self.lock();
+        peers_state.is_removed = true;
+        self.publish(&peers_state);
+    }
+
     fn publish(&self, peers_state: &PeerAddresses) {
         let mut peers = peers_state.peers();
-        peers.remove(&self.own_id);
+        // Discovery also finds removed nodes, and remembers them for a while.
+        peers.retain(|id, _| *id != self.own_id && !self.transport.is_removed(*id));
         self.transport.set_peers(peers.clone());
+        if peers_state.is_removed {
+            peers.clear();
+        }
         self.live.set_peers(peers);
         let mut members = peers_state.members.clone();
         members.remove(&self.own_id);

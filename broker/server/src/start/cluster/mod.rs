@@ -263,6 +263,12 @@ impl ClusterNode {
         self.live_cluster.set_urls(ClientUrls::default());
     }
 
+    /// Cuts a removed node off: it has no links, and other nodes no longer discover it. It can still send requests.
+    pub(super) fn isolate(&self) {
+        self.members.close_links();
+        self.stop.send_replace(true);
+    }
+
     /// Waits briefly for the links to running peers, because peers advertise this node to their clients as soon as it starts
     /// serving.
     pub(super) async fn await_links(&mut self) {

@@ -5,3 +5,4 @@ pub(super) mod identity;
 pub mod peer_file;
 pub(super) mod quarantine;
 pub mod recover;
+pub(super) mod removed;

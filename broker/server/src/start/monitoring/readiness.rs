@@ -26,7 +26,11 @@ enum Stage {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::start) struct Readiness(watch::Sender<Stage>);
+pub(in crate::start) struct Readiness {
+    stage: watch::Sender<Stage>,
+    /// The reason that the node is out of service, at whichever stage.
+    out_of_service: Mutex<Option<&'static str>>,
+}
 
 impl Readiness {
     /// Marks the start of serving. The node becomes ready once its replicas have caught up.
@@ -37,7 +41,7 @@ impl Readiness {
         self.advance(Stage::Starting, Stage::CatchingUp);
         let readiness = Arc::clone(self);
         tokio::spawn(async move {
-            let mut stage = readiness.0.subscribe();
+            let mut stage = readiness.stage.subscribe();
             tokio::select! {
                 () = streams.wait_until_caught_up() => {
                     tracing::info!("this node has caught up with all writes acknowledged before it started");
@@ -51,11 +55,16 @@ impl Readiness {
 
     /// Marks the node as shutting down, so that clients are sent elsewhere.
     pub(in crate::start) fn mark_leaving(&self) {
-        self.0.send_replace(Stage::Leaving);
+        self.stage.send_replace(Stage::Leaving);
+    }
+
+    /// Marks the node as not ready for this reason, or ends that.
+    pub(in crate::start) fn set_out_of_service(&self, reason: Option<&'static str>) {
+        *self.out_of_service.lock() = reason;
     }
 
     fn advance(&self, from: Stage, to: Stage) {
-        self.0.send_if_modified(|stage| {
+        self.stage.send_if_modified(|stage| {
             let is_due = *stage == from;
             if is_due {
                 *stage = to;
@@ -65,7 +74,10 @@ impl Readiness {
     }
 
     fn check(&self) -> Result<(), Unhealthy> {
-        match *self.0.borrow() {
+        if let Some(reason) = *self.out_of_service.lock() {
+            return Err(Unhealthy::unavailable(reason));
+        }
+        match *self.stage.borrow() {
             Stage::Starting => Err(Unhealthy::unavailable("not accepting clients yet")),
             Stage::CatchingUp => Err(Unhealthy::unavailable(
                 "replicas are catching up with writes acknowledged before this node started",
@@ -142,6 +154,16 @@ mod tests {
         assert_eq!(status(&readiness), 200);
         readiness.mark_leaving();
         assert_eq!(status(&readiness), 503);
+    }
+
+    #[tokio::test]
+    async fn a_node_is_not_ready_while_it_is_out_of_service() {
+        let readiness = Arc::new(Readiness::default());
+        readiness.set_out_of_service(Some("maintenance"));
+        readiness.mark_serving(None);
+        assert_eq!(status(&readiness), 503);
+        readiness.set_out_of_service(None);
+        assert_eq!(status(&readiness), 200);
     }
 
     #[test]

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use super::Controller;
 use super::balance::{GroupChange, Rebalancer};
 use super::reassign::ClusterSurvey;
+use super::replace::is_same_host;
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, StreamRecord};
+use crate::metadata::replication::replicas_with;
 
 /// Maximum stream or group names listed in an error.
 const MAX_LISTED: usize = 20;
@@ -29,6 +31,12 @@ pub struct NodeInfo {
     pub replicas: usize,
     /// For a draining or leaving node, the streams whose replicas no other node can take now.
     pub stuck: Vec<String>,
+    /// For a draining or leaving node that is offline, the streams that are unavailable until it returns.
+    pub unavailable: Vec<String>,
+    /// For a draining or leaving node, the number of groups that it waits for because they have no leader.
+    pub leaderless_groups: usize,
+    /// For a draining or leaving node, the approximate bytes that are yet to be copied, if known.
+    pub bytes_left: Option<u64>,
     /// The node votes in the metadata group.
     pub is_voter: bool,
     /// The newest format version that the node last announced support for.
@@ -85,10 +93,12 @@ pub enum NodeError {
 /// The result of one rebalancing step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RebalanceStep {
-    /// Number of groups that were already being reassigned.
+    /// Number of groups that were already being reassigned or, once there are none, of streams that are moving.
     pub moving: usize,
     /// The group whose reassignment this step started.
     pub started: Option<u32>,
+    /// The stream that this step started to move to another group.
+    pub stream: Option<String>,
 }
 
 impl Controller {
@@ -114,6 +124,9 @@ impl Controller {
                 is_connected: survey.connected.contains(&node.id),
                 replicas: rebalancer.replicas_on(node.id),
                 stuck: Vec::new(),
+                unavailable: Vec::new(),
+                leaderless_groups: 0,
+                bytes_left: None,
                 is_voter: voters.contains(&node.id),
                 format_version: service.format_version_of(node.id),
             });
@@ -123,6 +136,15 @@ impl Controller {
         for node in &mut nodes {
             if matches!(node.state, NodeState::Draining | NodeState::Leaving) {
                 node.stuck = truncate_list(self.stuck_streams(node.id, node.state, &survey));
+                if !node.is_connected {
+                    node.unavailable = truncate_list(self.streams_depending_on(node.id, &survey));
+                }
+                node.leaderless_groups = self
+                    .meta
+                    .with_members(|members| survey.leaderless_groups_of(members, node.id));
+                if node.replicas > 0 {
+                    node.bytes_left = self.bytes_left(node.id, &survey).await;
+                }
             }
         }
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
@@ -136,10 +158,13 @@ impl Controller {
     #[crate::boxed]
     pub async fn execute_node_command(&self, node: &str, command: NodeCommand) -> Result<(), NodeError> {
         self.refresh().await?;
-        let id = self.meta.with_members(|members| find_node(members, node))?;
+        let is_forced = matches!(command, NodeCommand::RemoveDead { .. });
+        let is_meant = |id| self.is_reachable(id) != is_forced;
+        let id = self
+            .meta
+            .with_members(|members| find_meant_node(members, node, is_meant))?;
         let before = self.meta.with_members(|members| members.state(id));
         let name = || Box::from(node);
-        let is_forced = matches!(command, NodeCommand::RemoveDead { .. });
         if before == NodeState::Gone && !is_forced {
             return Err(NodeError::Removed(name()));
         }
@@ -168,8 +193,7 @@ impl Controller {
                 return Err(NodeError::Stuck(name(), format_list(stuck)));
             }
         }
-        self.change_metadata(&MetaCommand::SetState { node: id, state })
-            .await?;
+        self.set_node_state(id, state).await?;
         tracing::info!(
             node = id,
             name = node,
@@ -181,22 +205,33 @@ impl Controller {
 
     /// Describes the streams whose replicas could not leave the node if it were in `state`.
     fn stuck_streams(&self, id: u64, state: NodeState, survey: &ClusterSurvey) -> Vec<String> {
-        let groups = self
-            .meta
-            .with_members(|members| survey.rebalancer(members).groups_stuck_on(id, state));
-        let is_in = |record: &&Arc<StreamRecord>| {
-            let mut stream_groups = [Some(record.group), record.moves.target_group]
-                .into_iter()
-                .flatten();
-            stream_groups.any(|group| groups.contains(&group))
-        };
-        self.meta.with(|catalog| {
-            catalog
-                .all()
-                .filter(is_in)
-                .map(|record| stream_label(record))
-                .collect()
+        self.meta.with_all(|catalog, members| {
+            let groups = survey.rebalancer(members).groups_stuck_on(id, state);
+            let others = members.active().filter(|node| node.id != id).count();
+            let is_stuck = |record: &&Arc<StreamRecord>| {
+                // A stream that will have fewer replicas than its group moves to another one.
+                let replicas = replicas_with(&record.config, others);
+                let holds = |group: &GroupRecord| replicas >= group.replicas || replicas > others;
+                [Some(record.group), record.moves.target_group]
+                    .into_iter()
+                    .flatten()
+                    .filter(|group| groups.contains(group))
+                    .filter_map(|group| members.group(group))
+                    .any(|group| holds(group))
+            };
+            let stuck = catalog.all().filter(is_stuck);
+            stuck.map(|record| stream_label(record)).collect()
         })
+    }
+
+    /// Describes the streams that stay unavailable unless the unreachable node `id` returns.
+    pub(super) fn streams_depending_on(&self, id: u64, survey: &ClusterSurvey) -> Vec<String> {
+        let dependent = self.streams_in_groups(|members, group| {
+            is_only_on(members, group, id, survey)
+                || is_stranded(group, id, survey)
+                || loses_majority(group, id, survey)
+        });
+        dependent.into_iter().map(|(_, name)| name).collect()
     }
 
     async fn remove_dead(
@@ -225,9 +260,7 @@ impl Controller {
             return Err(NodeError::Lost(name.into(), format_list(names)));
         }
         if self.meta.with_members(|members| members.is_member(id)) {
-            let state = NodeState::Gone;
-            self.change_metadata(&MetaCommand::SetState { node: id, state })
-                .await?;
+            self.set_node_state(id, NodeState::Gone).await?;
             tracing::warn!(node = id, name, "unreachable node removed by an operator");
         }
         for (stream, name) in lost {
@@ -280,7 +313,17 @@ impl Controller {
         if let Some(change) = change {
             self.apply_group_change(change).await?;
         }
-        Ok(RebalanceStep { moving, started })
+        // Streams come last, because reassigning a group changes its preferred leader.
+        let (moving, stream) = if moving == 0 && started.is_none() {
+            self.spread_streams(&survey).await?
+        } else {
+            (moving, None)
+        };
+        Ok(RebalanceStep {
+            moving,
+            started,
+            stream,
+        })
     }
 
     /// Moves the replica of a stream's group off a node. The group's other streams move with it.
@@ -289,7 +332,11 @@ impl Controller {
     /// Nothing changed, as far as this node knows.
     pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
         let group = self.service()?.look_up(account, stream).await?.group();
-        let id = match self.meta.with_members(|members| find_node(members, node)) {
+        let is_meant = |id| self.is_reachable(id);
+        let id = match self
+            .meta
+            .with_members(|members| find_meant_node(members, node, is_meant))
+        {
             Err(NodeError::Unknown(_)) => return Err(NodeError::NotMember),
             found => found?,
         };
@@ -307,7 +354,7 @@ impl Controller {
 }
 
 /// Resolves a node name or ID. A current member takes precedence over a removed node of the same name.
-fn find_node(members: &Members, name: &str) -> Result<u64, NodeError> {
+pub(super) fn find_node(members: &Members, name: &str) -> Result<u64, NodeError> {
     if let Some(node) = name.parse().ok().and_then(|id| members.node(id)) {
         return Ok(node.id);
     }
@@ -321,6 +368,22 @@ fn find_node(members: &Members, name: &str) -> Result<u64, NodeError> {
             .map(|node| node.id)
             .ok_or_else(|| NodeError::Unknown(name.into())),
     }
+}
+
+/// Like [`find_node`]. If a host has rejoined with a new ID and its old one is still a member, `is_meant` chooses between them.
+pub(super) fn find_meant_node(
+    members: &Members,
+    name: &str,
+    is_meant: impl Fn(u64) -> bool,
+) -> Result<u64, NodeError> {
+    find_node(members, name).or_else(|error| {
+        let named = || members.nodes().filter(|node| &*node.name == name);
+        let mut meant = named().filter(|node| is_meant(node.id));
+        match (meant.next(), meant.next()) {
+            (Some(node), None) if named().all(|other| is_same_host(node, other)) => Ok(node.id),
+            _ => Err(error),
+        }
+    })
 }
 
 /// Whether the group's only replica is on node `id`.
@@ -352,15 +415,15 @@ fn is_majority(voters: &BTreeSet<u64>, without: u64, connected: &BTreeSet<u64>) 
     remaining.count() * 2 > voters.len()
 }
 
-fn stream_label(stream: &StreamRecord) -> String {
+pub(super) fn stream_label(stream: &StreamRecord) -> String {
     format!("{} of account {}", stream.config.name, stream.account)
 }
 
-fn format_list(names: Vec<String>) -> String {
+pub(super) fn format_list(names: Vec<String>) -> String {
     truncate_list(names).join(", ")
 }
 
-fn truncate_list(mut names: Vec<String>) -> Vec<String> {
+pub(super) fn truncate_list(mut names: Vec<String>) -> Vec<String> {
     let more = names.len().saturating_sub(MAX_LISTED);
     names.truncate(MAX_LISTED);
     if more > 0 {
@@ -400,6 +463,39 @@ mod tests {
         all.set_state(2, NodeState::Gone);
         assert_eq!(find_node(&all, "b"), Ok(3));
         assert_eq!(find_node(&all, "x"), Err(NodeError::Unknown("x".into())));
+    }
+
+    #[test]
+    fn command_chooses_between_two_ids_of_one_host() {
+        let mut all = members(&[(1, "a"), (2, "a")]);
+        assert_eq!(find_meant_node(&all, "a", |id| id == 2), Ok(2));
+        let ambiguous = Err(NodeError::Ambiguous("a".into()));
+        assert_eq!(find_meant_node(&all, "a", |_| false), ambiguous);
+        all.put_node(NodeRecord {
+            id: 1,
+            name: "a".into(),
+            address: "elsewhere:6222".into(),
+            ..NodeRecord::default()
+        });
+        assert_eq!(find_meant_node(&all, "a", |id| id == 2), ambiguous);
+    }
+
+    #[test]
+    fn leaving_node_waits_only_for_leaderless_groups_that_may_include_it() {
+        let mut all = members(&[(1, "a"), (2, "b"), (3, "c")]);
+        all.set_state(1, NodeState::Leaving);
+        let survey = ClusterSurvey {
+            reports: BTreeMap::new(),
+            connected: [1, 3].into(),
+            used_groups: BTreeSet::new(),
+        };
+        all.put_group(GroupRecord::new(16, Durability::Synced, [2].into()));
+        assert_eq!(survey.leaderless_groups_of(&all, 1), 0);
+        all.put_group(GroupRecord {
+            members: [2].into(),
+            ..GroupRecord::new(17, Durability::Synced, [1].into())
+        });
+        assert_eq!(survey.leaderless_groups_of(&all, 1), 1);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Replica reassignment by the metadata leader: moves groups off departing nodes, and repairs under-replicated ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_storage::Durability;
@@ -9,12 +8,16 @@ use mainstem_storage::Durability;
 use super::Controller;
 use super::balance::{GroupChange, Rebalancer, badly_spread};
 use super::placement::pinned_groups;
+use super::step::MembershipStep;
 use crate::error::Error;
-use crate::meta::{GroupRecord, Members, MetaCommand, NodeRecord, NodeState};
+use crate::meta::{GroupRecord, Members, MetaCommand, NodeState};
 use crate::peers::{LeaderReport, PeerRequest, PeerResponse};
 
 /// Timeout for a node's report on the groups it leads.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum groups that one pass starts to move off departing nodes, or deletes there.
+const MAX_DEPARTURES_PER_PASS: usize = 16;
 
 /// The cluster state collected from all nodes.
 pub(crate) struct ClusterSurvey {
@@ -32,6 +35,22 @@ impl ClusterSurvey {
             used_groups: &self.used_groups,
         }
     }
+
+    /// Counts the leaderless groups that keep a node from departing. They cannot move, and cannot report their members, so a
+    /// leaving node that is assigned no replica waits for those that may still include it.
+    pub(super) fn leaderless_groups_of(&self, members: &Members, node: u64) -> usize {
+        let is_emptied =
+            members.state(node) == NodeState::Leaving && self.rebalancer(members).replicas_on(node) == 0;
+        let may_include = |group: &GroupRecord| {
+            let is_lost = !group.members.iter().any(|id| members.is_member(*id));
+            let never_moved = group.members.len() == 1 && group.members == group.initial_voters;
+            group.members.contains(&node) || (is_emptied && !is_lost && !never_moved)
+        };
+        let groups = members.groups();
+        groups
+            .filter(|group| !self.reports.contains_key(&group.id) && may_include(group))
+            .count()
+    }
 }
 
 impl Controller {
@@ -41,17 +60,21 @@ impl Controller {
             return Ok(false);
         }
         let survey = self.survey_cluster().await;
-        let changes = self.meta.with_members(|members| {
-            let rebalancer = survey.rebalancer(members);
-            let mut changes = rebalancer.plan_repairs();
-            if changes.is_empty() {
-                changes.extend(rebalancer.next_departure());
-            }
-            changes
-        });
-        let is_changing = !changes.is_empty();
-        for change in changes {
+        let repairs = self
+            .meta
+            .with_members(|members| survey.rebalancer(members).plan_repairs());
+        let mut is_changing = !repairs.is_empty();
+        for change in repairs {
             self.apply_group_change(change).await?;
+        }
+        // A changed record no longer matches the survey, so its group counts as moving.
+        for _ in 0..MAX_DEPARTURES_PER_PASS {
+            let next = self
+                .meta
+                .with_members(|members| survey.rebalancer(members).next_departure());
+            let Some(change) = next else { break };
+            self.apply_group_change(change).await?;
+            is_changing = true;
         }
         if !is_changing {
             self.remove_emptied_nodes(&survey).await?;
@@ -83,55 +106,6 @@ impl Controller {
             self.apply_group_change(change).await?;
         }
         Ok(())
-    }
-
-    /// Removes each unreachable node whose name and address now belong to a connected one. Its data directory was lost or
-    /// quarantined.
-    pub(super) async fn replace_nodes(&self) -> Result<(), Error> {
-        let Some(peers) = &self.peers else { return Ok(()) };
-        let is_connected = |id: u64| id == peers.node_id() || peers.is_connected(id);
-        let replaced: Vec<(u64, u64)> = self.meta.with_members(|members| {
-            let missing = members.nodes().filter(|node| !is_connected(node.id));
-            missing
-                .filter_map(|old| {
-                    let is_replacement = |new: &&Arc<NodeRecord>| {
-                        is_connected(new.id) && (&new.name, &new.address) == (&old.name, &old.address)
-                    };
-                    Some((old.id, members.active().find(is_replacement)?.id))
-                })
-                .collect()
-        });
-        for (old, new) in replaced {
-            for stream in self.streams_only_on(old) {
-                tracing::error!(
-                    node = old,
-                    stream,
-                    "stream is unavailable: its only replica was on a lost node"
-                );
-            }
-            tracing::warn!(
-                old,
-                new,
-                "a node rejoined with a new node ID: removing its old ID"
-            );
-            let state = NodeState::Gone;
-            self.change_metadata(&MetaCommand::SetState { node: old, state })
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Describes the streams whose only replica is on `node`.
-    fn streams_only_on(&self, node: u64) -> Vec<String> {
-        let groups: BTreeSet<u32> = self.meta.with_members(|members| {
-            let alone = members.groups().filter(|group| group.members == [node].into());
-            alone.map(|group| group.id).collect()
-        });
-        self.meta.with(|catalog| {
-            let held = catalog.all().filter(|record| groups.contains(&record.group));
-            held.map(|record| format!("{} of account {}", record.config.name, record.account))
-                .collect()
-        })
     }
 
     /// Whether a node is departing, or a group lacks members.
@@ -255,29 +229,39 @@ impl Controller {
         let is_needed = |id: &u64| membership.voters.len() <= 2 && membership.voters.contains(id);
         let empty: Vec<(u64, Box<str>)> = self.meta.with_members(|members| {
             let rebalancer = survey.rebalancer(members);
-            // A leaderless group cannot report its members, which may still include the node.
-            let is_lost = |group: &GroupRecord| !group.members.iter().any(|id| members.is_member(*id));
-            let mut leaderless = members
-                .groups()
-                .filter(|group| !survey.reports.contains_key(&group.id));
-            if leaderless.any(|group| !is_lost(group)) {
-                return Vec::new();
-            }
             let leaving = members
                 .nodes()
                 .filter(|node| members.state(node.id) == NodeState::Leaving);
             leaving
                 .filter(|node| rebalancer.replicas_on(node.id) == 0 && !is_needed(&node.id))
+                .filter(|node| survey.leaderless_groups_of(members, node.id) == 0)
                 .map(|node| (node.id, node.name.clone()))
                 .collect()
         });
         for (node, name) in empty {
-            let state = NodeState::Gone;
-            self.change_metadata(&MetaCommand::SetState { node, state })
-                .await?;
+            if node == self.node_id() {
+                self.hand_over_metadata().await;
+                break;
+            }
+            self.set_node_state(node, NodeState::Gone).await?;
             tracing::info!(node, %name, "the node has left the cluster");
         }
         Ok(())
+    }
+
+    /// Lets another voter lead the metadata group, and remove this node. A removed leader would be cut off before it could.
+    async fn hand_over_metadata(&self) {
+        let Some(health) = self.member_health(&self.meta_group) else {
+            return;
+        };
+        let voters = self.meta_group.members().voters.into_iter();
+        let ready = voters.filter(|id| *id != health.own_id && health.is_ready(*id));
+        let best = ready.max_by_key(|id| self.meta.with_members(|members| members.is_active(*id)));
+        let Some(to) = best else { return };
+        let step = MembershipStep::HandOver(to);
+        if let Err(error) = self.execute_membership_step(&self.meta_group, step).await {
+            tracing::info!(to, %error, "metadata leadership transfer failed");
+        }
     }
 }
 

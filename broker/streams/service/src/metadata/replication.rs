@@ -94,6 +94,16 @@ pub(crate) fn is_managed(config: &StreamConfig) -> bool {
         || config.metadata.contains_key(TOPIC_KEY)
 }
 
+/// Returns the replica count that the stream will have with this many active nodes. Only [`ROUTE_STREAMS`] shrink.
+pub(crate) fn replicas_with(config: &StreamConfig, nodes: usize) -> usize {
+    let count = config.num_replicas.max(1) as usize;
+    if count > nodes && ROUTE_STREAMS.contains(&&*config.name) {
+        count.min(DEFAULT_REPLICAS as usize)
+    } else {
+        count
+    }
+}
+
 /// Sets the replica count for a cluster of this size. A managed stream grows again when nodes join.
 pub(crate) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
     let wanted = wanted_replicas(config);
@@ -113,14 +123,14 @@ impl Streams {
         set_wanted_replicas(config, unchanged.map_or(count, |old| wanted_replicas(&old)));
     }
 
-    /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller
-    /// leads the stream and holds its lock.
+    /// Raises a stream's replica count to the wanted one if there are enough active nodes, or lowers that of a route stream if
+    /// there are too few. The controller then moves it. The caller leads the stream and holds its lock.
     #[crate::boxed]
     pub(super) async fn grow_replicas(&self, record: &StreamRecord) -> Result<(), Error> {
         let mut replicas = wanted_replicas(&record.config);
+        let nodes = self.meta.with_members(|members| members.active().count()) as i32;
         if replicas >= DEFAULT_REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
-            let members = self.node_ids().len() as i32;
-            if members >= MAX_REPLICAS && record.config.num_replicas >= DEFAULT_REPLICAS {
+            if nodes >= MAX_REPLICAS && record.config.num_replicas >= DEFAULT_REPLICAS {
                 let three_are_safer = self.meta.with_members(|members| {
                     members.are_three_replicas_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
                 });
@@ -129,12 +139,11 @@ impl Streams {
                 } else {
                     MAX_REPLICAS
                 };
-            } else if members < replicas {
+            } else if nodes < replicas {
                 replicas = DEFAULT_REPLICAS;
             }
         }
-        let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
-        if !self.is_clustered() || replicas == record.config.num_replicas.max(1) || nodes() < replicas {
+        if !self.is_clustered() || replicas == record.config.num_replicas.max(1) || nodes < replicas {
             return Ok(());
         }
         let mut config = StreamConfig::clone(&record.config);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use mainstem_raft::{Groups, RejoinPeers};
 use mainstem_storage::{Durability, GroupId, Liveness, LogStore, StateStore, StorageError};
-use mainstem_transport::{Service, Transport};
+use mainstem_transport::{Service, Transport, node_names};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -146,6 +146,12 @@ impl Streams {
         }
         let meta = MetaMachine::open(GroupId(replica::META), Arc::clone(&state))?;
         if let Some(cluster) = &cluster {
+            // A member that is down cannot introduce itself.
+            meta.with_members(|members| {
+                for node in members.nodes() {
+                    node_names::record(node.id, &node.name, node_names::Source::Membership);
+                }
+            });
             // Reject removed and outdated nodes before they can reach any group.
             cluster
                 .transport
@@ -213,11 +219,13 @@ impl Streams {
             cleaner: Mutex::default(),
         });
         Backups::serve_backups(&streams);
+        Controller::serve_progress(&streams);
         let format_version = streams.load_format_version();
         if format_version > crate::FORMAT_VERSION {
             streams.meta_group.shutdown().await;
             return Err(StartError::NewerFormat(format_version));
         }
+        streams.watch_clock().await;
         match cluster {
             None => streams.start_standalone().await?,
             Some(cluster) => streams.start_clustered(cluster, is_announced).await,
@@ -353,6 +361,7 @@ impl Streams {
             Some(bootstrap) => opening.join(raft_machine, bootstrap).await?,
         };
         machine.with(|view| self.registry.record_usage(view));
+        crate::trusted_time::record_stored(machine.with(|view| view.last_timestamp_ns()));
         let counters = crate::proposer::Counters {
             machine: Arc::clone(&machine),
             readers: self.readers.clone(),

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::replace::{is_same_host, successor};
 use crate::meta::{GroupRecord, Members, NodeRecord, NodeState};
 use crate::peers::LeaderReport;
 
@@ -41,7 +42,7 @@ pub(crate) struct Rebalancer<'a> {
 }
 
 impl Rebalancer<'_> {
-    /// Plans the urgent changes, for all groups at once: drops permanently removed members, and adds replacements where nodes
+    /// Plans the urgent changes, for all groups at once: drops removed and replaced members, and adds replacements where nodes
     /// are available.
     pub(crate) fn plan_repairs(&self) -> Vec<GroupChange> {
         let mut loads = self.replica_counts();
@@ -56,8 +57,13 @@ impl Rebalancer<'_> {
     }
 
     fn plan_repair(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
+        if self.is_abandoned(group) {
+            return Some(GroupChange::Remove { group: group.id });
+        }
+        // A group without a quorum keeps a replaced node, which may return with its replica.
+        let stays = |id: u64| self.members.is_member(id) && !(self.is_replaced(id) && self.has_quorum(group));
         let (mut to, removed): (BTreeSet<u64>, BTreeSet<u64>) =
-            group.members.iter().partition(|id| self.members.is_member(**id));
+            group.members.iter().partition(|id| stays(**id));
         if removed.is_empty() && to.len() >= group.replicas {
             return None;
         }
@@ -82,6 +88,29 @@ impl Rebalancer<'_> {
         (to != group.members).then_some(GroupChange::Members { group: group.id, to })
     }
 
+    /// Whether an empty single-replica group has no leader because a departing node is offline: its member, or the one that it
+    /// was moving off.
+    fn is_abandoned(&self, group: &GroupRecord) -> bool {
+        let is_missing = |id: &u64| !self.members.is_active(*id) && !self.connected.contains(id);
+        group.replicas == 1
+            && !self.used_groups.contains(&group.id)
+            && !self.reports.contains_key(&group.id)
+            && group.members.union(&group.initial_voters).any(is_missing)
+    }
+
+    /// Whether the node is departing, and another has taken its name and address.
+    fn is_replaced(&self, id: u64) -> bool {
+        !self.members.is_active(id)
+            && successor(self.members, id, |id| self.connected.contains(&id)).is_some()
+    }
+
+    /// Whether the group has a leader, and most of its voters are connected. A leader notices a lost quorum only later.
+    fn has_quorum(&self, group: &GroupRecord) -> bool {
+        self.reports.get(&group.id).is_some_and(|report| {
+            report.voters.intersection(self.connected).count() * 2 > report.voters.len()
+        })
+    }
+
     /// Plans the next move of a group off a draining or leaving node, if one is possible now.
     pub(crate) fn next_departure(&self) -> Option<GroupChange> {
         if self.moving_count() >= MAX_CONCURRENT_REASSIGNMENTS {
@@ -89,7 +118,8 @@ impl Rebalancer<'_> {
         }
         let loads = self.replica_counts();
         let groups = self.members.groups();
-        groups.filter(|group| self.is_settled(group)).find_map(|group| {
+        let can_depart = |group: &&Arc<GroupRecord>| self.is_settled(group) && self.has_quorum(group);
+        groups.filter(can_depart).find_map(|group| {
             let is_departing = |id: &&u64| self.members.is_member(**id) && !self.members.is_active(**id);
             let leaving = *group.members.iter().find(is_departing)?;
             self.plan_departure(group, leaving, self.members.state(leaving), &loads)
@@ -236,8 +266,7 @@ impl Rebalancer<'_> {
             .active()
             .filter(|node| self.connected.contains(&node.id) && !members.contains(&node.id));
         let rank = |node: &&Arc<NodeRecord>| {
-            let is_replacement = leaving
-                .is_some_and(|leaving| (&leaving.name, &leaving.address) == (&node.name, &node.address));
+            let is_replacement = leaving.is_some_and(|leaving| is_same_host(leaving, node));
             let tags = leaving.map_or(0, |leaving| {
                 leaving.tags.iter().filter(|tag| node.tags.contains(tag)).count()
             });

@@ -283,6 +283,59 @@ fn rebalancing_assigns_replicas_to_a_new_node() {
 }
 
 #[test]
+fn offline_leaving_node_loses_all_replicas_but_those_that_only_it_has() {
+    let mut cluster = Cluster::new(4);
+    let is_own = |group: &&Arc<GroupRecord>| group.members == [2].into();
+    let own: Vec<u32> = cluster
+        .members
+        .groups()
+        .filter(is_own)
+        .map(|group| group.id)
+        .collect();
+    cluster.used.retain(|group| !own[1..].contains(group));
+    cluster.members.set_state(2, NodeState::Leaving);
+    cluster.connected.remove(&2);
+    // This one had begun to move.
+    cluster.apply(GroupChange::Members {
+        group: own[1],
+        to: [1].into(),
+    });
+    cluster.converge();
+    cluster.run(false);
+    assert!(cluster.members.group(own[1]).is_none());
+    assert_eq!(cluster.replicas_of(2), 1);
+    assert_eq!(cluster.members.group(own[0]).unwrap().members, [2].into());
+}
+
+#[test]
+fn replaced_node_stays_in_the_groups_that_need_it() {
+    let mut cluster = Cluster::new(3);
+    let pair = cluster.members.next_group();
+    cluster
+        .members
+        .put_group(GroupRecord::new(pair, Durability::Synced, [1, 3].into()));
+    cluster.used.insert(pair);
+    cluster.converge();
+    // The pair's leader has not noticed yet that node 3 is down.
+    cluster.connected = [1, 2, 9].into();
+    cluster.members.put_node(NodeRecord {
+        id: 9,
+        name: "n3".into(),
+        ..NodeRecord::default()
+    });
+    cluster.members.set_state(3, NodeState::Draining);
+    for change in cluster.rebalancer().plan_repairs() {
+        cluster.apply(change);
+    }
+    for group in cluster.members.groups() {
+        assert_eq!(group.members.contains(&9), group.replicas == 3, "{group:?}");
+    }
+    cluster.converge();
+    cluster.run(false);
+    assert_eq!(cluster.members.group(pair).unwrap().members, [1, 3].into());
+}
+
+#[test]
 fn memory_groups_leave_a_draining_node() {
     let mut cluster = Cluster::new(2);
     cluster.members.set_state(1, NodeState::Draining);

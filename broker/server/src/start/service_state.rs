@@ -1,0 +1,108 @@
+//! Takes a running node out of service when it is removed from its cluster or enters maintenance, and returns it to service.
+//!
+//! Out of service, it is not ready, is not advertised, and has no clients. Operators keep the system account, the console and
+//! the monitoring port.
+
+use front_nats::Front;
+use mainstem_config::options::Options;
+use mainstem_streams::ServiceState;
+use tokio::sync::watch;
+
+use super::data_dir::removed;
+use super::fronts::Frontends;
+use super::streams::{RunningStreams, store_dir};
+use super::{Broker, bridges};
+
+/// Keeps a node that an earlier run found removed from ever admitting a client. Call it before the ports open.
+pub(super) fn restore_removal(
+    options: &Options,
+    running: &RunningStreams,
+    (front, frontends): (&Front, &Frontends),
+) {
+    let streams = &running.streams;
+    if streams.is_clustered() && removed::is_recorded(&store_dir(options), streams.node_id()) {
+        streams.controller().mark_removed();
+        set_refusing(front, frontends, true);
+    }
+}
+
+fn set_refusing(front: &Front, frontends: &Frontends, is_refusing: bool) {
+    front.set_out_of_service(is_refusing);
+    frontends.set_refusing(is_refusing);
+}
+
+/// The service states of a node, beginning with the current one.
+pub(super) struct ServiceStates(Option<watch::Receiver<ServiceState>>);
+
+impl ServiceStates {
+    pub(super) fn of(running: Option<&RunningStreams>) -> Self {
+        Self(running.map(|running| {
+            let mut states = running.streams.controller().service_state();
+            states.mark_changed();
+            states
+        }))
+    }
+
+    /// Waits for the next state, which a node without streams never has. Cancel safe.
+    pub(super) async fn next(&mut self) -> ServiceState {
+        if let Some(states) = &mut self.0
+            && states.changed().await.is_ok()
+        {
+            return *states.borrow_and_update();
+        }
+        std::future::pending().await
+    }
+}
+
+impl Broker {
+    pub(super) fn is_in_service(&self) -> bool {
+        !self.serving.front.is_out_of_service()
+    }
+
+    pub(super) async fn apply_service_state(&mut self, state: ServiceState) {
+        match state {
+            ServiceState::InService if self.is_in_service() => {}
+            ServiceState::InService => self.return_to_service().await,
+            ServiceState::Maintenance => self.leave_service("this node is in maintenance").await,
+            ServiceState::Removed => {
+                self.leave_service("this node was removed from the cluster").await;
+                if let Some(cluster) = &self.cluster {
+                    cluster.isolate();
+                    record_removal(&self.options, cluster.identity.node_id).await;
+                }
+            }
+        }
+    }
+
+    async fn leave_service(&mut self, reason: &'static str) {
+        tracing::warn!("disconnecting all clients and refusing new ones: {reason}");
+        self.readiness.set_out_of_service(Some(reason));
+        set_refusing(&self.serving.front, &self.frontends, true);
+        if let Some(cluster) = &self.cluster {
+            cluster.withdraw_urls();
+        }
+        self.stop_fixtures().await;
+        self.bridges.stop().await;
+        tokio::join!(self.frontends.release_clients(), self.serving.release_clients());
+    }
+
+    async fn return_to_service(&mut self) {
+        tracing::info!("this node accepts clients again");
+        set_refusing(&self.serving.front, &self.frontends, false);
+        self.readiness.set_out_of_service(None);
+        if let Some(cluster) = &self.cluster {
+            cluster.advertise_urls(&self.serving.front);
+        }
+        bridges::apply_config(&self.bridges, &self.options).await;
+        self.update_fixtures().await;
+    }
+}
+
+async fn record_removal(options: &Options, node_id: u64) {
+    let dir = store_dir(options);
+    #[allow(clippy::disallowed_methods, reason = "once in a run")]
+    let written = tokio::task::spawn_blocking(move || removed::record(&dir, node_id)).await;
+    if let Err(error) = written.unwrap_or_else(|panic| Err(std::io::Error::other(panic))) {
+        tracing::warn!("cannot record the removal in the data directory: {error}");
+    }
+}
