@@ -2,12 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use mainstem_storage::{Batch, Durability, GroupId, Pin, StateStore, StorageError};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::codec::{self, Applied};
 use crate::flusher::Flusher;
@@ -18,6 +20,10 @@ use crate::machine::{Machine, Reply};
 use crate::shared::Shared;
 use crate::snapshot::{self, SnapshotView};
 use crate::types::{Data, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
+use crate::watchdog::{Watch, Watchdog};
+
+/// Applied bytes between the snapshots of an in-memory group. Until its entries are purged, even dead ones occupy memory.
+const MEMORY_SNAPSHOT_BYTES: u64 = 16 << 20;
 
 /// Applies committed entries to the state machine.
 pub struct Applier {
@@ -33,9 +39,12 @@ pub struct Applier {
     applied: Applied,
     /// The last entry covered by a checkpoint.
     checkpointed: Option<LogId>,
+    checkpointed_at: Instant,
     /// Bytes applied since the last snapshot request.
     bytes_since_snapshot: u64,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
+    /// `None` while the log is replayed outside Raft.
+    watch: Option<Arc<Watch>>,
 }
 
 /// A group's rows at one log index. The entries that they refer to stay readable until it is dropped.
@@ -106,10 +115,24 @@ impl Applier {
             options,
             shared,
             checkpointed: applied.last,
+            checkpointed_at: Instant::now(),
             applied,
             bytes_since_snapshot: 0,
             snapshot: Arc::new(Mutex::new(snapshot)),
+            watch: None,
         })
+    }
+
+    /// Has `watchdog` report when this applier makes no progress.
+    pub fn watched_by(mut self, watchdog: &Watchdog) -> Applier {
+        self.watch = Some(watchdog.watch(self.group, &self.shared));
+        self
+    }
+
+    fn set_installing(&self, is_installing: bool) {
+        if let Some(watch) = &self.watch {
+            watch.set_installing(is_installing);
+        }
     }
 
     pub fn apply_entry(&mut self, entry: Entry) -> Result<Reply, StorageError> {
@@ -145,16 +168,27 @@ impl Applier {
         self.applied.last
     }
 
+    /// Whether the last checkpoint is old, and a new one would not wait for the disk. Under a light load, dirty rows and those
+    /// of removed subjects would otherwise collect in memory for hours.
+    fn is_checkpoint_stale(&self) -> bool {
+        const MAX_AGE: Duration = Duration::from_secs(60);
+        if self.checkpointed_at.elapsed() < MAX_AGE {
+            return false;
+        }
+        let store = self.log.store();
+        store.durable(self.group) >= self.applied.last.next_index() && !store.free_space().is_low()
+    }
+
     pub async fn checkpoint_if_due(&mut self) -> Result<(), StorageError> {
-        if self.machine.dirty_bytes() >= self.options.dirty_bytes {
+        if self.machine.dirty_bytes() >= self.options.dirty_bytes || self.is_checkpoint_stale() {
             self.checkpoint().await?;
         }
-        if self.bytes_since_snapshot
-            >= self
-                .options
-                .snapshot_bytes
-                .min(lag::purge_threshold(&*self.log.store()))
-        {
+        let max_bytes = if self.durability == Durability::Memory {
+            MEMORY_SNAPSHOT_BYTES
+        } else {
+            lag::purge_threshold(&*self.log.store())
+        };
+        if self.bytes_since_snapshot >= self.options.snapshot_bytes.min(max_bytes) {
             self.bytes_since_snapshot = 0;
             self.shared.snapshot_due.notify_one();
         }
@@ -184,7 +218,13 @@ impl Applier {
         checkpointed.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))?;
         self.machine.written();
         self.checkpointed = Some(last);
+        self.checkpointed_at = Instant::now();
         Ok(())
+    }
+
+    /// Whether the last applied membership has `node` as its only voter.
+    pub fn has_sole_voter(&self, node: u64) -> bool {
+        self.applied.membership.membership().voter_ids().eq([node])
     }
 
     /// Takes a point-in-time view of the state, to send to another replica as a snapshot.
@@ -301,7 +341,9 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> Result<(), io::Error> {
+        self.set_installing(true);
         let replaced = self.install_staged(meta.last_log_id).await;
+        self.set_installing(false);
         replaced.map_err(|error| self.shared.fail(error))?;
         tracing::info!(group = self.group.0, "snapshot installed");
         Ok(())

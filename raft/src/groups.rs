@@ -28,6 +28,7 @@ use crate::runtime;
 use crate::shared::Shared;
 use crate::snapshot::{self, RateLimiter, SnapshotReceiver};
 use crate::types::{NodeId, Raft, Types};
+use crate::watchdog::Watchdog;
 
 /// Heartbeat interval in milliseconds. Timer alignment rounds it up to two steps, or 120 ms.
 const HEARTBEAT_MS: u64 = 110;
@@ -80,6 +81,7 @@ pub struct Groups {
     pub(crate) state: Arc<dyn StateStore>,
     flusher: Flusher,
     options: Options,
+    watchdog: Watchdog,
     /// `None` on a standalone node.
     pub(crate) network: Option<Arc<Network>>,
 }
@@ -94,6 +96,8 @@ impl Groups {
         transport: Option<Arc<Transport>>,
     ) -> Result<Arc<Groups>, StorageError> {
         let flusher = Flusher::new(state.clone());
+        let watchdog = Watchdog::start()
+            .map_err(|error| StorageError::Io(format!("cannot start the watchdog thread: {error}")))?;
         let network = transport.map(|transport| {
             let network = Network::new(
                 transport.clone(),
@@ -109,6 +113,7 @@ impl Groups {
             state,
             flusher,
             options,
+            watchdog,
             network,
         }))
     }
@@ -143,6 +148,11 @@ impl Groups {
         machine: Arc<dyn Machine>,
     ) -> Result<Arc<Group>, StartError> {
         self.open(id, durability)?.start(machine).await
+    }
+
+    /// Returns the groups that have committed entries and have applied none for seconds. It never waits for them.
+    pub fn apply_stalled(&self) -> Vec<GroupId> {
+        self.watchdog.stalled_groups()
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -327,7 +337,8 @@ impl PreparedGroup {
             self.applier.apply_entry(entry)?;
             tokio::task::consume_budget().await;
         }
-        let group = Group::read_only(self.id, self.groups.log.clone(), self.shared);
+        let is_sole_voter = self.applier.has_sole_voter(self.groups.options.node_id);
+        let group = Group::read_only(self.id, self.groups.log.clone(), self.shared, is_sole_voter);
         Ok(Arc::new(group))
     }
 
@@ -339,7 +350,8 @@ impl PreparedGroup {
             group: self.id,
         };
         let seed = self.groups.options.seed.unwrap_or_else(runtime::entropy);
-        let starting = start_raft(node_id, config, network.clone(), self.log, self.applier);
+        let applier = self.applier.watched_by(&self.groups.watchdog);
+        let starting = start_raft(node_id, config, network.clone(), self.log, applier);
         let raft = runtime::with_seed(seed ^ (node_id << 32) ^ u64::from(self.id.0), starting).await;
         let raft = raft.map_err(|error| StartError::Raft {
             group: self.id.0,

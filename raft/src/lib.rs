@@ -12,6 +12,7 @@ mod bootstrap;
 mod coalesce;
 mod codec;
 mod disk_full;
+mod eligibility;
 mod enqueue;
 mod error;
 mod flusher;
@@ -42,6 +43,7 @@ mod snapshot;
 mod stall;
 mod suppression;
 mod types;
+mod watchdog;
 mod window;
 mod wire;
 
@@ -49,6 +51,7 @@ use async_recursion::async_recursion as boxed;
 
 pub use apply::Export;
 pub use codec::{TRAILER_BYTES, payload, replace_payload};
+pub use eligibility::Eligibility;
 pub use error::{ProposeError, StartError};
 pub use group::{Group, GroupMetrics};
 pub use groups::{Groups, Options, PendingGroup};

@@ -1,6 +1,7 @@
 //! State shared between the components of one group.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 
 use mainstem_storage::{GroupId, StorageError};
@@ -23,6 +24,8 @@ pub struct Shared {
     applied_changed: Notify,
     /// Next entry to commit.
     committed: AtomicU64,
+    /// Wakes the watchdog.
+    commit_signal: OnceLock<SyncSender<()>>,
     /// The retention floor: the first index retained for other replicas.
     retention_floor: AtomicU64,
     /// The index below which openraft has been asked to purge.
@@ -33,6 +36,8 @@ pub struct Shared {
     pub superseded_by: AtomicU64,
     /// The first index of the append that was last deferred for lack of space.
     pub deferred_index: AtomicU64,
+    /// Progress of the snapshot that this node is sending.
+    pub snapshot_sent_bytes: AtomicU64,
     /// Log retention for followers, used while this node is the leader.
     pub followers: FollowerRetention,
     pub quiescence: Quiescence,
@@ -52,11 +57,13 @@ impl Shared {
             applied: AtomicU64::new(0),
             applied_changed: Notify::new(),
             committed: AtomicU64::new(0),
+            commit_signal: OnceLock::new(),
             retention_floor: AtomicU64::new(0),
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
             superseded_by: AtomicU64::new(0),
             deferred_index: AtomicU64::new(0),
+            snapshot_sent_bytes: AtomicU64::new(0),
             followers: FollowerRetention::default(),
             quiescence: Quiescence::default(),
             read_ahead: ReadAhead::default(),
@@ -103,6 +110,14 @@ impl Shared {
 
     pub fn set_committed(&self, next: u64) {
         self.committed.store(next, Ordering::Release);
+        if let Some(signal) = self.commit_signal.get() {
+            // A full channel already holds a signal.
+            let _ = signal.try_send(());
+        }
+    }
+
+    pub fn signal_commits(&self, signal: SyncSender<()>) {
+        self.commit_signal.get_or_init(|| signal);
     }
 
     pub fn committed(&self) -> u64 {

@@ -4,11 +4,13 @@
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -34,4 +36,25 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
         time->tv_sec += *skew;
     return result;
+}
+
+int gettimeofday(struct timeval *time, void *zone) {
+    struct timespec now;
+    int result = clock_gettime(CLOCK_REALTIME, &now);
+    time->tv_sec = now.tv_sec;
+    time->tv_usec = now.tv_nsec / 1000;
+    return result;
+}
+
+/* The kernel compares a deadline with the real clock, so the offset is taken out again. Otherwise RocksDB's timers would spin. */
+int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    static int (*wait)(pthread_cond_t *, pthread_mutex_t *, const struct timespec *);
+    /* Before glibc 2.36, dlsym finds an obsolete version on x86-64. */
+    if (!wait && !(wait = dlvsym(RTLD_NEXT, "pthread_cond_timedwait", "GLIBC_2.3.2")))
+        wait = dlsym(RTLD_NEXT, "pthread_cond_timedwait");
+    struct timespec unshifted = *deadline;
+    /* A deadline on the monotonic clock counts from the boot, and is far smaller. */
+    if (skew && unshifted.tv_sec > 1000000000)
+        unshifted.tv_sec -= *skew;
+    return wait(condition, mutex, &unshifted);
 }

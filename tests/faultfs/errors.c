@@ -4,7 +4,8 @@
  *
  * ERRORS_ROOT   folder whose files are meant; an absolute path
  * ERRORS_ORDER  a file with `<deeds> <errno> <part of the path>`, such as `read 5 .sst`. Deeds are letters:
- *               r reads, w writes and takes room, s syncs, m makes a file that is not there, o opens one that is
+ *               r reads, w writes and takes room, s syncs, m makes a file that is not there, o opens one that is.
+ *               With errno -1 the call hangs until the order is gone, and then takes place
  *
  * Direct system calls, stdio and mappings are not seen.
  */
@@ -42,6 +43,8 @@ static int ordered(char deed, const char *path) {
 
 static int fails(char deed, const char *path) {
     int before = errno, error = ordered(deed, path);
+    for (; error == -1; error = ordered(deed, path))
+        usleep(50000);
     errno = error ? error : before;
     return error;
 }

@@ -1,4 +1,4 @@
-//! Three-node test clusters with limited resources: bandwidth-limited links or small disks.
+//! Three-node test clusters whose environment a test controls: bandwidth-limited links, small disks or wall clocks.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::node::{Node, node_config};
 use super::{Cluster, free_ports, routes};
 use crate::binaries;
+use crate::faultfs::WallClock;
 use crate::jetstream::Api;
 use crate::link::Link;
 use crate::mount::Mount;
@@ -45,19 +46,63 @@ impl Cluster {
         mib: u64,
         test: impl AsyncFnOnce(&mut Self, &[Mount]) -> Result<()>,
     ) -> Result<()> {
+        Self::run_on_disks_with(mib, "", test).await
+    }
+
+    /// Like [`Cluster::run_on_disks`], with `config` added to each node's configuration.
+    ///
+    /// # Errors
+    /// As for [`Cluster::run_on_disks`].
+    pub async fn run_on_disks_with(
+        mib: u64,
+        config: &str,
+        test: impl AsyncFnOnce(&mut Self, &[Mount]) -> Result<()>,
+    ) -> Result<()> {
         let ports = free_ports(3)?;
         let mut cluster = Self::empty(&binaries::broker()?, routes(&ports), "", "");
         let mut disks = Vec::new();
         for (number, port) in ports.into_iter().enumerate() {
             let launch = Launch::jetstream(
                 &cluster.program,
-                &node_config(number, port, &cluster.routes, "", ""),
+                &node_config(number, port, &cluster.routes, "", config),
             )?;
             disks.push(Mount::new(launch.dir(), mib)?);
             cluster.nodes.push(Node::new(launch.start()?, port));
         }
         cluster = cluster.into_ready().await?;
         test(&mut cluster, &disks)
+            .await
+            .map_err(|error| cluster.attach_logs(error))
+    }
+
+    /// Like [`Cluster::run`], with a wall clock for each node.
+    ///
+    /// # Errors
+    /// Startup or the test fails.
+    pub async fn run_on_clocks(test: impl AsyncFnOnce(&mut Self, &[WallClock]) -> Result<()>) -> Result<()> {
+        Self::run_on_clocks_with("", test).await
+    }
+
+    /// Like [`Cluster::run_on_clocks`], with `config` added to each node's configuration.
+    ///
+    /// # Errors
+    /// Startup or the test fails.
+    pub async fn run_on_clocks_with(
+        config: &str,
+        test: impl AsyncFnOnce(&mut Self, &[WallClock]) -> Result<()>,
+    ) -> Result<()> {
+        let ports = free_ports(3)?;
+        let mut cluster = Self::empty(&binaries::broker()?, routes(&ports), "", config);
+        let mut clocks = Vec::new();
+        for (number, port) in ports.into_iter().enumerate() {
+            let config = node_config(number, port, &cluster.routes, "", config);
+            let clock = WallClock::new()?;
+            let launch = clock.attach(Launch::jetstream(&cluster.program, &config)?)?;
+            cluster.nodes.push(Node::new(launch.start()?, port));
+            clocks.push(clock);
+        }
+        cluster = cluster.into_ready().await?;
+        test(&mut cluster, &clocks)
             .await
             .map_err(|error| cluster.attach_logs(error))
     }

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 use super::preload_library;
 use crate::binaries;
 use crate::process::Timed as _;
+use crate::server::Launch;
 
 /// Controls I/O error injection for a broker process. Dropping it removes the rule file.
 #[derive(Debug)]
@@ -46,17 +47,37 @@ impl ErrorInjector {
         Ok(program)
     }
 
+    /// Enables error injection in the process of `launch`.
+    ///
+    /// # Errors
+    /// The C compiler is missing or fails.
+    pub fn attach(&self, launch: Launch) -> Result<Launch> {
+        Ok(launch
+            .env("LD_PRELOAD", preload_library("errors")?)
+            .env("ERRORS_ROOT", "/")
+            .env("ERRORS_ORDER", self.rule_file()))
+    }
+
     /// Makes `operations` fail with `error` on files whose path contains `part`: `r` read, `w` write, `s` sync, `m` create, `o`
     /// open.
     ///
     /// # Errors
     /// The rule file cannot be written.
     pub fn inject(&self, operations: &str, error: Errno, part: &Path) -> Result<()> {
+        self.write_rule(operations, error.raw_os_error(), part)
+    }
+
+    /// Like [`ErrorInjector::inject`], but the operations hang until [`ErrorInjector::clear`], and then succeed.
+    ///
+    /// # Errors
+    /// The rule file cannot be written.
+    pub fn hang(&self, operations: &str, part: &Path) -> Result<()> {
+        self.write_rule(operations, -1, part)
+    }
+
+    fn write_rule(&self, operations: &str, errno: i32, part: &Path) -> Result<()> {
         let new = self.rule_file().with_extension("new");
-        std::fs::write(
-            &new,
-            format!("{operations} {} {}", error.raw_os_error(), part.display()),
-        )?;
+        std::fs::write(&new, format!("{operations} {errno} {}", part.display()))?;
         Ok(std::fs::rename(new, self.rule_file())?)
     }
 

@@ -3,6 +3,7 @@
 //! `faultfs/faultfs.c` is preloaded into the process and keeps an undo log. After the process is killed,
 //! [`PowerFailureSimulator::simulate_failure`] rolls back the changes that a real power failure could have lost.
 
+mod clock;
 mod errors;
 mod journal;
 mod undo;
@@ -15,6 +16,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::Timed as _;
 use crate::random::Random;
+pub use clock::WallClock;
 pub use errors::ErrorInjector;
 pub use undo::{Loss, LossStats};
 

@@ -15,6 +15,7 @@ mod index;
 pub mod limits;
 mod listener;
 pub mod metrics;
+mod offload;
 pub mod process;
 mod registry;
 mod reply;

@@ -32,6 +32,9 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an endpoint's handler and, separately, for waiting for a request slot.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time limit for a metric source, after which the scrape omits it. Prometheus gives up after 10 s by default.
+pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// Age at which a connection is closed, after any response in progress.
 pub const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 

@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use crate::index;
 use crate::limits::{CHUNK_BYTES, MAX_REQUESTS, REQUEST_TIMEOUT};
-use crate::registry::{Handler, Registry, RequestCounts};
+use crate::offload::Offload;
+use crate::registry::{Handler, Registry, RequestCounts, handler};
 use crate::reply::Reply;
 use crate::request::{Query, Request};
 
@@ -80,7 +81,12 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
     for (route, (path, handler)) in routes {
         let endpoint = Endpoint {
             path,
-            handler,
+            // A scrape offloads each of its sources.
+            handler: if PROBE_PATHS.contains(&path) || path == METRICS {
+                handler
+            } else {
+                offloaded(handler)
+            },
             counts: registry.request_counts(),
             permits: if PROBE_PATHS.contains(&path) {
                 Arc::new(Semaphore::new(MAX_REQUESTS))
@@ -94,6 +100,19 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
         );
     }
     router.fallback(refuse)
+}
+
+/// Wraps a handler so that it delays no other path if it blocks.
+fn offloaded(respond: Handler) -> Handler {
+    let offload = Arc::new(Offload::new(MAX_REQUESTS));
+    handler(move |request| {
+        let offload = Arc::clone(&offload);
+        let respond = Arc::clone(&respond);
+        async move {
+            let reply = offload.run(async move { respond(request).await }).await;
+            reply.unwrap_or_else(|| Reply::error(500, "the request failed\n"))
+        }
+    })
 }
 
 async fn handle_request(

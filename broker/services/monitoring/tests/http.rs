@@ -324,6 +324,46 @@ async fn a_slow_reader_is_disconnected_and_frees_its_permit() {
     assert!(get(addr, "/healthz").await.0.starts_with("http/1.1 200"));
 }
 
+#[tokio::test]
+async fn a_blocked_endpoint_delays_no_other() {
+    let mut registry = registry();
+    let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+    let released = parking_lot::Mutex::new(released);
+    let blocks = Arc::new(Notify::new());
+    let entered = Arc::clone(&blocks);
+    registry.route(
+        "/block",
+        handler(move |_| {
+            entered.notify_one();
+            released.lock().recv_timeout(6 * limits::REQUEST_TIMEOUT).unwrap();
+            async { Reply::healthy() }
+        }),
+    );
+    let (_serving, addr) = start(ephemeral_port_config(), registry).await;
+    let _blocked = tokio::spawn(get(addr, "/block"));
+    blocks.notified().await;
+    for path in ["/healthz", "/metrics", "/varz"] {
+        assert!(get(addr, path).await.0.starts_with("http/1.1 200"), "{path}");
+    }
+    release.send(()).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scrape_omits_and_counts_a_source_that_does_not_answer() {
+    struct Silent;
+    impl MetricSource for Silent {
+        fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+            Box::pin(pending())
+        }
+    }
+    let mut registry = registry();
+    registry.add_metric_source(Arc::new(Silent));
+    let (_serving, addr) = start(ephemeral_port_config(), registry).await;
+    let (_, text) = get(addr, "/metrics").await;
+    assert!(text.contains("mainstem_metrics_left_out_sources 1\n"), "{text}");
+    assert!(text.contains("mainstem_connections{"), "{text}");
+}
+
 async fn assert_closed(mut stream: TcpStream) {
     let mut rest = Vec::new();
     // Either a close or a reset ends the read.

@@ -1,5 +1,7 @@
 //! Starts the monitoring port, with the routes and metrics of all components.
 
+mod apply_stalls;
+pub(super) mod limits;
 pub(super) mod readiness;
 mod store_metrics;
 pub(super) mod traffic_metrics;
@@ -50,6 +52,11 @@ pub(super) async fn start(
         revision: String::new(),
     }));
     front_nats::monitor::register(&mut registry, &source);
+    apply_stalls::register(&mut registry, streams);
+    registry.add_metric_source(Arc::new(limits::LimitMetrics {
+        node: Arc::clone(&front.node),
+        streams: streams.clone(),
+    }));
     front_jetstream::register(&mut registry, &front.jetstream_context);
     frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);

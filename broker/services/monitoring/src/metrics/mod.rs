@@ -7,8 +7,11 @@ mod encode;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use tokio::time::timeout;
+
 use crate::BoxFuture;
-use crate::limits::MAX_SAMPLES;
+use crate::limits::{MAX_SAMPLES, SOURCE_TIMEOUT};
+use crate::offload::Offload;
 use crate::process;
 use crate::registry::{Handler, handler};
 use crate::reply::Reply;
@@ -136,24 +139,54 @@ impl From<Histogram> for Value {
     }
 }
 
-pub(crate) fn endpoint(sources: Vec<Arc<dyn MetricSource>>) -> Handler {
-    let sources = Arc::new(sources);
-    handler(move |_| scrape(Arc::clone(&sources)))
+/// A source that one scrape at a time collects.
+struct Source {
+    metrics: Arc<dyn MetricSource>,
+    offload: Offload,
 }
 
-async fn scrape(sources: Arc<Vec<Arc<dyn MetricSource>>>) -> Reply {
+impl Source {
+    /// Returns `None` if the source does not answer in time, as when it waits for a stalled Raft group.
+    async fn collect(self: Arc<Self>) -> Option<Vec<Family>> {
+        let metrics = Arc::clone(&self.metrics);
+        let collecting = self.offload.run(async move { metrics.collect().await });
+        timeout(SOURCE_TIMEOUT, collecting).await.ok()?
+    }
+}
+
+pub(crate) fn endpoint(sources: Vec<Arc<dyn MetricSource>>) -> Handler {
+    let sources = sources.into_iter().map(|metrics| Source {
+        metrics,
+        offload: Offload::new(1),
+    });
+    let sources: Vec<_> = sources.map(Arc::new).collect();
+    handler(move |_| scrape(sources.clone()))
+}
+
+async fn scrape(sources: Vec<Arc<Source>>) -> Reply {
     let mut families = process::families();
-    for source in sources.iter() {
-        families.extend(source.collect().await);
+    let spawn = |source: Arc<Source>| tokio::spawn(source.collect());
+    let tasks: Vec<_> = sources.into_iter().map(spawn).collect();
+    let mut left_out_sources = 0_u64;
+    for task in tasks {
+        match task.await {
+            Ok(Some(collected)) => families.extend(collected),
+            Ok(None) | Err(_) => left_out_sources += 1,
+        }
     }
     let left_out = truncate(&mut families, MAX_SAMPLES);
-    families.push(
+    families.extend([
         Family::gauge(
             "mainstem_metrics_left_out_samples",
             "Samples omitted because the scrape exceeded the sample limit.",
         )
         .with(&[], left_out),
-    );
+        Family::gauge(
+            "mainstem_metrics_left_out_sources",
+            "Components whose metrics are omitted because they did not answer in time.",
+        )
+        .with(&[], left_out_sources),
+    ]);
     Reply::Text {
         content_type: encode::CONTENT_TYPE,
         body: encode(families),

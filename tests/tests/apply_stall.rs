@@ -1,0 +1,66 @@
+//! A Raft group whose apply hangs, holding its thread and its state machine's lock.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::faultfs::ErrorInjector;
+use mainstem_tests::http::Client;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::server::{Launch, Signal};
+use mainstem_tests::{binaries, watch};
+use serde_json::json;
+
+/// Enough that a start does not read all their rows into the cache.
+const SUBJECTS: u64 = 3000;
+
+#[tokio::test]
+async fn a_group_that_applies_nothing_is_reported_and_the_probes_pass() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    let config = "data_dir: store\nlimits: {stream_threads: 1, stream_groups: 1}";
+    let launch = errors.attach(Launch::serve(&binaries::broker()?, config)?)?;
+    let mut server = launch.start()?;
+    let mut api = Api::open(&server).await?;
+    api.stream("s", json!({"max_msgs_per_subject": 1})).await?;
+    for number in 0..SUBJECTS {
+        api.send(&format!("s.{number}"), "old").await?;
+    }
+    api.until_state("s", |state| state["messages"] == SUBJECTS)
+        .await?;
+    // After a restart, apply has to read from disk which message a new one replaces.
+    server.restart(Signal::TERM)?;
+    let mut api = Api::open(&server).await?;
+    let console = Client::for_api(&server, "console")?;
+    errors.hang("r", Path::new(".sst"))?;
+    let reply = api
+        .send_request(&format!("s.{}", SUBJECTS / 2), &[], b"new")
+        .await?;
+
+    server.await_log("Raft group has applied nothing for 5 s")?;
+    let health = watch::get_text(&server, "/healthz").err();
+    let health = health.context("the node is healthy")?.to_string();
+    ensure!(
+        health.contains("503") && health.contains("is not applying"),
+        "{health}"
+    );
+    let metrics = watch::get_text(&server, "/metrics")?;
+    ensure!(
+        metrics.contains("\nmainstem_raft_apply_stalled_groups 1\n"),
+        "{metrics}"
+    );
+    for probe in [
+        "/livez",
+        "/readyz",
+        "/healthz?js-server-only=true",
+        "/healthz?js-enabled-only=true",
+    ] {
+        watch::get_text(&server, probe)?;
+    }
+    let overview = console.get("/api/v1/overview")?.ok()?;
+    ensure!(overview["alarms"][0]["kind"] == "apply_stalled", "{overview}");
+
+    errors.clear()?;
+    ensure!(api.await_response(&reply).await?.json()?["seq"] == SUBJECTS + 1);
+    server.await_log("Raft group applies entries again")?;
+    watch::get_text(&server, "/healthz")?;
+    watch::until_metric(&server, "mainstem_raft_apply_stalled_groups 0").await
+}
