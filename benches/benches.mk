@@ -30,6 +30,13 @@ bench-jetstream-features: build $(NATS_SERVER) ## measure atomic batches, mirror
 	@.ci/need python3
 	python3 -B benches/jetstream_features bin/nats-server $(NATS_SERVER) $(ARGS)
 
+MESSAGES ?= 10000000
+
+.PHONY: bench-neighbors
+bench-neighbors: build ## measure a stream's publish latency during whole-stream operations on MESSAGES (10000000) beside it, with ARGS
+	@.ci/need python3
+	python3 -B benches/jetstream_features/neighbors.py bin/mainstem --messages $(MESSAGES) $(ARGS)
+
 .PHONY: bench-cross
 bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS
 	@.ci/need python3
