@@ -11,6 +11,7 @@ use send_sync::SendSync;
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
 use crate::counters::Counters;
 use crate::interest::{Members, NodeInterest};
+use crate::limits::{Limit, Usage};
 use crate::message::Run;
 use crate::peers::Peers;
 use crate::subject;
@@ -45,7 +46,11 @@ impl Account {
     /// Counts a new connection. Returns false if the account is at its limit.
     pub(crate) fn try_connect(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
-        try_add(&self.connections, limit)
+        let fits = try_add(&self.connections, limit);
+        if !fits {
+            Limit::AccountConnections.report_in(&self.name, "refused a connection");
+        }
+        fits
     }
 
     pub(crate) fn disconnect(&self) {
@@ -58,13 +63,18 @@ impl Account {
         let evict = |count: u32| (count > limit).then(|| count - 1);
         self.connections
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, evict)
+            .inspect(|_| Limit::AccountConnections.report_in(&self.name, "closed a connection"))
             .is_ok()
     }
 
     /// Counts a new subscription. Returns false if the account is at its limit.
     pub fn try_subscribe(&self) -> bool {
         let limit = self.limits.load().max_subscriptions.unwrap_or(u32::MAX);
-        try_add(&self.subscriptions, limit)
+        let fits = try_add(&self.subscriptions, limit);
+        if !fits {
+            Limit::AccountSubscriptions.report_in(&self.name, "refused a subscription");
+        }
+        fits
     }
 
     pub fn unsubscribe(&self) {
@@ -77,6 +87,26 @@ impl Account {
 
     pub fn subscriptions(&self) -> u32 {
         self.subscriptions.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn limit_usage(&self) -> impl Iterator<Item = Usage> {
+        let limits = self.limits.load();
+        let usage =
+            |limit, used: u32, max: Option<u32>| Usage::new(limit, Some(&self.name), used.into(), max?);
+        [
+            usage(
+                Limit::AccountConnections,
+                self.connections(),
+                limits.max_connections,
+            ),
+            usage(
+                Limit::AccountSubscriptions,
+                self.subscriptions(),
+                limits.max_subscriptions,
+            ),
+        ]
+        .into_iter()
+        .flatten()
     }
 
     /// Adds a tap that captures messages matching `filter`, starting with the next run. Returns `None` if the filter cannot

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::limits::Limit;
+
 /// Bytes that a connection can always buffer without being charged.
 const UNCHARGED_BYTES: usize = 64 << 10;
 /// The last quarter of the budget is reserved for connections that have buffered at most this many bytes.
@@ -110,12 +112,25 @@ impl Charge {
             return Ok(());
         };
         self.set(before);
+        Limit::RequestBudget.report(error);
         Err(error)
     }
 
     /// Whether the other charges leave room for one of this size. For callers that reject or reduce work instead of waiting.
     pub fn has_room(&self) -> bool {
         self.bytes == 0 || self.bytes_of_other_charges() <= self.ceiling()
+    }
+
+    /// Like [`has_room`](Self::has_room), for callers that refuse the request.
+    ///
+    /// # Errors
+    /// There is no room. The refusal has been reported.
+    pub fn require_room(&self) -> Result<(), ChargeError> {
+        if self.has_room() {
+            return Ok(());
+        }
+        Limit::RequestBudget.report(ChargeError::Exhausted);
+        Err(ChargeError::Exhausted)
     }
 
     /// The part of the budget that a charge of this size may use.
@@ -156,6 +171,7 @@ impl Charge {
         let used = budget.used.load(Relaxed);
         let shared = budget.limit - budget.limit / 4;
         if now >= deadline && used > shared {
+            Limit::RequestBudget.report(Exhausted);
             return Poll::Ready(Err(Exhausted));
         }
         let has_room = used

@@ -18,6 +18,7 @@ mod deliver;
 mod inbox;
 mod inject;
 pub mod interest;
+pub mod limits;
 mod message;
 mod node;
 mod outbound;

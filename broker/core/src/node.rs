@@ -14,6 +14,7 @@ use crate::config::CoreLimits;
 use crate::inbox::Inbox;
 use crate::interest::MAX_WORKERS;
 use crate::interest::destinations::is_worker;
+use crate::limits::{Usage, UsageSources};
 use crate::message::Batch;
 use crate::peers::Peers;
 use crate::worker::Worker;
@@ -37,6 +38,7 @@ pub struct Node {
     pub limits: CoreLimits,
     pub guards: Guards,
     pub budget: Arc<Budget>,
+    pub usage_sources: UsageSources,
     workers: Box<[WorkerHandle]>,
     pub(crate) peers: Arc<Peers>,
     next_conn: AtomicU64,
@@ -66,10 +68,20 @@ impl Node {
             budget: Budget::new(limits.request_budget_bytes),
             limits,
             guards: Guards::default(),
+            usage_sources: UsageSources::default(),
             workers: (0..count).map(|_| WorkerHandle::default()).collect(),
             peers,
             next_conn: AtomicU64::new(1),
         })
+    }
+
+    /// Returns the usage of the limits on connections and subscriptions.
+    pub fn limit_usage(&self) -> Vec<Usage> {
+        let mut all = self.usage_sources.measure();
+        for account in self.accounts.all().iter() {
+            all.extend(account.limit_usage());
+        }
+        all
     }
 
     pub fn worker_count(&self) -> usize {

@@ -10,6 +10,7 @@ use crate::account::{Account, AccountId};
 use crate::auth::Principal;
 use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
 use crate::interest::{LocalInterest, destinations};
+use crate::limits::Limit;
 use crate::message::{Batch, Entry, Origin};
 use crate::node::{Node, WorkerMessage};
 use crate::outbound::BufferPool;
@@ -215,6 +216,7 @@ impl Worker {
         if queue
             .is_some_and(|name| local.interest.borrow().other_group_count(filter, name) >= MAX_QUEUE_GROUPS)
         {
+            Limit::QueueGroups.report_in(&local.account.name, "refused a subscription");
             return Err(SubscribeError::GroupLimit);
         }
         if !local.account.try_subscribe() {

@@ -38,6 +38,24 @@ groups:
           action: "Each connection needs a file descriptor. Raise the hard limit (systemd LimitNOFILE=, container ulimits) and restart."
           page: docs/troubleshooting.md#rejected-connections
 
+  - name: mainstem-clock
+    rules:
+      - alert: MainstemClockSkew
+        expr: abs(mainstem_clock_skew_seconds{job="mainstem"}) > 2 or abs(mainstem_clock_peer_skew_seconds{job="mainstem"}) > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} or of a peer is off by {{ $value | humanizeDuration }}"
+          action: "Correct the clock and check NTP. Until then the node uses the time that most nodes agree on."
+          page: docs/troubleshooting.md#clock-skew
+      - alert: MainstemClockStepped
+        expr: increase(mainstem_clock_steps_total{job="mainstem"}[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The system clock of {{ $labels.instance }} stepped"
+          action: "Check the time and NTP. The log says whether the step was accepted."
+          page: docs/troubleshooting.md#clock-skew
+
   - name: mainstem-cluster
     rules:
       - alert: MainstemGroupsWithoutLeader
@@ -56,6 +74,14 @@ groups:
           summary: "Raft group {{ $labels.group }} cannot commit on {{ $labels.instance }}; its writes are not acknowledged"
           action: "Find the reason after `Raft group cannot commit` in the log, then check the replicas' links and disks."
           page: docs/troubleshooting.md#stalled-commits
+      - alert: MainstemApplyStalled
+        expr: mainstem_raft_apply_stalled_groups{job="mainstem"} > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} Raft groups that apply no entries; their streams and queues are waiting"
+          action: "Find the group after `Raft group has applied nothing` in the log, then check the node's disk and CPU."
+          page: docs/troubleshooting.md#stalled-apply
       - alert: MainstemUnderReplicated
         expr: mainstem_streams_under_replicated{job="mainstem"} > 0
         for: 15m
@@ -139,6 +165,44 @@ groups:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, which delays acknowledgements"
           action: "Check for competing I/O (iostat -x 1). Network storage and exhausted burst credits are common causes."
           page: docs/monitoring.md#metrics
+
+  - name: mainstem-limits
+    rules:
+      # MainstemConnectionsNearLimit covers nats.max_connections.
+      - alert: MainstemLimitNear
+        expr: mainstem_limit_used{job="mainstem", limit!="nats.max_connections"} / mainstem_limit_max{job="mainstem"} >= 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of {{ $labels.limit }}{{ with $labels.account }} in account {{ . }}{{ end }}"
+          action: "Reduce the usage, or raise the limit and reload, before clients are refused."
+          page: docs/troubleshooting.md#limits
+      - alert: MainstemStorageFillsUp
+        expr: |-
+          predict_linear(mainstem_limit_used{job="mainstem", limit=~".*max_(store|memory)"}[6h], 24 * 3600)
+            > mainstem_limit_max{job="mainstem"}
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is predicted to reach {{ $labels.limit }}{{ with $labels.account }} in account {{ . }}{{ end }} within 24 hours"
+          action: "Find growing streams and topics with `nats stream report`. Give them a retention, or raise the limit."
+          page: docs/troubleshooting.md#limits
+      - alert: MainstemStorageLimitReached
+        expr: |-
+          increase(mainstem_limit_refusals_total{job="mainstem", limit=~"streams[.]max_(store|memory)"}[5m]) > 0
+            and mainstem_limit_used{job="mainstem"} / mainstem_limit_max{job="mainstem"} >= 0.9
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has reached {{ $labels.limit }} and refuses messages"
+          action: "Purge or delete streams and topics, or raise the limit and reload. Writes resume at once."
+          page: docs/troubleshooting.md#limits
+      - alert: MainstemLimitRefusals
+        expr: increase(mainstem_limit_refusals_total{job="mainstem"}[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refused requests at the limit {{ $labels.limit }}"
+          action: "Find the account and what was refused after `limit {{ $labels.limit }} reached` in the log."
+          page: docs/troubleshooting.md#limits
 
   - name: mainstem-clients
     rules:

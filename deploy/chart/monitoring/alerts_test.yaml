@@ -11,6 +11,7 @@ tests:
       - { series: 'mainstem_raft_groups_without_leader{job="mainstem", instance="ill"}', values: 1x600 }
       - { series: 'mainstem_streams_under_replicated{job="mainstem", instance="ill"}', values: 2x600 }
       - { series: 'mainstem_raft_commit_stalled{job="mainstem", instance="ill", group="2"}', values: 1x600 }
+      - { series: 'mainstem_raft_apply_stalled_groups{job="mainstem", instance="ill"}', values: 1x600 }
       - { series: 'mainstem_peer_up{job="mainstem", instance="ill", peer="n2"}', values: 0x600 }
       - { series: 'mainstem_peer_dropped_messages_total{job="mainstem", instance="ill", peer="n2"}', values: 0+10x600 }
       - { series: 'mainstem_raft_replication_lag_entries{job="mainstem", instance="ill", group="2"}', values: 20000x600 }
@@ -37,6 +38,7 @@ tests:
       - { series: 'mainstem_raft_groups_without_leader{job="mainstem", instance="well"}', values: 0x600 }
       - { series: 'mainstem_streams_under_replicated{job="mainstem", instance="well"}', values: 0x470 2x129 }
       - { series: 'mainstem_raft_commit_stalled{job="mainstem", instance="well", group="2"}', values: 0x600 }
+      - { series: 'mainstem_raft_apply_stalled_groups{job="mainstem", instance="well"}', values: 0x600 }
       - { series: 'mainstem_peer_up{job="mainstem", instance="well", peer="n2"}', values: 1x600 }
       - { series: 'mainstem_peer_dropped_messages_total{job="mainstem", instance="well", peer="n2"}', values: 7x600 }
       - { series: 'mainstem_raft_replication_lag_entries{job="mainstem", instance="well", group="2"}', values: 100x600 }
@@ -60,6 +62,7 @@ tests:
         eval_time: 8h
         exp_samples:
           - { labels: '{alertname="MainstemApplyBehind", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemApplyStalled", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemCommitStalled", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemConnectionsNearLimit", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemConsumersBehind", instance="ill"}', value: 1 }
@@ -79,6 +82,35 @@ tests:
           - { labels: '{alertname="MainstemStoreReadOnly", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemUnderReplicated", instance="ill"}', value: 1 }
 
+  - name: limits
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x480 }
+      - { series: 'mainstem_limit_used{job="mainstem", instance="full", limit="streams.max_store"}', values: 995x480 }
+      - { series: 'mainstem_limit_max{job="mainstem", instance="full", limit="streams.max_store"}', values: 1000x480 }
+      - { series: 'mainstem_limit_refusals_total{job="mainstem", instance="full", limit="streams.max_store"}', values: 0+1x480 }
+      - { series: 'mainstem_limit_used{job="mainstem", instance="growing", limit="streams.max_store"}', values: 0+1x480 }
+      - { series: 'mainstem_limit_max{job="mainstem", instance="growing", limit="streams.max_store"}', values: 1000x480 }
+      - { series: 'mainstem_limit_refusals_total{job="mainstem", instance="growing", limit="streams.max_store"}', values: 0x480 }
+      - { series: 'mainstem_limit_used{job="mainstem", instance="oversized", limit="streams.max_store"}', values: 100x480 }
+      - { series: 'mainstem_limit_max{job="mainstem", instance="oversized", limit="streams.max_store"}', values: 1000x480 }
+      - { series: 'mainstem_limit_refusals_total{job="mainstem", instance="oversized", limit="streams.max_store"}', values: 0+1x480 }
+      - { series: 'mainstem_limit_used{job="mainstem", instance="well", limit="streams.max_store"}', values: 800x480 }
+      - { series: 'mainstem_limit_max{job="mainstem", instance="well", limit="streams.max_store"}', values: 1000x480 }
+      - { series: 'mainstem_limit_refusals_total{job="mainstem", instance="well", limit="streams.max_store"}', values: 7x480 }
+      - { series: 'mainstem_limit_used{job="mainstem", instance="tenant", limit="streams.accounts[].max_streams", account="A"}', values: 9x480 }
+      - { series: 'mainstem_limit_max{job="mainstem", instance="tenant", limit="streams.accounts[].max_streams", account="A"}', values: 10x480 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 7h
+        exp_samples:
+          - { labels: '{alertname="MainstemLimitNear", instance="full"}', value: 1 }
+          - { labels: '{alertname="MainstemLimitNear", instance="tenant"}', value: 1 }
+          - { labels: '{alertname="MainstemLimitRefusals", instance="full"}', value: 1 }
+          - { labels: '{alertname="MainstemLimitRefusals", instance="oversized"}', value: 1 }
+          - { labels: '{alertname="MainstemStorageFillsUp", instance="growing"}', value: 1 }
+          - { labels: '{alertname="MainstemStorageLimitReached", instance="full"}', value: 1 }
+
   - name: all targets vanish
     interval: 1m
     input_series:
@@ -93,6 +125,23 @@ tests:
         eval_time: 27m
         exp_samples:
           - { labels: '{alertname="MainstemAbsent"}', value: 1 }
+
+  - name: clock
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'mainstem_clock_skew_seconds{job="mainstem"}', values: 0x20 -60x20 }
+      - { series: 'mainstem_clock_peer_skew_seconds{job="mainstem"}', values: 0.01x41 }
+      - { series: 'mainstem_clock_steps_total{job="mainstem"}', values: 0x20 1x20 }
+    promql_expr_test:
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="MainstemClockSkew"}', value: 1 }
+          - { labels: '{alertname="MainstemClockStepped"}', value: 1 }
 
   - name: zones
     interval: 1m

@@ -3,6 +3,7 @@
 mod blocked;
 mod cluster;
 mod exhaustion;
+mod read_only;
 mod sessions;
 mod small;
 

@@ -10,6 +10,8 @@ mod commands;
 mod data;
 mod definitions;
 mod internal_streams;
+mod lag;
+mod limits;
 mod queue_peek;
 mod rabbitmq;
 mod resources;

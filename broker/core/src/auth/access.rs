@@ -13,6 +13,7 @@ use super::scram::{Mechanism, ScramError};
 use super::{Audit, Authenticator, Connected, Credentials, HashPool, Principal, ScramLogin, Verdict};
 use crate::account::{Account, Accounts};
 use crate::config::AuthConfig;
+use crate::limits::Limit;
 
 /// Maximum characters of an unauthenticated user name in the log.
 const MAX_LOGGED_NAME_CHARS: usize = 256;
@@ -267,7 +268,9 @@ impl Access {
 fn log_failure(label: &str, name: &str, error: AuthError) -> AuthError {
     let name: String = name.chars().take(MAX_LOGGED_NAME_CHARS).collect();
     match (error, name.as_str()) {
-        (AuthError::Busy, _) => tracing::error!("{label} - too many pending password checks"),
+        (AuthError::Busy, _) => {
+            Limit::PasswordChecks.report(format_args!("{label} - too many pending password checks"))
+        }
         (_, "") => tracing::error!("{label} - authentication error"),
         (_, name) => tracing::error!("{label} - authentication error - {}", name.escape_debug()),
     }

@@ -10,6 +10,7 @@ use sha2::Sha256;
 use super::AuthError;
 use crate::account::Account;
 use crate::config::{self, UserConfig};
+use crate::limits::Limit;
 use crate::permissions::{Permissions, WildcardScope};
 use crate::{address, subject};
 
@@ -150,7 +151,10 @@ impl Principal {
     /// The account does not accept a payload of this size.
     pub fn check_payload(&self, bytes: usize) -> Result<(), TooLarge> {
         match self.max_payload() {
-            limit if bytes > limit => Err(TooLarge { bytes, limit }),
+            limit if bytes > limit => {
+                Limit::AccountPayload.report_in(&self.account.name, format_args!("refused {bytes} bytes"));
+                Err(TooLarge { bytes, limit })
+            }
             _ => Ok(()),
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mainstem_core::limits::Limit;
 use mainstem_net::{Accepted, Greeter, Listener, SharedSecurity};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -57,6 +58,18 @@ impl AcceptLoops {
     ) {
         let mut accepting = self.accepting.subscribe();
         let security = Arc::clone(security);
+        let sink = move |accepted: Accepted<G::State>| {
+            // A listener without a permit does not accept, so the connections that then wait cannot be counted.
+            if accepted
+                .permit
+                .as_ref()
+                .is_some_and(|permit| permit.semaphore().available_permits() == 0)
+            {
+                Limit::ClientSockets
+                    .report("further connections wait until one closes; raise the open file limit");
+            }
+            sink(accepted);
+        };
         self.listeners.push(tokio::spawn(async move {
             let stopped = async move {
                 // An error means that the frontend was dropped, so stop in that case too.

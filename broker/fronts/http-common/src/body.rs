@@ -62,6 +62,7 @@ pub(crate) async fn read(
             let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
             if buffer.len().saturating_add(announced) > limit {
                 let message = format!("request body is too large ({section}.max_body is {limit} bytes)");
+                config.api.body_limit().report(&message);
                 return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
             }
             let Some(chunk) = poll_fn(|cx| poll_chunk(&mut body, charge, cx)).await? else {

@@ -1,6 +1,7 @@
 //! Settings of an HTTP frontend, parsed and validated.
 
 use front_common::ports::Ports;
+use mainstem_core::limits::Limit;
 use mainstem_net::config::TlsConfig;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,26 @@ impl Api {
             Self::SchemaRegistry => "registry",
             Self::Console => "console",
             Self::Management => "management",
+        }
+    }
+
+    pub(crate) fn connection_limit(self) -> Limit {
+        match self {
+            Self::Gateway => Limit::HttpConnections,
+            Self::RestProxy => Limit::RestConnections,
+            Self::SchemaRegistry => Limit::RegistryConnections,
+            Self::Console => Limit::ConsoleConnections,
+            Self::Management => Limit::ManagementConnections,
+        }
+    }
+
+    pub(crate) fn body_limit(self) -> Limit {
+        match self {
+            Self::Gateway => Limit::HttpBody,
+            Self::RestProxy => Limit::RestBody,
+            Self::SchemaRegistry => Limit::RegistryBody,
+            Self::Console => Limit::ConsoleBody,
+            Self::Management => Limit::ManagementBody,
         }
     }
 

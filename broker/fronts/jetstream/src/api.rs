@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstem_core::Source;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reader;
+use mainstem_core::limits::Limit;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -216,6 +217,7 @@ async fn serve_direct_gets(jetstream: Arc<JetStream>, mut waiting: mpsc::Receive
 pub(crate) fn refuse_busy(jetstream: &Arc<JetStream>, request: &Request) {
     let api = &jetstream.api;
     let now_s = super::now_ns() / 1_000_000_000;
+    Limit::ApiRequests.report("refused a JetStream API request");
     api.refused.fetch_add(1, Ordering::Relaxed);
     if api.refusals_announced_s.swap(now_s, Ordering::Relaxed) != now_s {
         jetstream.announce_api_limit(api.refused.swap(0, Ordering::Relaxed));

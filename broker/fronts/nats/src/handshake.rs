@@ -9,6 +9,7 @@ use bytes::Bytes;
 use front_common::ConnectionInfo;
 use front_common::login::Endpoint;
 use mainstem_core::auth::{Credentials, Login};
+use mainstem_core::limits::Limit;
 use mainstem_net::Greeter;
 use wire_nats::encode;
 
@@ -40,6 +41,7 @@ impl Greeter for NatsGreeter {
     }
 
     fn throttled_response(&self) -> Bytes {
+        Limit::NatsHandshakeRate.report("refused a TLS handshake");
         let mut line = Vec::new();
         encode::error(
             &mut line,

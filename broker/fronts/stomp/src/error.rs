@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use front_common::{Close, CommonClose};
 use mainstem_core::budget::Exhausted;
+use mainstem_core::limits::Limit;
 use mainstem_queues::{ArgumentError, Inequivalent};
 use mainstem_streams::error::Error;
 use wire_stomp::selector::SelectorError;
@@ -167,7 +168,10 @@ impl From<Exhausted> for CloseReason {
 impl From<ProtocolError> for CloseReason {
     fn from(error: ProtocolError) -> Self {
         let kind = match error {
-            ProtocolError::FrameTooLong { .. } => Kind::TooLong,
+            ProtocolError::FrameTooLong { .. } => {
+                Limit::StompFrame.report(&error);
+                Kind::TooLong
+            }
             _ => Kind::Protocol,
         };
         Self::with_error(kind, error.to_string(), None)

@@ -9,7 +9,10 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::args::{Cluster, ClusterVerb};
-use super::status::{Group, METADATA_GROUP, Node, Replica, Status, add_states, merge_status, shared_names};
+use super::status::{
+    Group, METADATA_GROUP, Node, Replica, Status, Unavailable, UnavailableStream, add_states, merge_status,
+    shared_names,
+};
 use super::{Server, print};
 
 /// Timeout for each further node's response once the first has arrived.
@@ -39,6 +42,13 @@ impl Server {
                     Ok(())
                 } else {
                     self.await_node(&node, &[]).await
+                }
+            }
+            ClusterVerb::Maintenance { node, end, no_wait } => {
+                if end {
+                    self.end_maintenance(&node).await
+                } else {
+                    self.begin_maintenance(&node, no_wait).await
                 }
             }
             ClusterVerb::Rebalance => self.rebalance().await,
@@ -125,12 +135,19 @@ fn print_status(status: &Status) -> Result<()> {
             node.id.clone(),
         ];
         row.extend(has_zones.then(|| node.zone.clone().unwrap_or_else(none)));
+        row.extend(
+            ["stored_bytes", "max_store_bytes", "free_bytes"].map(|key| match &node.disk[key] {
+                Value::Null => "-".to_owned(),
+                bytes => print::bytes(bytes),
+            }),
+        );
         row
     };
     let mut titles = vec![
         "NODE", "STATE", "CLIENTS", "LINKS", "MEMORY", "LEADS", "REPLICAS", "FORMAT", "ID",
     ];
     titles.extend(has_zones.then_some("ZONE"));
+    titles.extend(["STORED", "MAX STORE", "DISK FREE"]);
     print::table(&mut out, &titles, status.nodes.iter().map(node).collect())?;
     writeln!(out)?;
     for name in shared_names(&status.nodes) {
@@ -160,8 +177,26 @@ fn print_status(status: &Status) -> Result<()> {
         "STREAMS",
         "REPLICAS (LAG)",
     ];
-    print::table(&mut out, &titles, status.groups.iter().map(group).collect())?;
+    let in_use = status
+        .groups
+        .iter()
+        .filter(|group| group.streams > 0 || group.name == METADATA_GROUP);
+    print::table(&mut out, &titles, in_use.map(group).collect())?;
+    show_unavailable(&mut out, &status.unavailable)?;
     show_replication(&mut out, &status.replication)
+}
+
+fn show_unavailable(out: &mut impl std::io::Write, unavailable: &Unavailable) -> Result<()> {
+    if unavailable.count == 0 {
+        return Ok(());
+    }
+    writeln!(out, "\nUnavailable streams: {}", unavailable.count)?;
+    let row = |row: &UnavailableStream| vec![row.account.clone(), row.stream.clone(), row.group.clone()];
+    print::table(
+        out,
+        &["ACCOUNT", "STREAM", "GROUP"],
+        unavailable.streams.iter().map(row).collect(),
+    )
 }
 
 fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()> {

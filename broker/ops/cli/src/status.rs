@@ -19,9 +19,25 @@ pub(super) struct Status {
     pub(super) leader: Option<String>,
     pub(super) nodes: Vec<Node>,
     pub(super) groups: Vec<Group>,
+    pub(super) unavailable: Unavailable,
     /// Under-replicated streams, as the metadata leader reports them.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub(super) replication: Value,
+}
+
+/// The streams whose group has no working leader.
+#[derive(Debug, Default, PartialEq, Serialize)]
+pub(super) struct Unavailable {
+    pub(super) count: u64,
+    /// The first of them: a node names at most 100.
+    pub(super) streams: Vec<UnavailableStream>,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize)]
+pub(super) struct UnavailableStream {
+    pub(super) account: String,
+    pub(super) stream: String,
+    pub(super) group: String,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize)]
@@ -34,7 +50,7 @@ pub(super) struct Node {
     pub(super) routes: u64,
     pub(super) memory_bytes: u64,
     pub(super) groups_led: usize,
-    /// `active`, `draining`, `drained`, `leaving` or `gone`; empty if unknown.
+    /// `active`, `maintenance`, `draining`, `drained`, `leaving` or `gone`; empty if unknown.
     pub(super) state: String,
     /// Number of groups with a current or planned replica on this node.
     pub(super) replicas: u64,
@@ -44,6 +60,9 @@ pub(super) struct Node {
     pub(super) level: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
+    /// `stored_bytes`, `max_store_bytes` and `free_bytes`. Null if the node is offline, has no streams or is of an older release.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) disk: Value,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize)]
@@ -80,6 +99,7 @@ pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
             update_group(group, view, &display_names, leads);
         }
     }
+    let unavailable = add_unavailable(&mut groups, responses, &display_names);
     for node in &mut nodes {
         let leads =
             |group: &&Group| group.leader.is_some() && group.leader.as_ref() == display_names.get(&node.id);
@@ -95,8 +115,62 @@ pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
         leader,
         nodes,
         groups: names.into_iter().chain(groups.into_values()).collect(),
+        unavailable,
         replication: Value::Null,
     }
+}
+
+/// Returns the streams of the groups that a node reports as unavailable, and adds those groups that no responding node has.
+fn add_unavailable(
+    groups: &mut BTreeMap<String, Group>,
+    responses: &[Value],
+    display_names: &BTreeMap<String, String>,
+) -> Unavailable {
+    let mut reported = BTreeMap::new();
+    let mut working = BTreeSet::new();
+    for response in responses {
+        let own: BTreeMap<_, _> = groups_of(response)
+            .flat_map(|(_, (_, view))| view["unavailable"].as_object().into_iter().flatten())
+            .collect();
+        // A node that is cut off reports groups that work, so the word of a group's leader counts.
+        for (_, (name, view)) in groups_of(response) {
+            if view["state"] == "LEADER" && !own.contains_key(name) {
+                working.insert(name);
+            }
+        }
+        reported.extend(own);
+    }
+    let mut unavailable = Unavailable::default();
+    for (name, view) in reported.into_iter().filter(|(name, _)| !working.contains(name)) {
+        unavailable.count += number(&view["streams"]);
+        for stream in view["stream_names"].as_array().into_iter().flatten() {
+            unavailable.streams.push(UnavailableStream {
+                account: print::text(&stream[0]),
+                stream: print::text(&stream[1]),
+                group: name.clone(),
+            });
+        }
+        let replica = |(id, peer): (&String, &Value)| Replica {
+            node: display_names
+                .get(id)
+                .cloned()
+                .unwrap_or_else(|| print::text(&peer["name"])),
+            online: peer["connected"] == true,
+            lag: None,
+        };
+        groups.entry(name.clone()).or_insert_with(|| Group {
+            name: name.clone(),
+            streams: number(&view["streams"]),
+            replicas: view["peers"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(replica)
+                .collect(),
+            ..Group::default()
+        });
+    }
+    unavailable
 }
 
 /// Returns all nodes, and a map from Raft node ID to name.
@@ -118,6 +192,9 @@ fn nodes_of(servers: &[Value], responses: &[Value]) -> (Vec<Node>, BTreeMap<Stri
         let process = print::text(&response["server"]["id"]);
         let node = online.entry(process).or_insert_with(|| online_node(response));
         node.id = print::text(&view["id"]);
+        if let Some(disk) = view.get("disk") {
+            node.disk = disk.clone();
+        }
         names.insert(node.id.clone(), node.name.clone());
     }
     for (id, peer) in responses.iter().flat_map(groups_of).flat_map(peers_of) {
@@ -338,6 +415,23 @@ mod tests {
             "n3 (0), nats#1 (0), nats#2 (0)"
         );
         assert_eq!(shared_names(&status.nodes), BTreeSet::from(["nats"]));
+    }
+
+    #[test]
+    fn a_group_is_unavailable_unless_its_leader_says_otherwise() {
+        let lost = |stream: &str| json!({"streams": 1, "stream_names": [["A", stream]], "peers": {"3": peer("n3", false, None)}});
+        let leader = raft_response("n1", "1", "LEADER", 4, &json!({}));
+        let mut cut_off = raft_response("n2", "2", "CANDIDATE", 4, &json!({}));
+        cut_off["data"]["$SYS"]["_meta_"]["unavailable"] =
+            json!({"R3F-16": lost("FINE"), "R1F-17": lost("LOST")});
+        let status = merge_status(&[server("n1"), server("n2")], &[leader, cut_off]);
+        assert_eq!(
+            json!(status.unavailable),
+            json!({"count": 1, "streams": [{"account": "A", "stream": "LOST", "group": "R1F-17"}]})
+        );
+        let group = &status.groups[1];
+        assert_eq!((&*group.name, &group.leader, group.streams), ("R1F-17", &None, 1));
+        assert_eq!(format_replicas(group), "n3 (OFFLINE)");
     }
 
     #[test]

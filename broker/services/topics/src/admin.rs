@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstem_core::limits::Limit;
 use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
 use tokio::time::{Instant, timeout};
@@ -345,6 +346,7 @@ impl Scope<'_> {
         if info.is_some_and(|info| {
             info.limits.max_streams > 0 && info.streams + new > info.limits.max_streams as usize
         }) {
+            Limit::AccountStreams.report_in(account, format_args!("refused partitions of topic {name:?}"));
             Err(refused(Error::MaximumStreams))
         } else {
             Ok(())

@@ -57,13 +57,18 @@ impl AccountUsage {
         self.used_bytes(storage).load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Whether storing `extra_bytes` more would exceed the account's limit for this storage type.
-    pub(crate) fn would_exceed(&self, storage: Storage, extra_bytes: usize) -> bool {
-        let limit = match storage {
+    /// The limit for this storage type; -1 means unlimited.
+    pub(crate) fn max_bytes(&self, storage: Storage) -> i64 {
+        match storage {
             Storage::Memory => &self.max_memory_bytes,
             Storage::File => &self.max_store_bytes,
         }
-        .load(Ordering::Relaxed);
+        .load(Ordering::Relaxed)
+    }
+
+    /// Whether storing `extra_bytes` more would exceed the account's limit for this storage type.
+    pub(crate) fn would_exceed(&self, storage: Storage, extra_bytes: usize) -> bool {
+        let limit = self.max_bytes(storage);
         limit >= 0
             && self
                 .used_bytes(storage)

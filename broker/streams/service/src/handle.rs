@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use mainstem_core::limits::Limit;
 use send_sync::SendSync;
 
 use crate::account::AccountUsage;
@@ -13,8 +14,12 @@ use crate::config::{Discard, Storage, StreamConfig, SubjectTransform};
 use crate::delivery::EngineInbox;
 use crate::error::Error;
 use crate::ingress::{RedirectLock, StreamIngress};
+use crate::limits::{account_limit, node_limit};
 use crate::meta::StreamRecord;
 use crate::proposer::ProposalQueue;
+
+/// Upper bound on what a command adds to the size of its payload, other than headers.
+const MAX_COMMAND_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// Handle to a stream. Cheap to clone. It can outlive the stream, in which case publishes are refused.
 #[derive(Clone)]
@@ -242,18 +247,41 @@ impl StreamRef {
     }
 
     /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
-    /// exceeded.
+    /// exceeded. The limit is reported, so the caller must refuse the write.
     pub(crate) fn limit_error(&self, extra_bytes: usize) -> Option<Error> {
         if !self.0.usage.is_enabled() {
             return Some(Error::AccountDisabled);
         }
         if self.0.usage.would_exceed(self.0.storage, extra_bytes) {
+            account_limit(self.0.storage).report_in(
+                self.account(),
+                format_args!("refused a write to stream {:?}", self.name()),
+            );
             return Some(Error::AccountResourcesExceeded);
         }
-        self.0
-            .node_usage
-            .would_exceed(self.0.storage, extra_bytes)
-            .then_some(Error::InsufficientResources)
+        if self.0.node_usage.would_exceed(self.0.storage, extra_bytes) {
+            node_limit(self.0.storage).report(format_args!(
+                "refused a write to stream {:?} of account {:?}",
+                self.name(),
+                self.account()
+            ));
+            return Some(Error::InsufficientResources);
+        }
+        None
+    }
+
+    /// Returns the storage limit because of which a write of `payload_bytes` failed with `error`, if any. A full disk has the same
+    /// error as the node's limit, but ends without an operator when another node takes over.
+    pub fn limit_behind(&self, error: &Error, payload_bytes: usize) -> Option<Limit> {
+        let storage = self.0.storage;
+        let bytes = payload_bytes + MAX_COMMAND_OVERHEAD_BYTES;
+        match error {
+            Error::AccountResourcesExceeded => Some(account_limit(storage)),
+            Error::InsufficientResources if self.0.node_usage.would_exceed(storage, bytes) => {
+                Some(node_limit(storage))
+            }
+            _ => None,
+        }
     }
 
     /// Allocates a consumer ID above `highest`, the highest ID among the stream's existing consumers.

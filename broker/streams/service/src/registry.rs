@@ -169,6 +169,11 @@ impl Registry {
         }
     }
 
+    /// Returns the name and usage of each known account.
+    pub(crate) fn accounts(&self) -> Vec<(Arc<str>, Arc<AccountUsage>)> {
+        self.accounts.lock().clone().into_iter().collect()
+    }
+
     pub(crate) fn usage(&self, account: &str) -> Arc<AccountUsage> {
         self.account(account).1
     }

@@ -8,6 +8,7 @@ use front_queues::consumers::{
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
+use mainstem_core::limits::Limit;
 use mainstem_queues::{QueueDeclaration, ReaderKind};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
@@ -54,6 +55,7 @@ pub(crate) fn start_queue_reader(
     let front = &connection.local.front;
     let store = front.store().ok_or_else(Refusal::no_queues)?;
     if connection.with_client(|client| client.readers.len()) >= Some(front.config.load().max_consumers) {
+        Limit::AmqpConsumers.report("refused a consumer");
         return Err(Refusal::new(
             ReplyCode::NOT_ALLOWED,
             "too many consumers (amqp.max_consumers)",

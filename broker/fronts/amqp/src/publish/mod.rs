@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use front_queues::count;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use mainstem_queues::topics::Subjects;
 use mainstem_queues::{MAX_COPIED_BYTES, Ticket, subject_by_priority, with_delay};
 use mainstem_record::Origin;
@@ -124,6 +125,7 @@ pub(crate) fn on_content_header(
 ) -> Result<(), Refusal> {
     let max_bytes = connection.local.front.config.load().max_message_bytes;
     if header.body_bytes > max_bytes as u64 {
+        Limit::AmqpMessage.report(format_args!("refused {} bytes", header.body_bytes));
         return Err(Refusal::precondition(format!(
             "message size {} is larger than configured max size {max_bytes}",
             header.body_bytes

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use front_queues::count;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use wire_amqp::{
     ChannelClose, ChannelCloseOk, ChannelFlowOk, ChannelOpenOk, Expected, Frame, Method, MethodId, Part,
     ReplyCode,
@@ -164,6 +165,7 @@ fn classify<'a>(channel: Option<&mut Channel>, frame: &Frame<'a>) -> Result<Fram
 fn open(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), CloseReason> {
     let refused = connection.with_client(|client| {
         if number > client.max_channels {
+            Limit::AmqpChannels.report("refused a channel");
             let text = format!(
                 "number of channels opened ({number}) has reached the negotiated channel_max ({})",
                 client.max_channels

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use front_queues::consumers;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use mainstem_queues::ReaderKind;
 use mainstem_streams::{AckKind, StreamRef};
 use wire_amqp::{MethodId, ReplyCode, TxCommitOk, TxRollbackOk, TxSelectOk};
@@ -49,6 +50,7 @@ impl Transaction {
         self.bytes += OPERATION_OVERHEAD_BYTES + bytes;
         self.operations.push(operation);
         if self.bytes > max_bytes {
+            Limit::AmqpTransaction.report("refused a transaction");
             Err(Refusal::precondition(format!(
                 "transaction size limit exceeded (amqp.max_transaction is {max_bytes} bytes)"
             )))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Publisher, subject};
 use mainstem_message::reply::CorrelatedReply;
 use mainstem_message::{nats, with_reply};
@@ -182,6 +183,9 @@ impl Client {
             .max_payload()
             .min((self.clients.nats_max_payload)());
         if bytes > limit {
+            if self.principal.check_payload(bytes).is_ok() {
+                Limit::NatsPayload.report(format_args!("refused {bytes} bytes"));
+            }
             return Err(Kind::TooLarge.with_message(format!(
                 "message size {bytes} exceeds max_payload of {limit} bytes"
             )));

@@ -63,6 +63,11 @@ impl Registry {
         }
     }
 
+    /// The number of open connections, including those that have not logged in.
+    pub fn open_count(&self) -> usize {
+        self.0.lock().open.len()
+    }
+
     /// Totals of one account, or of all accounts if `None`.
     pub fn totals(&self, account: Option<AccountId>) -> Totals {
         let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);

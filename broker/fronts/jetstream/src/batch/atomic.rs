@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::Injection;
+use mainstem_core::limits::Limit;
 use mainstem_routing::{Ingest, Message, OnRefusal, Receipt};
 use mainstem_streams::Error;
 use mainstem_streams::command::{Conditions, StreamId};
@@ -100,6 +101,7 @@ fn incomplete_error() -> ApiError {
 }
 
 fn too_large_error(limit: impl std::fmt::Display) -> ApiError {
+    Limit::BatchSize.report(format_args!("refused an atomic batch of more than {limit}"));
     ApiError::new(400, 10199, format!("atomic publish batch is too large: {limit}"))
 }
 
@@ -223,6 +225,7 @@ impl Batches {
             ));
         }
         if staging.bytes + bytes > MAX_STAGED_BYTES {
+            Limit::BatchMemory.report("refused an atomic batch");
             return Err((too_many_error(), Some("large")));
         }
         staging.bytes += bytes;

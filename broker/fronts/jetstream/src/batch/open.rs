@@ -1,6 +1,7 @@
 //! Open batches of one kind, by stream and ID.
 
 use foldhash::HashMap;
+use mainstem_core::limits::Limit;
 use mainstem_streams::command::StreamId;
 
 use super::{RequestLimits, limit_or_default};
@@ -30,15 +31,24 @@ impl<T> OpenBatches<T> {
             .map_or(0, |batches| batches.len() as u64)
     }
 
-    /// Whether the stream or the node has reached its limit on open batches. The last argument holds the default limits.
+    /// Whether the stream or the node has reached its limit on open batches, and reports it if so. The last argument holds the
+    /// default limits.
     pub(super) fn is_full(
         &self,
         stream: StreamId,
         limits: &RequestLimits,
         (per_stream, total): (u64, u64),
     ) -> bool {
-        self.count_of(stream) >= limit_or_default(limits.max_batch_inflight_per_stream, per_stream)
-            || self.count >= limit_or_default(limits.max_batch_inflight_total, total)
+        let limit =
+            if self.count_of(stream) >= limit_or_default(limits.max_batch_inflight_per_stream, per_stream) {
+                Limit::BatchesPerStream
+            } else if self.count >= limit_or_default(limits.max_batch_inflight_total, total) {
+                Limit::Batches
+            } else {
+                return false;
+            };
+        limit.report("refused a batch");
+        true
     }
 
     pub(super) fn insert(&mut self, stream: StreamId, id: &[u8], batch: T) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstem_monitoring::{Reply, Request};
-use mainstem_streams::{GroupInfo, GroupUsage, Member};
+use mainstem_streams::{DiskUsage, GroupInfo, GroupUsage, Member, UnavailableGroup};
 use serde::Serialize;
 
 use crate::JetStream;
@@ -32,6 +32,21 @@ struct RaftGroup {
     /// Number of streams in the group.
     streams: usize,
     peers: BTreeMap<String, RaftPeer>,
+    /// This node's storage. Set only for the metadata group, like `unavailable`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskUsage>,
+    /// The groups that hold streams and cannot serve them, by name, including those without a replica here.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unavailable: BTreeMap<String, Unavailable>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct Unavailable {
+    streams: usize,
+    /// The account and name of its first streams.
+    stream_names: Vec<(String, String)>,
+    /// Includes this node if it has a replica.
+    peers: BTreeMap<String, RaftPeer>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -56,13 +71,21 @@ pub(super) async fn serve(jetstream: Arc<JetStream>, request: Request) -> Reply 
     let shown = groups
         .iter()
         .filter(|group| account.is_none_or(|account| has_account(usage.get(&group.id), account)));
-    let named: BTreeMap<_, _> = shown
+    let mut named: BTreeMap<_, _> = shown
         .map(|group| {
             let stream_count = usage.get(&group.id).map_or(0, |usage| usage.streams);
             (display_name(group), describe(group, streams.node(), stream_count))
         })
         .filter(|(shown, _)| name.is_none_or(|name| shown == name))
         .collect();
+    if let Some(metadata) = named.get_mut(METADATA_GROUP_NAME) {
+        metadata.disk = Some(streams.disk_usage());
+        metadata.unavailable = streams
+            .unavailable_groups()
+            .into_iter()
+            .map(describe_unavailable)
+            .collect();
+    }
     let mut response = Raftz::new();
     if !named.is_empty() {
         let account = account.unwrap_or(&jetstream.front.system_account);
@@ -108,7 +131,22 @@ fn describe(group: &GroupInfo, local_node: u64, streams: usize) -> RaftGroup {
             .filter(|member| member.node != local_node)
             .map(|member| (member.node.to_string(), peer(member)))
             .collect(),
+        disk: None,
+        unavailable: BTreeMap::new(),
     }
+}
+
+fn describe_unavailable(group: UnavailableGroup) -> (String, Unavailable) {
+    let peers = group
+        .members
+        .iter()
+        .map(|member| (member.node.to_string(), peer(member)));
+    let unavailable = Unavailable {
+        streams: group.stream_count,
+        stream_names: group.streams,
+        peers: peers.collect(),
+    };
+    (group.name.into(), unavailable)
 }
 
 fn peer(member: &Member) -> RaftPeer {

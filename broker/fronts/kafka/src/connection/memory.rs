@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use mainstem_core::budget::Charge;
+use mainstem_core::limits::Limit;
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::{Api, Reader};
 
@@ -25,6 +26,11 @@ struct State {
     request_bytes: usize,
 }
 
+fn no_memory() -> CloseReason {
+    Limit::RequestBudget.report(CloseReason::NoMemory);
+    CloseReason::NoMemory
+}
+
 impl ConnectionMemory {
     pub(super) fn new(charge: Charge) -> Self {
         Self(Mutex::new(State {
@@ -43,7 +49,7 @@ impl ConnectionMemory {
         self.lock().request_bytes = bytes;
         (self.reserve(0) || bytes <= ALWAYS_ADMITTED_BYTES)
             .then_some(bytes)
-            .ok_or(CloseReason::NoMemory)
+            .ok_or_else(no_memory)
     }
 
     /// Charges a response in place of its request. Up to `reserved` bytes were admitted before it was built.
@@ -51,7 +57,7 @@ impl ConnectionMemory {
         let reserved = reserved + std::mem::take(&mut self.lock().request_bytes);
         (self.reserve(bytes) || bytes <= ALWAYS_ADMITTED_BYTES + reserved)
             .then_some(())
-            .ok_or(CloseReason::NoMemory)
+            .ok_or_else(no_memory)
     }
 
     /// Charges `bytes` in addition to the request, and returns whether the budget has capacity left.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Entry, Run, RunSelection, Span};
 use mainstem_mqtt_store::outcomes::{TicketKind, TicketOutcome};
 use mainstem_mqtt_store::subscription::Options;
@@ -164,13 +165,14 @@ fn handle_packets(
             }
             Err(error) if version.is_none() && !connect::gets_connack(error.code) => {
                 // As in other brokers, close without a CONNACK: the peer is probably not an MQTT client.
-                tracing::info!("{} - {error}", connection.label(conn));
+
                 return Err(error.into());
             }
             Err(error) => {
                 let mut session = connection.session.borrow_mut();
                 session.version = session.version.or(error.version);
                 if error.code == ReasonCode::PACKET_TOO_LARGE {
+                    Limit::MqttPacket.report("refused a packet");
                     return Err(CloseReason::with_text(
                         error.code,
                         format!("packet exceeds mqtt.max_packet ({max_packet_bytes} bytes)"),

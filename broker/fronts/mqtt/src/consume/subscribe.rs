@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, SubscribeError, subject};
 use mainstem_mqtt_store::store::MESSAGES;
 use mainstem_mqtt_store::subscription::{Options, Subjects, starts_with_wildcard};
@@ -246,6 +247,7 @@ fn add(
     });
     let (old, is_full, account_streams, is_bridge) = client_state.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
     if is_full {
+        Limit::MqttSubscriptions.report("refused a subscription");
         return Err(ReasonCode::QUOTA_EXCEEDED);
     }
     let options = Options {

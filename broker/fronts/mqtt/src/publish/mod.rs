@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use front_common::address;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_mqtt_store::publish::{API_PREFIX, is_reserved};
@@ -66,6 +67,7 @@ impl PublishSummary {
 
     pub(crate) fn check_size(&self, max_payload: usize) -> Result<(), CloseReason> {
         let text = if self.bytes > max_payload {
+            Limit::AccountPayload.report(format_args!("refused an MQTT message of {} bytes", self.bytes));
             "message exceeds the account's max_payload"
         } else if self.properties > MAX_PROPERTIES {
             "message has too many properties"

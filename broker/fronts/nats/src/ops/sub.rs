@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use mainstem_core::auth::Principal;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, SubscribeError, Subscription, subject};
 use wire_nats::encode;
 
@@ -42,7 +43,13 @@ pub(crate) fn subscribe(
     }
     let count = conn.subscription_count();
     if count >= account_limit || (config.max_subscriptions > 0 && count >= config.max_subscriptions) {
-        tracing::error!("{} - maximum subscriptions exceeded", connection.label(conn));
+        let detail = format!("{} - maximum subscriptions exceeded", connection.label(conn));
+        match &connection.session.borrow().identity {
+            Some(identity) if count >= account_limit => {
+                Limit::AccountSubscriptionsPerConnection.report_in(&identity.account().name, detail);
+            }
+            _ => Limit::NatsSubscriptions.report(detail),
+        }
         return send_error(connection, conn, "maximum subscriptions exceeded");
     }
     match connection.local.worker.subscribe(conn, filter, queue, sid) {

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use front_queues::consumers;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use mainstem_queues::{
     Lifetime, MAX_SELECTOR_BYTES, OFFSET, Offset, QueueDeclaration, StreamFilter, permissions, topics,
 };
@@ -44,6 +45,7 @@ pub(crate) fn subscribe(
         return Err(Refusal::session(format!("subscription {key:?} already exists")));
     }
     if count >= connection.local.front.config.load().max_subscriptions {
+        Limit::StompSubscriptions.report("refused a subscription");
         return Err(Refusal::session(
             "too many subscriptions (stomp.max_subscriptions)",
         ));

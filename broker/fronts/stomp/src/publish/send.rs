@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};
@@ -324,6 +325,7 @@ fn subscribe_reply_inbox(
     });
     let max_subscriptions = connection.local.front.config.load().max_subscriptions;
     if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * max_subscriptions {
+        Limit::StompSubscriptions.report("refused a reply subscription");
         return Err(Refusal::session(
             "too many subscriptions (stomp.max_subscriptions)",
         ));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use front_queues::consumers;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use wire_stomp::Frame;
 
 use crate::connection::dispatch::{FrameStatus, complete_frame};
@@ -103,6 +104,7 @@ fn add(connection: &Connection, name: &str, operation: Operation) -> Result<(), 
         transactions.bytes += operation.bytes();
         operations.push(operation);
         if transactions.bytes > max_bytes {
+            Limit::StompTransaction.report("refused a transaction");
             Err(Refusal::session(format!(
                 "open transactions exceed the size limit (stomp.max_transaction is {max_bytes} bytes)"
             )))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use mainstem_core::auth::Actor;
-use mainstem_core::budget::{Charge, ChargeError};
+use mainstem_core::budget::Charge;
 
 use super::entry::Entry;
 use super::log::{Log, MAX_READ_ENTRIES, decode_cursor, encode_cursor};
@@ -182,11 +182,7 @@ impl Service {
 /// the budget is exhausted: waiting would keep the entries in memory.
 fn charge_entries(charge: &mut Charge, bytes: usize) -> Result<()> {
     charge.set(bytes);
-    if charge.has_room() {
-        Ok(())
-    } else {
-        Err(ChargeError::Exhausted.into())
-    }
+    Ok(charge.require_room()?)
 }
 
 pub struct Export {

@@ -72,7 +72,7 @@ impl Service {
             .find_stream(principal, &stream_name_of(name), ("queue", name))
             .await?;
         let payload = message.payload();
-        if payload.len() > principal.max_payload() {
+        if principal.check_payload(payload.len()).is_err() {
             return Err(Kind::TooLarge.with(format!(
                 "the message exceeds max_payload of {} bytes",
                 principal.max_payload()

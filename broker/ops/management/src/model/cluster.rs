@@ -44,7 +44,7 @@ pub struct Node {
     /// Where other nodes reach it.
     pub address: String,
     pub zone: Option<String>,
-    /// `active`, `draining`, `leaving`, or `no-streams`.
+    /// `active`, `maintenance`, `draining`, `leaving`, or `no-streams`.
     pub state: String,
     pub online: bool,
     pub metadata_leader: bool,

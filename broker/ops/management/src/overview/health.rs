@@ -42,7 +42,7 @@ impl GroupView {
     }
 }
 
-fn alarm(severity: Severity, kind: &str, node: Option<&str>, message: impl ToString) -> Alarm {
+pub(super) fn alarm(severity: Severity, kind: &str, node: Option<&str>, message: impl ToString) -> Alarm {
     Alarm {
         severity,
         kind: kind.to_owned(),
@@ -163,6 +163,20 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
                 Warning,
                 "disk_low",
                 "has less than 2 GiB of disk space left for messages",
+            );
+        }
+        if !store.streams.apply_stalled_groups().is_empty() {
+            raise(
+                Critical,
+                "apply_stalled",
+                "has a Raft group that applies no entries: its streams and queues are waiting",
+            );
+        }
+        if mainstem_streams::trusted_time::status().is_skewed() {
+            raise(
+                Warning,
+                "clock_skew",
+                "has a clock that stepped, or that disagrees with other nodes",
             );
         }
         let routes = store.topics.routes().report();

@@ -1,6 +1,7 @@
 //! The cluster overview, combined from one report per node.
 
 mod health;
+mod limits;
 mod report;
 
 use std::collections::{BTreeMap, HashMap};
@@ -65,6 +66,9 @@ impl Service {
                 }
             };
             let state = match node.state {
+                Some(NodeState::Active) if store.streams.controller().is_in_maintenance(node.id) => {
+                    "maintenance"
+                }
                 Some(NodeState::Active) => "active",
                 Some(NodeState::Draining) => "draining",
                 Some(NodeState::Leaving | NodeState::Gone) => "leaving",

@@ -8,6 +8,7 @@ use mainstem_core::account::AccountId;
 use serde::{Deserialize, Serialize};
 
 use super::health::{self, GroupView};
+use super::limits;
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
 use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
@@ -37,7 +38,8 @@ impl NodeCall for GetNodeReport {
     async fn run(self, service: &Service) -> Result<NodeReport> {
         let clients_of = self
             .clients_of
-            .map(|name| service.node.accounts.get_or_create(&name).id);
+            .as_ref()
+            .map(|name| service.node.accounts.get_or_create(name).id);
         let protocols = traffic(service, clients_of).await;
         let now = jiff::Timestamp::now();
         let usage = mainstem_monitoring::process::usage().unwrap_or_default();
@@ -60,7 +62,9 @@ impl NodeCall for GetNodeReport {
             stats,
             ..NodeReport::default()
         };
+        let mut limit_usage = service.node.limit_usage();
         if let Some(store) = &store {
+            limit_usage.extend(store.streams.limit_usage());
             let groups = store.streams.groups();
             reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
             (reply.stats.groups, reply.stats.groups_led) = (
@@ -68,9 +72,20 @@ impl NodeCall for GetNodeReport {
                 groups.iter().filter(|group| group.is_leader).count(),
             );
             reply.groups = groups.iter().map(GroupView::of).collect();
-            reply.stored = stored_totals(service, store, &self.account);
+            // A stalled group may hold the lock on its streams, and the report must still deliver the alarm.
+            if store.streams.apply_stalled_groups().is_empty() {
+                reply.stored = stored_totals(service, store, &self.account);
+            }
         }
         reply.alarms = health::local_alarms(&reply, store.as_deref());
+        let viewer = self.clients_of.as_deref();
+        let refusals = limits::recent_refusals();
+        reply.alarms.extend(limits::alarms(
+            &service.node_name,
+            viewer,
+            &refusals,
+            &limit_usage,
+        ));
         Ok(reply)
     }
 }
@@ -137,9 +152,8 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
         .iter()
         .filter(|known| account.is_none_or(|id| id == known.id))
     {
-        for records in known.topics.snapshot(std::time::Instant::now()).values() {
-            kafka.messages_in += records.produced - records.routed;
-        }
+        let records = known.topics.total();
+        kafka.messages_in += records.produced - records.routed;
     }
     all
 }

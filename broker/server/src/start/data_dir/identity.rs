@@ -190,7 +190,21 @@ fn next_start(dir: &Path) -> u64 {
 pub(in crate::start) fn record_start(dir: &Path, start_count: u64) -> io::Result<()> {
     let mut bytes = start_count.to_le_bytes().to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-    write_atomically(&dir.join(STARTS_FILE), &bytes)
+    let file = dir.join(STARTS_FILE);
+    match write_atomically(&file, &bytes) {
+        // A node must start on a full disk, to be read. Overwriting needs no space, and is atomic within one sector.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            ) && file.exists() =>
+        {
+            let mut out = File::options().write(true).open(&file)?;
+            out.write_all(&bytes)?;
+            out.sync_all()
+        }
+        written => written,
+    }
 }
 
 fn decode_starts(bytes: &[u8]) -> Option<u64> {

@@ -31,6 +31,8 @@ type Outcome = BoxFuture<'static, Result<StoredPosition, Error>>;
 pub struct PendingAppend {
     outcome: Outcome,
     pub records: i64,
+    stream: StreamRef,
+    bytes: usize,
     sequenced: Option<SequencedBatch>,
     appended_ms: Option<i64>,
 }
@@ -221,7 +223,9 @@ async fn submit_batch(
         Some(sequenced) => Box::pin(streams.store_next(sequenced.chain(), &stream, command)),
         None => {
             let mut publishes = PublishBatch::for_front(FrontId::KAFKA);
-            let mut publishing = publishes.to(&stream, 1, data.len())?;
+            let mut publishing = publishes
+                .to(&stream, 1, data.len())
+                .map_err(|error| refusal(&stream, data.len(), error))?;
             let (ticket, outcome) = tickets.issue();
             publishing.push(command, &ticket);
             publishes.send();
@@ -231,9 +235,23 @@ async fn submit_batch(
     Ok(PendingAppend {
         outcome,
         records: batch.count().into(),
+        stream,
+        bytes: data.len(),
         sequenced,
         appended_ms,
     })
+}
+
+/// Converts the error of a write. A storage limit lasts until an operator acts, so it gets a code that producers do not retry:
+/// they would only report a timeout, minutes later.
+fn refusal(stream: &StreamRef, bytes: usize, error: Error) -> Refusal {
+    match stream.limit_behind(&error, bytes) {
+        Some(limit) => Refusal::new(
+            ErrorCode::POLICY_VIOLATION,
+            format!("storage limit reached ({})", limit.name()),
+        ),
+        None => error.into(),
+    }
 }
 
 /// The message ID of an idempotent producer's batch. It is stored, so it must not change.
@@ -254,9 +272,11 @@ impl PendingAppend {
     ) -> Result<(i64, Option<i64>), Refusal> {
         // After a timeout, the batch may or may not be stored.
         let outcome = timeout_at(deadline, self.outcome).await;
-        let outcome = outcome.unwrap_or(Err(Error::OutcomeUnknown));
+        let outcome = outcome
+            .unwrap_or(Err(Error::OutcomeUnknown))
+            .map_err(|error| refusal(&self.stream, self.bytes, error));
         if let Some(sequenced) = &self.sequenced {
-            sequences.on_outcome(sequenced, outcome.as_ref().err());
+            sequences.on_outcome(sequenced, outcome.as_ref().err().map(|refusal| refusal.error));
         }
         Ok((
             convert::offset_of(outcome?.seq) - self.records + 1,

@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
-use mainstem_streams::{Error, StreamRef, Streams, WriteChain};
+use mainstem_streams::{StreamRef, Streams, WriteChain};
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::ErrorCode;
 
-use crate::error::kafka_code;
 use crate::records::validate::Refusal;
 
 /// Maximum (producer, partition) pairs tracked per connection.
@@ -151,7 +150,7 @@ impl ProducerSequences {
     }
 
     /// Records the outcome of a submitted batch.
-    pub(crate) fn on_outcome(&self, batch: &SequencedBatch, error: Option<&Error>) {
+    pub(crate) fn on_outcome(&self, batch: &SequencedBatch, error: Option<ErrorCode>) {
         let mut states = self.lock();
         let state = states.get_mut(&batch.key);
         // A retry starts a new chain, so ignore outcomes from the old one.
@@ -163,7 +162,7 @@ impl ProducerSequences {
         };
         if let Some(state) = state.filter(is_current) {
             state.in_flight -= 1;
-            if error.is_some_and(|error| is_retriable(kafka_code(error))) {
+            if error.is_some_and(is_retriable) {
                 state.fail(batch.base_sequence);
             }
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
+use mainstem_core::limits::Limit;
 use mainstem_streams::Error;
 use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, NextRecord, Record, Records};
 
@@ -89,7 +90,7 @@ pub(crate) async fn validate_batch<'a>(
     let max_bytes = settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes);
     let (batch, rest) = Batch::read(records)?;
     if batch.bytes().len() > max_bytes {
-        return Err(too_large(max_bytes));
+        return Err(too_large(scope, max_bytes));
     }
     batch.check()?;
     if batch.count() > MAX_RECORDS {
@@ -125,6 +126,10 @@ pub(crate) async fn validate_batch<'a>(
         is_misnumbered,
     } = decode::decode_bounded(&scope.store.streams, records, check).await??;
     if let Some(refusal) = refusal {
+        // Only the account's payload limit refuses a single record with this code.
+        if refusal.error == ErrorCode::MESSAGE_TOO_LARGE {
+            Limit::AccountPayload.report_in(scope.account(), &refusal.reason);
+        }
         return Err(refusal);
     }
     let codec = if is_too_dense(&batch, records.len()) {
@@ -155,8 +160,12 @@ pub(crate) async fn validate_batch<'a>(
     })
 }
 
-fn too_large(max_bytes: usize) -> Refusal {
+fn too_large(scope: &Scope<'_>, max_bytes: usize) -> Refusal {
     let reason = format!("batch exceeds {max_bytes} bytes (max.message.bytes, by default kafka.max_batch)");
+    // Any other value is the topic's own setting.
+    if max_bytes == scope.store.options.load().max_batch_bytes {
+        Limit::KafkaBatch.report(&reason);
+    }
     Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason)
 }
 
@@ -266,5 +275,5 @@ async fn rewrite(
     };
     decode::decode_bounded(&scope.store.streams, batch.bytes(), rewrite)
         .await??
-        .ok_or_else(|| too_large(max_bytes))
+        .ok_or_else(|| too_large(scope, max_bytes))
 }

@@ -103,15 +103,18 @@ impl<'a> TransactionGuard<'a> {
         }
         let message = offsets::TABLE.row(&subject, &payload, WriteCondition::Row(self.cached().seq));
         self.slot.cached.lock().is_uncertain = true;
-        let stored = self.store.streams.store_next(
-            &WriteChain::for_leadership(self.table.leadership),
-            &self.table.stream,
-            &message,
-        );
+        let mut chain = WriteChain::for_leadership(self.table.leadership);
+        // A transaction must be able to end at a storage limit, or it would block its partitions' consumers.
+        if !matches!(transaction.state, State::Empty | State::Ongoing) {
+            chain = chain.ignoring_limits();
+        }
+        let stream = &self.table.stream;
+        let stored = self.store.streams.store_next(&chain, stream, &message);
         let seq = stored
             .await
             .map_err(|error| match coordinator_code(&error) {
-                // Producers have no code for a full disk or account, so return one that makes them retry.
+                _ if stream.limit_behind(&error, payload.len()).is_some() => ErrorCode::POLICY_VIOLATION,
+                // Producers have no code for a full disk, so return one that makes them retry.
                 ErrorCode::NOT_COORDINATOR => ErrorCode::NOT_COORDINATOR,
                 _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             })?

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use futures_util::StreamExt as _;
+use mainstem_core::limits::Limit;
 use mainstem_streams::{Leadership, StreamRef};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -165,6 +166,7 @@ impl TransactionTable {
     fn slot(&self, id: &str) -> Result<Arc<Slot>, ErrorCode> {
         let mut slots = self.slots.lock();
         if slots.len() >= MAX_IDS && !slots.contains_key(id) {
+            Limit::KafkaTransactionalIds.report_in(self.stream.account(), "refused a transactional ID");
             return Err(ErrorCode::POLICY_VIOLATION);
         }
         Ok(Arc::clone(slots.entry(id.to_owned()).or_default()))

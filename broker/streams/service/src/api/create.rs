@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
+use mainstem_core::limits::Limit;
 use tokio::time::Instant;
 
 use crate::config::{StreamConfig, check_stream_update};
@@ -57,7 +58,7 @@ impl Streams {
                     // The metadata record can exist before the data does.
                     self.ensure_data(&record).await?;
                     drop(guard);
-                    let is_new = self.wall_ns().saturating_sub(record.created_ns) < MAX_CREATION_NS;
+                    let is_new = self.wall_ns().abs_diff(record.created_ns) < MAX_CREATION_NS;
                     self.propagate_subjects(&record, is_new).await;
                 }
                 self.describe_at_leader(&record).await
@@ -85,7 +86,7 @@ impl Streams {
         config: &mut StreamConfig,
         pedantic: bool,
     ) -> Result<(), Error> {
-        config.validate(&self.stream_limits(account, config), pedantic)?;
+        self.validate_stream(account, config, pedantic)?;
         config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
         if config.needs_format_5() && self.require_format_5().await?.is_none() {
             // Drop `allow_msg_ttl` instead of failing: nats.py sets it on every bucket, and buckets must be creatable during an
@@ -111,7 +112,7 @@ impl Streams {
         if !self.is_enabled(account) {
             return Err(Error::AccountDisabled);
         }
-        config.validate(&self.stream_limits(account, &config), false)?;
+        self.validate_stream(account, &mut config, false)?;
         if let Some(before) = before {
             check_stream_update(before, &mut config)?;
         }
@@ -191,7 +192,7 @@ impl Streams {
     async fn wait_until_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
         let id = stream.id();
         let is_new = |record: &Arc<StreamRecord>| {
-            self.is_clustered() && self.wall_ns().saturating_sub(record.created_ns) < MAX_CREATION_NS
+            self.is_clustered() && self.wall_ns().abs_diff(record.created_ns) < MAX_CREATION_NS
         };
         if let Some(record) = self.meta.with(|catalog| catalog.get(id)).filter(is_new) {
             self.ensure_data(&record).await?;
@@ -217,7 +218,10 @@ impl Streams {
         self.check_capacity(account, config, 0)?;
         let group = self.controller.group_for_new(config).await?;
         let _reservation = self.controller.pending.reserve(group);
-        if let Some(reason) = self.meta_group.is_full() {
+        if let Some(reason) = self.meta_group.is_quorum_full() {
+            if matches!(reason, mainstem_storage::StorageError::Full { .. }) {
+                Limit::FreeDisk.report(format_args!("refused stream {:?}", config.name));
+            }
             return Err(from_storage(reason));
         }
         let create = MetaCommand::Create {
@@ -227,7 +231,12 @@ impl Streams {
             max_streams: self.registry.usage(account).limits().max_streams,
             config: config.clone(),
         };
-        self.change_stream(&create).await.map(CreatedRecord::New)
+        let created = self.change_stream(&create).await;
+        // Concurrent requests can all pass the check above.
+        if matches!(created, Err(Error::MaximumStreams)) {
+            Limit::AccountStreams.report_in(account, format_args!("refused stream {:?}", config.name));
+        }
+        created.map(CreatedRecord::New)
     }
 
     /// Creates the data of a new stream on a standalone node.

@@ -118,7 +118,9 @@ impl Streams {
         let mut config = config;
         let _guard = self.stream_locks.lock(account, stream.name()).await;
         let (record, replica) = self.locate_arrived(account, stream.name()).await?;
-        config.validate(&record.config, &self.consumer_limits(account), false)?;
+        config
+            .validate(&record.config, &self.consumer_limits(account), false)
+            .inspect_err(|error| self.report_consumer_limit(account, error))?;
         if self.find_consumer(&replica, record.id, &config.name).is_none() {
             self.check_consumer_count(account, &replica, &record)?;
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mainstem_raft::Export;
 use mainstem_rpc::backup::cursor::Section;
 use mainstem_rpc::backup::{Cursor, Response, StreamState};
+use mainstem_storage::StorageError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -29,7 +30,8 @@ const RESPONSE_BYTES: usize = 512 << 10;
 
 pub(super) struct GroupCapture {
     replica: Arc<Replica>,
-    export: Export,
+    /// `None` if the replica [is frozen](is_frozen). Its own state machine then serves as the snapshot, which could not be written.
+    export: Option<Export>,
     /// A read-only state machine over the snapshot. It is opened on first use, to keep the pause of proposals short.
     machine: OnceLock<Result<Arc<GroupMachine>, Error>>,
     /// Keeps the group's proposals paused until it is dropped.
@@ -44,15 +46,20 @@ impl Backups {
         pauses: bool,
     ) -> Result<(), BackupError> {
         let service = self.service()?;
-        let replica = service.leading_replica(group).ok_or(Error::NotAvailable)?;
-        let pause = pauses.then(|| pause_proposals(&replica));
-        let export = if pauses {
-            timeout(MAX_PAUSE, export_drained(&replica))
-                .await
-                .map_err(|_| Error::NotAvailable)??
+        let replica = self.replicas.get(group).ok_or(Error::NotAvailable)?;
+        let is_frozen = is_frozen(&service, &replica);
+        if !is_frozen && !replica.is_leader() {
+            return Err(Error::NotAvailable.into());
+        }
+        let pause = (pauses && !is_frozen).then(|| pause_proposals(&replica));
+        let export = if is_frozen {
+            None
+        } else if pauses {
+            let drained = timeout(MAX_PAUSE, export_drained(&replica)).await;
+            Some(drained.map_err(|_| Error::NotAvailable)??)
         } else {
             service.replica_barrier(&replica).await?;
-            replica.group.export().await?
+            Some(replica.group.export().await?)
         };
         let capture = GroupCapture {
             replica,
@@ -66,6 +73,15 @@ impl Backups {
         }
         captures.entry(id).or_default().insert(group, Arc::new(capture));
         Ok(())
+    }
+}
+
+/// Whether the replica has the group's committed state, and that cannot change because its only copy is in a read-only store.
+fn is_frozen(service: &Streams, replica: &Replica) -> bool {
+    if service.is_clustered() {
+        replica.group.is_read_only_sole_voter()
+    } else {
+        matches!(service.log.is_full(), Some(StorageError::ReadOnly(_)))
     }
 }
 
@@ -110,8 +126,9 @@ impl GroupCapture {
     /// Succeeds only if the snapshot was still the group's committed state when this was called.
     pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
         let _pause = self.pause.lock().take();
+        let Some(export) = &self.export else { return Ok(()) };
         streams.replica_barrier(&self.replica).await?;
-        (self.replica.group.metrics().last_index == self.export.applied)
+        (self.replica.group.metrics().last_index == export.applied)
             .then_some(())
             .ok_or(Error::NotAvailable)
     }
@@ -176,11 +193,14 @@ impl GroupCapture {
     ) -> Result<Response, BackupError> {
         let readers = self.replica.readers.clone();
         let read = move || -> Result<Response, Error> {
+            let Some(export) = &self.export else {
+                return read(&self.replica.machine);
+            };
             let open = || {
                 GroupMachine::open(
                     self.replica.group.id(),
                     Arc::clone(&self.replica.log),
-                    Arc::clone(&self.export.state),
+                    Arc::clone(&export.state),
                     || (),
                 )
                 .map_err(from_storage)

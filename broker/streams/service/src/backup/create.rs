@@ -156,8 +156,12 @@ fn describe_read_failure(record: &StreamRecord, error: &BackupError) -> String {
 
 impl Backup {
     async fn new(streams: &Arc<Streams>, with_consumers: bool) -> Result<Self, BackupError> {
+        // Only the calls between nodes need the format. Activating it is a write, which a read-only store would refuse.
+        if streams.is_clustered() {
+            streams.backups.require_backup_format().await?;
+        }
         Ok(Self {
-            operation: Operation::start(streams).await?,
+            operation: Operation::start(streams),
             holders: BTreeMap::new(),
             remaining: VecDeque::new(),
             states: HashMap::new(),
@@ -170,11 +174,24 @@ impl Backup {
     /// Has the group's leader take a snapshot, pausing proposals if `pauses` is set. Returns the node that holds the snapshot.
     async fn capture(&self, group: u32, pauses: bool) -> Result<u64, BackupError> {
         let streams = &self.operation.streams;
-        let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.replicas.wait_for_leader(group)).await;
+        // A read-only node leads nothing, but can serve the groups that only it has.
+        let sole_member = streams.meta.with_members(|members| {
+            let record = members.group(group).filter(|record| record.members.len() == 1)?;
+            record.members.first().copied()
+        });
+        let sole_member = sole_member.filter(|node| {
+            streams
+                .peers
+                .as_ref()
+                .is_some_and(|peers| peers.is_connected(*node))
+        });
+        if sole_member.is_none() {
+            let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.replicas.wait_for_leader(group)).await;
+        }
         let node = match streams.replicas.leader(group) {
             Leader::Local => streams.node_id(),
             Leader::Remote(node) => node,
-            Leader::Unknown => return Err(Error::NotAvailable.into()),
+            Leader::Unknown => sole_member.ok_or(Error::NotAvailable)?,
         };
         let captured = self.operation.send(node, group, Action::Capture(pauses)).await;
         if let (Err(_), Some(peers)) = (&captured, &streams.peers) {

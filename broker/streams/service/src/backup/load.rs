@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use mainstem_core::limits::Limit;
 use mainstem_record::Record;
 
 use super::retry;
@@ -12,6 +13,7 @@ use crate::config::{ConsumerConfig, MAX_SEQ, StreamConfig};
 use crate::error::Error;
 use crate::keys::consumer::ConsumerRow;
 use crate::keys::transaction_state::TransactionState;
+use crate::limits::{account_limit, node_limit};
 use crate::machine::Commands;
 use crate::meta::StreamRecord;
 use crate::metadata::replication::is_managed;
@@ -134,12 +136,21 @@ impl StreamLoader {
             // ever stored.
             MoveStep::Outbox { .. } if self.archived_config.is_some() => return Ok(false),
             MoveStep::MsgIds { bucket, .. } => {
-                self.check_time(*bucket)?;
+                // A rewind of the origin's time corrects the IDs, but not the times that name their buckets.
+                if *bucket > self.streams.wall_ns() + MAX_CLOCK_SKEW_NS {
+                    *bucket = self.last_ns;
+                }
                 self.buckets.insert(*bucket);
                 self.require(
                     self.buckets.len() <= MAX_ID_BUCKETS,
                     "the archive has too many generations of message IDs",
                 )?;
+            }
+            MoveStep::Job { .. } => {
+                let reason =
+                    "the archive has an unfinished removal, which needs format version 6 on all nodes";
+                let format = self.streams.require_format_6().await?;
+                format.ok_or_else(|| BackupError::failed(reason))?;
             }
             MoveStep::Mark { .. } => {
                 self.marks += 1;
@@ -228,15 +239,17 @@ impl StreamLoader {
         if self.archived_config.is_some() {
             self.holds += usize::from(row.config.holder().is_some());
             let counted = self.consumers.len() - self.holds.min(MAX_EXEMPT_HOLDS);
-            let limits = [
-                config.max_consumers,
-                self.streams.registry.usage(account).limits().max_consumers,
-            ];
-            if limits.iter().any(|limit| (1..counted as i64).contains(limit)) {
+            let exceeds = |limit: i64| (1..counted as i64).contains(&limit);
+            if exceeds(self.streams.registry.usage(account).limits().max_consumers) {
+                Limit::AccountConsumers.report_in(account, "refused a restore");
+                return Err(Error::MaximumConsumers.into());
+            }
+            if exceeds(config.max_consumers) {
                 return Err(Error::MaximumConsumers.into());
             }
             row.config
-                .validate(config, &self.streams.consumer_limits(account), false)?;
+                .validate(config, &self.streams.consumer_limits(account), false)
+                .inspect_err(|error| self.streams.report_consumer_limit(account, error))?;
             if row.config.holder().is_some() {
                 // A mirror's or source's hold consumer has no client, so the stream's default inactive threshold would delete
                 // it.
@@ -296,6 +309,9 @@ impl StreamLoader {
                 .map(|marker| Command::TransactionMarker { stream, marker })
                 .collect();
             commands.push(Command::UpdateStream { stream, config });
+            if self.streams.load_format_version() >= 6 {
+                commands.push(Command::CheckJobs { stream });
+            }
             for command in &commands {
                 loop {
                     self.batch.push(|out| command.encode(out));
@@ -358,11 +374,14 @@ impl StreamLoader {
             .usage(&self.record.account)
             .would_exceed(storage, self.message_bytes)
         {
+            account_limit(storage).report_in(&self.record.account, "refused a restore");
             return Err(Error::AccountResourcesExceeded);
         }
-        (!registry.node_usage().would_exceed(storage, self.message_bytes))
-            .then_some(())
-            .ok_or(Error::InsufficientResources)
+        if registry.node_usage().would_exceed(storage, self.message_bytes) {
+            node_limit(storage).report("refused a restore");
+            return Err(Error::InsufficientResources);
+        }
+        Ok(())
     }
 
     /// Proposes the batch and waits for its outcomes. Only one is in flight at a time: a later batch that overtook a failed one

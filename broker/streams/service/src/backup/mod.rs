@@ -90,18 +90,17 @@ struct Operation {
 }
 
 impl Operation {
-    async fn start(streams: &Arc<Streams>) -> Result<Self, BackupError> {
-        streams.backups.require_backup_format().await?;
+    fn start(streams: &Arc<Streams>) -> Self {
         let id = OperationId {
             node: streams.node_id(),
             token: RandomState::new().hash_one(streams.wall_ns()),
         };
         streams.backups.running.lock().insert(id.token);
-        Ok(Self {
+        Self {
             streams: Arc::clone(streams),
             id,
             runtime: tokio::runtime::Handle::current(),
-        })
+        }
     }
 
     async fn send(&self, node: u64, group: u32, action: Action) -> Result<Response, BackupError> {

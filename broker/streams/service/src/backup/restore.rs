@@ -133,7 +133,8 @@ impl Restore {
         streams: &Arc<Streams>,
         target: Option<(Arc<str>, Arc<StreamConfig>)>,
     ) -> Result<Self, BackupError> {
-        let operation = Operation::start(streams).await?;
+        streams.backups.require_backup_format().await?;
+        let operation = Operation::start(streams);
         let staging = Staging {
             operation,
             target,

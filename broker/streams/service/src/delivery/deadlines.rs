@@ -23,7 +23,7 @@ const MAX_CONCURRENT_ROUNDS: usize = 32;
 /// Pause between two rounds of deadline processing for a stream without a backlog, so that deadlines share log entries.
 const ROUND_INTERVAL_NS: u64 = 50_000_000;
 const RETRY_NS: u64 = SECOND_NS;
-/// Maximum timer duration. Timers use the monotonic clock, so a jump of the wall clock is noticed only when one fires.
+/// Maximum timer duration. Timers use the monotonic clock, which small steps of the wall clock do not move.
 const MAX_WAIT_NS: u64 = 3600 * SECOND_NS;
 
 /// The running rounds, at most one per stream. A round plans and proposes the commands for a stream's due deadlines.
@@ -45,7 +45,8 @@ impl Default for DeadlineRounds {
 
 impl ConsumerEngine {
     pub(super) fn arm_deadline(&mut self, id: StreamId, due_ns: u64) {
-        let wait_ns = due_ns.saturating_sub(self.parts.clock.wall_ns()).min(MAX_WAIT_NS);
+        let now_ns = crate::trusted_time::for_deadline(self.parts.clock.wall_ns(), due_ns);
+        let wait_ns = due_ns.saturating_sub(now_ns).min(MAX_WAIT_NS);
         self.timers
             .set_no_later(Timer::Deadline(id), self.now_ns + wait_ns);
     }
@@ -65,6 +66,7 @@ impl ConsumerEngine {
             // The stream is being created, restored or deleted.
             return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));
         };
+        let now_ns = crate::trusted_time::for_deadline(now_ns, due_ns);
         if due_ns > now_ns {
             return self.arm_deadline(id, due_ns);
         }
@@ -84,6 +86,7 @@ impl ConsumerEngine {
                 events,
                 stream,
                 config,
+                due_by_ns: now_ns,
                 now_ns: clock.wall_ns(),
                 entry: None,
             };
@@ -124,7 +127,9 @@ async fn run_round(
         .inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))
         .map_err(from_storage)?;
     // A full disk or account delays firings, but not expiry, which frees space.
-    let mut refusal = stream.limit_error(0).filter(|_| !firings.commands.is_empty());
+    let mut refusal = (!firings.commands.is_empty())
+        .then(|| stream.limit_error(0))
+        .flatten();
     let mut responses = Vec::new();
     if !expiry.commands.is_empty() {
         responses.push((

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crossbeam::queue::SegQueue;
+use mainstem_core::limits::Limit;
 use send_sync::SendSync;
 use tokio::sync::oneshot;
 
@@ -211,6 +212,7 @@ impl ProposalQueue {
         if self.queue.is_closed() {
             self.refuse(chunk, &Error::NotAvailable);
         } else if self.queue.total_bytes() >= REFUSE_BYTES {
+            Limit::PendingWrites.report("refused publishes, because their Raft group cannot keep up");
             self.refuse(chunk, &Error::TooManyRequests);
         } else {
             self.push(chunk);

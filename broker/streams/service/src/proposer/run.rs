@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, Stream};
+use mainstem_core::limits::Limit;
 use mainstem_record::EntryBuilder;
 use tokio::sync::oneshot;
 
@@ -259,7 +260,12 @@ impl Proposer {
     /// Packs queued commands into one entry and proposes it.
     fn propose(&mut self) {
         // Timestamps must be unique: they determine which messages predate a consumer.
-        self.last_timestamp_ns = self.clock.wall_ns().max(self.last_timestamp_ns + 1);
+        let wall_ns = self.clock.wall_ns();
+        // After a step back, the group's time is rewound too.
+        if self.last_timestamp_ns.saturating_sub(wall_ns) > crate::machine::MAX_LEAD_NS {
+            self.last_timestamp_ns = 0;
+        }
+        self.last_timestamp_ns = wall_ns.max(self.last_timestamp_ns + 1);
         let current_bytes = self.current.as_ref().map_or(0, |(chunk, _)| chunk.bytes());
         let expected_bytes = current_bytes + self.queue.waiting_bytes();
         let capacity = expected_bytes.min(ENTRY_BYTES + 4096);
@@ -274,6 +280,10 @@ impl Proposer {
             }
             // Only publishes are refused. Other commands may remove messages and free space.
             if let Some(reason) = full.as_ref().filter(|_| chunk.is_published()) {
+                if matches!(reason, mainstem_storage::StorageError::Full { .. }) {
+                    Limit::FreeDisk
+                        .report("refused publishes, because a replica that they need has no disk space");
+                }
                 self.refuse(chunk, &from_storage(reason.clone()));
                 continue;
             }
@@ -289,7 +299,7 @@ impl Proposer {
         if !contents.waiters.is_empty() {
             let (pending, sent) = match contents.bytes {
                 0 => route::empty_proposal(),
-                _ => self.propose_entry(entry.finish(), term),
+                bytes => self.propose_entry(entry.stepped(self.route.is_stepped(bytes)).finish(), term),
             };
             self.track(contents, pending, sent);
         }
@@ -432,6 +442,9 @@ impl Proposer {
         let mut published = Responses::new(&*events);
         if !is_barrier {
             self.leader_tracker.on_completed(completed.outcome.is_ok());
+        }
+        if let Ok(outcomes) = &completed.outcome {
+            self.acknowledge_rollups_later(&completed.waiters, outcomes);
         }
         match completed.outcome {
             Ok(outcomes) if outcomes.iter().any(is_moving) => {

@@ -9,6 +9,7 @@ pub(crate) mod replica;
 pub(crate) mod replica_table;
 pub(crate) mod standalone;
 mod supervise;
+pub(crate) mod unavailable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

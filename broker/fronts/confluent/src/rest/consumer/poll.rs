@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use mainstem_core::budget::ChargeError;
 use mainstem_topics::Scope;
 use mainstem_topics::records::{Cursor, PartitionRecords};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -68,8 +67,8 @@ impl Instance {
             // A read exceeds its limit by up to one record per leader, whose size is known only after decompression.
             if bytes > 2 * MAX_POLL_BYTES {
                 charge.set(COPIES_PER_RECORD * bytes);
-                if !charge.has_room() {
-                    return Err(Code::TOO_MANY_REQUESTS.with_message(ChargeError::Exhausted));
+                if let Err(error) = charge.require_room() {
+                    return Err(Code::TOO_MANY_REQUESTS.with_message(error));
                 }
             }
             let is_due = Instant::now() >= deadline;

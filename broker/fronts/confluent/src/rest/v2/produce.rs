@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use bytes::Bytes;
-use mainstem_core::budget::ChargeError;
 use mainstem_topics::error::Refused;
 use mainstem_topics::records::Produced;
 use serde::{Deserialize, Serialize};
@@ -75,8 +74,8 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
     }
     let mut charge = context.caller.charge();
     charge.set(records.len() * RECORD_OVERHEAD_BYTES);
-    if !charge.has_room() {
-        return Err(Code::TOO_MANY_REQUESTS.with_message(ChargeError::Exhausted));
+    if let Err(error) = charge.require_room() {
+        return Err(Code::TOO_MANY_REQUESTS.with_message(error));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
     let keys = resolve_encoder(&context, keys).await?;

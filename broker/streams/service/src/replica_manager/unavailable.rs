@@ -1,0 +1,81 @@
+//! The groups that hold streams and cannot serve them, as far as this node can tell.
+
+use std::collections::BTreeMap;
+
+use super::groups::{Member, format_group_name};
+use crate::Streams;
+
+/// Maximum streams that are named, over all groups.
+const MAX_LISTED_STREAMS: usize = 100;
+
+/// A group whose streams are unavailable. It may have no replica on any node that is still running.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnavailableGroup {
+    pub name: Box<str>,
+    pub members: Vec<Member>,
+    pub stream_count: usize,
+    /// The account and name of its first streams.
+    pub streams: Vec<(String, String)>,
+}
+
+impl Streams {
+    /// Returns the groups in use whose local replica has no leader or cannot commit, and those without a local replica of which
+    /// no majority is connected. It reads only local state, so it works without a quorum.
+    pub fn unavailable_groups(&self) -> Vec<UnavailableGroup> {
+        let Some(peers) = &self.peers else {
+            return Vec::new();
+        };
+        let local: BTreeMap<_, _> = self.groups().into_iter().map(|group| (group.id, group)).collect();
+        let usage = self.group_usage();
+        let mut unavailable = BTreeMap::new();
+        self.meta.with_members(|nodes| {
+            for (id, used) in usage {
+                let Some(record) = nodes.group(id) else { continue };
+                let member = |node: &u64| Member {
+                    node: *node,
+                    name: nodes
+                        .node(*node)
+                        .map(|node| node.name.clone())
+                        .unwrap_or_default(),
+                    is_voter: true,
+                    is_connected: *node == peers.node_id() || peers.is_connected(*node),
+                    lag: None,
+                };
+                let members: Vec<_> = record.members.iter().map(member).collect();
+                let is_available = match local.get(&id) {
+                    Some(group) => group.leader.is_some() && !group.is_stalled,
+                    None => 2 * members.iter().filter(|member| member.is_connected).count() > members.len(),
+                };
+                if !is_available {
+                    // Operators must see one name for a group, and its replicas derive theirs from the voters.
+                    let with_voters = local.get(&id).filter(|group| !group.members.is_empty());
+                    let name = with_voters.map_or_else(
+                        || format_group_name(id, record.durability, members.len()),
+                        |group| group.name.clone(),
+                    );
+                    let group = UnavailableGroup {
+                        name,
+                        members,
+                        stream_count: used.streams,
+                        streams: Vec::new(),
+                    };
+                    unavailable.insert(id, group);
+                }
+            }
+        });
+        let mut listed = 0;
+        self.meta.with(|catalog| {
+            for record in catalog.all() {
+                if listed < MAX_LISTED_STREAMS
+                    && let Some(group) = unavailable.get_mut(&record.group)
+                {
+                    group
+                        .streams
+                        .push((record.account.to_string(), record.config.name.to_string()));
+                    listed += 1;
+                }
+            }
+        });
+        unavailable.into_values().collect()
+    }
+}

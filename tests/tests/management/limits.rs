@@ -1,0 +1,130 @@
+//! Reaching a limit shows in the log, the metrics and the alarms.
+
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::kafka::{self, batch};
+use mainstem_tests::protocols::{Kafka, Protocol, retry};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
+use mainstem_tests::{jetstream, watch};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::management::support::{Api, endpoint, json_contains};
+
+const POLICY_VIOLATION: i16 = 44;
+const NO_PRODUCER: (i64, i32) = (-1, -1);
+
+fn sample(server: &Server, series: &str) -> Result<u64> {
+    let metrics = watch::get_text(server, "/metrics")?;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(series));
+    Ok(value.with_context(|| format!("no {series}"))?.trim().parse()?)
+}
+
+fn refusals(server: &Server, limit: &str) -> Result<u64> {
+    sample(
+        server,
+        &format!(r#"mainstem_limit_refusals_total{{limit="{limit}"}}"#),
+    )
+}
+
+/// Waits for an alarm that names `limit` and has these fields.
+fn await_alarm(server: &Server, limit: &str, fields: &Value) -> Result<()> {
+    let api = Api::new(server)?;
+    retry(WAIT_TIMEOUT, || {
+        let overview = api.get("overview")?;
+        let mut alarms = overview["alarms"].as_array().into_iter().flatten();
+        let names_limit = |alarm: &Value| alarm["message"].as_str().is_some_and(|text| text.contains(limit));
+        ensure!(
+            alarms.any(|alarm| names_limit(alarm) && json_contains(alarm, fields)),
+            "{limit}: {overview}"
+        );
+        Ok(())
+    })
+}
+
+fn await_reported(server: &Server, limit: &str) -> Result<()> {
+    server.await_log(&format!("limit {limit} reached"))?;
+    ensure!(refusals(server, limit)? > 0, "{limit} is not counted");
+    await_alarm(server, limit, &json!({"kind": "limit_reached"}))
+}
+
+#[test]
+fn the_store_limit_warns_and_then_fails_kafka_producers_for_good() -> Result<()> {
+    const LIMIT: &str = "streams.max_store";
+    let server = kafka::start("streams: {max_store: 1MiB}")?;
+    Kafka::connect(&endpoint(&server, "app")?)?.create_topic("t", &[])?;
+    let mut client = kafka::Client::open(&server)?;
+    let value = "x".repeat(50);
+    let values = [value.as_str(); 50];
+    let used = || sample(&server, r#"mainstem_limit_used{limit="streams.max_store"}"#);
+    assert_eq!(
+        sample(&server, r#"mainstem_limit_max{limit="streams.max_store"}"#)?,
+        1 << 20
+    );
+    while used()? < 950_000 {
+        for _ in 0..20 {
+            assert_eq!(client.produce("t", &batch(NO_PRODUCER, &values))?.0, 0);
+        }
+    }
+    await_alarm(
+        &server,
+        LIMIT,
+        &json!({"kind": "limit_near", "severity": "warning"}),
+    )?;
+    assert_eq!(refusals(&server, LIMIT)?, 0);
+
+    let mut code = 0;
+    while code == 0 {
+        code = client.produce("t", &batch(NO_PRODUCER, &values))?.0;
+    }
+    assert_eq!(code, POLICY_VIOLATION);
+    assert_eq!(client.produce("t", &batch((7, 0), &values))?.0, POLICY_VIOLATION);
+    assert_eq!(refusals(&server, LIMIT)?, 2);
+    await_reported(&server, LIMIT)?;
+    await_alarm(&server, LIMIT, &json!({"severity": "critical"}))
+}
+
+#[test]
+fn the_stream_limits_of_an_account_are_reported() -> Result<()> {
+    let server = kafka::start(
+        "streams: {accounts: [{name: $G, max_streams: 1, max_consumers: 1, max_store: 1KiB, max_ack_pending: 5}]}",
+    )?;
+    Runtime::new()?.block_on(async {
+        let mut api = jetstream::Api::open(&server).await?;
+        let consumer = |name: &str, pending: u64| {
+            json!({"stream_name": "s", "config": {"durable_name": name, "ack_policy": "explicit", "max_ack_pending": pending}})
+        };
+        api.stream("s", json!({})).await?;
+        api.call_refused(10027, "STREAM.CREATE.other", &json!({"name": "other"})).await?;
+        api.call_refused(10121, "CONSUMER.CREATE.s.a", &consumer("a", 6)).await?;
+        api.call_ok("CONSUMER.CREATE.s.a", &consumer("a", 5)).await?;
+        api.call_refused(10026, "CONSUMER.CREATE.s.b", &consumer("b", 5)).await?;
+        let refused = api.request("s.a", &[], &[0; 2000]).await?.json()?;
+        ensure!(refused["error"]["err_code"] == 10002, "{refused}");
+        Ok(())
+    })?;
+    for key in ["max_streams", "max_consumers", "max_store", "max_ack_pending"] {
+        await_reported(&server, &format!("streams.accounts[].{key}"))?;
+    }
+    for key in ["max_streams", "max_consumers"] {
+        let series = format!(r#"mainstem_limit_used{{limit="streams.accounts[].{key}",account="$G"}}"#);
+        assert_eq!(sample(&server, &series)?, 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn the_connection_limit_of_every_protocol_is_reported() -> Result<()> {
+    let config = Protocol::ALL.map(|protocol| format!("{}: {{max_connections: 1}}\n", protocol.name()));
+    let server = kafka::start(&config.concat())?;
+    let endpoint = endpoint(&server, "app")?;
+    for protocol in Protocol::ALL {
+        let limit = format!("{}.max_connections", protocol.name());
+        let _first = TcpStream::connect(endpoint.address(protocol))?;
+        await_alarm(&server, &limit, &json!({"kind": "limit_near"}))?;
+        let _second = TcpStream::connect(endpoint.address(protocol))?;
+        await_reported(&server, &limit)?;
+    }
+    Ok(())
+}
