@@ -10,6 +10,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 const VERSION: u8 = 1;
+/// The flag of a [stepped](EntryReader::is_stepped) entry.
+const STEPPED: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const OFFSET_BYTES: usize = 4;
 const SPARE_CAPACITY_BYTES: usize = 32;
@@ -49,6 +51,13 @@ impl EntryBuilder {
             bytes: buffer,
             offsets: Vec::new(),
         }
+    }
+
+    /// Sets whether the entry is [stepped](EntryReader::is_stepped).
+    #[must_use]
+    pub fn stepped(mut self, is_stepped: bool) -> Self {
+        self.bytes[1] = if is_stepped { STEPPED } else { 0 };
+        self
     }
 
     /// Adds a command that is already encoded.
@@ -130,6 +139,11 @@ impl<'a> EntryReader<'a> {
     /// Number of commands, including stripped ones.
     pub fn count(&self) -> usize {
         self.count
+    }
+
+    /// Whether the entry's commands may leave part of a large removal to later entries. Requires format version 6.
+    pub fn is_stepped(&self) -> bool {
+        self.bytes[1] & STEPPED != 0
     }
 
     pub fn timestamp_ns(&self) -> u64 {
@@ -249,6 +263,13 @@ mod tests {
             }
             let _ = strip(&bytes, |_, _| true);
         }
+    }
+
+    #[test]
+    fn an_entry_is_stepped_only_if_marked() {
+        let is_stepped = |builder: EntryBuilder| EntryReader::new(&builder.finish()).unwrap().is_stepped();
+        assert!(!is_stepped(EntryBuilder::new(u64::MAX)));
+        assert!(is_stepped(EntryBuilder::new(0).stepped(true)));
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod moving;
 mod progress;
 mod publish;
 pub mod share;
+mod time;
 mod timed;
 mod write;
 
@@ -24,6 +25,7 @@ pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
+pub use time::TimeChange;
 pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
 
@@ -94,6 +96,8 @@ pub enum Command {
         consumer: ConsumerId,
     },
     Progress(Progress),
+    /// Corrects the time of the whole group. Requires format version 6.
+    SetTime(TimeChange),
     /// Discards a consumer's delivery state and restarts it at `start_seq`. Requires format version 5.
     ResetConsumer {
         stream: StreamId,
@@ -135,6 +139,14 @@ pub enum Command {
         ranges: Vec<(u64, u64)>,
         note: Box<[u8]>,
     },
+    /// Takes a step of the stream's jobs: the removals that earlier commands left unfinished. Requires format version 6.
+    AdvanceJobs {
+        stream: StreamId,
+    },
+    /// Changes nothing. The outcome is [`Partial`](Outcome::Partial) while the stream has jobs. Requires format version 6.
+    CheckJobs {
+        stream: StreamId,
+    },
 }
 
 /// The result of applying a command.
@@ -145,11 +157,13 @@ pub enum Outcome {
     /// The message was stored in a counter stream, and `total` is its counter's new value. Only the leader's proposer reports
     /// it. Requires format version 5.
     Counted { seq: u64, total: Box<str> },
+    /// Stored at this sequence, but a job is still removing the messages that it rolls up. Requires format version 6.
+    RollingUp { seq: u64 },
     /// Not stored, because a message with the same ID already was.
     Duplicate { seq: u64 },
     /// Rejected without any effect.
     Refused(Error),
-    /// Applied, and removed this many messages.
+    /// Applied, and removed this many messages. In a stepped entry, it may have left a job that removes more.
     Done { removed: u64 },
     /// Removed this many messages, but more remain: the command must be proposed again.
     Partial { removed: u64 },
@@ -195,6 +209,9 @@ const RESET_CONSUMER: u8 = 60;
 const IMPORT: u8 = 40;
 const IMPORT_CONSUMER: u8 = 41;
 const TIMED: u8 = 70;
+const SET_TIME: u8 = 71;
+const ADVANCE_JOBS: u8 = 80;
+const CHECK_JOBS: u8 = 81;
 
 /// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -358,6 +375,10 @@ impl Command {
                 out.put_varint(consumer.0);
             }
             Self::Progress(progress) => progress.encode(out),
+            Self::SetTime(change) => {
+                put_header(out, SET_TIME, StreamId::default());
+                change.encode(out);
+            }
             Self::ResetConsumer {
                 stream,
                 consumer,
@@ -394,6 +415,8 @@ impl Command {
                 moving::put_ranges(out, ranges);
                 out.put_bytes(note);
             }
+            Self::AdvanceJobs { stream } => put_header(out, ADVANCE_JOBS, *stream),
+            Self::CheckJobs { stream } => put_header(out, CHECK_JOBS, *stream),
             Self::Moving { stream, number, step } => {
                 put_header(out, MOVING, *stream);
                 out.put_varint(*number);
@@ -468,6 +491,7 @@ impl Command {
                 start_seq: reader.varint()?,
             },
             PROGRESS => Self::Progress(Progress::decode(stream, reader)?),
+            SET_TIME => Self::SetTime(TimeChange::decode(reader)?),
             TRANSACTION_MARKER => Self::TransactionMarker {
                 stream,
                 marker: Marker::decode(reader)?,
@@ -477,6 +501,8 @@ impl Command {
                 ranges: moving::get_ranges(reader)?,
                 note: reader.bytes()?.into(),
             },
+            ADVANCE_JOBS => Self::AdvanceJobs { stream },
+            CHECK_JOBS => Self::CheckJobs { stream },
             MOVING => Self::Moving {
                 stream,
                 number: reader.varint()?,

@@ -53,6 +53,8 @@ pub enum MoveStep {
     Outbox { seq: u64, row: Box<[u8]> },
     /// The next firing time and the message sequence of each schedule. Requires format version 5.
     Schedules { firings: Vec<(u64, u64)> },
+    /// The encoded row of an unfinished removal. Requires format version 6.
+    Job { row: Box<[u8]> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
     Verify {
         summary: MoveSummary,
@@ -90,6 +92,7 @@ const MARK: u8 = 13;
 const OUTBOX: u8 = 50;
 const SCHEDULES: u8 = 60;
 const RESTORED: u8 = 30;
+const JOB: u8 = 80;
 
 /// A message copied from another group, stored with its original sequence and timestamp. Ignored if already present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,6 +204,10 @@ impl MoveStep {
                 out.put_varint(*seq);
                 out.put_bytes(row);
             }
+            Self::Job { row } => {
+                out.put_u8(JOB);
+                out.put_bytes(row);
+            }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
             Self::Thaw => out.put_u8(THAW),
@@ -259,6 +266,9 @@ impl MoveStep {
             },
             OUTBOX => Self::Outbox {
                 seq: reader.varint()?,
+                row: reader.bytes()?.into(),
+            },
+            JOB => Self::Job {
                 row: reader.bytes()?.into(),
             },
             CUT_OVER => Self::CutOver,
@@ -376,7 +386,11 @@ mod tests {
                     config: config(),
                 }
             }),
-            Just(MoveStep::CutOver),
+            (bytes(), any::<bool>()).prop_map(|(row, is_job)| if is_job {
+                MoveStep::Job { row }
+            } else {
+                MoveStep::CutOver
+            }),
             Just(MoveStep::Freeze),
             Just(MoveStep::Thaw),
             Just(MoveStep::Forget),

@@ -78,7 +78,8 @@ impl Streams {
         name: &str,
         seq: Option<u64>,
     ) -> Result<(u64, ConsumerInfo), Error> {
-        let _guard = self.stream_locks.lock(account, stream).await;
+        self.finish_consumer_jobs(account, stream).await?;
+        let guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
         let (id, config) = self
             .find_consumer(&replica, record.id, name)
@@ -87,7 +88,10 @@ impl Streams {
         if let Some(seq) = seq {
             check_reset(&replica, record.id, &config, seq).await?;
         }
-        self.reset_at(&replica, (record.id, id), seq).await
+        let reset = self.reset_at(&replica, (record.id, id), seq).await?;
+        drop(guard);
+        self.finish_consumer_jobs(account, stream).await?;
+        Ok(reset)
     }
 
     pub(super) async fn reset_at(

@@ -4,10 +4,11 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use mainstem_core::limits::Limit;
 
 use super::consumer_queries::{query_deferred, query_engine};
 use crate::command::{Command, ConsumerId, StreamId};
-use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, StreamConfig};
+use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, Retention, StreamConfig};
 use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::events::Advisory;
@@ -33,11 +34,42 @@ impl Streams {
         action: Action,
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
+        // A new consumer must not receive what an earlier operation is still removing.
+        self.finish_consumer_jobs(account, stream).await?;
+        let info = self
+            .put_consumer(account, stream, config, action, pedantic)
+            .await?;
+        self.finish_consumer_jobs(account, stream).await?;
+        Ok(info)
+    }
+
+    /// Waits for the stream's jobs if its consumers decide which messages it retains.
+    pub(super) async fn finish_consumer_jobs(&self, account: &str, stream: &str) -> Result<(), Error> {
+        if let Ok((record, replica)) = self.locate(account, stream)
+            && record.config.retention != Retention::Limits
+        {
+            self.allow_steps(&replica, record.id).await;
+            if self.finish_jobs(&replica, record.id).await? {
+                replica.machine.with(|view| self.registry.record_usage(view));
+            }
+        }
+        Ok(())
+    }
+
+    async fn put_consumer(
+        &self,
+        account: &str,
+        stream: &str,
+        mut config: ConsumerConfig,
+        action: Action,
+        pedantic: bool,
+    ) -> Result<ConsumerInfo, Error> {
         let _guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
-        let mut config = config;
         let can_match = self.can_match_existing(&config, &record.config);
-        config.validate(&record.config, &self.consumer_limits(account), pedantic)?;
+        config
+            .validate(&record.config, &self.consumer_limits(account), pedantic)
+            .inspect_err(|error| self.report_consumer_limit(account, error))?;
         if config.needs_format_5() {
             self.require_consumer_features().await?;
         }
@@ -185,8 +217,9 @@ impl Streams {
 
     #[crate::boxed]
     pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
-        let _guard = self.stream_locks.lock(account, stream).await;
+        let guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
+        self.allow_steps(&replica, record.id).await;
         let (consumer, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -198,7 +231,8 @@ impl Streams {
         // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
         let _ = query_engine(&replica, ConsumerEngine::process_changes).await;
         self.announce_consumer_deleted(account, stream, name);
-        Ok(())
+        drop(guard);
+        self.finish_consumer_jobs(account, stream).await
     }
 
     pub(super) fn announce_consumer_deleted(&self, account: &str, stream: &str, consumer: &str) {
@@ -254,6 +288,11 @@ impl Streams {
                 .map_or(0, |stream| stream.consumers().len() - stream.hold_count)
         });
         if count as i64 >= limit {
+            if limit == account_limit {
+                let stream = &record.config.name;
+                Limit::AccountConsumers
+                    .report_in(account, format_args!("refused a consumer of stream {stream:?}"));
+            }
             Err(Error::MaximumConsumers)
         } else {
             Ok(())

@@ -24,6 +24,7 @@ pub struct Leadership {
 pub struct WriteChain {
     leadership: Leadership,
     is_broken: Arc<AtomicBool>,
+    ignores_limits: bool,
 }
 
 impl WriteChain {
@@ -32,6 +33,16 @@ impl WriteChain {
         Self {
             leadership,
             is_broken: Arc::default(),
+            ignores_limits: false,
+        }
+    }
+
+    /// Exempts the chain from the account's and the node's storage limits, for writes that only replace a row.
+    #[must_use]
+    pub fn ignoring_limits(self) -> Self {
+        Self {
+            ignores_limits: true,
+            ..self
         }
     }
 
@@ -64,7 +75,12 @@ impl Streams {
     ) -> impl Future<Output = Result<Stored, Error>> + Send + 'static + use<> {
         let mut command = Vec::new();
         stream.encode(message, &mut command);
-        let submitted = match stream.limit_error(command.len()) {
+        let refusal = if chain.ignores_limits {
+            None
+        } else {
+            stream.limit_error(command.len())
+        };
+        let submitted = match refusal {
             Some(error) => Err(error),
             None => Ok(stream.with_proposals(|proposals| {
                 proposals.submit_chained(command, chain.leadership.term, &chain.is_broken)
@@ -116,7 +132,7 @@ impl Streams {
 
 fn outcome_to_stored(outcome: Outcome) -> Result<Stored, Error> {
     let (seq, duplicate) = match outcome {
-        Outcome::Stored { seq } | Outcome::Counted { seq, .. } => (seq, false),
+        Outcome::Stored { seq } | Outcome::Counted { seq, .. } | Outcome::RollingUp { seq } => (seq, false),
         Outcome::Duplicate { seq } => (seq, true),
         Outcome::Refused(error) => return Err(error),
         Outcome::Done { .. } | Outcome::Partial { .. } => return Err(Error::OutcomeUnknown),

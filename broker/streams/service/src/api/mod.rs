@@ -9,6 +9,7 @@ mod epoch;
 pub(crate) mod frontend_writes;
 mod holds;
 pub(crate) mod import;
+pub(crate) mod jobs;
 pub(crate) mod outbox;
 mod retry;
 mod schedules;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use mainstem_core::limits::Limit;
+
 use super::consumer_queries::consumers_of;
 use super::consumers::check_consumers_within_limits;
 use super::deletion::DeletionIntent;
@@ -61,6 +63,7 @@ impl Streams {
             return Err(Error::SubjectsOverlap);
         }
         prepare.await?;
+        self.allow_steps(&replica, before.id).await;
         let record = self
             .change_stream(&MetaCommand::Update {
                 id: before.id,
@@ -96,6 +99,9 @@ impl Streams {
         drop(guard);
         self.propagate_subjects(&record, record.config.subjects != before.config.subjects)
             .await;
+        if described.is_ok() && self.finish_jobs(&replica, record.id).await? {
+            return self.describe_updated(&record).await;
+        }
         described
     }
 
@@ -144,6 +150,9 @@ impl Streams {
         let has_leader = self.replicas.leader(record.group) != Leader::Unknown;
         if replica.is_none() && (has_leader || self.peers.is_none()) {
             return Err(self.locate(account, name).err().unwrap_or(Error::NotAvailable));
+        }
+        if let Some(replica) = &replica {
+            self.allow_steps(replica, record.id).await;
         }
         let stream = self.registry.by_id(record.id);
         let consumers = replica.as_ref().map(|replica| consumers_of(replica, record.id));
@@ -219,13 +228,26 @@ impl Streams {
             let last_seq = |view: &mut View| view.stream(record.id).map_or(0, |stream| stream.last_seq);
             below_seq = replica.machine.with(last_seq) + 1;
         }
+        let id = record.id;
+        let filter = purge.filter.unwrap_or_default();
         let command = Command::Purge {
-            stream: record.id,
-            filter: purge.filter.unwrap_or_default(),
+            stream: id,
+            filter: filter.clone(),
             below_seq,
             keep: purge.keep,
         };
-        self.remove_messages(&replica, record.id, &command).await
+        self.allow_steps(&replica, id).await;
+        let take_count = || replica.machine.with(|view| view.take_purge_count(id, &filter));
+        // Discard the count of an earlier purge whose caller has gone.
+        take_count();
+        let mut removed = self.repeat_until_done(id, &command).await?;
+        if self.finish_jobs(&replica, id).await? && !replica.is_leader() {
+            // Only the count depends on this, so the purge has succeeded even if it fails.
+            let _ = self.replica_barrier(&replica).await;
+        }
+        removed += take_count();
+        self.on_removed(&replica, move |engine| engine.on_purged(id));
+        Ok(removed)
     }
 
     #[crate::boxed]
@@ -241,9 +263,10 @@ impl Streams {
             stream: record.id,
             seq,
         };
-        self.remove_messages(&replica, record.id, &command)
-            .await
-            .map(drop)
+        let id = record.id;
+        self.repeat_until_done(id, &command).await?;
+        self.on_removed(&replica, move |engine| engine.on_message_deleted(id, seq));
+        Ok(())
     }
 
     /// Removes one message, and returns whether it existed.
@@ -256,24 +279,10 @@ impl Streams {
         }
     }
 
-    async fn remove_messages(
-        &self,
-        replica: &Replica,
-        id: StreamId,
-        command: &Command,
-    ) -> Result<u64, Error> {
-        let deleted = match command {
-            Command::DeleteMessage { seq, .. } => Some(*seq),
-            _ => None,
-        };
-        let removed = self.repeat_until_done(id, command).await?;
+    fn on_removed(&self, replica: &Replica, notify: impl FnOnce(&mut ConsumerEngine) + Send + 'static) {
         // Update usage before responding, so that the client can reuse the space at once.
         replica.machine.with(|view| self.registry.record_usage(view));
-        replica.inbox.run(move |engine| match deleted {
-            Some(seq) => engine.on_message_deleted(id, seq),
-            None => engine.on_purged(id),
-        });
-        Ok(removed)
+        replica.inbox.run(notify);
     }
 
     /// Fetches the info of streams from their leaders, omitting those whose leader is unavailable.
@@ -455,9 +464,11 @@ impl Streams {
         let streams = self.meta.with(|catalog| catalog.count(account)) as i64;
         let is_new = previous == 0 && !self.exists(account, config);
         if is_new && limits.max_streams > 0 && streams >= limits.max_streams {
+            Limit::AccountStreams.report_in(account, format_args!("refused stream {:?}", config.name));
             return Err(Error::MaximumStreams);
         }
         if limits.max_consumers > 0 && config.max_consumers > limits.max_consumers {
+            Limit::AccountConsumers.report_in(account, format_args!("refused stream {:?}", config.name));
             return Err(Error::MaximumConsumers);
         }
         let replicas = |config: &StreamConfig| i64::from(config.num_replicas.max(1));
@@ -488,10 +499,18 @@ impl Streams {
             limit >= 0 && wanted > 0 && reserved(account).saturating_add(wanted) > limit
         };
         let nodes = self.meta.with_members(|members| members.active().count()).max(1) as i64;
-        if exceeds(account_limit, Some(account)) || exceeds(node_limit.saturating_mul(nodes), None) {
-            return Err(error);
-        }
-        Ok(())
+        let limit = if exceeds(account_limit, Some(account)) {
+            crate::limits::account_limit(config.storage)
+        } else if exceeds(node_limit.saturating_mul(nodes), None) {
+            crate::limits::node_limit(config.storage)
+        } else {
+            return Ok(());
+        };
+        limit.report_in(
+            account,
+            format_args!("cannot reserve {wanted} bytes for stream {:?}", config.name),
+        );
+        Err(error)
     }
 
     fn exists(&self, account: &str, config: &StreamConfig) -> bool {

@@ -14,6 +14,7 @@ mod dead_messages;
 mod deadlines;
 mod info;
 mod input;
+mod jobs;
 mod moves;
 mod owners;
 mod peek;
@@ -36,11 +37,12 @@ mod single_active;
 mod slice;
 mod subscription_waiters;
 mod tick;
+mod time;
 mod timers;
 mod waiting;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use mainstem_storage::LogStore;
@@ -71,6 +73,7 @@ const TURN_BUDGET_NS: u64 = 2_000_000;
 
 /// The engine's dependencies.
 pub(crate) struct EngineParts {
+    pub(crate) streams: Weak<crate::Streams>,
     pub(crate) group: u32,
     /// The Raft term in which this node leads the group.
     pub(crate) term: u64,
@@ -118,6 +121,9 @@ pub(crate) struct ConsumerEngine {
     ready: VecDeque<ConsumerKey>,
     reads: DiskReads,
     deadline_rounds: deadlines::DeadlineRounds,
+    /// Proposes the steps of the group's jobs, while it has any.
+    jobs: Option<futures_util::future::BoxFuture<'static, ()>>,
+    time: time::GroupTime,
     timers: Timers<Timer>,
     /// Consumers with progress that has not been proposed yet.
     dirty: BTreeSet<ConsumerKey>,
@@ -142,6 +148,8 @@ impl ConsumerEngine {
             ready: VecDeque::new(),
             reads: DiskReads::default(),
             deadline_rounds: deadlines::DeadlineRounds::default(),
+            jobs: None,
+            time: time::GroupTime::new(),
             timers: Timers::default(),
             dirty: BTreeSet::new(),
             last_proposed: None,
@@ -178,6 +186,9 @@ impl ConsumerEngine {
             self.poll_quiesce(cx);
             return Poll::Pending;
         }
+        if self.poll_group_time(cx).is_pending() && !self.parts.inbox.is_closed() {
+            return Poll::Pending;
+        }
         // Count the inputs before processing state changes, so that each input sees everything applied before it was sent. For
         // example, a pull sent after a consumer's deletion was confirmed must not find that consumer.
         let input_count = self.parts.inbox.queue().len().min(MAX_INPUTS_PER_TURN);
@@ -185,6 +196,7 @@ impl ConsumerEngine {
         let more = self.process_inputs(input_count);
         self.run_timers();
         self.poll_deadline_rounds(cx);
+        self.poll_jobs(cx);
         self.serve_ready();
         self.poll_progress(cx);
         if self.parts.inbox.queue().is_closed() {

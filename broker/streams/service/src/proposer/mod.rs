@@ -17,8 +17,10 @@ mod pipeline;
 mod proposal_queue;
 mod redirect;
 mod responses;
+mod rollups;
 mod route;
 mod run;
+mod stepping;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -29,6 +31,7 @@ pub(crate) use counting::Counters;
 pub use pipeline::Pipeline;
 pub(crate) use proposal_queue::ProposalQueue;
 pub(crate) use route::{Leader, LeaderRoute, refusal};
+pub(crate) use stepping::Stepping;
 
 /// Maximum size of a log entry, unless a single message is larger.
 const ENTRY_BYTES: usize = 64 << 10;

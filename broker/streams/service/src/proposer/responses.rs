@@ -81,8 +81,10 @@ impl PublishOutcomes {
     fn published(&self) -> impl Iterator<Item = Published<'_>> {
         let wants_unknown = self.publishers.front().wants_all_outcomes();
         let tickets = self.publishers.tickets().enumerate();
+        // An unfinished rollup is acknowledged separately, when it finishes.
+        let is_rolling_up = move |number: usize| matches!(&self.outcomes, Ok(outcomes) if matches!(outcomes.get(number), Some(Outcome::RollingUp { .. })));
         tickets
-            .filter(|(_, (_, ticket))| !ticket.is_empty())
+            .filter(move |(number, (_, ticket))| !ticket.is_empty() && !is_rolling_up(*number))
             .map(|(number, (stream, ticket))| Published {
                 ticket,
                 stream,

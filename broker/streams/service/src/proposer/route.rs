@@ -90,6 +90,8 @@ pub(crate) struct LeaderRoute {
     replica: ArcSwapOption<Group>,
     /// Set together with the replica.
     pub(crate) counters: ArcSwapOption<super::Counters>,
+    /// Set when the replica starts.
+    pub(crate) stepping: ArcSwapOption<super::Stepping>,
     /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
 }
@@ -104,6 +106,7 @@ impl LeaderRoute {
             group_number,
             replica: ArcSwapOption::new(replica),
             counters: ArcSwapOption::empty(),
+            stepping: ArcSwapOption::empty(),
             peers,
         })
     }
@@ -225,6 +228,12 @@ impl LeaderRoute {
                 (None, None) => return,
             }
         }
+    }
+
+    /// Whether the next entry, of about this size, may leave work to later ones.
+    pub(super) fn is_stepped(&self, entry_bytes: usize) -> bool {
+        let stepping = self.stepping.load_full();
+        stepping.is_some_and(|stepping| stepping.is_stepped(entry_bytes))
     }
 
     /// Returns the storage error if proposals that grow the store must be refused.

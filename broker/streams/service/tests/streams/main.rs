@@ -10,6 +10,7 @@ mod consumers;
 mod dead_messages;
 mod fronts;
 mod idle_model;
+mod jobs;
 mod loss;
 mod moves;
 mod nodes;

@@ -15,6 +15,7 @@ use super::{BackupError, Header, Kind, ensure};
 use crate::command::{Command, Decoded, MoveStep, MovedMessage, StreamId};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::keys::consumer::ConsumerRow;
+use crate::keys::job::Job;
 use crate::keys::transaction_state::TransactionState;
 use crate::keys::writer::WriterRow;
 use crate::meta::{Moves, StreamRecord};
@@ -214,6 +215,10 @@ impl Contents {
             (MoveStep::Consumer { consumer, row }, Some(_)) => {
                 consumer.0 <= MAX_SEQ && ConsumerRow::decode(row).is_ok()
             }
+            (MoveStep::Job { row }, Some(last)) => Job::decode(row).is_ok_and(|job| match job {
+                Job::Purge(purge) => purge.below_seq <= last + 1,
+                _ => true,
+            }),
             (MoveStep::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),
             (MoveStep::TransactionState { row }, Some(last)) => {
                 TransactionState::decode(row).is_ok_and(|state| is_consistent(&state, last))

@@ -94,7 +94,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<ResolvedEntry, Err
     let entry = EntryReader::new(data).map_err(|_| Error::BadRequest)?;
     let mut resolver = Resolver {
         machine,
-        out: EntryBuilder::new(entry.timestamp_ns()),
+        out: EntryBuilder::new(entry.timestamp_ns()).stepped(entry.is_stepped()),
         max_bytes: data.len() + MAX_GROWTH_BYTES,
         values: HashMap::default(),
         ids: HashSet::default(),

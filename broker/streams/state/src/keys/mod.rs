@@ -8,11 +8,13 @@ pub mod consumer;
 pub mod deadline;
 pub(crate) mod deleted;
 pub(crate) mod group;
+pub(crate) mod job;
 pub(crate) mod mark;
 pub(crate) mod move_state;
 pub(crate) mod msg_id;
 pub mod outbox;
 pub(crate) mod posting;
+pub(crate) mod reclaim;
 pub(crate) mod run;
 pub mod stream;
 pub(crate) mod subject;
@@ -47,10 +49,12 @@ pub enum Kind {
     Mark = 14,
     Outbox = 50,
     Deadline = 60,
+    Job = 80,
+    Reclaim = 81,
 }
 
 /// The kinds of rows that belong to a stream.
-pub const STREAM_KINDS: [Kind; 14] = [
+pub const STREAM_KINDS: [Kind; 15] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -65,6 +69,7 @@ pub const STREAM_KINDS: [Kind; 14] = [
     Kind::Mark,
     Kind::Outbox,
     Kind::Deadline,
+    Kind::Job,
 ];
 
 /// Error from decoding a row.
@@ -106,6 +111,11 @@ pub fn stream_prefix(group: u32, kind: Kind, stream: StreamId) -> Vec<u8> {
 
 /// Length of a [`stream_prefix`].
 pub(crate) const STREAM_PREFIX_BYTES: usize = 13;
+
+/// The stream of a key that begins with a [`stream_prefix`].
+pub(crate) fn stream_in(key: &[u8]) -> Option<StreamId> {
+    number_at_end(key.get(..STREAM_PREFIX_BYTES)?).map(StreamId)
+}
 
 /// The exclusive upper bound of all keys that start with `prefix`.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {

@@ -4,15 +4,21 @@ use mainstem_storage::StorageError;
 
 use super::consumer::ConsumerState;
 use super::context::Context;
+use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::stream::StreamState;
 use crate::command::{ConsumerId, Outcome, Progress};
 use crate::config::HOLD_IS_RESERVED;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, Retention, check_consumer_update};
 use crate::error::Error;
 use crate::keys::consumer;
+use crate::keys::job::Job;
 use crate::matching::{Filters, collide};
 
 const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
+
+/// Widest range of sequences that an acknowledgement examines at once. One delivery to a filtered consumer can pass millions.
+/// Ranges of a fast consumer stay below it, since a job could fall behind them.
+const MAX_ACKED_RANGE: u64 = 8 * MAX_MESSAGES_PER_COMMAND;
 
 /// Estimated checkpoint size of a new consumer.
 const CONSUMER_CHECKPOINT_BYTES: usize = 512;
@@ -176,7 +182,7 @@ impl StreamState {
         let from = consumer.first_needed();
         let removed = match self.config.retention {
             Retention::WorkQueue if consumer.config.holder().is_some() => {
-                self.remove_released(cx, from, &consumer.filters)?
+                self.remove_released(cx, from, &consumer)?
             }
             _ => self.remove_unwanted(cx, from)?,
         };
@@ -184,26 +190,35 @@ impl StreamState {
     }
 
     /// Removes the acknowledged messages of a work queue that were retained only for a hold (an internal consumer that pins
-    /// messages) with these filters.
+    /// messages).
     fn remove_released(
         &mut self,
         cx: &mut Context,
-        mut seq: u64,
-        filters: &Filters,
+        from: u64,
+        hold: &ConsumerState,
     ) -> Result<u64, StorageError> {
-        let mut removed = 0;
-        let last = self.consumers().map(|consumer| consumer.delivered.stream).max();
-        while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| Some(*live) <= last) {
-            seq = live + 1;
-            let Some(position) = self.position(&cx.rows, live)? else {
-                continue;
-            };
-            let subject = self.subject_at(cx, &position)?;
-            if filters.matches(&subject) && self.interest.any_match(&subject, |_| true) {
-                removed += u64::from(self.remove_if_unwanted(cx, live)?);
-            }
-        }
-        Ok(removed)
+        let delivered = self.consumers().map(|consumer| consumer.delivered.stream);
+        let job = Job::Released {
+            hold: hold.id,
+            from,
+            to: delivered.max().unwrap_or(0),
+            filters: hold.filters.iter().map(Box::from).collect(),
+        };
+        self.run_job(cx, job)
+    }
+
+    pub(super) fn remove_if_released(
+        &mut self,
+        cx: &mut Context,
+        seq: u64,
+        filters: &Filters,
+    ) -> Result<bool, StorageError> {
+        let Some(position) = self.position(&cx.rows, seq)? else {
+            return Ok(false);
+        };
+        let subject = self.subject_at(cx, &position)?;
+        let was_held = filters.matches(&subject) && self.interest.any_match(&subject, |_| true);
+        Ok(was_held && self.remove_if_unwanted(cx, seq)?)
     }
 
     /// Under interest retention, removes the messages at or after `from` that no consumer needs.
@@ -215,16 +230,18 @@ impl StreamState {
             let removed = self.remove_all(cx, self.last_seq)?;
             return Ok(removed);
         }
-        let mut removed = 0;
-        let mut seq = from;
-        while let Some(live) = self.next_live(&cx.rows, seq)? {
-            removed += u64::from(self.remove_if_unwanted(cx, live)?);
-            seq = live + 1;
-        }
-        Ok(removed)
+        self.run_job(cx, self.unwanted_job(from, self.last_seq))
     }
 
-    fn remove_if_unwanted(&mut self, cx: &mut Context, seq: u64) -> Result<bool, StorageError> {
+    /// The job that removes the messages in `from..=to` that no consumer needs.
+    pub(super) fn unwanted_job(&self, from: u64, to: u64) -> Job {
+        // A consumer without filters needs everything that it has not received.
+        let unfiltered = self.consumers().filter(|consumer| consumer.filters.is_all());
+        let to = unfiltered.fold(to, |to, consumer| to.min(consumer.delivered.stream));
+        Job::Unwanted { from, to }
+    }
+
+    pub(super) fn remove_if_unwanted(&mut self, cx: &mut Context, seq: u64) -> Result<bool, StorageError> {
         let Some(position) = self.position(&cx.rows, seq)? else {
             return Ok(false);
         };
@@ -278,6 +295,9 @@ impl StreamState {
 
     /// Removes the messages in an acknowledged range that no other consumer needs.
     fn remove_acked(&mut self, cx: &mut Context, first: u64, last: u64) -> Result<u64, StorageError> {
+        if self.config.retention == Retention::Interest && last.saturating_sub(first) >= MAX_ACKED_RANGE {
+            return self.run_job(cx, self.unwanted_job(first, last.min(self.last_seq)));
+        }
         let mut removed = 0;
         let mut seq = first;
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= last) {

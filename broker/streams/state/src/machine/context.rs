@@ -9,6 +9,7 @@ use mainstem_storage::{GroupId, LogStore, StateStore, StorageError};
 
 use super::Position;
 use super::cached_read::CacheMiss;
+use super::jobs::Jobs;
 use super::live_bytes::LiveBytes;
 use super::rows::Rows;
 use super::usage::UsageTracker;
@@ -19,6 +20,7 @@ pub(crate) struct Context {
     pub(crate) rows: Rows,
     pub(crate) live: LiveBytes,
     pub(crate) usage: UsageTracker,
+    pub(super) jobs: Jobs,
     pub(crate) changed: Changed,
     /// Estimated checkpoint size of the changes to streams and subjects.
     pub(crate) changed_bytes: usize,
@@ -54,9 +56,15 @@ pub struct Change {
 pub(crate) type Changed = Vec<StreamId>;
 
 impl Context {
-    pub(crate) fn new(group: GroupId, log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> Self {
-        Self {
-            rows: Rows::new(group.0, state),
+    pub(crate) fn open(
+        group: GroupId,
+        log: Arc<dyn LogStore>,
+        state: Arc<dyn StateStore>,
+    ) -> Result<Self, StorageError> {
+        let rows = Rows::new(group.0, state);
+        Ok(Self {
+            jobs: Jobs::load(&rows)?,
+            rows,
             live: LiveBytes::default(),
             usage: UsageTracker::default(),
             changed: Changed::new(),
@@ -65,7 +73,7 @@ impl Context {
             stale_entry: None,
             log,
             entry: None,
-        }
+        })
     }
 
     /// Reads a log entry's payload.

@@ -157,6 +157,20 @@ impl Deleted {
         }
     }
 
+    /// Moves the dirty blocks to the rows, and empties the cache.
+    pub(crate) fn flush(&mut self, rows: &mut Rows, stream: StreamId) {
+        for (block, (bits, is_changed)) in self.cached.drain() {
+            if is_changed {
+                rows.put(deleted::key(rows.group(), stream, block), bits.encode());
+            }
+        }
+    }
+
+    /// Drops the cached blocks, even dirty ones.
+    pub(crate) fn clear_cache(&mut self) {
+        self.cached.clear();
+    }
+
     /// Marks all blocks as clean after the checkpoint was written.
     pub(crate) fn mark_clean(&mut self) {
         for (_, is_changed) in self.cached.values_mut() {

@@ -123,8 +123,15 @@ impl StreamState {
                 return Ok(Some(Error::StoreFailed(refusal)));
             }
         }
+        // Only the last message is acknowledged, so it waits for the rollups of the others too.
+        let mut is_rolling_up = false;
         for (slot, publish, message) in members {
-            outcomes.push(self.commit(cx, *slot, publish, message)?);
+            let outcome = match self.commit(cx, *slot, publish, message)? {
+                Outcome::Stored { seq } if is_rolling_up => Outcome::RollingUp { seq },
+                outcome => outcome,
+            };
+            is_rolling_up = matches!(outcome, Outcome::RollingUp { .. });
+            outcomes.push(outcome);
         }
         Ok(None)
     }

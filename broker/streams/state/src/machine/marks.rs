@@ -52,7 +52,11 @@ impl StreamState {
                 },
             );
         }
-        Ok(outcome)
+        // A forwarder needs its outcomes in order, and no client waits for them.
+        Ok(match outcome {
+            Outcome::RollingUp { seq } => Outcome::Stored { seq },
+            outcome => outcome,
+        })
     }
 
     pub(super) fn mark_of(&self, rows: &Rows, source: StreamId) -> Result<SourceSeq, StorageError> {
@@ -86,11 +90,12 @@ impl View {
 }
 
 impl OutgoingMove {
-    /// Builds the move steps for the stream's forwarding marks, outbox and schedules.
+    /// Builds the move steps for the stream's forwarding marks, outbox, schedules and jobs.
     pub fn forwarding_steps(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let rows = &view.cx.rows;
         let mut commands = self.outbox(view)?;
         commands.extend(self.schedules(view)?);
+        commands.extend(self.jobs(view)?);
         let prefix = stream_prefix(rows.group(), Kind::Mark, self.stream);
         rows.scan_prefix_from(&prefix, &prefix, |key, value| {
             commands.push(self.step(MoveStep::Mark {

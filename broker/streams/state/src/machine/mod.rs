@@ -9,12 +9,15 @@ mod cached_read;
 mod consumer;
 mod consumers;
 mod context;
+mod count;
 mod counter;
 mod deadlines;
 mod deleted;
 mod group;
 mod import;
 mod interest;
+mod job_steps;
+mod jobs;
 mod length;
 mod live_bytes;
 mod liveness;
@@ -30,6 +33,7 @@ mod outbox;
 mod postings;
 mod prefetch;
 mod publish;
+mod reclaim;
 mod records;
 mod remove;
 mod repair;
@@ -40,6 +44,7 @@ mod subject_map;
 mod subjects;
 #[cfg(test)]
 mod tests;
+mod time;
 mod timed;
 mod transaction_state;
 mod usage;
@@ -65,6 +70,7 @@ pub use message::Message;
 pub use move_out::{Commands, MsgIdWatermark, OutgoingMove};
 pub use records::RecordSpan;
 pub use stream::StreamState;
+pub use time::MAX_LEAD_NS;
 pub use usage::UsageDelta;
 pub use view::View;
 pub use writers::WriterInfo;
@@ -103,15 +109,15 @@ pub struct GroupMachine {
 
 impl GroupMachine {
     /// Opens the state machine from its stored rows. `on_change` is called whenever there are [changes](View::take_changes) or
-    /// [usage deltas](View::take_usage_deltas) to take, so after every entry that stores a message. It runs on the apply thread
-    /// and must not block.
+    /// [usage deltas](View::take_usage_deltas) to take, so after every entry that stores a message, and while there are jobs to
+    /// [advance](View::next_to_advance). It runs on the apply thread and must not block.
     pub fn open(
         group: GroupId,
         log: Arc<dyn LogStore>,
         state: Arc<dyn StateStore>,
         on_change: impl Fn() + Send + Sync + 'static,
     ) -> Result<Arc<Self>, StorageError> {
-        let cx = Context::new(group, Arc::clone(&log), Arc::clone(&state));
+        let cx = Context::open(group, Arc::clone(&log), Arc::clone(&state))?;
         Ok(Arc::new(Self {
             group,
             log,
@@ -161,7 +167,7 @@ impl Machine for GroupMachine {
         let (applied, is_changed) = {
             let mut view = self.lock();
             let applied = view.apply(index, data);
-            (applied, view.is_changed())
+            (applied, view.is_changed() || !view.cx.jobs.is_empty())
         };
         if is_changed || applied.is_err() {
             (self.on_change)();
@@ -182,7 +188,7 @@ impl Machine for GroupMachine {
     }
 
     fn restored(&self) -> Result<(), StorageError> {
-        let cx = Context::new(self.group, Arc::clone(&self.log), Arc::clone(&self.store));
+        let cx = Context::open(self.group, Arc::clone(&self.log), Arc::clone(&self.store))?;
         let mut view = View::open(cx)?;
         let mut state = self.lock();
         view.cx.usage.inherit_reported(&state.cx.usage);

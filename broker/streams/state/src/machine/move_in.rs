@@ -60,7 +60,7 @@ impl StreamState {
             return Ok(());
         }
         if self.msgs == 0 {
-            self.reset_to_empty(cx, up_to);
+            self.reset_to_empty(cx, up_to)?;
         }
         if self.last_seq < up_to {
             let from = self.last_seq + 1;
@@ -170,7 +170,7 @@ impl View {
             _ => return Ok(Outcome::Refused(Error::Moving)),
         }
         if stream.msgs == 0 {
-            stream.reset_to_empty(cx, summary.last_seq);
+            stream.reset_to_empty(cx, summary.last_seq)?;
         }
         stream.last_ns = summary.last_ns;
         stream.last_msg_id.clone_from(&summary.last_msg_id);

@@ -99,6 +99,9 @@ impl View {
                 .map_or(Ok(REFUSED_MOVING), |(stream, cx)| {
                     stream.receive_schedules(cx, &firings)
                 }),
+            MoveStep::Job { row } => self
+                .arriving(id, move_id)
+                .map_or(Ok(REFUSED_MOVING), |(stream, cx)| stream.receive_job(cx, &row)),
             MoveStep::Mark { source, seq } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => {
                     stream.set_mark(cx, source, seq);
@@ -130,6 +133,7 @@ impl View {
                 _ => drop(self.delete_stream(id)?),
             }
         }
+        self.cx.finish_reclaim(id)?;
         let config = StreamConfig { first_seq, ..config };
         let mut stream = StreamState::new(id, account, config, created_ns);
         let seq = stream.last_seq;

@@ -5,6 +5,7 @@ use mainstem_record::Record;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
+use super::jobs::Budget;
 use super::remove::limit_or_unlimited;
 use super::stream::StreamState;
 use super::subjects::PushResult;
@@ -183,7 +184,26 @@ impl StreamState {
         }
         let seq = self.store(cx, slot, message)?;
         self.record_msg_id(cx, slot, conditions, seq);
-        self.roll_up(cx, conditions, message.subject, u64::from(message.count))?;
+        self.roll_up_for(cx, conditions, (message.subject, seq), u64::from(message.count))
+    }
+
+    /// Applies the rollup of the publish that ends at `seq`, if it has one, and returns the publish's outcome.
+    #[inline]
+    fn roll_up_for(
+        &mut self,
+        cx: &mut Context,
+        conditions: &Conditions<'_>,
+        (subject, seq): (&[u8], u64),
+        keep: u64,
+    ) -> Result<Outcome, StorageError> {
+        self.roll_up(cx, conditions, subject, keep)?;
+        if conditions.rollup == Rollup::Subject
+            && cx.jobs.has(self.id)
+            && let Some((count, ..)) = self.subjects.summary(&cx.rows, self.id, subject)?
+            && count > keep
+        {
+            return Ok(Outcome::RollingUp { seq });
+        }
         Ok(Outcome::Stored { seq })
     }
 
@@ -225,9 +245,13 @@ impl StreamState {
         }
         if !conditions.msg_id.is_empty() {
             let window_ns = self.duplicate_window_ns();
-            let seen =
-                self.msg_ids
-                    .get(&cx.rows, self.id, conditions.msg_id, window_ns, slot.timestamp_ns)?;
+            let seen = self.msg_ids.get(
+                (&cx.rows, &self.runs),
+                self.id,
+                conditions.msg_id,
+                window_ns,
+                slot.timestamp_ns,
+            )?;
             if let Some(seq) = seen {
                 return Ok(Some(Outcome::Duplicate { seq }));
             }
@@ -316,6 +340,8 @@ impl StreamState {
         message: &RecordInfo<'_>,
     ) -> Result<u64, StorageError> {
         let was_within = self.is_within_limits();
+        let msgs_before = self.msgs;
+        let bytes_before = self.bytes;
         let pushed = self.append(cx, slot, message)?;
         if pushed.count > limit_or_unlimited(self.config.max_msgs_per_subject) {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
@@ -324,11 +350,23 @@ impl StreamState {
                 self.remove_known(cx, &replaced, message.subject)?;
                 count -= 1;
             }
-            if count > limit_or_unlimited(self.config.max_msgs_per_subject) {
+            let max = limit_or_unlimited(self.config.max_msgs_per_subject);
+            if count > max && cx.jobs.has(self.id) {
+                // Any excess that this message did not cause is left to a job.
+                let budget = &mut Budget(message.count.into());
+                self.trim_subject(cx, message.subject, budget, |count, _| count > max)?;
+            } else if count > max {
                 self.enforce_subject_limit(cx, message.subject)?;
             }
         }
         let seq = self.last_seq;
+        if !was_within && cx.jobs.has(self.id) {
+            // The stream must not grow, or the job that enforces its limits might never end.
+            while !self.is_within_limits() && (self.msgs > msgs_before || self.bytes > bytes_before) {
+                self.remove_first(cx)?;
+            }
+            return Ok(seq);
+        }
         // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
         while !self.enforce_limits(cx)?.is_complete && was_within {}
         Ok(seq)
@@ -434,8 +472,7 @@ impl StreamState {
         self.state_changed = true;
         let seq = self.last_seq;
         self.record_msg_id(cx, slot, conditions, seq);
-        self.roll_up(cx, conditions, message.subject, 0)?;
-        Ok(Outcome::Stored { seq })
+        self.roll_up_for(cx, conditions, (message.subject, seq), 0)
     }
 
     pub(super) fn record_msg_id(
@@ -478,8 +515,13 @@ impl StreamState {
             Rollup::Subject => Filters::new([subject]),
             Rollup::All => Filters::all(),
         };
-        // A rollup takes effect together with its message, however many messages it removes.
-        while !self.purge(cx, &filters, 0, keep)?.is_complete {}
+        // A schedule must be its subject's first message at once, since that is how a later publish finds it.
+        let is_schedule = self.config.allow_msg_schedules && self.firing_ns(&cx.rows, self.last_seq)? != 0;
+        if cx.jobs.is_stepped && conditions.rollup == Rollup::Subject && !is_schedule {
+            self.purge(cx, &filters, self.last_seq + 1 - keep, 0)?;
+        } else {
+            while !self.purge_part(cx, &filters, 0, keep)?.is_complete {}
+        }
         self.skip_removed(cx)
     }
 }

@@ -12,7 +12,8 @@ use super::live_bytes::LiveBytes;
 use super::stream::StreamState;
 use super::{Position, postings};
 use crate::command::Outcome;
-use crate::config::{Discard, SOFT_LIMIT_KEY};
+use crate::config::{Discard, Retention, SOFT_LIMIT_KEY, StreamConfig};
+use crate::keys::job::{Job, Purge};
 use crate::keys::run::Run;
 use crate::matching::Filters;
 
@@ -22,7 +23,7 @@ pub(super) const MAX_MESSAGES_PER_COMMAND: u64 = if cfg!(test) { 3 } else { 2048
 const SOFT_LIMIT_SLACK: u64 = 1 << 30;
 
 /// A message's sequence and subject.
-type SeqAndSubject = (u64, Rc<[u8]>);
+pub(super) type SeqAndSubject = (u64, Rc<[u8]>);
 
 /// The result of one bounded removal step.
 #[derive(Clone, Copy)]
@@ -33,6 +34,13 @@ pub(super) struct Removal {
 }
 
 impl Removal {
+    fn complete(removed: u64) -> Self {
+        Self {
+            removed,
+            is_complete: true,
+        }
+    }
+
     pub(super) fn outcome(self) -> Outcome {
         let removed = self.removed;
         if self.is_complete {
@@ -85,8 +93,7 @@ impl StreamState {
             self.num_subjects = self.num_subjects.saturating_sub(1);
         }
         if self.msgs == 0 {
-            self.reset_to_empty(cx, self.last_seq);
-            return Ok(());
+            return self.reset_to_empty(cx, self.last_seq);
         }
         if seq == self.first_seq {
             let next = self.next_live_after_first(cx)?;
@@ -135,7 +142,7 @@ impl StreamState {
     }
 
     /// Resets the stream to empty, with `last_seq` as its last sequence.
-    pub(super) fn reset_to_empty(&mut self, cx: &mut Context, last_seq: u64) {
+    pub(super) fn reset_to_empty(&mut self, cx: &mut Context, last_seq: u64) -> Result<(), StorageError> {
         self.first_seq = last_seq + 1;
         self.last_seq = last_seq;
         self.msgs = 0;
@@ -143,33 +150,32 @@ impl StreamState {
         self.num_subjects = 0;
         self.sole_subject = None;
         self.state_changed = true;
-        self.runs.clear(&mut cx.rows, self.id);
-        self.deleted.clear(&mut cx.rows, self.id);
         self.subjects.clear(&mut cx.rows, self.id);
+        self.clear_positions(cx)
     }
 
     /// Removes all messages, without looking up their subjects.
     pub(super) fn remove_all(&mut self, cx: &mut Context, last_seq: u64) -> Result<u64, StorageError> {
         let removed = self.msgs;
         self.clear_deadlines(&mut cx.rows);
-        self.for_each_run(cx, |live, run, bytes| live.remove(run.index, bytes))?;
-        self.reset_to_empty(cx, last_seq);
+        self.release_all(cx)?;
+        self.reset_to_empty(cx, last_seq)?;
         self.advance_start(last_seq + 1);
         self.record_message_change(cx, |change| change.removed = true);
         Ok(removed)
     }
 
-    /// Visits each run with the bytes of its live messages.
+    /// Visits each run with the bytes of its live messages at or after `first_seq`, which must not be below the stream's.
     pub(super) fn for_each_run(
         &mut self,
         cx: &mut Context,
+        first_seq: u64,
         mut visit: impl FnMut(&mut LiveBytes, &Run, u64),
     ) -> Result<(), StorageError> {
         if self.msgs == 0 {
             return Ok(());
         }
         let id = self.id;
-        let first_seq = self.first_seq;
         let has_no_gaps = self.num_deleted() == 0;
         let deleted = &mut self.deleted;
         let Context { rows, live, .. } = cx;
@@ -213,18 +219,50 @@ impl StreamState {
 
     /// Removes the oldest messages while the stream exceeds its limits, up to the per-command limit.
     pub(super) fn enforce_limits(&mut self, cx: &mut Context) -> Result<Removal, StorageError> {
-        self.remove_while(cx, |stream, _| Ok(!stream.is_within_limits()))
+        self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| {
+            Ok(!stream.is_within_limits())
+        })
     }
 
-    /// Removes the first message while `should_remove` holds, up to the per-command limit.
+    /// Removes what the stream's new configuration no longer retains. Unless the entry is stepped, the stream must already be
+    /// [within its limits](Self::is_within_limits).
+    pub(super) fn enforce_update(
+        &mut self,
+        cx: &mut Context,
+        old: &StreamConfig,
+    ) -> Result<(), StorageError> {
+        let is_narrower = limit_or_unlimited(self.config.max_msgs_per_subject)
+            < limit_or_unlimited(old.max_msgs_per_subject);
+        let becomes_interest =
+            old.retention == Retention::Limits && self.config.retention == Retention::Interest;
+        if !cx.jobs.is_stepped {
+            if is_narrower {
+                self.enforce_subject_limits(cx)?;
+            }
+        } else if !(becomes_interest && self.consumers.is_empty()) {
+            let jobs = [
+                Some(Job::Limits),
+                is_narrower.then(|| Job::SubjectLimits { from: Box::default() }),
+                becomes_interest.then(|| self.unwanted_job(self.first_seq, self.last_seq)),
+            ];
+            return self.start_jobs(cx, jobs.into_iter().flatten()).map(drop);
+        }
+        if becomes_interest {
+            self.remove_unwanted(cx, self.first_seq)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the first message while `should_remove` holds, at most `max` times.
     fn remove_while(
         &mut self,
         cx: &mut Context,
+        max: u64,
         mut should_remove: impl FnMut(&mut Self, &Context) -> Result<bool, StorageError>,
     ) -> Result<Removal, StorageError> {
         let mut removed = 0;
         while self.msgs > 0 && should_remove(self, cx)? {
-            if removed == MAX_MESSAGES_PER_COMMAND {
+            if removed == max {
                 return Ok(Removal {
                     removed,
                     is_complete: false,
@@ -233,10 +271,7 @@ impl StreamState {
             self.remove_first(cx)?;
             removed += 1;
         }
-        Ok(Removal {
-            removed,
-            is_complete: true,
-        })
+        Ok(Removal::complete(removed))
     }
 
     /// Enforces `max_msgs_per_subject` for one subject.
@@ -292,18 +327,25 @@ impl StreamState {
 
     /// Removes messages older than `before_ns`, up to the per-command limit.
     pub(super) fn expire(&mut self, cx: &mut Context, before_ns: u64) -> Result<Removal, StorageError> {
-        let removal = self.remove_while(cx, |stream, cx| {
+        // Many streams can expire at once, so they share the entry's budget.
+        let max = if cx.jobs.is_stepped {
+            cx.jobs.allowance()
+        } else {
+            MAX_MESSAGES_PER_COMMAND
+        };
+        let removal = self.remove_while(cx, max, |stream, cx| {
             match stream.position(&cx.rows, stream.first_seq)? {
                 Some(position) => Ok(position.timestamp_ns < before_ns),
                 None => Err(cx.missing_from_index(stream.id, stream.first_seq)),
             }
         })?;
+        cx.jobs.work += removal.removed;
         self.has_more_expired = !removal.is_complete;
         Ok(removal)
     }
 
-    /// Removes matching messages below `below_seq` (0: all), except the newest `keep`. A purge of the whole stream completes at
-    /// once; any other stops at the per-command limit.
+    /// Removes matching messages below `below_seq` (0: all), except the newest `keep`. `filters` has at most one. A purge of the whole stream completes at
+    /// once. Any other continues as a job if the entry is stepped, and otherwise stops at the per-command limit.
     pub(super) fn purge(
         &mut self,
         cx: &mut Context,
@@ -311,28 +353,49 @@ impl StreamState {
         below_seq: u64,
         keep: u64,
     ) -> Result<Removal, StorageError> {
-        let all = |removed| Removal {
-            removed,
-            is_complete: true,
-        };
         self.record_message_change(cx, |change| change.purged = true);
         if below_seq == 1 {
-            return Ok(all(0));
+            return Ok(Removal::complete(0));
         }
+        let is_whole = filters.is_all() && (below_seq > self.last_seq || (below_seq == 0 && keep == 0));
+        if cx.jobs.is_stepped && !is_whole && (below_seq == 0 || keep == 0) {
+            let end = self.last_seq + 1;
+            let purge = Purge {
+                filter: filters.iter().next().unwrap_or(b">").into(),
+                below_seq: if below_seq == 0 { end } else { below_seq.min(end) },
+                keep,
+                from: Box::default(),
+            };
+            return self.start_jobs(cx, [Job::Purge(purge)]).map(Removal::complete);
+        }
+        self.purge_part(cx, filters, below_seq, keep)
+    }
+
+    /// Purges without a job, up to the per-command limit unless it removes everything.
+    pub(super) fn purge_part(
+        &mut self,
+        cx: &mut Context,
+        filters: &Filters,
+        below_seq: u64,
+        keep: u64,
+    ) -> Result<Removal, StorageError> {
+        self.record_message_change(cx, |change| change.purged = true);
         if !filters.is_all() {
             return self.purge_subjects(cx, filters, below_seq, keep);
         }
         if below_seq > self.last_seq {
-            return self.remove_all(cx, below_seq - 1).map(all);
+            return self.remove_all(cx, below_seq - 1).map(Removal::complete);
         }
         if below_seq > 0 {
-            let removal = self.remove_while(cx, |stream, _| Ok(stream.first_seq < below_seq))?;
+            let removal = self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| {
+                Ok(stream.first_seq < below_seq)
+            })?;
             self.advance_start(below_seq.min(self.first_seq));
             return Ok(removal);
         }
         match keep {
-            0 => self.remove_all(cx, self.last_seq).map(all),
-            _ => self.remove_while(cx, |stream, _| Ok(stream.msgs > keep)),
+            0 => self.remove_all(cx, self.last_seq).map(Removal::complete),
+            _ => self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| Ok(stream.msgs > keep)),
         }
     }
 
@@ -398,7 +461,7 @@ impl StreamState {
     }
 
     /// The oldest `limit` matching messages below `end`, in order.
-    fn oldest_matching(
+    pub(super) fn oldest_matching(
         &self,
         cx: &Context,
         filters: &Filters,

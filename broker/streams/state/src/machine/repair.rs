@@ -60,6 +60,9 @@ impl View {
         state: &dyn StateStore,
         damaged: &[StreamId],
     ) -> Result<Vec<(StreamId, u64)>, StorageError> {
+        while let Some(&id) = self.cx.jobs.reclaims.keys().next() {
+            self.cx.finish_reclaim(id)?;
+        }
         let buckets = kind_prefix(self.cx.rows.group(), Kind::Bucket);
         self.cx.rows.delete_prefix(&buckets);
         self.cx.live = LiveBytes::default();
@@ -70,7 +73,9 @@ impl View {
             if damaged.contains(&id) {
                 lost.push((id, self.repair_stream(state, id)?));
             } else if let Some((stream, cx)) = self.stream_and_context(id) {
-                stream.for_each_run(cx, |live, run, bytes| live.add(run.index, bytes))?;
+                stream.for_each_run(cx, stream.first_seq, |live, run, bytes| {
+                    live.add(run.index, bytes)
+                })?;
             }
             self.write_checkpoint(state)?;
         }
@@ -172,8 +177,7 @@ impl StreamState {
     /// Trims the indexes up to the first surviving message. `before` is the previous first sequence.
     fn trim_to_first(&mut self, cx: &mut Context, before: u64) -> Result<(), StorageError> {
         if self.msgs == 0 {
-            self.reset_to_empty(cx, self.last_seq);
-            return Ok(());
+            return self.reset_to_empty(cx, self.last_seq);
         }
         let first = self.first_seq;
         self.deleted.trim(&mut cx.rows, self.id, before, first)?;

@@ -122,7 +122,7 @@ impl StreamState {
             sole_subject: state.sole_subject,
             last_msg_id: state.last_msg_id,
             covering_filters: Vec::new(),
-            runs: Runs::new(state.tail),
+            runs: Runs::new(state.tail, state.corrections),
             subjects: Subjects::default(),
             deleted: Deleted::default(),
             msg_ids: MsgIds {
@@ -189,6 +189,7 @@ impl StreamState {
                 last_msg_id: self.last_msg_id.clone(),
                 msg_ids: self.msg_ids.buckets.clone(),
                 tail: self.runs.tail.clone(),
+                corrections: self.runs.corrections.clone(),
             };
             batch.put(stream::state_key(group, self.id), row.encode());
             if let Some(txn_state) = &self.txn_state {

@@ -16,6 +16,9 @@ use crate::keys::subject::{self, SubjectRow};
 use crate::keys::{self, Kind, stream_prefix};
 use crate::matching::Filters;
 
+/// A subject, its message count and its first sequence.
+type SubjectSummary = (Box<[u8]>, u64, u64);
+
 /// A cached subject row.
 #[derive(Debug)]
 struct CachedSubject {
@@ -124,12 +127,12 @@ impl Subjects {
         }
     }
 
-    /// Marks all subjects as clean after a checkpoint. Evicts new ones: many are never used again, and the others cost only one
-    /// read.
+    /// Marks all subjects as clean after a checkpoint. Evicts new and deleted ones: many are never used again, and the others
+    /// cost only one read.
     pub(crate) fn mark_clean(&mut self) {
         self.cache.retain(|cached| {
             cached.changed = false;
-            !cached.is_new
+            !cached.is_new && !cached.is_deleted
         });
     }
 
@@ -418,6 +421,52 @@ impl Subjects {
             }
         }
         Ok(next)
+    }
+
+    /// The first `max` matching subjects at or after `from`, in sorted order regardless of the cache.
+    pub(crate) fn page_in_order(
+        &self,
+        rows: &Rows,
+        stream: StreamId,
+        filters: &Filters,
+        (from, max): (&[u8], usize),
+    ) -> Result<Vec<SubjectSummary>, StorageError> {
+        let summary = |subject: &[u8], row: &SubjectRow| (Box::<[u8]>::from(subject), row.count, row.first);
+        let mut cached: Vec<_> = self
+            .cache
+            .matching(filters)
+            .filter(|(subject, cached)| !cached.is_deleted && *subject >= from)
+            .collect();
+        if cached.len() > max {
+            cached.select_nth_unstable_by_key(max, |(subject, _)| *subject);
+            cached.truncate(max);
+        }
+        let mut page: Vec<_> = cached
+            .into_iter()
+            .map(|(subject, cached)| summary(subject, &cached.row))
+            .collect();
+        let mut stored = 0;
+        for (start, end) in key_ranges(rows, stream, filters) {
+            let first = subject::key(rows.group(), stream, from).max(start);
+            rows.scan(&first, &end, |key, value| {
+                if stored == max {
+                    return Ok(ControlFlow::Break(()));
+                }
+                let subject = subject::subject_of(key);
+                match self.cache.get(subject) {
+                    _ if !filters.matches(subject) => {}
+                    Some(cached) => stored += usize::from(!cached.is_deleted),
+                    None => {
+                        stored += 1;
+                        page.push(summary(subject, &decode(rows, value)?));
+                    }
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        page.sort_unstable();
+        page.truncate(max);
+        Ok(page)
     }
 
     /// Visits the matching subjects in sorted order regardless of the cache, so that a scan that stops early is the same on

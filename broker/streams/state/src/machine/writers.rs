@@ -80,7 +80,7 @@ impl StreamState {
             known = self.writer(&cx.rows, numbering.writer.id)?;
             if known.is_none()
                 && let Some(seq) = self.msg_ids.get(
-                    &cx.rows,
+                    (&cx.rows, &self.runs),
                     self.id,
                     id,
                     self.duplicate_window_ns(),
@@ -96,7 +96,7 @@ impl StreamState {
             }
         }
         let outcome = self.publish(cx, slot, &publish)?;
-        let Outcome::Stored { seq: last_seq } = outcome else {
+        let (Outcome::Stored { seq: last_seq } | Outcome::RollingUp { seq: last_seq }) = outcome else {
             return Ok(outcome);
         };
         let first_seq = last_seq + 1 - u64::from(count);

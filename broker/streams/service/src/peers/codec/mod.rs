@@ -74,6 +74,7 @@ mod tests {
     fn outcome() -> impl Strategy<Value = Outcome> {
         prop_oneof![
             any::<u64>().prop_map(|seq| Outcome::Stored { seq }),
+            any::<u64>().prop_map(|seq| Outcome::RollingUp { seq }),
             any::<u64>().prop_map(|seq| Outcome::Duplicate { seq }),
             any::<u64>().prop_map(|seq| Outcome::Counted {
                 seq,

@@ -74,6 +74,7 @@ impl ResponseBody for Vec<Outcome> {
                 Outcome::Duplicate { seq } => (1, *seq),
                 Outcome::Done { removed } => (2, *removed),
                 Outcome::Partial { removed } => (3, *removed),
+                Outcome::RollingUp { seq } => (10, *seq),
                 Outcome::Counted { seq, total } => {
                     out.put_u8(9);
                     out.put_varint(*seq);
@@ -104,6 +105,7 @@ impl ResponseBody for Vec<Outcome> {
                     removed: bytes.varint()?,
                 },
                 4 => Outcome::Refused(get_error(bytes)?),
+                10 => Outcome::RollingUp { seq: bytes.varint()? },
                 9 => Outcome::Counted {
                     seq: bytes.varint()?,
                     total: String::from_utf8_lossy(bytes.bytes()?).into(),

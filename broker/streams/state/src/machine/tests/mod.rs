@@ -1,9 +1,11 @@
 //! Tests the state machine against a naive model.
 
+mod jobs;
 mod marks;
 mod model;
 mod moving;
 mod store;
+mod time;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -45,6 +47,8 @@ struct Harness {
     entries: BTreeMap<u64, Bytes>,
     now_ns: u64,
     next_consumer: u64,
+    /// Whether entries may start jobs.
+    is_stepped: bool,
 }
 
 fn open(log: &Arc<Log>, state: &Arc<State>) -> Arc<GroupMachine> {
@@ -107,11 +111,12 @@ impl Harness {
             entries: BTreeMap::new(),
             now_ns: 1000,
             next_consumer: 1,
+            is_stepped: false,
         }
     }
 
     fn apply(&mut self, entry: EntryBuilder) -> Vec<Outcome> {
-        let data = entry.finish();
+        let data = entry.stepped(self.is_stepped).finish();
         self.index += 1;
         self.log.push(self.index, &data);
         self.entries.insert(self.index, data.clone());
@@ -153,7 +158,26 @@ impl Harness {
                 .encode(stream, out);
             });
         }
-        assert_eq!(self.apply(entry), expected);
+        let outcomes = self.apply(entry).into_iter().map(|outcome| match outcome {
+            Outcome::RollingUp { seq } => Outcome::Stored { seq },
+            outcome => outcome,
+        });
+        assert_eq!(outcomes.collect::<Vec<_>>(), expected);
+        self.finish_jobs();
+    }
+
+    /// Takes all outstanding steps, and returns the number of messages that they removed.
+    fn finish_jobs(&mut self) -> u64 {
+        let mut all = 0;
+        while let Some(stream) = self.machine.with(|view| view.next_to_advance(StreamId(0))) {
+            let mut entry = EntryBuilder::new(self.now_ns);
+            entry.push_with(|out| Command::AdvanceJobs { stream }.encode(out));
+            match self.apply(entry).remove(0) {
+                Outcome::Done { removed } => all += removed,
+                other => panic!("{other:?}"),
+            }
+        }
+        all
     }
 
     fn publish_spec(&self, stream: StreamId, (_, a, b, c): Step, number: u16) -> PublishSpec {
@@ -187,6 +211,7 @@ impl Harness {
             match self.apply(entry).remove(0) {
                 Outcome::Partial { removed } => all += removed,
                 Outcome::Done { removed } => {
+                    all += self.finish_jobs();
                     assert_eq!(self.model.apply(command), Some(all + removed), "{command:?}");
                     return;
                 }
@@ -519,8 +544,9 @@ fn step() -> impl Strategy<Value = Step> {
     (kind, any::<u16>(), any::<u16>(), any::<u8>())
 }
 
-fn run(steps: &[Step]) {
+fn run(steps: &[Step], is_stepped: bool) {
     let mut harness = Harness::new();
+    harness.is_stepped = is_stepped;
     for stream in 0..6 {
         let id = StreamId(stream);
         harness.command(&Command::CreateStream {
@@ -531,6 +557,12 @@ fn run(steps: &[Step]) {
     }
     for (number, step) in steps.iter().enumerate() {
         match step.0 {
+            // The model finishes a rollup before the entry's next publish.
+            20 if is_stepped => {
+                for step in steps[number..].iter().take(1 + usize::from(step.3 % 6)) {
+                    harness.publish((20, steps[number].1, step.2, step.3), &[*step]);
+                }
+            }
             20 => harness.publish(
                 *step,
                 &steps[number..steps.len().min(number + 1 + usize::from(step.3 % 6))],
@@ -551,7 +583,16 @@ proptest! {
 
     #[test]
     fn state_machine_matches_the_model(steps in prop::collection::vec(step(), 1..150)) {
-        run(&steps);
+        run(&steps, false);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+    #[test]
+    fn stepped_state_machine_matches_the_model(steps in prop::collection::vec(step(), 1..100)) {
+        run(&steps, true);
     }
 }
 
@@ -707,8 +748,14 @@ fn newest_message_ids_survive_the_limit() {
         ids.insert(&mut rows, stream, &seq.to_be_bytes(), seen, window_ns);
     }
     let seen = |seq: u64| {
-        ids.get(&rows, stream, &seq.to_be_bytes(), window_ns, count)
-            .unwrap()
+        ids.get(
+            (&rows, &super::runs::Runs::default()),
+            stream,
+            &seq.to_be_bytes(),
+            window_ns,
+            count,
+        )
+        .unwrap()
     };
     for seq in [count, count - 1, count - 20_000] {
         assert_eq!(seen(seq), Some(seq));

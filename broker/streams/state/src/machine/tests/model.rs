@@ -419,6 +419,9 @@ impl Model {
             | Command::TransactionMarker { .. }
             | Command::Republished { .. }
             | Command::SetMark { .. }
+            | Command::SetTime(_)
+            | Command::AdvanceJobs { .. }
+            | Command::CheckJobs { .. }
             | Command::ImportConsumer { .. }
             | Command::Compact { .. } => None,
         }

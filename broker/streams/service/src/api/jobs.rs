@@ -1,0 +1,69 @@
+//! Waits for a stream's jobs: the removals that continue in steps after the command that began them.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::Streams;
+use crate::command::{Command, Outcome, StreamId};
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::machine::{StreamState, View};
+use crate::metadata::cluster::LEADER_TIMEOUT;
+use crate::proposer::ProposalQueue;
+use crate::replica_manager::replica::Replica;
+
+/// The delay between two checks doubles from the first of these to the second.
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(1);
+const MAX_CHECK_DELAY: Duration = Duration::from_millis(100);
+
+impl Streams {
+    /// Activates format 6 before an operation on all of a large stream. If that fails, the operation takes a single entry.
+    pub(super) async fn allow_steps(&self, replica: &Replica, id: StreamId) {
+        let is_large = |view: &mut View| view.stream(id).is_some_and(StreamState::is_large);
+        if replica.machine.with(is_large)
+            && let Err(error) = self.require_format_6().await
+        {
+            tracing::debug!(stream = id.0, %error, "cannot activate format version 6");
+        }
+    }
+
+    /// Waits until the commands that were applied so far have had their whole effect on the stream. Returns whether they may
+    /// have started a job. The caller must not hold a stream lock, which other streams share.
+    pub(super) async fn finish_jobs(&self, replica: &Replica, id: StreamId) -> Result<bool, Error> {
+        // After a leadership transfer, the local replica may not have applied the command yet.
+        let may_lag = !replica.is_leader() && self.load_format_version() >= 6;
+        let may_have_jobs = |view: &mut View| {
+            view.has_jobs(id) || (may_lag && view.stream(id).is_some_and(StreamState::is_large))
+        };
+        if !replica.machine.with(may_have_jobs) {
+            return Ok(false);
+        }
+        if let Some(stream) = self.registry.by_id(id) {
+            await_jobs(&stream).await?;
+        }
+        Ok(true)
+    }
+}
+
+/// Waits until the stream has no jobs, or is deleted. It asks through the log, so it works on any node, and across leader changes
+/// and moves. Requires format version 6.
+///
+/// # Errors
+/// [`Error::OutcomeUnknown`]: the stream's group does not respond. The jobs continue once it has a leader.
+pub(crate) async fn await_jobs(stream: &StreamRef) -> Result<(), Error> {
+    let check = Command::CheckJobs { stream: stream.id() };
+    let mut delay = FIRST_CHECK_DELAY;
+    let mut failing_since = None;
+    loop {
+        let reply = stream.with_proposals(|proposals| proposals.submit([&check]));
+        match ProposalQueue::outcome(reply).await {
+            Ok(Outcome::Done { .. } | Outcome::Refused(Error::StreamNotFound)) => return Ok(()),
+            Ok(Outcome::Partial { .. }) => failing_since = None,
+            _ if failing_since.get_or_insert_with(Instant::now).elapsed() < LEADER_TIMEOUT => {}
+            _ => return Err(Error::OutcomeUnknown),
+        }
+        sleep(delay).await;
+        delay = MAX_CHECK_DELAY.min(2 * delay);
+    }
+}

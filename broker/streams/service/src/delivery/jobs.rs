@@ -1,0 +1,49 @@
+//! Proposes the steps of the group's jobs, which are the removals too large for one log entry.
+//!
+//! One step is in flight at a time and the streams take turns, so other commands never wait for more than one.
+
+use std::sync::Arc;
+use std::task::Context;
+
+use super::ConsumerEngine;
+use crate::command::{Command, StreamId};
+use crate::machine::View;
+use crate::proposer::ProposalQueue;
+
+/// Delay after a step that was not applied.
+const RETRY_NS: u64 = 250_000_000;
+
+impl ConsumerEngine {
+    pub(super) fn poll_jobs(&mut self, cx: &mut Context<'_>) {
+        let has_jobs = |view: &mut View| view.next_to_advance(StreamId::default()).is_some();
+        if self.jobs.is_none() && self.parts.machine.with(has_jobs) {
+            self.jobs = Some(Box::pin(self.run_jobs()));
+        }
+        if self
+            .jobs
+            .as_mut()
+            .is_some_and(|jobs| jobs.as_mut().poll(cx).is_ready())
+        {
+            self.jobs = None;
+        }
+    }
+
+    /// Completes when no jobs are left.
+    fn run_jobs(&self) -> impl Future<Output = ()> + Send + use<> {
+        let machine = Arc::clone(&self.parts.machine);
+        let proposals = Arc::clone(&self.parts.proposals);
+        let clock = Arc::clone(&self.parts.clock);
+        let term = self.parts.term;
+        async move {
+            let mut last = StreamId::default();
+            while let Some(stream) = machine.with(|view| view.next_to_advance(last)) {
+                last = stream;
+                let reply = proposals.submit_in_term(&Command::AdvanceJobs { stream }, term);
+                if let Err(error) = ProposalQueue::outcome(reply).await {
+                    tracing::debug!(stream = stream.0, %error, "removal of messages is delayed");
+                    clock.sleep_until(clock.steady_ns() + RETRY_NS).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! A stream's unfinished removals, one row each. Format 6.
+
+use mainstem_record::{Reader, Writer};
+
+use super::{InvalidRow, Kind, new_value, read_value, stream_prefix, with_number};
+use crate::command::{ConsumerId, StreamId};
+
+/// What remains of a removal that is too large for one log entry. Ranges of sequences are inclusive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    /// Enforces `max_msgs` and `max_bytes`.
+    Limits,
+    /// Enforces `max_msgs_per_subject`, in subject order starting at `from`.
+    SubjectLimits {
+        from: Box<[u8]>,
+    },
+    Purge(Purge),
+    /// Removes the messages of an interest stream that no consumer needs.
+    Unwanted {
+        from: u64,
+        to: u64,
+    },
+    /// Removes the acknowledged messages of a work queue that only the deleted hold with these filters retained.
+    Released {
+        hold: ConsumerId,
+        from: u64,
+        to: u64,
+        filters: Vec<Box<[u8]>>,
+    },
+}
+
+/// Removes the matching messages below `below_seq`, except the newest `keep` of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Purge {
+    pub(crate) filter: Box<[u8]>,
+    pub(crate) below_seq: u64,
+    pub(crate) keep: u64,
+    /// The subject to continue at.
+    pub(crate) from: Box<[u8]>,
+}
+
+// Jobs run in this order, which is that of a stream update's effects.
+const LIMITS: u8 = 1;
+const SUBJECT_LIMITS: u8 = 2;
+const PURGE: u8 = 3;
+const UNWANTED: u8 = 4;
+const RELEASED: u8 = 5;
+
+impl Job {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::Limits => LIMITS,
+            Self::SubjectLimits { .. } => SUBJECT_LIMITS,
+            Self::Purge(_) => PURGE,
+            Self::Unwanted { .. } => UNWANTED,
+            Self::Released { .. } => RELEASED,
+        }
+    }
+
+    /// Jobs that can be merged into one have the same key.
+    pub(crate) fn key(&self, group: u32, stream: StreamId) -> Vec<u8> {
+        let mut key = stream_prefix(group, Kind::Job, stream);
+        key.push(self.tag());
+        match self {
+            Self::Purge(purge) => {
+                let mut key = with_number(with_number(key, purge.below_seq), purge.keep);
+                key.extend_from_slice(&purge.filter);
+                key
+            }
+            Self::Released { hold, .. } => with_number(key, hold.0),
+            Self::Limits | Self::SubjectLimits { .. } | Self::Unwanted { .. } => key,
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = new_value();
+        out.put_u8(self.tag());
+        match self {
+            Self::Limits => {}
+            Self::SubjectLimits { from } => out.put_bytes(from),
+            Self::Purge(purge) => {
+                out.put_bytes(&purge.filter);
+                out.put_varint(purge.below_seq);
+                out.put_varint(purge.keep);
+                out.put_bytes(&purge.from);
+            }
+            Self::Unwanted { from, to } => {
+                out.put_varint(*from);
+                out.put_varint(*to);
+            }
+            Self::Released {
+                hold,
+                from,
+                to,
+                filters,
+            } => {
+                for number in [hold.0, *from, *to, filters.len() as u64] {
+                    out.put_varint(number);
+                }
+                for filter in filters {
+                    out.put_bytes(filter);
+                }
+            }
+        }
+        out
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, InvalidRow> {
+        let reader = &mut read_value(value)?;
+        Ok(match reader.u8()? {
+            LIMITS => Self::Limits,
+            SUBJECT_LIMITS => Self::SubjectLimits {
+                from: read_bytes(reader)?,
+            },
+            PURGE => Self::Purge(Purge {
+                filter: read_bytes(reader)?,
+                below_seq: reader.varint()?,
+                keep: reader.varint()?,
+                from: read_bytes(reader)?,
+            }),
+            UNWANTED => Self::Unwanted {
+                from: reader.varint()?,
+                to: reader.varint()?,
+            },
+            RELEASED => Self::Released {
+                hold: ConsumerId(reader.varint()?),
+                from: reader.varint()?,
+                to: reader.varint()?,
+                filters: {
+                    let count = reader.varint()?;
+                    (0..count).map(|_| read_bytes(reader)).collect::<Result<_, _>>()?
+                },
+            },
+            _ => return Err(InvalidRow::Value),
+        })
+    }
+}
+
+fn read_bytes(reader: &mut Reader<'_>) -> Result<Box<[u8]>, InvalidRow> {
+    Ok(reader.bytes()?.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn round_trips(numbers: [u64; 3], one: Box<[u8]>, other: Box<[u8]>) {
+            let [hold, from, to] = numbers;
+            let jobs = [
+                Job::Limits,
+                Job::SubjectLimits { from: one.clone() },
+                Job::Purge(Purge { filter: one.clone(), below_seq: from, keep: to, from: other.clone() }),
+                Job::Unwanted { from, to },
+                Job::Released { hold: ConsumerId(hold), from, to, filters: vec![one, other] },
+            ];
+            prop_assert!(jobs.is_sorted_by_key(|job| job.key(1, StreamId(2))));
+            for job in jobs {
+                prop_assert_eq!(Job::decode(&job.encode()), Ok(job));
+            }
+        }
+
+        #[test]
+        fn decoding_arbitrary_bytes_does_not_panic(tag in 0..7_u8, bytes: Vec<u8>) {
+            let _ = Job::decode(&[&[1, tag][..], &bytes].concat());
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Releases the log space of a large stream in steps, after a purge or deletion has removed all its messages at once.
+//!
+//! Subtracting the messages from the log's [live bytes](super::live_bytes) takes a visit to each run. So the stream leaves its
+//! runs and deletion bitmaps behind, below its new first sequence, where no reader looks. Each step accounts for a range of them
+//! and deletes their rows. The last bitmap also covers the stream's next messages, so its range is accounted for at once.
+
+use std::ops::ControlFlow;
+
+use mainstem_storage::StorageError;
+
+use super::context::Context;
+use super::deleted::Deleted;
+use super::rows::{Row, Rows};
+use super::runs::Runs;
+use super::stream::StreamState;
+use crate::command::StreamId;
+use crate::keys::deleted::{self, SEQS_PER_ROW};
+use crate::keys::{Kind, prefix_end, reclaim, run, stream_prefix};
+
+/// Sequences that one step accounts for. A stream with fewer messages needs no steps.
+const SEQS_PER_STEP: u64 = if cfg!(test) { 16 } else { 32_768 };
+
+/// The first sequence of the bitmap that contains `end_seq`.
+fn bitmap_start(end_seq: u64) -> u64 {
+    end_seq - end_seq % SEQS_PER_ROW
+}
+
+impl StreamState {
+    /// Releases the log space of all messages, or arranges for steps to do so. The stream must then be reset to empty.
+    pub(super) fn release_all(&mut self, cx: &mut Context) -> Result<(), StorageError> {
+        let end_seq = self.last_seq + 1;
+        let is_deferred =
+            cx.jobs.is_stepped && self.msgs > SEQS_PER_STEP && bitmap_start(end_seq) > self.first_seq;
+        let from = if is_deferred {
+            bitmap_start(end_seq)
+        } else {
+            self.first_seq
+        };
+        self.for_each_run(cx, from, |live, run, bytes| live.remove(run.index, bytes))?;
+        if is_deferred {
+            let group = cx.rows.group();
+            if let Some(first) = self.runs.tail.first() {
+                let key = run::key(group, self.id, first.first_seq);
+                cx.rows.put(key, run::encode(&self.runs.tail));
+            }
+            self.deleted.flush(&mut cx.rows, self.id);
+            let key = reclaim::key(group, self.id, end_seq);
+            cx.rows.put(key, reclaim::encode(self.first_seq));
+            cx.jobs.reclaims.insert(self.id, end_seq);
+        }
+        Ok(())
+    }
+
+    /// Drops the runs and bitmaps of a stream that became empty, except those that steps still have to account for.
+    pub(super) fn clear_positions(&mut self, cx: &mut Context) -> Result<(), StorageError> {
+        let Some(&end_seq) = cx.jobs.reclaims.get(&self.id) else {
+            self.runs.clear(&mut cx.rows, self.id);
+            self.deleted.clear(&mut cx.rows, self.id);
+            return Ok(());
+        };
+        self.runs = Runs::default();
+        self.deleted.clear_cache();
+        let group = cx.rows.group();
+        for (kind, from) in [
+            (Kind::Runs, run::key(group, self.id, end_seq)),
+            (
+                Kind::Deleted,
+                deleted::key(group, self.id, end_seq / SEQS_PER_ROW),
+            ),
+        ] {
+            let to = prefix_end(&stream_prefix(group, kind, self.id));
+            for (key, _) in read_rows(&cx.rows, &from, &to)? {
+                cx.rows.delete(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Context {
+    /// Takes a step of the stream's oldest unreleased range.
+    pub(super) fn reclaim_step(&mut self, id: StreamId) -> Result<(), StorageError> {
+        let prefix = stream_prefix(self.rows.group(), Kind::Reclaim, id);
+        if let Some((key, value)) = self.rows.first_at_or_after(&prefix, &prefix)? {
+            let from =
+                reclaim::decode(&value).map_err(|error| self.rows.damaged("unreleased range", error))?;
+            match self.release_range(id, from, reclaim::end_of(&key))? {
+                Some(next) => self.rows.put(key, reclaim::encode(next)),
+                None => self.rows.delete(key),
+            }
+        }
+        if self.rows.first_at_or_after(&prefix, &prefix)?.is_none() {
+            self.jobs.reclaims.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Takes all remaining steps, before another copy of the stream writes rows for the same sequences.
+    pub(super) fn finish_reclaim(&mut self, id: StreamId) -> Result<(), StorageError> {
+        while self.jobs.reclaims.contains_key(&id) {
+            self.reclaim_step(id)?;
+        }
+        Ok(())
+    }
+
+    /// Accounts for one step's sequences starting at `from`. Returns the sequence to continue at, if any.
+    fn release_range(&mut self, id: StreamId, from: u64, end_seq: u64) -> Result<Option<u64>, StorageError> {
+        let Self { rows, live, .. } = self;
+        let group = rows.group();
+        let mut deleted = Deleted::default();
+        let to = deleted
+            .next_live(rows, id, from)?
+            .saturating_add(SEQS_PER_STEP)
+            .min(bitmap_start(end_seq));
+        let is_last = to == bitmap_start(end_seq);
+        let from_key = run::key(group, id, from);
+        let first = rows.last_at_or_before(&from_key, &stream_prefix(group, Kind::Runs, id))?;
+        let from_key = first.map_or(from_key, |(key, _)| key);
+        let to_key = run::key(group, id, if is_last { end_seq } else { to });
+        for (key, value) in read_rows(rows, &from_key, &to_key)? {
+            let runs = run::decode(&value).map_err(|error| rows.damaged("sequence index block", error))?;
+            for run in &runs {
+                let first = run.first_seq.max(from);
+                let end = to.min(run.last_seq() + 1);
+                if first < end {
+                    deleted.load_range(rows, id, first, end - 1)?;
+                    let messages = end - first - deleted.count(rows, id, first, end - 1)?;
+                    live.remove(run.index, messages * u64::from(run.size));
+                }
+            }
+            if is_last || runs.last().is_none_or(|run| run.last_seq() < to) {
+                rows.delete(key);
+            }
+        }
+        deleted.trim(rows, id, from, to)?;
+        Ok((!is_last).then_some(to))
+    }
+}
+
+fn read_rows(rows: &Rows, from: &[u8], to: &[u8]) -> Result<Vec<Row>, StorageError> {
+    let mut found = Vec::new();
+    rows.scan(from, to, |key, value| {
+        found.push((key.to_vec(), value.clone()));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
+}
