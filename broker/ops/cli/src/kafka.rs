@@ -50,7 +50,13 @@ impl Server {
             _ if self.as_json => print_json(&json!(groups))?,
             Some(_) => {
                 let partitions = groups.iter().flat_map(|group| items(&group["partitions"]));
-                table(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG"], partitions)?;
+                let mut partitions: Vec<Value> = partitions.cloned().collect();
+                for partition in &mut partitions {
+                    if partition["committed"] == false {
+                        partition["offset"] = Value::Null;
+                    }
+                }
+                table(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG"], partitions.iter())?;
             }
             None => table(
                 &["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"],

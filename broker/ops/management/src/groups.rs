@@ -1,17 +1,19 @@
-//! Kafka consumer groups: committed offsets from the coordinator, and end offsets from the partition leaders.
+//! Kafka consumer groups: committed offsets from the coordinator, and lag from the partition leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_core::auth::{Actor, Principal, Role};
 use mainstem_core::reserved;
+use mainstem_streams::LeaderLocation;
 use mainstem_topics::groups::lag::{self, GroupLag};
+use mainstem_topics::records::backlog::{self, Backlog, Position};
 use serde::{Deserialize, Serialize};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::DeleteGroupsRequest;
 
-use crate::calls::{ClusterQuery, NodeCall};
+use crate::calls::{ClusterQuery, NodeCall, READ_TIMEOUT};
 use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
-use crate::{Error, Result, Service};
+use crate::{Error, Result, Service, Store};
 
 const OFFSETS_STREAM: &str = reserved::KAFKA_OFFSETS;
 
@@ -28,13 +30,13 @@ impl Service {
         });
         let total = groups.len();
         if by_lag {
-            self.add_lag(&mut cluster, actor, &mut groups).await?;
+            self.add_lag(&cluster, actor, &mut groups).await?;
             groups.sort_by(|one, other| query.apply_direction(one.lag.cmp(&other.lag)));
             groups = query.take_page(groups);
         } else {
             groups.sort_by(|one, other| query.apply_direction(one.name.cmp(&other.name)));
             groups = query.take_page(groups);
-            self.add_lag(&mut cluster, actor, &mut groups).await?;
+            self.add_lag(&cluster, actor, &mut groups).await?;
         }
         groups.iter_mut().for_each(|group| group.partitions.clear());
         Ok(Page {
@@ -47,7 +49,7 @@ impl Service {
     pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
         let mut cluster = self.cluster_query()?;
         let mut groups = self.groups_with_offsets(&mut cluster, actor, Some(name)).await?;
-        self.add_lag(&mut cluster, actor, &mut groups).await?;
+        self.add_lag(&cluster, actor, &mut groups).await?;
         if let Some(group) = groups.pop() {
             return Ok(group);
         }
@@ -136,32 +138,24 @@ impl Service {
         Ok(groups)
     }
 
-    async fn add_lag(
-        &self,
-        cluster: &mut ClusterQuery<'_>,
-        actor: &Actor,
-        groups: &mut [Group],
-    ) -> Result<()> {
+    async fn add_lag(&self, cluster: &ClusterQuery<'_>, actor: &Actor, groups: &mut [Group]) -> Result<()> {
         let store = self.store()?;
-        let id = |partition: &GroupPartition| {
-            store.partition_id(
-                &actor.account().name,
-                &partition.topic,
-                partition.partition as u32,
-            )
+        let position = |partition: &GroupPartition| {
+            let account = &actor.account().name;
+            let stream = store.partition_id(account, &partition.topic, partition.partition as u32);
+            (stream, partition.offset.0)
         };
-        let ids: BTreeSet<_> = groups
+        let positions: BTreeSet<_> = groups
             .iter()
             .flat_map(|group| &group.partitions)
-            .map(id)
+            .map(position)
             .collect();
-        let by_stream = cluster.fetch_stats(Vec::from_iter(ids)).await;
+        let backlogs = cluster.backlogs(&store, positions).await;
         for group in groups {
             for partition in &mut group.partitions {
-                partition.end_offset = by_stream.stats(id(partition)).map(|stats| stats.last_sequence);
-                partition.lag = partition
-                    .end_offset
-                    .map(|end| end.0.saturating_sub(partition.offset.0));
+                let backlog = backlogs.get(&position(partition));
+                partition.end_offset = backlog.map(|backlog| U64(backlog.end));
+                partition.lag = backlog.map(|backlog| backlog.records);
             }
             group.lag = group
                 .partitions
@@ -169,6 +163,29 @@ impl Service {
                 .try_fold(0_u64, |sum, partition| Some(sum.saturating_add(partition.lag?)));
         }
         Ok(())
+    }
+}
+
+impl ClusterQuery<'_> {
+    /// Measures backlogs, without waiting again for a node that has failed an earlier call.
+    pub(crate) async fn backlogs(
+        &self,
+        store: &Store,
+        mut positions: BTreeSet<Position>,
+    ) -> BTreeMap<Position, Backlog> {
+        let streams = &store.streams;
+        positions.retain(|(stream, _)| {
+            match streams
+                .by_id(*stream)
+                .map(|stream| streams.leader_location(&stream))
+            {
+                Some(LeaderLocation::Local) => true,
+                Some(LeaderLocation::Remote(leader)) => self.nodes.iter().any(|node| node.id == leader),
+                Some(LeaderLocation::Unknown) => self.missing.is_empty(),
+                None => false,
+            }
+        });
+        backlog::measure(&store.topics, positions, READ_TIMEOUT).await
     }
 }
 
@@ -188,7 +205,7 @@ impl NodeCall for ListGroups {
             return Ok(Vec::new());
         };
         Ok(
-            lag::committed_groups(&store.topics, &self.account, self.name.as_deref())
+            lag::group_positions(&store.topics, &self.account, self.name.as_deref())
                 .await?
                 .into_iter()
                 .map(group)
@@ -202,6 +219,7 @@ fn group(found: GroupLag) -> Group {
         topic: partition.topic,
         partition: partition.partition,
         offset: U64(partition.offset as u64),
+        committed: partition.is_committed,
         end_offset: None,
         lag: None,
     });

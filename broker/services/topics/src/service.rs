@@ -12,7 +12,7 @@ use send_sync::SendSync;
 use tokio::task::JoinSet;
 
 use crate::commands::StripedLock;
-use crate::records::{compaction, reader, retention, tickets::Tickets};
+use crate::records::{backlog, compaction, reader, retention, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
 use crate::{groups, transactions};
@@ -144,6 +144,7 @@ impl Topics {
         self.streams.serve_call(self, position::serve_position);
         self.streams.serve_call(self, reader::serve_read);
         self.streams.serve_call(self, reader::serve_offset);
+        self.streams.serve_call(self, backlog::serve);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BoxFuture, Registry};
 use mainstem_topics::Topics;
@@ -18,6 +19,8 @@ struct Metrics(Arc<Front>);
 const MAX_LAG_SERIES: usize = 1000;
 /// Timeout for collecting lag from other nodes. When it expires, the other metrics are still exported.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter than [`LAG_TIMEOUT`], so that an unresponsive leader costs only the series of its own topics.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
@@ -168,10 +171,12 @@ fn coordinator_metrics(topics: &Topics) -> [Family; 4] {
 }
 
 async fn lag_metrics(topics: &Topics) -> [Family; 2] {
-    let mut groups = Vec::new();
-    for account in topics.streams().accounts() {
-        groups.extend(lag::account_lag(topics, &account, None).await.unwrap_or_default());
+    let accounts = topics.streams().accounts();
+    let mut calls = Vec::new();
+    for account in &accounts {
+        calls.push(lag::account_lag(topics, account, None, LEADER_TIMEOUT));
     }
+    let groups: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
     let mut lags = Vec::new();
     for group in &groups {
         for partitions in group.partitions.chunk_by(|one, next| one.topic == next.topic) {
@@ -189,7 +194,7 @@ async fn lag_metrics(topics: &Topics) -> [Family; 2] {
     lags.sort_unstable_by_key(|&(lag, labels, _)| (Reverse(lag), labels));
     let mut family = Family::gauge(
         "mainstem_kafka_group_lag",
-        "Consumer lag: offsets between a group's committed position and the end of a topic.",
+        "Consumer lag: stored records from a group's committed offsets on, or all of an assigned partition without one.",
     );
     let mut offsets = Family::gauge(
         "mainstem_kafka_group_offset",

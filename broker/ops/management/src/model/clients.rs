@@ -168,11 +168,21 @@ pub struct Group {
     pub partitions: Vec<GroupPartition>,
 }
 
+/// Nodes of earlier releases report only partitions with a committed offset.
+fn is_committed_by_default() -> bool {
+    true
+}
+
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct GroupPartition {
     pub topic: String,
     pub partition: i32,
+    /// 0 before the first commit.
     pub offset: U64,
+    /// False for a partition that is assigned to a member, but has no committed offset yet.
+    #[serde(default = "is_committed_by_default")]
+    pub committed: bool,
     pub end_offset: Option<U64>,
+    /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers.
     pub lag: Option<u64>,
 }

@@ -59,7 +59,8 @@ async fn groups(
             || store.streams().accounts(),
             |account| vec![Arc::from(&*account.name)],
         ) {
-            let found = lag::account_lag(&store, &account, params.group.as_deref()).await;
+            let found =
+                lag::account_lag(&store, &account, params.group.as_deref(), lag::LEADER_TIMEOUT).await;
             for mut group in found.map_err(|error| error.to_string())? {
                 if params.group.is_none() {
                     group.partitions.clear();

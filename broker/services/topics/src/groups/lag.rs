@@ -1,6 +1,7 @@
-//! Consumer group lag, for the admin API.
+//! The positions of consumer groups, and their lag.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use mainstem_streams::Error;
 use mainstem_streams::command::StreamId;
@@ -8,11 +9,12 @@ use serde::Serialize;
 
 use super::members::Members;
 use super::offsets;
+use crate::records::backlog::{self, Position};
 use crate::service::Topics;
-use crate::topic::{Topic, stream_of};
+use crate::topic::Topic;
 
-/// Partitions whose end offsets are requested together.
-const END_OFFSET_BATCH: usize = 1024;
+/// How long a request for a group's lag should wait for the leaders of its partitions.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Serialize)]
 pub struct GroupLag {
@@ -30,10 +32,33 @@ pub struct GroupLag {
 pub struct PartitionLag {
     pub topic: String,
     pub partition: i32,
+    #[serde(skip)]
+    pub stream: StreamId,
+    /// 0 before the first commit, so that the lag is the whole backlog.
     pub offset: i64,
+    #[serde(rename = "committed")]
+    pub is_committed: bool,
     /// `None` if the partition is unavailable.
     pub end: Option<u64>,
     pub lag: Option<u64>,
+}
+
+impl PartitionLag {
+    fn new(topic: String, partition: i32, stream: StreamId, committed: Option<i64>) -> Self {
+        Self {
+            topic,
+            partition,
+            stream,
+            offset: committed.unwrap_or(0),
+            is_committed: committed.is_some(),
+            end: None,
+            lag: None,
+        }
+    }
+
+    fn position(&self) -> Position {
+        (self.stream, self.offset as u64)
+    }
 }
 
 impl GroupLag {
@@ -51,9 +76,10 @@ impl GroupLag {
     }
 }
 
-/// An account's groups in name order, or just `only`, without end offsets and lag. Empty unless this node coordinates them.
+/// An account's groups in name order, or just `only`, without end offsets and lag. A group's partitions are those with a
+/// committed offset and those assigned to its members. Empty unless this node coordinates the groups.
 #[crate::boxed]
-pub async fn committed_groups(
+pub async fn group_positions(
     store: &Topics,
     account: &str,
     only: Option<&str>,
@@ -64,10 +90,24 @@ pub async fn committed_groups(
     let mut groups = BTreeMap::new();
     for entry in store.active_groups(account) {
         if only.is_none_or(|only| only == entry.name) {
-            groups.insert(
-                entry.name.clone(),
-                GroupLag::new(account, &entry.name, &entry.members()),
-            );
+            let members = entry.members();
+            let mut group = GroupLag::new(account, &entry.name, &members);
+            let assignments = members.assignments();
+            drop(members);
+            for (topic, partitions) in assignments.resolve(&store.streams, account) {
+                group
+                    .partitions
+                    .extend(partitions.into_iter().filter_map(|partition| {
+                        let stream = topic.partition(&store.streams, account, partition)?;
+                        Some(PartitionLag::new(
+                            topic.name.clone(),
+                            partition,
+                            stream.id(),
+                            None,
+                        ))
+                    }));
+            }
+            groups.insert(entry.name.clone(), group);
         }
     }
 
@@ -79,20 +119,20 @@ pub async fn committed_groups(
             let group = groups
                 .entry(group)
                 .or_insert_with_key(|group| GroupLag::new(account, group, &Members::default()));
-            if store.streams.by_id(StreamId(committed.stream)).is_some() && committed.offset >= 0 {
-                group.partitions.push(PartitionLag {
+            let stream = StreamId(committed.stream);
+            if store.streams.by_id(stream).is_some() && committed.offset >= 0 {
+                group.partitions.push(PartitionLag::new(
                     topic,
                     partition,
-                    offset: committed.offset,
-                    end: None,
-                    lag: None,
-                });
+                    stream,
+                    Some(committed.offset),
+                ));
             }
         },
     );
     read.await?;
     for group in groups.values_mut() {
-        // Keep the later of two commits for the same partition.
+        // A commit replaces the assignment of its partition, and any earlier commit.
         group.partitions.reverse();
         group
             .partitions
@@ -104,41 +144,25 @@ pub async fn committed_groups(
     Ok(groups.into_values().collect())
 }
 
-/// Like [`committed_groups`], with end offsets and lag.
+/// Like [`group_positions`], with the end offsets and lag of the partitions whose leaders answer within `timeout`.
 #[crate::boxed]
-pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
-    let mut groups = committed_groups(store, account, only).await?;
-    let id = |partition: &PartitionLag| {
-        Some(
-            store
-                .streams
-                .find(account, &stream_of(&partition.topic, partition.partition as u32))
-                .ok()?
-                .id(),
-        )
-    };
-    let ids: BTreeSet<_> = groups
-        .iter()
-        .flat_map(|group| &group.partitions)
-        .filter_map(id)
-        .collect();
-    let mut ends = BTreeMap::new();
-    for chunk in Vec::from_iter(ids).chunks(END_OFFSET_BATCH) {
-        let infos = store.streams.fetch_stream_infos(chunk).await;
-        ends.extend(
-            infos
-                .into_iter()
-                .map(|info| (info.config.name, info.state.last_seq)),
-        );
+pub async fn account_lag(
+    store: &Topics,
+    account: &str,
+    only: Option<&str>,
+    timeout: Duration,
+) -> Result<Vec<GroupLag>, Error> {
+    let mut groups = group_positions(store, account, only).await?;
+    let mut positions = BTreeSet::new();
+    for group in &groups {
+        positions.extend(group.partitions.iter().map(PartitionLag::position));
     }
+    let backlogs = backlog::measure(store, positions, timeout).await;
     for group in &mut groups {
         for partition in &mut group.partitions {
-            partition.end = ends
-                .get(&*stream_of(&partition.topic, partition.partition as u32))
-                .copied();
-            partition.lag = partition
-                .end
-                .map(|end| end.saturating_sub(partition.offset as u64));
+            let backlog = backlogs.get(&partition.position());
+            partition.end = backlog.map(|backlog| backlog.end);
+            partition.lag = backlog.map(|backlog| backlog.records);
             group.lag += partition.lag.unwrap_or_default();
         }
     }

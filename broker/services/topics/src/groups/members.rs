@@ -1,13 +1,16 @@
 //! A group's membership under either the classic or the KIP-848 protocol. All members use the same one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use wire_kafka::ErrorCode;
-use wire_kafka::messages::ListedGroup;
+use bytes::Bytes;
+use mainstem_streams::Streams;
+use wire_kafka::messages::{ListedGroup, OffsetsTopic};
+use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::assigned::AssignedGroup;
 use super::group::{Group, MemberRef};
-use crate::topic::Topic;
+use crate::topic::{self, Topic, TopicId};
 
 #[derive(Default)]
 pub(crate) struct Members {
@@ -15,7 +18,47 @@ pub(crate) struct Members {
     pub(super) assigned: AssignedGroup,
 }
 
+/// A copy of what a group's members are assigned, so that it is resolved without the group's lock.
+pub(super) struct Assignments {
+    /// In the encoding of the classic consumer protocol.
+    classic: Vec<Bytes>,
+    assigned: Vec<(TopicId, i32)>,
+}
+
+impl Assignments {
+    /// Returns the assigned partitions of each existing topic. A classic assignment comes from a client, and counts as empty
+    /// if it is malformed.
+    pub(super) fn resolve(self, streams: &Streams, account: &str) -> Vec<(Topic, BTreeSet<i32>)> {
+        let mut by_name = BTreeMap::<String, BTreeSet<i32>>::new();
+        for assignment in &self.classic {
+            let after_version = assignment.get(2..).unwrap_or_default();
+            let topics = Vec::<OffsetsTopic>::read(&mut Reader::new(after_version, 0, false));
+            for topic in topics.unwrap_or_default() {
+                by_name.entry(topic.name).or_default().extend(topic.partitions);
+            }
+        }
+        for partitions in self.assigned.chunk_by(|one, next| one.0 == next.0) {
+            let first = streams.by_id(topic::first_stream_id(&partitions[0].0));
+            if let Some(name) = first.and_then(|first| topic::topic_of(first.name())) {
+                let numbers = partitions.iter().map(|(_, partition)| *partition);
+                by_name.entry(name).or_default().extend(numbers);
+            }
+        }
+        by_name
+            .into_iter()
+            .filter_map(|(name, partitions)| Some((Topic::find(streams, account, &name)?, partitions)))
+            .collect()
+    }
+}
+
 impl Members {
+    pub(super) fn assignments(&self) -> Assignments {
+        Assignments {
+            classic: self.classic.consumer_assignments(),
+            assigned: self.assigned.assigned_partitions(),
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.classic.len() + self.assigned.len()
     }

@@ -1,6 +1,7 @@
 //! A partition's records: appending, fetching, searching, compacting and converting them.
 
 mod append;
+pub mod backlog;
 pub(crate) mod compaction;
 pub(crate) mod convert;
 pub(crate) mod decode;

@@ -112,7 +112,7 @@ impl Group {
             .partition(*partition)
     }
 
-    /// Returns the lag of each readable partition that has a committed offset, largest first.
+    /// Returns the lag of each readable partition that is assigned or has a committed offset, largest first.
     async fn lags(&self, context: &Context) -> Result<Vec<Lag<'_>>> {
         static NO_MEMBER: Member = Member {
             id: String::new(),
@@ -121,8 +121,13 @@ impl Group {
             partitions: BTreeSet::new(),
         };
         let scope = context.scope();
-        let groups =
-            lag::account_lag(&context.proxy.topics, scope.account(), Some(&context.path.group)).await;
+        let groups = lag::account_lag(
+            &context.proxy.topics,
+            scope.account(),
+            Some(&context.path.group),
+            lag::LEADER_TIMEOUT,
+        )
+        .await;
         let owners: HashMap<_, _> = self
             .members
             .iter()

@@ -8,10 +8,12 @@ mod graph;
 mod observe;
 mod trace;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures_util::future::join_all;
 use mainstem_core::auth::Actor;
+use mainstem_streams::command::StreamId;
+use mainstem_topics::records::backlog::{Backlog, Position};
 
 use self::graph::{Graph, Link};
 pub(crate) use self::observe::ObserveFlow;
@@ -44,7 +46,16 @@ impl Service {
         let time_ms = store.streams.wall_ns() / 1_000_000;
         let (observations, statuses) = tokio::join!(cluster.call_all(&request), join_all(statuses));
 
-        add_observations(&mut graph, &partitions, observations);
+        let mut all = Observation::default();
+        observations
+            .into_iter()
+            .for_each(|observation| all.extend(observation));
+        let mut positions = BTreeSet::new();
+        for group in &all.groups {
+            positions.extend(group_positions(&partitions, group).flatten());
+        }
+        let backlogs = cluster.backlogs(&store, positions).await;
+        add_observations(&mut graph, &partitions, all, &backlogs);
         for (copy, status) in copies.iter().zip(statuses) {
             let Some(node) = request
                 .streams
@@ -77,16 +88,23 @@ impl Service {
     }
 }
 
+/// A group's position in each of its partitions; `None` for a partition that the trace did not find.
+fn group_positions(
+    partitions: &HashMap<String, Vec<u64>>,
+    group: &GroupOffsets,
+) -> impl Iterator<Item = Option<Position>> {
+    let streams = partitions.get(&group.parent);
+    let offsets = group.offsets.iter();
+    offsets.map(move |&(partition, offset)| Some((StreamId(*streams?.get(partition)?), offset)))
+}
+
 /// Merges the nodes' observations into the graph. `partitions` maps each durable destination to its stream IDs.
 fn add_observations(
     graph: &mut Graph,
     partitions: &HashMap<String, Vec<u64>>,
-    observations: Vec<Observation>,
+    all: Observation,
+    backlogs: &BTreeMap<Position, Backlog>,
 ) {
-    let mut all = Observation::default();
-    observations
-        .into_iter()
-        .for_each(|observation| all.extend(observation));
     for (id, streams) in partitions {
         // Report totals only if every partition was measured: a partial sum would show up as a jump in the rate.
         let measures: Option<Vec<&StreamCounters>> =
@@ -105,21 +123,16 @@ fn add_observations(
             node.total.get_or_insert_default().0 += total;
         }
     }
-    for GroupOffsets {
-        parent,
-        group,
-        detail,
-        offsets,
-    } in all.groups
-    {
-        let lag = |&(partition, offset): &(usize, u64)| {
-            Some(
-                all.measures
-                    .get(partitions.get(&parent)?.get(partition)?)?
-                    .total
-                    .saturating_sub(offset),
-            )
-        };
+    for found in all.groups {
+        let lag: Option<u64> = group_positions(partitions, &found)
+            .map(|position| Some(backlogs.get(&position?)?.records))
+            .sum();
+        let GroupOffsets {
+            parent,
+            group,
+            detail,
+            offsets,
+        } = found;
         let node = FlowNode {
             protocol: Some(Protocol::Kafka),
             detail: Some(detail),
@@ -128,12 +141,7 @@ fn add_observations(
                 .map(|(_, offset)| *offset)
                 .reduce(u64::saturating_add)
                 .map(U64),
-            lag: offsets
-                .iter()
-                .map(lag)
-                .sum::<Option<u64>>()
-                .filter(|_| !offsets.is_empty())
-                .map(U64),
+            lag: lag.filter(|_| !offsets.is_empty()).map(U64),
             ..FlowNode::new(FlowKind::Group, &format!("{parent}/{group}"), &group)
         };
         graph.add(Link::new(&parent, None), node);

@@ -70,7 +70,7 @@ pub(super) struct GroupOffsets {
     pub(super) parent: String,
     pub(super) group: String,
     pub(super) detail: String,
-    /// Pairs of partition and committed offset.
+    /// Pairs of partition and committed offset, which is 0 before the first commit.
     pub(super) offsets: Vec<(usize, u64)>,
 }
 
@@ -219,7 +219,7 @@ impl ObserveFlow {
         if self.topics.is_empty() {
             return Ok(found);
         }
-        let groups = lag::committed_groups(&store.topics, &self.account, None).await?;
+        let groups = lag::group_positions(&store.topics, &self.account, None).await?;
         for (topic, parent) in &self.topics {
             let subscribed = lag::subscribed_groups(&store.topics, &self.account, topic);
             let reading = groups.iter().filter_map(|group| {

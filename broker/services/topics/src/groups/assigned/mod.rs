@@ -98,6 +98,12 @@ impl AssignedGroup {
             .any(|member| member.topics.contains_key(topic))
     }
 
+    /// The partitions that members own or are about to receive.
+    pub(crate) fn assigned_partitions(&self) -> Vec<(TopicId, i32)> {
+        let targets = self.members.values().flat_map(|member| &member.target);
+        self.owned_partitions.iter().chain(targets).copied().collect()
+    }
+
     pub(crate) fn to_stored(&self) -> Stored {
         Stored {
             epoch: self.epoch,

@@ -349,6 +349,12 @@ impl Group {
         all.any(|topics| topics.is_none_or(|topics| topics.iter().any(|name| name == topic)))
     }
 
+    /// The members' encoded assignments. Empty for a group of another kind than consumers, such as Kafka Connect's workers.
+    pub(crate) fn consumer_assignments(&self) -> Vec<Bytes> {
+        let consumers = self.members.values().filter(|_| self.protocol_type == "consumer");
+        consumers.map(|member| member.assignment.clone()).collect()
+    }
+
     /// The group's entry in a `DescribeGroups` response.
     pub(crate) fn describe(&self, group: &str) -> DescribedGroup {
         let members = self.members.iter().map(|(id, member)| DescribedMember {

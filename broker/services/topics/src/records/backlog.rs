@@ -1,0 +1,152 @@
+//! The number of records that a reader at an offset still has to read. Every reported lag comes from [`measure`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_rpc::topics::{BacklogRequest, BacklogResponse, OffsetBacklog, PartitionOffsets};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{LeaderLocation, Streams};
+
+use crate::service::Topics;
+
+/// Maximum offsets of a partition, and maximum partitions, in one request. A response then has at most 3 MiB.
+const MAX_OFFSETS: usize = 256;
+const MAX_PARTITIONS: usize = 256;
+
+/// A partition's stream and an offset in it.
+pub type Position = (StreamId, u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backlog {
+    /// The partition's end offset.
+    pub end: u64,
+    /// The stored records from the offset on. Deleted, compacted and aborted records and transaction markers are not among them.
+    pub records: u64,
+}
+
+/// Asks the leaders of one account's partitions, all at once. The result lacks the positions whose leader did not answer
+/// within `timeout`.
+#[crate::boxed]
+pub async fn measure(
+    store: &Topics,
+    positions: BTreeSet<Position>,
+    timeout: Duration,
+) -> BTreeMap<Position, Backlog> {
+    let streams = &*store.streams;
+    let mut by_leader = BTreeMap::<u64, Vec<PartitionOffsets>>::new();
+    let mut requests = Vec::new();
+    let positions = Vec::from_iter(positions);
+    let partitions = positions.chunk_by(|one, next| one.0 == next.0);
+    for positions in partitions.flat_map(|positions| positions.chunks(MAX_OFFSETS)) {
+        let Some(stream) = streams.by_id(positions[0].0) else {
+            continue;
+        };
+        let partition = PartitionOffsets {
+            stream: stream.id().0,
+            offsets: positions.iter().map(|(_, offset)| *offset).collect(),
+        };
+        match streams.leader_location(&stream) {
+            LeaderLocation::Local => by_leader.entry(streams.node_id()).or_default().push(partition),
+            LeaderLocation::Remote(node) => by_leader.entry(node).or_default().push(partition),
+            // It waits for its leader without delaying the others.
+            LeaderLocation::Unknown => requests.push(vec![partition]),
+        }
+    }
+    for partitions in by_leader.values() {
+        requests.extend(partitions.chunks(MAX_PARTITIONS).map(<[_]>::to_vec));
+    }
+    let mut calls = Vec::new();
+    for partitions in requests {
+        let call = ask_leader(streams, BacklogRequest { partitions });
+        calls.push(tokio::time::timeout(timeout, call));
+    }
+    let responses = join_all(calls).await.into_iter().flatten().flatten();
+    responses
+        .flat_map(|response| response.backlogs)
+        .map(|found| {
+            let backlog = Backlog {
+                end: found.end,
+                records: found.records,
+            };
+            ((StreamId(found.stream), found.offset), backlog)
+        })
+        .collect()
+}
+
+/// Sends a request to the leader of its first partition.
+async fn ask_leader(streams: &Streams, request: BacklogRequest) -> Option<BacklogResponse> {
+    let stream = streams.by_id(StreamId(request.partitions.first()?.stream))?;
+    let node = match streams.await_leader_location(&stream).await {
+        LeaderLocation::Local => return Some(count(streams, request).await),
+        LeaderLocation::Remote(node) => node,
+        LeaderLocation::Unknown => return None,
+    };
+    // Reading a lag must not activate the format, which would prevent a downgrade.
+    if streams.load_format_version() < 6 && streams.supported_format_version() < 6 {
+        return Some(estimate(streams, request).await);
+    }
+    let response = streams.call_if_upgraded(node, &request).await.ok()?;
+    let answered: BTreeSet<u64> = response.backlogs.iter().map(|found| found.stream).collect();
+    for partition in &request.partitions {
+        if !answered.contains(&partition.stream)
+            && let Some(stream) = streams.by_id(StreamId(partition.stream))
+        {
+            streams.forget_leader(stream.account(), stream.name(), node);
+        }
+    }
+    Some(response)
+}
+
+pub(crate) async fn serve(store: Arc<Topics>, request: BacklogRequest) -> Option<BacklogResponse> {
+    Some(count(&store.streams, request).await)
+}
+
+/// Counts in the partitions that this node leads. A record's sequence is its offset plus one.
+async fn count(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
+    let mut backlogs = Vec::new();
+    for PartitionOffsets { stream: id, offsets } in request.partitions {
+        let stream = streams.by_id(StreamId(id));
+        let Some(stream) = stream.filter(|stream| streams.leader_location(stream) == LeaderLocation::Local)
+        else {
+            continue;
+        };
+        let starts = offsets.iter().map(|offset| offset.saturating_add(1)).collect();
+        if let Ok((end, counts)) = streams
+            .count_from_each(stream.account(), stream.name(), &starts)
+            .await
+        {
+            backlogs.extend(counts.into_iter().map(|(start, records)| OffsetBacklog {
+                stream: id,
+                offset: start - 1,
+                end,
+                records,
+            }));
+        }
+    }
+    BacklogResponse { backlogs }
+}
+
+/// Gives an upper bound from what leaders before format 6 report. It is exact for a partition without gaps.
+async fn estimate(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
+    let partitions = request.partitions;
+    let ids: BTreeSet<_> = partitions
+        .iter()
+        .map(|partition| StreamId(partition.stream))
+        .collect();
+    let infos = streams.fetch_stream_infos(&Vec::from_iter(ids)).await;
+    let mut backlogs = Vec::new();
+    for PartitionOffsets { stream: id, offsets } in partitions {
+        let stream = streams.by_id(StreamId(id));
+        let info = stream.and_then(|stream| infos.iter().find(|info| *info.config.name == **stream.name()));
+        let Some(info) = info else { continue };
+        backlogs.extend(offsets.into_iter().map(|offset| OffsetBacklog {
+            stream: id,
+            offset,
+            end: info.state.last_seq,
+            records: info.state.last_seq.saturating_sub(offset).min(info.state.msgs),
+        }));
+    }
+    BacklogResponse { backlogs }
+}
