@@ -18,13 +18,17 @@ async fn start() -> Result<(Cluster, [usize; 3])> {
 }
 
 async fn start_with(config: &str) -> Result<(Cluster, [usize; 3])> {
+    start_with_leader_of("$MQTT_msgs", config).await
+}
+
+async fn start_with_leader_of(stream: &str, config: &str) -> Result<(Cluster, [usize; 3])> {
     let cluster = Cluster::start_with(3, config).await?;
     for node in addresses(&cluster)? {
         Login::v5("").connect(node).await?;
     }
     let info = Api::open(cluster.node(0))
         .await?
-        .call_ok("STREAM.INFO.$MQTT_msgs", &json!({}))
+        .call_ok(&format!("STREAM.INFO.{stream}"), &json!({}))
         .await?;
     let is_leader = |number: &usize| {
         watch::get_json(cluster.node(*number), "/varz")
@@ -99,6 +103,31 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
         seen.len() == 4 && seen.iter().all(|message| message.payload_text() == "online"),
         "{seen:?}"
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shared_member_stays_connected_when_a_failover_interrupts_its_session_write() -> Result<()> {
+    let (cluster, [leader, follower, _]) = start_with_leader_of("$MQTT_sess", MQTT_LISTEN_CONFIG).await?;
+    let node = addresses(&cluster)?[follower];
+    let mut member = Login::v5("m").keep_alive(0).connect(node).await?;
+    member.subscribe("$share/g/jobs", 2).await?;
+    member.subscribe("other", 1).await?;
+    // Like a QoS 2 delivery, this waits for a write of the session, which goes to the paused leader.
+    cluster.pause(leader)?;
+    assert_eq!(member.unsubscribe("other").await?, 0);
+    cluster.resume(leader)?;
+    cluster.await_node(leader).await?;
+
+    until("the job is stored", async || {
+        let mut publisher = Login::v5("").connect(node).await?;
+        publisher
+            .publish(&Publish::new("jobs", "job").qos(2))
+            .await
+            .map(Some)
+    })
+    .await?;
+    assert_eq!(member.message().await?.payload_text(), "job");
     Ok(())
 }
 

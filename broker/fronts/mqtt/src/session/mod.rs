@@ -4,3 +4,4 @@ pub(crate) mod bridge_store;
 pub(crate) mod client;
 pub(crate) mod departure;
 pub(crate) mod persistence;
+mod retry;

@@ -25,6 +25,7 @@ use crate::error::{CloseReason, TAKEN_OVER_REMOTELY, code_of};
 use crate::publish::storing::Accepted;
 use crate::publish::{retain, storing};
 use crate::session::client::Client;
+use crate::session::retry::{self, PendingRecord};
 
 #[derive(Default)]
 pub(crate) struct SaveState {
@@ -34,6 +35,8 @@ pub(crate) struct SaveState {
     pub(crate) seq: u64,
     /// The actions that wait for the record in flight, if there is one.
     in_flight: Option<Vec<AfterSave>>,
+    /// The record in flight, for as long as it may have to be written again.
+    pub(super) pending: Option<PendingRecord>,
     after_next_write: Vec<AfterSave>,
     needs_write: bool,
     /// Whether a temporary session has changes that were not worth a write.
@@ -173,7 +176,12 @@ fn on_refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
         );
         return complete(connection, conn);
     }
-    connection.close(CloseReason::with_text(code_of(error), error.to_string()));
+    close_unsaved(connection, error);
+}
+
+fn close_unsaved(connection: &Connection, error: &Error) {
+    let text = format!("cannot save the session: {error}");
+    connection.close(CloseReason::with_text(code_of(error), text));
 }
 
 fn write_next_record(connection: &Connection, conn: &Rc<Conn>) {
@@ -202,9 +210,13 @@ fn write_next_record(connection: &Connection, conn: &Rc<Conn>) {
             expiry_s: client.expiry_s,
         };
         let row = journal::encode_row(&mut client.save_state.journal, &subscriber, record, has_format_5);
-        put(connection, client, &row, || ticket)
+        let submitted = put(connection, client, &row, || ticket);
+        client.save_state.pending = Some(PendingRecord::new(row));
+        submitted
     });
-    if let Some(Err(error)) = sent {
+    if let Some(Err(error)) = sent
+        && !retry::on_failure(connection, conn, &error)
+    {
         on_refused(connection, conn, &error);
     }
 }
@@ -320,6 +332,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Resu
     }
     let seq = match result {
         Ok(seq) => *seq,
+        Err(error) if retry::on_failure(connection, conn, error) => return,
         Err(Error::WrongLastSequence { .. }) if connect::retry_lookup(connection, conn) => return,
         // Another connection has taken the session over.
         Err(Error::WrongLastSequence { .. }) => {
@@ -329,9 +342,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Resu
             ));
         }
         Err(error) if !is_transient(error) => return on_refused(connection, conn, error),
-        Err(error) => {
-            return connection.close(CloseReason::with_text(code_of(error), error.to_string()));
-        }
+        Err(error) => return close_unsaved(connection, error),
     };
     connection.with_client(|client| client.save_state.seq = seq);
     if !claims::start(connection, conn) {
@@ -341,7 +352,10 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Resu
 
 /// Runs the actions that waited for the record, and writes the next one.
 pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
-    let due = connection.with_client(|client| client.save_state.in_flight.take().unwrap_or_default());
+    let due = connection.with_client(|client| {
+        client.save_state.pending = None;
+        client.save_state.in_flight.take().unwrap_or_default()
+    });
     let mut has_deliveries = false;
     for after in due.into_iter().flatten() {
         has_deliveries |= matches!(after, AfterSave::Deliver { .. });
