@@ -16,6 +16,7 @@ mod liveness;
 mod log_throttle;
 mod login;
 mod network;
+pub mod node_names;
 mod outbox;
 mod peer;
 mod responses;

@@ -10,8 +10,19 @@ use serde_json::json;
 
 const PUBLISHERS: usize = 4;
 
+/// Checks that the logs report no error, and refer to peers by name.
+fn check_log_is_readable(logs: &str) -> Result<()> {
+    for line in logs.lines() {
+        ensure!(!line.contains("[ERR]") && !line.contains(" ERROR "), "{line}");
+        let mut numbers = line.split(|c: char| !c.is_ascii_digit());
+        ensure!(numbers.all(|number| number.len() < 17), "{line}");
+    }
+    ensure!(logs.contains("peer link established peer=n1"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_loses_nothing() -> Result<()> {
+async fn a_rolling_restart_loses_nothing_and_logs_no_error() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"num_replicas": 3, "allow_direct": true});
         cluster.create_stream(0, "S", config).await?;
@@ -26,6 +37,7 @@ async fn a_rolling_restart_loses_nothing() -> Result<()> {
         load.until_progress().await?;
         let acknowledged = load.stop().await?;
         acknowledged.check(cluster).await?;
+        check_log_is_readable(&cluster.logs())?;
         // Validate the check itself: it must fail once a message is deleted.
         let mut api = Api::open(cluster.node(0)).await?;
         api.call_ok("STREAM.MSG.DELETE.S", &json!({"seq": 1})).await?;

@@ -5,6 +5,8 @@
 
 mod aliases;
 mod format;
+mod node_names;
+mod openraft;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -24,6 +26,7 @@ use tracing_subscriber::layer::{Layered, SubscriberExt as _};
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use self::format::{Clock, NatsServerLine};
+use self::openraft::HarmlessErrors;
 use self::writer::{Sink, Writer};
 
 /// Tracing target of fatal errors, which nats-server's format labels `FTL`.
@@ -184,7 +187,13 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
     } else {
         LevelFilter::from_level(max_level)
     };
-    Ok(filter_fn(is_written).with_max_level_hint(level_hint).boxed())
+    let filter = filter_fn(is_written).with_max_level_hint(level_hint);
+    // The outer layer supplies the level hint.
+    Ok(if debug {
+        filter.boxed()
+    } else {
+        HarmlessErrors.and_then(filter).boxed()
+    })
 }
 
 fn is_own(target: &str) -> bool {

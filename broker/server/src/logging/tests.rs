@@ -140,6 +140,18 @@ fn levels_and_filters_select_lines() {
 }
 
 #[test]
+fn calls_to_a_stopped_group_are_errors_only_if_it_failed() {
+    let text = capture_log(LogOptions::default(), |_, _| {
+        for cause in ["raft stopped", "panicked", "when Write Log: disk failure"] {
+            tracing::error!(target: "openraft::raft::raft_inner", "failed to send RaftMsg to RaftCore: Vote, error: {cause}");
+        }
+        tracing::error!(target: "openraft::raft::raft_inner", "response dropped without a reply while RaftCore is running");
+    });
+    assert_eq!(text.lines().count(), 3, "{text}");
+    assert!(!text.contains("raft stopped"), "{text}");
+}
+
+#[test]
 fn raft_heartbeat_warnings_are_suppressed() {
     let warned = |options: LogOptions| {
         let text = capture_log(options, |_, _| {

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::node_names::replace_ids;
+
 const MAX_QUEUED_LINES: usize = 16_384;
 const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Queued lines are coalesced, and written once they reach this size or the queue is empty.
@@ -113,7 +115,9 @@ fn single_line(event: &str) -> Cow<'_, str> {
 impl Write for &Writer {
     /// Queues one complete line. The formatter writes each event in a single call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.enqueue_line(single_line(&String::from_utf8_lossy(line)).as_bytes());
+        let text = String::from_utf8_lossy(line);
+        let named = replace_ids(&text, mainstem_transport::node_names::find);
+        self.enqueue_line(single_line(&named).as_bytes());
         Ok(line.len())
     }
 

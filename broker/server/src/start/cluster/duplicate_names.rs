@@ -24,9 +24,9 @@ pub(super) async fn warn_about_duplicates(live: Weak<Cluster>, own: NodeId, name
             }
             _ => {
                 for (name, nodes) in &duplicates {
-                    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+                    let nodes: Vec<String> = nodes.iter().map(|id| format!("ID {id}")).collect();
                     tracing::warn!(
-                        "duplicate node name {name:?} (nodes {}): give each node a unique `server_name`; until \
+                        "duplicate node name {name:?} ({}): give each node a unique `server_name`; until \
                          then, use node IDs in commands",
                         nodes.join(" and ")
                     );
