@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
+use crate::disconnects;
 use crate::handshake::{CompletedHandshake, Handshake};
 use crate::layers::Layers;
 use crate::linger::linger;
@@ -65,8 +66,11 @@ pub trait Greeter: Send + Sync + 'static {
     /// Called when a connection is closed because its handshake failed.
     fn on_handshake_failure(&self, failure: &HandshakeFailure) {
         let HandshakeFailure { peer, error, .. } = failure;
-        if error.is_probe() {
+        let has_client_left = matches!(error, HandshakeError::Aborted { .. } | HandshakeError::Io(_));
+        if has_client_left || !disconnects::should_log(&error.to_string()) {
             tracing::debug!(%peer, "{error}");
+        } else if error.is_probe() {
+            tracing::info!(%peer, "disconnected: {error}");
         } else {
             tracing::error!(%peer, "{error}");
         }

@@ -41,6 +41,16 @@ fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<(
         .find_map(Result::err)
         .context("no end")?;
     assert!(!is_timeout(&error));
+    for reason in [
+        "disconnected: Kicked",
+        "disconnected: Administrative action",
+        "connection error: CONNECTION_FORCED",
+        "connection error: disconnected by an operator",
+        "kafka: disconnected by an operator",
+        "http - disconnected: closed by an operator",
+    ] {
+        nodes[1].await_log(reason).context(reason)?;
+    }
     Ok(())
 }
 

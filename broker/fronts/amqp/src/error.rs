@@ -18,8 +18,8 @@ pub enum CloseReason {
     WriteDeadline,
     /// The client sent the header of another protocol or version.
     OtherProtocol,
-    /// The handshake failed or timed out, and the socket is closed without `connection.close`.
-    Refused,
+    /// The handshake failed for this reason, and the socket is closed without `connection.close`.
+    Refused(&'static str),
     Exception(Arc<ConnectionException>),
 }
 
@@ -101,7 +101,7 @@ impl CloseReason {
             Self::Closed => "closed by the client".to_owned(),
             Self::WriteDeadline => "write timed out (amqp.write_deadline)".to_owned(),
             Self::OtherProtocol => "unsupported protocol header".to_owned(),
-            Self::Refused => "handshake failed or timed out".to_owned(),
+            Self::Refused(reason) => (*reason).to_owned(),
             Self::Exception(exception) => exception.refusal.to_string(),
         }
     }

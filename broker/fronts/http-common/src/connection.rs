@@ -1,6 +1,9 @@
 //! One HTTP/1 connection, and the checks that its requests pass before they are routed.
 
 use std::convert::Infallible;
+use std::error::Error as _;
+use std::fmt::Display;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,8 +22,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mainstem_core::budget::{Charge, ChargeError};
-use mainstem_net::Accepted;
+use mainstem_core::budget::Charge;
+use mainstem_net::{Accepted, disconnects};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -70,11 +73,29 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
     };
     tokio::spawn(async move {
         if let Err(error) = serve(&client, &socket, &mut open, is_excess).await {
-            tracing::debug!(peer = %client.peer, "HTTP connection ended: {error}");
+            log_error(&client, &error);
         }
         drop((client, open));
         socket.close().await;
     });
+}
+
+fn log_disconnect(client: &Client, reason: impl Display) {
+    let api = client.front.config.load().api.section();
+    disconnects::log(format_args!("{} - {api}", client.peer), reason);
+}
+
+/// Logs the error that ended a connection. A client's departure and the expiry of an idle connection are routine in HTTP.
+fn log_error(client: &Client, error: &hyper::Error) {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    match cause {
+        Some(cause) if cause.kind() == io::ErrorKind::TimedOut => {
+            log_disconnect(client, "write timed out (write_deadline)")
+        }
+        Some(cause) if cause.kind() == io::ErrorKind::InvalidData => log_disconnect(client, cause),
+        _ if error.is_parse() => log_disconnect(client, error),
+        _ => tracing::debug!(peer = %client.peer, "HTTP connection ended: {error}"),
+    }
 }
 
 async fn serve(
@@ -84,6 +105,9 @@ async fn serve(
     is_excess: bool,
 ) -> hyper::Result<()> {
     let config = client.front.config.load_full();
+    if is_excess {
+        log_disconnect(client, "connection limit reached (max_connections)");
+    }
     let has_request = AtomicBool::new(false);
     let cutoff = &Notify::new();
     let service = service_fn(|request: Request<Incoming>| {
@@ -113,11 +137,16 @@ async fn serve(
         loop {
             tokio::select! {
                 biased;
-                reloaded = lifecycle.reloaded() => if reloaded.is_err() || !client.recheck() {
+                reloaded = lifecycle.reloaded() => if reloaded.is_err() {
+                    log_disconnect(client, "the listener is closing");
+                    break;
+                } else if !client.recheck() {
+                    log_disconnect(client, "a reload revoked its access");
                     break;
                 },
                 ended = connection.as_mut() => return ended,
                 () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
+                    log_disconnect(client, "timed out waiting for a request (read_timeout)");
                     return Ok(());
                 },
             }
@@ -143,7 +172,10 @@ async fn serve(
     };
     tokio::select! {
         biased;
-        () = client.registration.kicked() => Ok(()),
+        () = client.registration.kicked() => {
+            log_disconnect(client, "closed by an operator");
+            Ok(())
+        }
         ended = serving => ended,
         () = socket.wait_for_reset() => Ok(()),
     }
@@ -168,6 +200,8 @@ async fn respond(
     let probe_delay = (!(app.consumes_messages)(&request)).then_some(PROBE_DELAY);
     let handling = async {
         if is_excess {
+            let detail = format!("{} - maximum connections exceeded", client.peer);
+            config.api.connection_limit().report(detail);
             Err(Rejection::unavailable(format!(
                 "connection limit reached ({}.max_connections is {})",
                 config.api.section(),
@@ -292,9 +326,7 @@ pub(crate) async fn buffer_body(
     if head.method == Method::GET {
         // A response cannot be refused once it has consumed messages, so check the memory budget beforehand.
         charge.set(2 * BUFFER_BYTES);
-        if !charge.has_room() {
-            return Err(ChargeError::Exhausted.into());
-        }
+        charge.require_room()?;
         charge.set(0);
     }
     if !body.is_end_stream() && !(app.streams_body)(head) {

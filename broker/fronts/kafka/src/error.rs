@@ -4,6 +4,7 @@ use std::io;
 
 use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Exhausted;
+use mainstem_net::disconnects::Level;
 use wire_kafka::Malformed;
 
 /// The reason for closing a connection. The Kafka protocol cannot report it, so it only appears in the log.
@@ -48,18 +49,23 @@ pub(crate) enum CloseReason {
 }
 
 impl CloseReason {
-    /// Whether to log this as an error. Authentication failures have already been logged.
-    pub(crate) fn is_error(&self) -> bool {
-        !matches!(
-            self,
-            Self::Closed
-                | Self::Io(_)
-                | Self::Idle
-                | Self::Kicked
-                | Self::Stopping
-                | Self::UserRevoked
-                | Self::Refused
-        )
+    /// The level at which to log this; `None` if the client ended the connection.
+    pub(crate) fn log_level(&self) -> Option<Level> {
+        match self {
+            Self::Closed => None,
+            // TLS rejected the input. Other errors mean that the client is gone.
+            Self::Io(error) => (error.kind() == io::ErrorKind::InvalidData).then_some(Level::INFO),
+            // An authentication failure has already been logged as an error.
+            Self::Idle
+            | Self::Kicked
+            | Self::Stopping
+            | Self::NoStreams
+            | Self::UserRevoked
+            | Self::Refused => Some(Level::INFO),
+            // This is how such a producer learns of a new leader.
+            Self::ProduceFailed(_) => Some(Level::WARN),
+            _ => Some(Level::ERROR),
+        }
     }
 }
 

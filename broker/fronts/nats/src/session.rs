@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::auth::{Connected, PendingLogin};
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::nats;
 use mainstem_message::reply::CorrelatedReply;
+use mainstem_net::disconnects::{self, Level};
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, encode, parse};
 
 use crate::config::NatsConfig;
@@ -103,7 +105,7 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
     }
     let config = front.config.load();
     if front.open_connections.count() > config.connection_limit() {
-        tracing::error!("{} - maximum connections exceeded", connection.label(conn));
+        Limit::NatsConnections.report("refused a connection");
         connection.close(CloseReason::MaxConnections);
         return;
     }
@@ -149,7 +151,7 @@ pub(crate) fn process(
             }
             Err(error) => {
                 publisher.end_run();
-                return Err(log_protocol_error(connection, conn, error));
+                return Err(error.into());
             }
         };
         used += len;
@@ -309,26 +311,25 @@ fn send<'a>(
     }
 }
 
+fn report_payload_limit(connection: &Connection, size: impl std::fmt::Display) {
+    let session = connection.session.borrow();
+    let is_account_limit =
+        session.limits.max_payload < connection.local.front.config.load().max_payload_bytes;
+    let detail = format!("refused {size} bytes");
+    match &session.identity {
+        Some(identity) if is_account_limit => {
+            Limit::AccountPayload.report_in(&identity.account().name, detail)
+        }
+        _ => Limit::NatsPayload.report(detail),
+    }
+}
+
 /// Sends `-ERR` without closing the connection.
 pub(crate) fn send_error(connection: &Connection, conn: &Rc<Conn>, text: &str) {
     connection
         .local
         .worker
         .enqueue(conn, |out| encode::error(out, text));
-}
-
-fn log_protocol_error(connection: &Connection, conn: &Conn, error: ProtocolError) -> CloseReason {
-    match &error {
-        ProtocolError::Payload { size } => {
-            let limit = connection.session.borrow().limits.max_payload;
-            tracing::error!(
-                "{} - maximum payload exceeded: {size} vs {limit}",
-                connection.label(conn)
-            );
-        }
-        other => tracing::error!("{} - {other}", connection.label(conn)),
-    }
-    CloseReason::Protocol(error)
 }
 
 /// Waits for the password verification that paused the session.
@@ -368,25 +369,52 @@ pub(crate) fn send_no_responders(connection: &Connection, conn: &Rc<Conn>, subje
     }
 }
 
+/// Logs why the broker closed a connection, in nats-server's words where it has any.
+fn log_disconnect(connection: &Connection, label: &str, reason: &CloseReason) {
+    let (level, text) = match reason {
+        CloseReason::ClientClosed | CloseReason::Read(_) | CloseReason::Write(_) => return,
+        CloseReason::SlowConsumerPending { pending_bytes } => (
+            Level::INFO,
+            format!("Slow Consumer Detected: MaxPending of {pending_bytes} Exceeded"),
+        ),
+        CloseReason::SlowConsumerDeadline => {
+            let deadline_ms = connection.local.front.config.load().write_deadline_ms;
+            (
+                Level::INFO,
+                format!("Slow Consumer Detected: WriteDeadline of {deadline_ms}ms exceeded"),
+            )
+        }
+        CloseReason::MaxConnections => (Level::ERROR, "maximum connections exceeded".to_owned()),
+        CloseReason::Protocol(ProtocolError::Payload { size }) => {
+            let limit = connection.session.borrow().limits.max_payload;
+            (
+                Level::ERROR,
+                format!("maximum payload exceeded: {size} vs {limit}"),
+            )
+        }
+        CloseReason::Protocol(error) => (Level::ERROR, error.to_string()),
+        CloseReason::BadJson(error) => return disconnects::log(label, format_args!("invalid JSON: {error}")),
+        CloseReason::ClientError(text) => {
+            return disconnects::log(label, format_args!("the client sent -ERR {text:?}"));
+        }
+        other => return disconnects::log(label, other.name()),
+    };
+    disconnects::log_as(level, label, text);
+}
+
 /// Logs and counts a closed connection, and records it for monitoring.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    if let CloseReason::Protocol(ProtocolError::Payload { size }) = reason {
+        report_payload_limit(connection, size);
+    }
     let front = &connection.local.front;
     let label = connection.label(conn);
-    match reason {
-        CloseReason::SlowConsumerPending { pending_bytes } => {
-            front.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            tracing::info!("{label} - Slow Consumer Detected: MaxPending of {pending_bytes} Exceeded");
-        }
-        CloseReason::SlowConsumerDeadline => {
-            front.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            let deadline_ms = front.config.load().write_deadline_ms;
-            tracing::info!("{label} - Slow Consumer Detected: WriteDeadline of {deadline_ms}ms exceeded");
-        }
-        CloseReason::StaleConnection => {
-            front.stale_connections.fetch_add(1, Ordering::Relaxed);
-        }
-        _ => {}
+    if reason.is_slow_consumer() {
+        front.slow_consumers.fetch_add(1, Ordering::Relaxed);
+    } else if *reason == CloseReason::StaleConnection {
+        front.stale_connections.fetch_add(1, Ordering::Relaxed);
     }
+    log_disconnect(connection, &label, reason);
     tracing::debug!("{label} - Client connection closed: {}", reason.name());
     front.record_closed(crate::collect::closed_snapshot(connection, conn, reason));
     connection.session.borrow_mut().identity = None;

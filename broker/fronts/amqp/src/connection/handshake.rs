@@ -98,7 +98,7 @@ pub(crate) fn start_ok(
     let refused = move |connection: &Connection| {
         count(&connection.local.front.counts.refused);
         if !supports_auth_failure_close {
-            return CloseReason::Refused;
+            return CloseReason::Refused("login refused");
         }
         let text = format!(
             "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."

@@ -61,7 +61,7 @@ pub(crate) fn check_liveness(connection: &Connection, conn: &Rc<Conn>, now: Inst
         let deadline = connection.info.start + Duration::from_millis(limit);
         if now >= deadline && !is_waiting {
             // Close without sending anything, as RabbitMQ does.
-            return connection.close(CloseReason::Refused);
+            return connection.close(CloseReason::Refused("handshake timed out (amqp.connect_timeout)"));
         }
         next = deadline.max(now + HANDSHAKE_CHECK_INTERVAL);
     }

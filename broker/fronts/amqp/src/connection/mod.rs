@@ -19,7 +19,9 @@ use bytes::Bytes;
 use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
 use front_queues::count;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Encoder, Run, RunSelection};
+use mainstem_net::disconnects::{self, Level};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
 
@@ -111,11 +113,10 @@ impl front_common::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
-            tracing::error!(
-                "{} - maximum connections exceeded (amqp.max_connections)",
-                connection.label(conn)
-            );
-            return connection.close(CloseReason::Refused);
+            Limit::AmqpConnections.report("refused a connection");
+            let text = "maximum connections exceeded (amqp.max_connections)";
+            disconnects::log_as(Level::ERROR, connection.label(conn), text);
+            return connection.close(CloseReason::Refused("too many connections"));
         }
         conn.set_filters_runs(true);
         let timeout = Duration::from_millis(config.connect_timeout_ms);
@@ -163,19 +164,22 @@ impl front_common::Session for Session {
 
     fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
-        if reason.is_slow_consumer() {
-            count(&counts.slow_consumers);
-            tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
+        let label = connection.label(conn);
+        let text = reason.name();
+        match reason {
+            _ if reason.is_slow_consumer() => {
+                count(&counts.slow_consumers);
+                disconnects::log_as(Level::INFO, label, format_args!("slow consumer: {text}"));
+            }
+            CloseReason::Exception(_) => {
+                count(&counts.errors);
+                disconnects::log_as(Level::INFO, label, format_args!("connection error: {text}"));
+            }
+            CloseReason::Ended(_) | CloseReason::Closed => {
+                tracing::debug!("{label} - connection closed: {text}")
+            }
+            _ => disconnects::log(label, text),
         }
-        if let CloseReason::Exception(error) = reason {
-            count(&counts.errors);
-            tracing::info!("{} - connection error: {}", connection.label(conn), error.refusal);
-        }
-        tracing::debug!(
-            "{} - connection closed: {}",
-            connection.label(conn),
-            reason.name()
-        );
         let client = connection.session.borrow_mut().client.take();
         if let Some(mut client) = client {
             teardown::release_client(connection, conn, &mut client);

@@ -8,6 +8,7 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use mainstem_core::Conn;
 use mainstem_net::Decoded;
+use mainstem_net::disconnects::{self, Level};
 
 use super::Connection;
 use crate::local::READ_BYTES;
@@ -55,7 +56,7 @@ impl<S: Session> Connection<S> {
         let mut charge = self.charge.borrow_mut();
         charge.set(input + self.session.borrow().buffered_bytes());
         charge.poll_ready(cx).map_err(|error| {
-            tracing::warn!("{} - {error}", self.label(conn));
+            disconnects::log_as(Level::WARN, self.label(conn), error);
             error.into()
         })
     }
@@ -168,6 +169,12 @@ impl<S: Session> Connection<S> {
         // Send the layers' responses (alerts, pongs) even if the input was invalid.
         if self.transport.borrow().has_wire_bytes() {
             self.flush_wire(conn);
+        }
+        // TLS or WebSocket rejected the input. Other read errors mean that the client is gone.
+        if let Err(error) = &read
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            disconnects::log(self.label(conn), error);
         }
         let decoded = read.map_err(read_error::<S>)?;
         self.on_read();

@@ -20,8 +20,9 @@ use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_core::auth::Principal;
+use mainstem_core::limits::Limit;
 use mainstem_net::tls::TlsInfo;
-use mainstem_net::{Accepted, linger};
+use mainstem_net::{Accepted, disconnects, linger};
 use mainstem_topics::count;
 use mainstem_topics::records::{ProducerSequences, ReadAhead};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -88,9 +89,12 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         sequences: ProducerSequences::default(),
         memory: ConnectionMemory::new(front.node.budget.charge()),
     };
-    let reason = match Socket::new(accepted, front.node.budget.charge()) {
-        _ if max_connections > 0 && open >= max_connections => CloseReason::ConnectionLimit,
-        Err(error) => error.into(),
+    match Socket::new(accepted, front.node.budget.charge()) {
+        _ if max_connections > 0 && open >= max_connections => {
+            Limit::KafkaConnections.report("refused a connection");
+            log_close(peer, &CloseReason::ConnectionLimit);
+        }
+        Err(error) => log_close(peer, &error.into()),
         Ok(socket) => {
             let connection = Connection {
                 login: Login::new(&client),
@@ -102,20 +106,22 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 max_pending_produces: MAX_PENDING_PRODUCES,
             };
             let (reason, socket) = connection.run().await;
+            log_close(peer, &reason);
             if !matches!(reason, CloseReason::Closed | CloseReason::Io(_))
                 && let Some((stream, permit)) = socket.close()
             {
                 linger(stream, permit).await;
             }
-            reason
         }
-    };
-    if reason.is_error() {
-        tracing::error!("{peer} - kafka: {reason}");
-    } else {
-        tracing::debug!("{peer} - kafka: {reason}");
     }
     front.counts.open.fetch_sub(1, Ordering::Relaxed);
+}
+
+fn log_close(peer: SocketAddr, reason: &CloseReason) {
+    match reason.log_level() {
+        Some(level) => disconnects::log_as(level, peer, format_args!("kafka: {reason}")),
+        None => tracing::debug!("{peer} - kafka: {reason}"),
+    }
 }
 
 impl Connection {

@@ -426,7 +426,6 @@ fn attach_session(
         // Without the subscription, the session's position would move past messages that it is owed.
         if let Err(code) = subscribe::resume(connection, conn, filter, *options) {
             let reason = "cannot restore the session's subscriptions (auth.accounts[].max_subscriptions)";
-            tracing::warn!("{} - {reason}", connection.label(conn));
             detach_session(connection, conn);
             return Err(CloseReason::with_text(code, reason));
         }
@@ -457,7 +456,9 @@ fn is_expired(record: &Record) -> bool {
     let until_ms = record
         .detached_ms
         .saturating_add(u64::from(record.expiry_s) * 1_000);
-    record.attached_process == 0 && record.expiry_s != u32::MAX && now_ms() >= until_ms
+    record.attached_process == 0
+        && record.expiry_s != u32::MAX
+        && mainstem_streams::trusted_time::has_passed_ms(until_ms)
 }
 
 /// Sends CONNACK, then resends the unacknowledged deliveries.

@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
-use front_common::CommonClose;
+use front_common::Close as _;
 use mainstem_core::Conn;
 use mainstem_mqtt_store::message::now_ms;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::resends::{RESEND_WINDOW_S, Resends};
+use mainstem_net::disconnects::{self, Level};
 use wire_mqtt::ReasonCode;
 
 use crate::connection::Connection;
@@ -20,26 +21,22 @@ use crate::session::persistence;
 /// Removes a closed connection's subscriptions and registration, then handles its will and session.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     connection.local.state.traces.on_close(conn.id(), reason.name());
-    let front = &connection.local.front;
-    if matches!(
-        reason,
-        CloseReason::WriteDeadline | CloseReason::Ended(CommonClose::SlowConsumer { .. })
-    ) {
-        count(&front.counts.slow_consumers);
-        tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
+    let label = connection.label(conn);
+    let text = reason.name();
+    match reason {
+        _ if reason.is_slow_consumer() => {
+            count(&connection.local.front.counts.slow_consumers);
+            disconnects::log_as(Level::INFO, label, format_args!("slow consumer: {text}"));
+        }
+        CloseReason::WithCode {
+            code: ReasonCode::PACKET_TOO_LARGE | ReasonCode::RECEIVE_MAXIMUM_EXCEEDED,
+            ..
+        } => disconnects::log_as(Level::WARN, label, format_args!("disconnected: {text}")),
+        CloseReason::Ended(_) | CloseReason::Disconnected { .. } => {
+            tracing::debug!("{label} - connection closed: {text}")
+        }
+        _ => disconnects::log(label, text),
     }
-    if let CloseReason::WithCode {
-        code: ReasonCode::PACKET_TOO_LARGE | ReasonCode::RECEIVE_MAXIMUM_EXCEEDED,
-        text,
-    } = reason
-    {
-        tracing::warn!("{} - disconnected: {text}", connection.label(conn));
-    }
-    tracing::debug!(
-        "{} - connection closed: {}",
-        connection.label(conn),
-        reason.name()
-    );
     // A client is registered before it is admitted, so this also covers a close during the session lookup.
     let registration = connection.session.borrow_mut().registration.take();
     if let Some(registration) = registration {

@@ -21,8 +21,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::account::AccountId;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Encoder, Run, RunSelection};
 use mainstem_mqtt_store::store::Store;
+use mainstem_net::disconnects::{self, Level};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_mqtt::ReasonCode;
 
@@ -121,10 +123,12 @@ impl front_common::Session for Session {
     }
 
     fn label(&self) -> String {
-        match &self.client {
-            Some(client) => format!(" - {:?}", client.id),
-            None => String::new(),
-        }
+        let registered = self
+            .registration
+            .as_ref()
+            .map(|registration| &*registration.client_id);
+        let id = self.client.as_ref().map(|client| &*client.id).or(registered);
+        id.map_or_else(String::new, |id| format!(" - {id:?}"))
     }
 
     fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
@@ -135,10 +139,9 @@ impl front_common::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
-            tracing::error!(
-                "{} - maximum connections exceeded (mqtt.max_connections)",
-                connection.label(conn)
-            );
+            Limit::MqttConnections.report("refused a connection");
+            let text = "maximum connections exceeded (mqtt.max_connections)";
+            disconnects::log_as(Level::ERROR, connection.label(conn), text);
             return connection.close(CloseReason::code(ReasonCode::QUOTA_EXCEEDED));
         }
         let timeout = Duration::from_millis(config.connect_timeout_ms);

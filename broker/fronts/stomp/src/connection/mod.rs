@@ -15,7 +15,9 @@ use bytes::Bytes;
 use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
 use front_queues::count;
+use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Encoder, Run, RunSelection};
+use mainstem_net::disconnects::{self, Level};
 use mainstem_streams::{FrontId, PublishBatch};
 
 use crate::connection::dispatch::Session;
@@ -85,10 +87,9 @@ impl front_common::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open_connections.count() > config.max_connections {
-            tracing::error!(
-                "{} - maximum connections exceeded (stomp.max_connections)",
-                connection.label(conn)
-            );
+            Limit::StompConnections.report("refused a connection");
+            let text = "maximum connections exceeded (stomp.max_connections)";
+            disconnects::log_as(Level::ERROR, connection.label(conn), text);
             return connection.close(CloseReason::refused(
                 "too many connections (stomp.max_connections)",
             ));
@@ -136,23 +137,22 @@ impl front_common::Session for Session {
 
     fn on_closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
-        if reason.is_slow_consumer() {
-            count(&counts.slow_consumers);
-            tracing::info!(
-                "{} - slow consumer: {}",
-                connection.label(conn),
-                reason.description()
-            );
+        let label = connection.label(conn);
+        let text = reason.description();
+        match reason {
+            _ if reason.is_slow_consumer() => {
+                count(&counts.slow_consumers);
+                disconnects::log_as(Level::INFO, label, format_args!("slow consumer: {text}"));
+            }
+            CloseReason::ErrorFrame(_) => {
+                count(&counts.errors);
+                disconnects::log_as(Level::INFO, label, format_args!("connection error: {text}"));
+            }
+            CloseReason::Ended(_) | CloseReason::Disconnected => {
+                tracing::debug!("{label} - connection closed: {text}")
+            }
+            _ => disconnects::log(label, text),
         }
-        if let CloseReason::ErrorFrame(error) = reason {
-            count(&counts.errors);
-            tracing::info!("{} - connection error: {}", connection.label(conn), error.message);
-        }
-        tracing::debug!(
-            "{} - connection closed: {}",
-            connection.label(conn),
-            reason.description()
-        );
         let client = connection.session.borrow_mut().client.take();
         if let (Some(mut client), Some(store)) = (client, connection.local.front.store()) {
             for reader in client.readers.values_mut() {
