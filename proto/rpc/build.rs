@@ -2,8 +2,11 @@
 
 const SCHEMAS: &[&str] = &[
     "backup.proto",
+    "clock.proto",
     "cluster.proto",
+    "drain.proto",
     "http.proto",
+    "maintenance.proto",
     "management.proto",
     "registry.proto",
     "sources.proto",

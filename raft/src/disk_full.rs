@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
-use mainstem_storage::{Durability, GroupId, LogStore, StorageError};
+use mainstem_storage::{Durability, GroupId, LogStore};
 use mainstem_transport::Service;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
@@ -27,8 +27,8 @@ use crate::types::{NodeId, Raft};
 
 /// The format version that introduced these messages.
 const NOTICE_FORMAT_VERSION: u32 = 3;
-/// A full node repeats its notice every second.
-const NOTICE_TTL: Duration = Duration::from_millis(2500);
+/// A node repeats its notices every second.
+pub const NOTICE_TTL: Duration = Duration::from_millis(2500);
 /// The metadata group is small, and deleting any stream needs it: it is always replicated.
 const METADATA_GROUP: GroupId = GroupId(0);
 /// Bytes of log by which a follower may trail the commit index and still count as keeping up.
@@ -132,9 +132,9 @@ impl Network {
         }
     }
 
-    /// Sends a disk-full notice to all peers if this node's disk is full.
+    /// Sends a disk-full notice to all peers if this node's store is full or read-only.
     pub fn announce_if_full(&self, log: &dyn LogStore) {
-        if !matches!(log.is_full(), Some(StorageError::Full { .. })) {
+        if log.is_full().is_none() {
             return;
         }
         if !self.peers_support_notices() {
@@ -151,13 +151,19 @@ impl Network {
 
     /// Whether the group cannot commit without a peer whose disk is full.
     pub fn needs_full_peer(&self, raft: &Raft) -> bool {
-        let full: Vec<NodeId> = self.full_peers.lock().keys().copied().collect();
+        self.needs_full_node(raft, false)
+    }
+
+    /// Whether the group cannot commit without a full node. This node counts as one if `is_full`.
+    pub fn needs_full_node(&self, raft: &Raft, is_full: bool) -> bool {
+        let mut full: Vec<NodeId> = self.full_peers.lock().keys().copied().collect();
+        full.extend(is_full.then_some(*raft.node_id()));
         if full.is_empty() {
             return false;
         }
         let has_space = |id: &&NodeId| {
-            *id == raft.node_id()
-                || (!full.contains(id) && self.transport.is_connected(**id, Service::Append))
+            !full.contains(id)
+                && (*id == raft.node_id() || self.transport.is_connected(**id, Service::Append))
         };
         let membership = raft.server_metrics().borrow_watched().membership_config.clone();
         membership.membership().get_joint_config().iter().any(|voters| {

@@ -54,6 +54,7 @@ pub struct Group {
     id: GroupId,
     /// `None` if the store is read-only.
     running: Option<Running>,
+    is_read_only_sole_voter: bool,
     role: watch::Receiver<Role>,
     log: Arc<dyn LogStore>,
     shared: Arc<Shared>,
@@ -75,10 +76,16 @@ type ReplyReceiver = oneshot::Receiver<ClientWriteResult<Types>>;
 
 impl Group {
     /// Creates a group on a read-only store. It has replayed its log and accepts no proposals.
-    pub(crate) fn read_only(id: GroupId, log: Arc<dyn LogStore>, shared: Arc<Shared>) -> Group {
+    pub(crate) fn read_only(
+        id: GroupId,
+        log: Arc<dyn LogStore>,
+        shared: Arc<Shared>,
+        is_sole_voter: bool,
+    ) -> Group {
         Group {
             id,
             running: None,
+            is_read_only_sole_voter: is_sole_voter,
             role: watch::channel(Role::default()).1,
             log,
             shared,
@@ -105,6 +112,7 @@ impl Group {
         let reads = ReadBarriers::new(raft.clone(), shared.clone(), network.clone());
         Group {
             id,
+            is_read_only_sole_voter: false,
             running: Some(Running {
                 raft,
                 reads,
@@ -148,17 +156,12 @@ impl Group {
         self.log.bounds(self.id).next < self.shared.superseded_by.load(Ordering::Relaxed)
     }
 
-    /// Whether a replica has disk space, and lacks so few bytes that a leadership transfer would be quick even on a slow link.
+    /// Whether a replica lacks so few bytes that a leadership transfer would be quick even on a slow link.
     pub fn can_take_over(&self, id: NodeId) -> bool {
-        let network = self
-            .running
-            .as_ref()
-            .and_then(|running| running.network.network.as_ref());
         let end = self.log.bounds(self.id).next;
         let is_current =
             |lag: u64| lag == 0 || self.log.bytes(self.id, end.saturating_sub(lag)..end) <= CAUGHT_UP_BYTES;
-        network.is_some_and(|network| network.full_peers.spare_bytes(id).is_none())
-            && self.lag().get(&id).copied().flatten().is_some_and(is_current)
+        self.lag().get(&id).copied().flatten().is_some_and(is_current)
     }
 
     /// Returns the handle through which peers' requests reach this group.
@@ -287,6 +290,17 @@ impl Group {
         })
     }
 
+    /// Like [`is_full`](Group::is_full), but this node's own disk does not matter while a quorum of others has space.
+    pub fn is_quorum_full(&self) -> Option<StorageError> {
+        let reason = self.is_full()?;
+        let is_full = self.log.is_full().is_some();
+        let has_quorum_with_space = self.running.as_ref().is_some_and(|running| {
+            let network = running.network.network.as_ref();
+            network.is_some_and(|network| !network.needs_full_node(&running.raft, is_full))
+        });
+        (!has_quorum_with_space).then_some(reason)
+    }
+
     /// Whether this node is the leader; the result may already be stale. A leader counts only once it has applied everything
     /// that earlier leaders committed, and while a quorum responds to it.
     pub fn is_leader(&self) -> bool {
@@ -295,6 +309,11 @@ impl Group {
                 && (running.is_standalone || role::current(&running.raft, &self.shared).0.leads)
         });
         leads && self.failure().is_none()
+    }
+
+    /// Whether this is the group's only voter and was opened read-only. It then has all committed entries, and nobody can add any.
+    pub fn is_read_only_sole_voter(&self) -> bool {
+        self.is_read_only_sole_voter
     }
 
     /// Whether the group is idle and this replica's heartbeat timer is stopped.
@@ -376,6 +395,11 @@ impl Group {
             network.remove(self.id);
         }
         self.shared.snapshot_due.notify_one();
+    }
+
+    /// The bytes of a snapshot in transfer that this replica has sent so far.
+    pub fn snapshot_sent_bytes(&self) -> u64 {
+        self.shared.snapshot_sent_bytes.load(Ordering::Relaxed)
     }
 
     pub fn metrics(&self) -> GroupMetrics {

@@ -146,7 +146,7 @@ struct ControlHandler(Weak<Network>);
 impl Handler for ControlHandler {
     fn message(&self, from: NodeId, body: Bytes) {
         if let Some(network) = self.0.upgrade() {
-            network.full_peers.on_notice(from, &body);
+            network.on_notice(from, &body);
         }
     }
 

@@ -86,7 +86,7 @@ impl LagMonitor {
     async fn check(&mut self) -> Option<Duration> {
         let network = self.network.upgrade()?;
         let log = self.log.upgrade()?;
-        network.announce_if_full(&*log);
+        network.announce_eligibility(&*log);
         self.stalls.check(&network);
         let members = network.members();
         let free_bytes = log.free_space().free_bytes;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use send_sync::SendSync;
 
 use crate::disk_full::FullPeers;
+use crate::eligibility::Candidacy;
 use crate::heartbeats::HeartbeatBatcher;
 use crate::inbound::Member;
 use crate::snapshot::RateLimiter;
@@ -29,6 +30,7 @@ pub struct Network {
     batchers: Mutex<BTreeMap<NodeId, Arc<HeartbeatBatcher>>>,
     windows: Mutex<BTreeMap<NodeId, Arc<Window>>>,
     pub full_peers: FullPeers,
+    pub candidacy: Candidacy,
     /// Bytes of entries that were received and are not stored yet.
     pub unstored_bytes: AtomicU64,
 }
@@ -42,6 +44,7 @@ impl Network {
             batchers: Mutex::default(),
             windows: Mutex::default(),
             full_peers: FullPeers::default(),
+            candidacy: Candidacy::default(),
             unstored_bytes: AtomicU64::new(0),
         })
     }

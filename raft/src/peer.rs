@@ -256,6 +256,9 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if self.network()?.candidacy.sits_out(self.group.group) {
+            return Err(unreachable("this node should not lead").into());
+        }
         let control = ControlRequest::Vote {
             group: self.group.group,
             request: request.into(),
@@ -296,6 +299,7 @@ impl RaftNetworkV2<Types> for Peer {
             let started = tokio::time::Instant::now();
             match snapshot::send(
                 (&network.transport, &network.snapshot_limiter),
+                &member.shared.snapshot_sent_bytes,
                 self.target,
                 group,
                 vote,

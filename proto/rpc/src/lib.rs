@@ -19,9 +19,29 @@ pub mod backup {
     }
 }
 
+/// The comparison of clocks: `proto/clock.proto`.
+pub mod clock {
+    tonic::include_proto!("mainstem.clock.v1");
+
+    impl crate::Call for Request {
+        const NUMBER: u8 = 136;
+        type Response = Response;
+    }
+}
+
 /// The transport between nodes: `proto/cluster.proto`.
 pub mod cluster {
     tonic::include_proto!("mainstem.cluster.v1");
+}
+
+/// The progress of a drain: `proto/drain.proto`.
+pub mod drain {
+    tonic::include_proto!("mainstem.drain.v1");
+
+    impl crate::Call for ProgressRequest {
+        const NUMBER: u8 = 203;
+        type Response = ProgressResponse;
+    }
 }
 
 /// Calls of the schema registry: `proto/registry.proto`.
@@ -54,6 +74,16 @@ pub mod http {
     }
 }
 
+/// The call for a node's maintenance: `proto/maintenance.proto`.
+pub mod maintenance {
+    tonic::include_proto!("mainstem.maintenance.v1");
+
+    impl crate::Call for Request {
+        const NUMBER: u8 = 200;
+        type Response = Response;
+    }
+}
+
 /// Calls of the administration service: `proto/management.proto`.
 pub mod management {
     tonic::include_proto!("mainstem.management.v1");
@@ -82,6 +112,11 @@ pub mod sources {
 /// Calls of the topic service: `proto/topics.proto`.
 pub mod topics {
     tonic::include_proto!("mainstem.topics.v1");
+
+    impl crate::Call for BacklogRequest {
+        const NUMBER: u8 = 147;
+        type Response = BacklogResponse;
+    }
 
     impl crate::Call for PositionRequest {
         const NUMBER: u8 = 144;

@@ -4,6 +4,7 @@
 mod chaos;
 mod cluster;
 mod crashes;
+mod eligibility;
 mod groups;
 mod quiescence;
 mod replicas;

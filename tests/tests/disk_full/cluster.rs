@@ -1,11 +1,14 @@
 //! Clusters on small disks.
 
-use anyhow::{Result, ensure};
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::bulk::{self, StoredMessage};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
+use mainstem_tests::watch;
 use serde_json::json;
 
 /// Payload size: four messages per MiB.
@@ -123,6 +126,47 @@ async fn three_full_nodes_keep_their_reserve_and_recover_after_a_purge() -> Resu
             ensure!(!cluster.node(node).log().contains("No space left"));
         }
         Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn full_leader_hands_over_its_groups_until_it_has_space() -> Result<()> {
+    Cluster::run_on_disks(256, async |cluster, disks| {
+        let metadata_leader = || {
+            let jsz = watch::get_json(cluster.node(0), "/jsz")?;
+            let leader = (0..3).find(|node| jsz["meta_cluster"]["leader"] == format!("n{node}"));
+            anyhow::Ok(leader)
+        };
+        // A stream whose preferred leader is another node would leave the full one anyway.
+        let mut streams = BTreeMap::new();
+        for name in ["s", "t", "u"] {
+            cluster.create_stream(0, name, json!({"num_replicas": 3})).await?;
+            streams.insert(cluster.await_preferred_leader(name).await?[0], name);
+        }
+        let full = until("the metadata group has a leader", async || metadata_leader()).await?;
+        let stream = streams.get(&full).context("each node leads a stream")?;
+        disks[full].fill(1 << 20)?;
+        cluster.node(full).await_log("the disk is full")?;
+
+        let mut api = Api::open(cluster.node(full)).await?;
+        until("another node leads the metadata group", async || {
+            Ok(metadata_leader()?.filter(|leader| *leader != full))
+        })
+        .await?;
+        for name in ["single0", "single1", "single2"] {
+            cluster.create_stream(full, name, json!({})).await?;
+        }
+        for name in [stream, "single0", "single1", "single2"] {
+            until(&format!("{name} stores a message"), async || {
+                api.publish_stored(&format!("{name}.a"), "x").await.map(Some)
+            })
+            .await?;
+        }
+
+        disks[full].remove_filler()?;
+        cluster.await_preferred_leader(stream).await.map(drop)
     })
     .await
 }

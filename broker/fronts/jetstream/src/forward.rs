@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::api::{ApiCounters, Request};
 use super::ops::{self, ApiResponse};
-use super::subject::Op;
+use super::subject::{NodeVerb, Op};
 use super::{JetStream, attribution, guard};
 
 /// Time limit for retrying a request while leadership changes.
@@ -72,7 +72,13 @@ async fn remote_leader(streams: &Streams, request: &Request) -> Result<Option<u6
     let Some(op) = Op::parse(&request.subject).filter(|_| streams.is_clustered()) else {
         return Ok(None);
     };
+    // A removed node has no metadata leader, and says so itself.
+    if matches!(op, Op::Nodes(_)) && streams.controller().is_removed() {
+        return Ok(None);
+    }
     let location = match (op, op.stream()) {
+        // Any node handles it, so that maintenance can be ended without a quorum.
+        (Op::Nodes(NodeVerb::Maintenance), _) => return Ok(None),
         (Op::MetaStepDown | Op::ServerRemove | Op::Nodes(_), _) => streams.metadata_leader_location(),
         (_, None) => return Ok(None),
         (_, Some(stream)) => match streams.look_up(&request.account.name, stream).await {

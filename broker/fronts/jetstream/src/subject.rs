@@ -159,6 +159,7 @@ pub(crate) enum NodeVerb {
     Drain,
     Remove,
     Rebalance,
+    Maintenance,
 }
 
 impl NodeVerb {
@@ -169,6 +170,7 @@ impl NodeVerb {
             "DRAIN" => Self::Drain,
             "REMOVE" => Self::Remove,
             "REBALANCE" => Self::Rebalance,
+            "MAINTENANCE" => Self::Maintenance,
             _ => return None,
         })
     }

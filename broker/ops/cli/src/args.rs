@@ -130,7 +130,18 @@ pub enum ClusterVerb {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Balance Raft groups across nodes, one group at a time
+    /// Move leaders and clients off a node, which keeps its data, until --end or its next restart
+    Maintenance {
+        /// Node name or ID
+        node: String,
+        /// End the maintenance
+        #[arg(long)]
+        end: bool,
+        /// Do not wait for the leaders to move
+        #[arg(long, conflicts_with = "end")]
+        no_wait: bool,
+    },
+    /// Balance Raft groups across nodes and crowded streams across leaders, one at a time
     Rebalance,
     /// Recover from permanent quorum loss: make a stopped node restart as a single-node cluster
     Recover {

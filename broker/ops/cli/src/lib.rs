@@ -15,6 +15,7 @@ pub mod import;
 mod internal;
 pub mod kafka;
 mod kv;
+mod maintenance;
 mod message;
 pub mod migrate;
 pub mod mqtt;

@@ -6,6 +6,7 @@ mod consumer_create;
 mod consumers;
 mod import;
 mod leaders;
+mod maintenance;
 mod messages;
 mod nodes;
 pub(super) mod stream_create;

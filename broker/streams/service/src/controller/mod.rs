@@ -2,12 +2,18 @@
 
 mod balance;
 mod converge;
+mod crowding;
 mod grow;
+mod leadership;
 mod leave;
+pub(crate) mod maintenance;
 pub(crate) mod nodes;
 mod placement;
 mod plan;
+mod progress;
 mod reassign;
+mod replace;
+pub(crate) mod service_state;
 mod step;
 pub(crate) mod transfer;
 mod voters;
@@ -49,12 +55,6 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum lag, in entries, at which a follower can take over leadership without stalling publishers.
 pub(crate) const MAX_CAUGHT_UP_LAG: u64 = 64;
 
-/// Time that a stopping node waits for its leadership transfers.
-const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Delay before retrying a failed leadership transfer for balancing.
-const BALANCE_RETRY_DELAY: Duration = Duration::from_secs(30);
-
 /// Time after startup during which a node counts as new. Joining takes less than a second unless the hosts are overloaded.
 const JOIN_PERIOD: Duration = Duration::from_secs(10);
 
@@ -72,9 +72,11 @@ pub struct Controller {
     pub(crate) pending: PendingPlacements,
     /// Groups whose leadership was transferred on request. Leader balancing leaves them alone while they are pinned.
     pinned_leaders: PinnedLeaders,
+    recent_moves: crowding::RecentMoves,
     started_at: Instant,
     /// Peers know of a later start of this node than its data directory records.
     is_rolled_back: AtomicBool,
+    service_state: tokio::sync::watch::Sender<service_state::ServiceState>,
     /// Background tasks that track the cluster. They are aborted first at shutdown.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -97,8 +99,10 @@ impl Controller {
             peers,
             pending: PendingPlacements::default(),
             pinned_leaders: PinnedLeaders::default(),
+            recent_moves: crowding::RecentMoves::default(),
             started_at: Instant::now(),
             is_rolled_back: AtomicBool::new(false),
+            service_state: Default::default(),
             tasks: Mutex::default(),
         }
     }
@@ -111,11 +115,13 @@ impl Controller {
             address: cluster.address.clone(),
             tags: cluster.tags.clone(),
         };
+        Self::serve_maintenance(service);
         let weak = || Arc::downgrade(service);
         let mut tasks = vec![
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
             tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
             tokio::spawn(track_remote_leaders(weak())),
+            tokio::spawn(leadership::hand_over_while_ineligible(weak())),
         ];
         if service.node_id() == grow::STANDALONE_NODE_ID {
             tasks.push(tokio::spawn(grow::adopt_groups(
@@ -182,6 +188,9 @@ impl Controller {
         if self.meta_route.leader() != Leader::Local {
             return PeerResponse::NotLeader;
         }
+        if let Some(refusal) = self.refuse_removed(&node) {
+            return PeerResponse::Refused(refusal);
+        }
         let id = node.id;
         let is_known = self.meta.with_members(|members| {
             members.is_member(id) && members.node(id).is_some_and(|known| **known == node)
@@ -203,9 +212,9 @@ impl Controller {
         }
     }
 
-    /// Announces this node to the metadata leader. Returns true if it was refused because it has been removed.
-    async fn announce_join(&self, own: &NodeRecord) -> bool {
-        let Some(peers) = &self.peers else { return false };
+    /// Announces this node to the metadata leader, which refuses it if it has been removed.
+    async fn announce_join(&self, own: &NodeRecord) {
+        let Some(peers) = &self.peers else { return };
         let mut response = self.handle_join(own.clone()).await;
         for peer in peers.transport().peers() {
             if response != PeerResponse::NotLeader {
@@ -213,7 +222,7 @@ impl Controller {
             }
             response = peers.request(peer.id, &PeerRequest::Join(own.clone())).await;
         }
-        response == PeerResponse::Refused(Error::NodeGone)
+        self.on_join_response(&response);
     }
 
     /// Records this start of the node in the metadata group. Returns true if it was recorded or permanently refused.
@@ -261,97 +270,25 @@ impl Controller {
         )
         .await
     }
-
-    /// Transfers each group that this node leads to a caught-up voter, so that shutdown causes no elections.
-    pub(crate) async fn transfer_all_leadership(&self) {
-        let Some(peers) = &self.peers else { return };
-        let Ok(service) = self.service() else { return };
-        let mut groups = service.local_groups();
-        groups.retain(|group| group.is_leader());
-        let transfers = groups.iter().map(|group| async move {
-            let lag = group.lag();
-            let caught_up = lag
-                .iter()
-                .filter(|(_, lag)| lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
-            let voters = group.members().voters;
-            let mut eligible = caught_up.map(|(id, _)| *id).filter(|id| voters.contains(id));
-            if let Some(to) = eligible.find(|id| peers.is_connected(*id))
-                && let Err(error) = self.transfer_leadership(group, to).await
-            {
-                tracing::debug!(group = group.id().0, to, %error, "leadership transfer failed");
-            }
-        });
-        // Groups that are not transferred in time hold an election.
-        let _ = tokio::time::timeout(
-            SHUTDOWN_TRANSFER_TIMEOUT,
-            futures_util::future::join_all(transfers),
-        )
-        .await;
-    }
-
-    /// Transfers groups to their preferred leaders, chosen round-robin by group number, if those are caught up. `not_before`
-    /// delays the retry of failed transfers.
-    async fn balance_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
-        let Some(peers) = &self.peers else { return };
-        let replicas = self.replicas.all();
-        let leading = replicas.iter().filter(|replica| replica.is_leader());
-        for replica in leading.filter(|replica| !self.pinned_leaders.is_pinned(replica.number())) {
-            let number = replica.number();
-            if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
-                continue;
-            }
-            let voters = replica.group.members().voters;
-            let members: Vec<u64> = self.meta.with_members(|members| {
-                let group = members.group(number).into_iter();
-                let eligible = group.flat_map(|group| &group.members).copied();
-                eligible.filter(|id| members.is_active(*id)).collect()
-            });
-            // Skip groups whose membership is changing: their preferred leader may change too.
-            if !members.iter().all(|id| voters.contains(id)) {
-                continue;
-            }
-            let Some(preferred) = members.get(number as usize % members.len().max(1)) else {
-                continue;
-            };
-            let lag = replica.group.lag().get(preferred).copied().flatten();
-            let is_caught_up = lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG);
-            // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
-            let is_eligible = is_caught_up
-                && replica.group.is_responsive(*preferred)
-                && replica.group.can_take_over(*preferred);
-            if *preferred == peers.node_id() || !peers.is_connected(*preferred) || !is_eligible {
-                continue;
-            }
-            if let Err(error) = self.transfer_leadership(&replica.group, *preferred).await {
-                tracing::info!(group = number, to = preferred, %error, "leadership transfer failed");
-                not_before.insert(number, Instant::now() + BALANCE_RETRY_DELAY);
-            }
-        }
-    }
 }
 
 /// Announces this node until the cluster has its current record, and periodically afterwards. A node that was removed while
 /// offline has no other way to find out.
 async fn announce(streams: Weak<Streams>, own: NodeRecord, start: StartId, mut is_started: bool) {
-    let mut is_refused = false;
     loop {
         let Some(service) = streams.upgrade() else { return };
-        if service.controller.announce_join(&own).await && !is_refused {
-            is_refused = true;
-            tracing::error!(
-                node = own.id,
-                "this node was removed from the cluster: to rejoin, start it with a new data directory \
-                 (`data_dir`); the current one is left unchanged"
-            );
-        }
+        service.controller.announce_join(&own).await;
+        let is_removed = service.controller.is_removed();
         let is_known = service
             .meta
             .with_members(|members| members.node(own.id).is_some_and(|known| **known == own));
-        if is_known && !is_started {
+        if is_known && !is_started && !is_removed {
             is_started = service.controller.record_start(own.id, start).await;
         }
+        // A leaving node must notice its removal soon: from then on, its clients are cut off from the cluster.
+        let is_settled = is_removed || (is_started && !service.controller.is_leaving());
         drop(service);
-        let delay = if is_started {
+        let delay = if is_settled {
             ANNOUNCE_INTERVAL
         } else {
             JOIN_RETRY_DELAY

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Controller;
+use super::plan::PlannedGroup;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -27,6 +28,9 @@ const MOVE_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// Delay before a stream may move again after a successful move, so that the old group can drop its copy.
 const MOVE_COOLDOWN: Duration = Duration::from_secs(3);
+
+/// Maximum time that a new stream waits for the groups of nodes that have just joined. The next controller pass creates them.
+const NEW_GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Counts, by group, the streams that this node is still creating. Without it, all partitions of a topic would pick the same
 /// group.
@@ -58,7 +62,7 @@ impl Drop for Reservation<'_> {
 }
 
 /// Whether the group has the persistence mode, replica count and node tags that the stream needs.
-fn group_fits_stream(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
+pub(super) fn group_fits_stream(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     group.durability == durability_of(config)
         && group.replicas == replica_count(config)
         && group
@@ -90,7 +94,7 @@ fn eligible_nodes(members: &Members, config: &StreamConfig) -> Vec<u64> {
 }
 
 /// Whether no other set of eligible nodes is spread better over zones.
-fn is_spread(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
+pub(super) fn is_spread(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     members.zone_excess(&group.members) == 0
         || !members.can_spread_better(&group.members, &eligible_nodes(members, config))
 }
@@ -114,8 +118,8 @@ pub(crate) fn replica_count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
 }
 
-/// Picks the fitting group with the fewest offline or departing members, then with the fewest streams. A stream that wants a
-/// dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
+/// Picks the fitting group with the fewest members that are departing or not `is_up`, then with the fewest streams. A stream that
+/// wants a dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
 fn best_group(
     members: &Members,
     catalog: &StreamCatalog,
@@ -147,9 +151,11 @@ fn best_group(
     fitting
         .filter(|group| has_room(group) && is_spread(members, group, config))
         .min_by_key(|group| {
+            let is_arriving = |record: &&Arc<StreamRecord>| record.moves.target_group == Some(group.id);
+            let arriving = catalog.moving().filter(is_arriving).count() as i64;
             (
                 missing(group),
-                catalog.group_totals(group.id).streams + pending.count(group.id),
+                catalog.group_totals(group.id).streams + pending.count(group.id) + arriving,
                 group.id,
             )
         })
@@ -178,7 +184,11 @@ fn misplaced_streams(catalog: &StreamCatalog, members: &Members) -> Vec<Arc<Stre
 }
 
 /// Counts the moves that can progress. One whose source has no quorum may never end, and must not block others.
-fn active_move_count(catalog: &StreamCatalog, members: &Members, is_up: impl Fn(u64) -> bool) -> usize {
+pub(super) fn active_move_count(
+    catalog: &StreamCatalog,
+    members: &Members,
+    is_up: impl Fn(u64) -> bool,
+) -> usize {
     let has_majority = |group: &GroupRecord| {
         let up = group.members.iter().filter(|id| is_up(**id)).count();
         up * 2 > group.members.len()
@@ -197,9 +207,9 @@ pub(crate) struct MoveAttempts(BTreeMap<StreamId, (Instant, u64)>);
 impl Controller {
     /// Picks an existing data group of the cluster for a new stream.
     pub(super) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
-        let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
+        self.peers.as_ref().ok_or(Error::NotAvailable)?;
         self.check_placement_cluster(config)?;
-        let is_up = |node: u64| node == peers.node_id() || peers.is_connected(node);
+        let is_up = |node: u64| self.may_lead(node);
         self.meta
             .with_all(|catalog, members| best_group(members, catalog, &self.pending, config, is_up))
             .ok_or(Error::NoSuitablePeers)
@@ -218,6 +228,7 @@ impl Controller {
         if self.peers.is_none() {
             return Ok(self.service()?.standalone_group_for(config).await);
         }
+        self.await_planned_groups(config).await;
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.group_for_or_create(config).await {
@@ -227,6 +238,19 @@ impl Controller {
                 }
                 group => return group,
             }
+        }
+    }
+
+    /// Waits until the cluster has a group per node of the kind that the stream needs, where it plans any. Streams that are created
+    /// just after nodes have joined would otherwise all go to the first such group.
+    async fn await_planned_groups(&self, config: &StreamConfig) {
+        let deadline = Instant::now() + NEW_GROUPS_TIMEOUT;
+        let fits = |group: &PlannedGroup| {
+            group.durability == durability_of(config) && group.members.len() == replica_count(config)
+        };
+        // Only the metadata leader knows how many groups per node it plans, but it is at least one.
+        while self.missing_groups(1).iter().any(fits) && Instant::now() < deadline {
+            tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
         }
     }
 
@@ -248,7 +272,7 @@ impl Controller {
     }
 
     /// Picks the members of a new group for the stream: the eligible nodes with the fewest groups of its persistence mode,
-    /// spread over zones.
+    /// spread over zones. Nodes that may not lead come last.
     pub(super) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
         self.check_placement_cluster(config)?;
         let wanted = replica_count(config);
@@ -259,7 +283,7 @@ impl Controller {
                 let same_mode = members.groups().filter(|group| group.durability == durability);
                 same_mode.filter(|group| group.members.contains(id)).count()
             };
-            eligible.sort_by_key(|id| (groups(id), *id));
+            eligible.sort_by_key(|id| (!self.may_lead(*id), groups(id), *id));
             if eligible.len() >= wanted {
                 Ok(members.spread_over_zones(&eligible, wanted))
             } else {

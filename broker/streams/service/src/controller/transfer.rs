@@ -102,7 +102,12 @@ impl Controller {
         }
         let own = peers.node_id();
         let fits = |member: &Member| self.matches_placement(member, placement, peers.cluster());
-        let to = pick_successor(own, &members, &placement.preferred, fits)?;
+        // A node that should not lead would hand the group over again at once, so it counts as offline.
+        let mut candidates = members.clone();
+        for candidate in &mut candidates {
+            candidate.is_connected &= self.may_lead(candidate.node);
+        }
+        let to = pick_successor(own, &candidates, &placement.preferred, fits)?;
         let number = group.id().0;
         if number != META {
             self.pin_leader_everywhere(peers, number, &members).await;

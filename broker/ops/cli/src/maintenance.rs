@@ -1,0 +1,78 @@
+//! `mainstem cluster maintenance`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use serde_json::{Value, json};
+
+use super::{Server, print};
+
+/// Interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Fail after no leader has moved for this long.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Server {
+    /// Begins a node's maintenance and, unless `no_wait`, waits until its leaders have moved.
+    pub(super) async fn begin_maintenance(&self, node: &str, no_wait: bool) -> Result<()> {
+        let mut status = self.maintenance_request(node, Some(true)).await?;
+        if !no_wait {
+            status = self.await_handover(node, status).await?;
+        }
+        eprintln!(
+            "{node} is in maintenance until it restarts, or `mainstem cluster maintenance {node} --end`"
+        );
+        if status["immovable"]
+            .as_array()
+            .is_some_and(|list| !list.is_empty())
+        {
+            eprintln!(
+                "only {node} can lead these, so they are unavailable while it is stopped: {}",
+                print::list(&status["immovable"])
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) async fn end_maintenance(&self, node: &str) -> Result<()> {
+        self.maintenance_request(node, Some(false)).await?;
+        eprintln!("{node} is not in maintenance");
+        Ok(())
+    }
+
+    /// Polls until the node leads no replicated group, and returns its last status.
+    async fn await_handover(&self, node: &str, mut status: Value) -> Result<Value> {
+        let mut fewest = u64::MAX;
+        let mut progress_at = Instant::now();
+        while let Some(leading @ 1..) = status["leading"].as_u64() {
+            if leading < fewest {
+                eprintln!("{node} leads {leading} replicated groups");
+                fewest = leading;
+                progress_at = Instant::now();
+            } else if progress_at.elapsed() >= STUCK_TIMEOUT {
+                bail!(
+                    "{node} still leads {leading} groups, whose other replicas are offline, behind, full or in \
+                     maintenance; it stays in maintenance, and hands them over when it can"
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            status = self.maintenance_request(node, None).await?;
+            if status["maintenance"] != true {
+                bail!("{node} was returned to service");
+            }
+        }
+        Ok(status)
+    }
+
+    async fn maintenance_request(&self, node: &str, is_on: Option<bool>) -> Result<Value> {
+        let request = json!({ "node": node, "maintenance": is_on });
+        match self.node_request("MAINTENANCE", &request).await {
+            // This is how a release without the command answers.
+            Err(error) if error.to_string() == "bad request" && !node.is_empty() => {
+                bail!("this server does not support maintenance: upgrade all nodes first")
+            }
+            response => response,
+        }
+    }
+}

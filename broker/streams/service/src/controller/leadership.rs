@@ -1,0 +1,234 @@
+//! Automatic leadership transfers: to each group's preferred leader, and away from a node that should not lead or is stopping.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_raft::{Eligibility, Group};
+use tokio::time::Instant;
+
+use super::step::MembershipStep;
+use super::{CONTROL_INTERVAL, Controller};
+use crate::Streams;
+use crate::meta::{GroupRecord, Members};
+
+/// Time that a stopping node waits for its leadership transfers.
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Delay before retrying a failed leadership transfer for balancing.
+const BALANCE_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Delay before retrying a failed transfer that is urgent. Each attempt pauses its group.
+const URGENT_RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// A connected voter that could take over a group. The fields rank candidates, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// It does not answer heartbeats in time, or its replica is being removed.
+    is_unreliable: bool,
+    eligibility: Eligibility,
+    is_departing: bool,
+    /// It lacks so many bytes that the transfer may be slow.
+    is_behind: bool,
+}
+
+/// Picks the best candidate. Equal ones take turns by group number, so that a node's groups are spread over the others.
+fn best_candidate(group: u32, mut candidates: Vec<(Candidate, u64)>) -> Option<(Candidate, u64)> {
+    let best = candidates.iter().min()?.0;
+    candidates.retain(|(candidate, _)| *candidate == best);
+    candidates.get(group as usize % candidates.len()).copied()
+}
+
+/// Returns the node that leads the group while all are well: its active members take turns by group number.
+pub(super) fn preferred_leader(members: &Members, group: &GroupRecord) -> Option<u64> {
+    let active = || group.members.iter().copied().filter(|id| members.is_active(*id));
+    active().nth(group.id as usize % active().count().max(1))
+}
+
+impl Controller {
+    /// Returns how well a node is suited to lead. Every choice of a leader, or of a group for a stream, consults it.
+    pub(super) fn eligibility(&self, node: u64) -> Eligibility {
+        let service = self.service();
+        service.map_or(Eligibility::Eligible, |service| service.groups.eligibility(node))
+    }
+
+    /// Whether the node is reachable, has disk space and is not in maintenance.
+    pub(super) fn may_lead(&self, node: u64) -> bool {
+        let is_connected = self.peers.as_ref().is_some_and(|peers| peers.is_connected(node));
+        (node == self.node_id() || is_connected) && self.eligibility(node) == Eligibility::Eligible
+    }
+
+    fn led_groups(&self) -> Vec<Arc<Group>> {
+        let mut groups = self
+            .service()
+            .map(|service| service.local_groups())
+            .unwrap_or_default();
+        groups.retain(|group| group.is_leader());
+        groups
+    }
+
+    /// Picks the next leader of a group that this node leads, among the voters that have caught up.
+    fn successor(&self, group: &Group) -> Option<(Candidate, u64)> {
+        let health = self.member_health(group)?;
+        let number = group.id().0;
+        let candidate = |id: u64| {
+            let (is_staying, is_active) = self.meta.with_members(|members| {
+                // The metadata group has no record.
+                let is_staying = members
+                    .group(number)
+                    .is_none_or(|record| record.members.contains(&id));
+                (is_staying, members.is_active(id))
+            });
+            let candidate = Candidate {
+                is_unreliable: !is_staying || !group.is_responsive(id),
+                eligibility: self.eligibility(id),
+                is_departing: !is_active,
+                is_behind: !group.can_take_over(id),
+            };
+            (candidate, id)
+        };
+        let voters = group.members().voters.into_iter();
+        let ready = voters.filter(|id| *id != health.own_id && health.is_ready(*id));
+        best_candidate(number, ready.map(candidate).collect())
+    }
+
+    /// Transfers each group that this node leads to a caught-up voter, so that shutdown causes no elections.
+    pub(crate) async fn transfer_all_leadership(&self) {
+        let groups = self.led_groups();
+        let transfers = groups.iter().map(|group| async move {
+            if let Some((_, to)) = self.successor(group)
+                && let Err(error) = self.transfer_leadership(group, to).await
+            {
+                tracing::debug!(group = group.id().0, to, %error, "leadership transfer failed");
+            }
+        });
+        // Groups that are not transferred in time hold an election.
+        let _ = tokio::time::timeout(SHUTDOWN_TRANSFER_TIMEOUT, join_all(transfers)).await;
+    }
+
+    /// Transfers each group for which another node is more eligible, even if it is pinned. Returns false if a transfer failed.
+    async fn hand_over(&self) -> bool {
+        let own = self.eligibility(self.node_id());
+        let groups = self.led_groups();
+        let transfers = groups.iter().filter_map(|group| {
+            let (candidate, to) = self.successor(group)?;
+            let transfer = self.execute_membership_step(group, MembershipStep::HandOver(to));
+            (!candidate.is_unreliable && candidate.eligibility < own).then_some(transfer)
+        });
+        let outcomes = join_all(transfers.collect::<Vec<_>>()).await;
+        let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
+        if !outcomes.is_empty() {
+            let reason = if own == Eligibility::Full {
+                "cannot store messages"
+            } else {
+                "is in maintenance"
+            };
+            let groups = outcomes.len() - failed;
+            tracing::info!(groups, failed, "handed over leadership: this node {reason}");
+        }
+        failed == 0
+    }
+
+    /// Transfers groups to their preferred leaders, if those are eligible and caught up. `not_before` delays the retry of failed
+    /// transfers.
+    pub(super) async fn balance_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
+        // Otherwise `hand_over` chooses, and two transfers of one group would compete.
+        if !self.may_lead(self.node_id()) {
+            return;
+        }
+        let replicas = self.replicas.all();
+        let leading = replicas.iter().filter(|replica| replica.is_leader());
+        for replica in leading.filter(|replica| !self.pinned_leaders.is_pinned(replica.number())) {
+            let number = replica.number();
+            if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
+                continue;
+            }
+            let Some(to) = self.balancing_target(&replica.group) else {
+                continue;
+            };
+            if let Err(error) = self.transfer_leadership(&replica.group, to).await {
+                tracing::info!(group = number, to, %error, "leadership transfer failed");
+                // The same founder tends to win the first election of every group, so a new cluster must not wait long.
+                let delay = if self.started_recently() {
+                    URGENT_RETRY_DELAY
+                } else {
+                    BALANCE_RETRY_DELAY
+                };
+                not_before.insert(number, Instant::now() + delay);
+            }
+        }
+    }
+
+    /// Returns the group's preferred leader, if it is another node and can take over now.
+    fn balancing_target(&self, group: &Group) -> Option<u64> {
+        let voters = group.members().voters;
+        let preferred = self.meta.with_members(|members| {
+            let record = members.group(group.id().0)?;
+            // While the membership changes, the preferred leader may change too.
+            let is_joining = |id: &u64| members.is_active(*id) && !voters.contains(id);
+            preferred_leader(members, record).filter(|_| !record.members.iter().any(is_joining))
+        })?;
+        // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
+        let can_take_over = preferred != self.node_id()
+            && self.may_lead(preferred)
+            && self.member_health(group)?.is_ready(preferred)
+            && group.is_responsive(preferred)
+            && group.can_take_over(preferred);
+        can_take_over.then_some(preferred)
+    }
+}
+
+/// Hands over this node's groups for as long as it should not lead. This is not part of the controller loop, which may be waiting
+/// for the very disk that is full.
+pub(super) async fn hand_over_while_ineligible(streams: Weak<Streams>) {
+    while let Some(ineligible) = streams.upgrade().map(|service| service.groups.until_ineligible()) {
+        ineligible.await;
+        let Some(service) = streams.upgrade() else { return };
+        let delay = if service.controller.hand_over().await {
+            CONTROL_INTERVAL
+        } else {
+            URGENT_RETRY_DELAY
+        };
+        drop(service);
+        tokio::time::sleep(delay).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidate(eligibility: Eligibility) -> Candidate {
+        Candidate {
+            is_unreliable: false,
+            eligibility,
+            is_departing: false,
+            is_behind: false,
+        }
+    }
+
+    fn pick(group: u32, candidates: &[Candidate]) -> Option<u64> {
+        let numbered = candidates.iter().copied().zip(1..).collect();
+        best_candidate(group, numbered).map(|(_, id)| id)
+    }
+
+    #[test]
+    fn equal_candidates_take_turns() {
+        let both = [candidate(Eligibility::Eligible); 2];
+        assert_eq!([18, 21].map(|group| pick(group, &both)), [Some(1), Some(2)]);
+        assert_eq!(pick(18, &[]), None);
+    }
+
+    #[test]
+    fn node_in_maintenance_ranks_between_an_eligible_and_a_full_one() {
+        let all = [
+            Eligibility::Full,
+            Eligibility::InMaintenance,
+            Eligibility::Eligible,
+        ]
+        .map(candidate);
+        assert_eq!(pick(18, &all), Some(3));
+        assert_eq!(pick(18, &all[..2]), Some(2));
+    }
+}
