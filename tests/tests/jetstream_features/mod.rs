@@ -3,6 +3,7 @@
 mod advisories;
 mod backup;
 mod batches;
+mod clock;
 mod compression;
 mod consumers;
 mod migrate;

@@ -309,8 +309,7 @@ fn is_domain_api_subject(subject: &[u8]) -> bool {
 
 /// Nanoseconds since the Unix epoch.
 fn now_ns() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+    mainstem_streams::trusted_time::now_ns()
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Fences off deliveries from a former leader, which may arrive after the new leader has redelivered the message and the client
 //! has settled it.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use mainstem_streams::Leadership;
+use mainstem_streams::{Leadership, trusted_time};
 
 /// How long deliveries from an earlier term are rejected: longer than any message is in flight between nodes. The fence must
 /// expire because terms restart when an in-memory group loses its state.
@@ -18,11 +18,7 @@ impl Fence {
     /// Lifts the fence if the Raft group has restarted its terms. A former leader cannot have a message that was published after
     /// its successor appeared, so a lower term that delivers such a message proves a restart.
     pub(crate) fn detect_restart(&mut self, lead: Leadership, timestamp_ns: u64) {
-        let age = || {
-            (UNIX_EPOCH + Duration::from_nanos(timestamp_ns))
-                .elapsed()
-                .unwrap_or_default()
-        };
+        let age = || Duration::from_nanos(trusted_time::now_ns().saturating_sub(timestamp_ns));
         self.0
             .take_if(|(latest, since)| lead.term < latest.term && age() + CLOCK_SKEW < since.elapsed());
     }

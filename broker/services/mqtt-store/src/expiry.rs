@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
-use mainstem_streams::{StoredMessage, StreamRef};
+use mainstem_streams::trusted_time::has_passed_ms;
+use mainstem_streams::{StoredMessage, StreamRef, trusted_time};
 use tokio::task::JoinSet;
 
 use crate::fence::Fence;
@@ -107,8 +108,10 @@ impl Store {
         writable_since_ms: &mut u64,
     ) -> Result<Option<HashSet<u64>>, Error> {
         let account = &*account_streams.account.name;
+        let generation = trusted_time::generation();
         let is_writable = self.write_heartbeat(&account_streams.sessions).await.is_ok();
-        if !is_writable || *writable_since_ms == 0 {
+        // After a jump of the clock, earlier heartbeats say nothing about a process.
+        if !is_writable || *writable_since_ms == 0 || generation != trusted_time::generation() {
             *writable_since_ms = now_ms();
         }
         if !is_writable {
@@ -168,7 +171,10 @@ impl Store {
             (record.attached_process, record.detached_ms) = (0, now_ms());
         }
         let offline_ms = now_ms().saturating_sub(record.detached_ms);
-        let is_expired = record.expiry_s != u32::MAX && offline_ms >= u64::from(record.expiry_s) * 1_000;
+        let until_ms = record
+            .detached_ms
+            .saturating_add(u64::from(record.expiry_s) * 1_000);
+        let is_expired = record.expiry_s == 0 || (record.expiry_s != u32::MAX && has_passed_ms(until_ms));
         // While writes fail, expired sessions can still be deleted.
         if living.is_none() && !is_expired {
             return;

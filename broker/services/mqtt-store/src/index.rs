@@ -9,6 +9,7 @@ use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use mainstem_streams::command::StreamId;
+use mainstem_streams::machine::MAX_LEAD_NS;
 use mainstem_streams::table::{Query, Table};
 use mainstem_streams::{Error, GetMessage, StoredMessage};
 use wire_mqtt::QoS;
@@ -100,6 +101,11 @@ impl Index {
         }
     }
 
+    /// Makes the next refresh read all rows again.
+    pub(super) fn reload(&mut self) {
+        self.source = None;
+    }
+
     async fn read_new_rows(&mut self, table: Table<'_>) -> Result<(), Error> {
         let mut is_fresh = true;
         loop {
@@ -119,7 +125,7 @@ impl Index {
                 let seq = row.seq;
                 let key = [0_u8, 1].map(|half| self.by_key.hasher().hash_one((half, &row.subject)));
                 let resolved = journal::resolve(table, row).await?;
-                self.insert(seq, key, resolved.and_then(|row| Record::decode(&row.payload)));
+                self.insert(seq, key, resolved.as_ref().and_then(decode_session));
             }
             (self.position, is_fresh) = (page.next, false);
             if !page.has_more {
@@ -301,6 +307,16 @@ impl Index {
     }
 }
 
+/// Decodes a session's row. A session cannot have gone offline after its row was written, so a later time is from a clock that
+/// was ahead. The row's timestamp is corrected in that case.
+fn decode_session(row: &StoredMessage) -> Option<Record> {
+    let mut record = Record::decode(&row.payload)?;
+    if record.detached_ms > row.timestamp_ns.saturating_add(MAX_LEAD_NS) / 1_000_000 {
+        record.detached_ms = row.timestamp_ns / 1_000_000;
+    }
+    Some(record)
+}
+
 fn due_ms(record: &Record) -> u64 {
     let after_s = record
         .will
@@ -341,7 +357,7 @@ impl Store {
         };
         let Some(row) = row else { return Ok(None) };
         let row = journal::resolve(table, row).await?.filter(|row| row.seq == seq);
-        Ok(row.and_then(|row| Record::decode(&row.payload).map(|record| (row, record))))
+        Ok(row.and_then(|row| decode_session(&row).map(|record| (row, record))))
     }
 }
 

@@ -25,6 +25,8 @@ struct Maintenance {
     empty_groups: HashSet<Box<str>>,
     /// Unix time in milliseconds since which this leader has been able to write heartbeats. 0 if this node was not the leader.
     writable_since_ms: u64,
+    /// The generation of the trusted time to which the times above belong.
+    time_generation: u64,
 }
 
 /// Runs until the account's streams are reopened or the store is dropped.
@@ -76,6 +78,11 @@ impl Store {
 impl Maintenance {
     async fn tick(&mut self, store: &Arc<Store>, account_streams: &Arc<AccountStreams>) -> Result<(), Error> {
         let account = &*account_streams.account.name;
+        let generation = mainstem_streams::trusted_time::generation();
+        if std::mem::replace(&mut self.time_generation, generation) != generation {
+            self.index.reload();
+            self.writable_since_ms = 0;
+        }
         let leads_sessions =
             store.streams.leader_location(&account_streams.sessions) == LeaderLocation::Local;
         let leads_messages =

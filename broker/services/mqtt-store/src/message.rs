@@ -1,13 +1,11 @@
 //! A stored message, decoded once and shared by all sessions on a node.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
 use mainstem_message::{mqtt, reply};
 use mainstem_record::{Reader, Truncated, Writer};
-use mainstem_streams::StoredMessage;
+use mainstem_streams::{StoredMessage, trusted_time};
 use wire_mqtt::QoS;
 
 /// Flag in the sequence of a retained message, which comes from a different stream.
@@ -107,7 +105,7 @@ impl Message {
 
     #[inline]
     pub fn is_expired(&self) -> bool {
-        self.expires_at_ms.is_some_and(|at_ms| now_ms() >= at_ms)
+        self.expires_at_ms.is_some_and(trusted_time::has_passed_ms)
     }
 
     #[inline]
@@ -135,8 +133,7 @@ impl Message {
 /// Milliseconds since the Unix epoch.
 #[inline]
 pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
+    trusted_time::now_ms()
 }
 
 /// Sets `topic` to the subject's topic, or empties it if the subject has no valid one.

@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
@@ -271,8 +270,8 @@ impl Queues {
         cache: &mut QueueCache,
     ) -> Option<DeadLetterDestinations> {
         let (_, reason) = CAUSES[cause_index(letter.cause)];
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let death = Death::new(&letter.headers, reason, &route.queue, now.as_secs());
+        let now_s = mainstem_streams::trusted_time::now_ms() / 1000;
+        let death = Death::new(&letter.headers, reason, &route.queue, now_s);
         let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &route.key {
             Some(key) => (vec![key.clone()], with_cc_keys(&letter.headers, &[], &[]).into()),
             None => (
@@ -364,7 +363,7 @@ impl Queues {
         letter: &DeadLetter,
         cache: &mut QueueCache,
     ) -> Option<DeadLetterDestinations> {
-        let left = delays::remaining_delay(&letter.headers);
+        let left = delays::remaining_delay(&route.queue, &letter.headers);
         if let Some(left_ms) = delays::next_delay_ms(&route.queue, &letter.headers, left) {
             let to = match self.find_delay_queue(&route.account, left_ms) {
                 Some(known) => known,

@@ -4,11 +4,13 @@
 //! is needed. A message waits in the queue that covers most of its delay, then moves to the one that covers most of the
 //! remainder. Messages with the same delay pass through the same queues, and so keep their order.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use mainstem_message::{DELAY, due_ms, with_due};
 use mainstem_record::headers::value;
 use mainstem_streams::StreamRef;
+use mainstem_streams::machine::MAX_LEAD_NS;
+use mainstem_streams::trusted_time::now_ms;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, Value};
 use crate::names;
@@ -21,11 +23,6 @@ const NAME_PREFIX: &str = "amq.delay.";
 const MAX_SLEEP_MS: u64 = 16;
 /// A message that is further behind schedule than this leaves its planned sequence of queues to catch up.
 const MAX_LATE_MS: u64 = 1000;
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// The TTL of the next delay queue: `left_ms` rounded down to three significant bits. That needs few queues and covers more than
 /// three quarters of the delay.
@@ -56,17 +53,26 @@ fn numeric_header(block: &[u8], name: &str) -> Option<u64> {
     std::str::from_utf8(value(block, name)?).ok()?.parse().ok()
 }
 
-/// The time remaining until the message is due.
-pub(crate) fn remaining_delay(block: &[u8]) -> Duration {
-    Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
+/// The time remaining until a message that leaves `queue` is due.
+pub(crate) fn remaining_delay(queue: &str, block: &[u8]) -> Duration {
+    let left_ms = due_ms(block).unwrap_or(0).saturating_sub(now_ms());
+    // A queue covers most of what remains. If far more is left, the due time is from a clock that was ahead.
+    let is_wrong = |waited_ms: &u64| left_ms > (waited_ms / 4).saturating_add(MAX_LEAD_NS / 1_000_000);
+    let planned = numeric_header(block, DELAY).zip(ttl_ms(queue).filter(is_wrong));
+    Duration::from_millis(planned.map_or(left_ms, |(delay_ms, waited_ms)| {
+        planned_remaining_ms(delay_ms, waited_ms)
+    }))
+}
+
+fn ttl_ms(queue: &str) -> Option<u64> {
+    queue.strip_prefix(NAME_PREFIX)?.parse().ok()
 }
 
 /// Returns the remaining delay that selects the next delay queue for a message leaving `queue`; `None` if it needs no further
 /// queue.
 pub(crate) fn next_delay_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
     let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-    let waited_ms = queue.strip_prefix(NAME_PREFIX).and_then(|step| step.parse().ok());
-    let planned = numeric_header(block, DELAY).zip(waited_ms);
+    let planned = numeric_header(block, DELAY).zip(ttl_ms(queue));
     let planned = planned.map(|(delay_ms, waited_ms)| planned_remaining_ms(delay_ms, waited_ms));
     let in_time = planned.filter(|planned| (left_ms..=left_ms.saturating_add(MAX_LATE_MS)).contains(planned));
     Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > MAX_SLEEP_MS)
@@ -156,9 +162,16 @@ mod tests {
     }
 
     #[test]
+    fn due_time_from_a_clock_that_was_ahead_is_ignored() {
+        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\n\r\n", 365 * 86_400_000);
+        let left = remaining_delay(&delay_queue_name(5000), &block);
+        assert_eq!(left, Duration::from_millis(5000 - 4096));
+    }
+
+    #[test]
     fn elapsed_delay_is_negated_in_the_header() {
         let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
-        assert!(remaining_delay(&block) > Duration::from_secs(4));
+        assert!(remaining_delay("", &block) > Duration::from_secs(4));
         assert_eq!(
             mainstem_message::with_delay_elapsed(&block),
             b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"

@@ -1,7 +1,7 @@
 //! Stream queues (`x-queue-type: stream`): consumed messages are kept, and each reader starts at an offset of its choice.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::{Injection, Node};
@@ -81,8 +81,7 @@ impl Offset {
         if let Some(seconds) = text.strip_prefix("timestamp=") {
             return seconds.parse().ok().map(Self::since_seconds);
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let now_ns = mainstem_streams::trusted_time::now_ns();
         Some(Self::Since(now_ns.saturating_sub(interval_ns(text)?)))
     }
 

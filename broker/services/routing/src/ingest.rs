@@ -1,7 +1,6 @@
 //! Storing several JetStream publishes with one outcome, for atomic batches and fast ingest.
 
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use mainstem_core::account::Account;
 use mainstem_record::headers;
@@ -85,7 +84,7 @@ impl Ingest {
         else {
             return Ok(None);
         };
-        let now_ns = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+        let now_ns = mainstem_streams::trusted_time::now_ns();
         timed::prepare(
             &config,
             message.subject,

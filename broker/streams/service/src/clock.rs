@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// A future that completes at a deadline.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -20,7 +20,7 @@ pub trait Clock: Send + Sync + 'static {
     fn precise_sleep_until(&self, steady_ns: u64) -> Sleep;
 }
 
-/// The system clock. Needs a tokio runtime with timers and I/O.
+/// The system's monotonic clock, and the [trusted](crate::trusted_time) wall time. Needs a tokio runtime with timers and I/O.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -44,9 +44,7 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn wall_ns(&self) -> u64 {
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| since.as_nanos() as u64)
+        crate::trusted_time::now_ns()
     }
 
     fn steady_ns(&self) -> u64 {

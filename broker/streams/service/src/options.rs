@@ -27,6 +27,8 @@ pub struct Options {
     pub reader_threads: usize,
     /// Groups that a standalone node spreads new fsynced streams over.
     pub standalone_groups: usize,
+    /// Whether this service guards the [trusted time](crate::trusted_time). At most one in a process may.
+    pub watches_clock: bool,
     pub raft: mainstem_raft::Options,
 }
 
@@ -43,6 +45,7 @@ impl Default for Options {
             clean_interval: Duration::from_secs(2),
             reader_threads: 4,
             standalone_groups: 1,
+            watches_clock: false,
             raft: mainstem_raft::Options::default(),
         }
     }

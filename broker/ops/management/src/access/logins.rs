@@ -29,9 +29,20 @@ const ID_CHARS: usize = 32;
 pub(crate) struct Session {
     user: Option<String>,
     fingerprint: String,
+    /// 0 if an older release opened the session.
+    #[serde(default)]
+    opened_ms: i64,
     expires_ms: i64,
     /// An ended session is kept until it expires, so that another node's copy cannot revive it.
     has_ended: bool,
+}
+
+impl Session {
+    /// A session that was opened in the future, before the clock was set back, would outlast its lifetime.
+    fn is_current(&self, now_ms: i64) -> bool {
+        let lead_ms = (mainstem_streams::machine::MAX_LEAD_NS / 1_000_000) as i64;
+        (self.opened_ms.saturating_sub(lead_ms)..self.expires_ms).contains(&now_ms)
+    }
 }
 
 pub(crate) struct Logins {
@@ -98,6 +109,7 @@ impl Service {
         let session = Session {
             user: principal.user().map(str::to_owned),
             fingerprint: principal.fingerprint(secret.as_bytes())?,
+            opened_ms: now_ms(),
             expires_ms: now_ms().saturating_add_unsigned(lifetime_ms),
             has_ended: false,
         };
@@ -141,7 +153,7 @@ impl Service {
                 self.reconcile_login(id, None).await
             }
         };
-        let session = session.filter(|session| !session.has_ended && session.expires_ms > now_ms());
+        let session = session.filter(|session| !session.has_ended && session.is_current(now_ms()));
         Ok(session.and_then(|session| {
             self.access.users().resume_session(
                 session.user.as_deref(),
@@ -178,7 +190,7 @@ fn split_token(token: &str) -> Option<(&str, &str)> {
 }
 
 fn now_ms() -> i64 {
-    jiff::Timestamp::now().as_millisecond()
+    mainstem_streams::trusted_time::now_ms() as i64
 }
 
 #[cfg(test)]
@@ -189,6 +201,7 @@ mod tests {
         Session {
             user: Some(user.into()),
             fingerprint: String::new(),
+            opened_ms: 0,
             expires_ms: i64::MAX,
             has_ended,
         }

@@ -66,6 +66,7 @@ pub(super) fn service_options(options: &StreamsOptions, bounds: &StorageLimits) 
         max_store_bytes: signed_limit(Some(bounds.store_bytes)),
         account_limits: account_limits(options),
         default_limits: default_limits(options),
+        watches_clock: true,
         ..mainstem_streams::Options::default()
     }
 }

@@ -299,9 +299,7 @@ impl Feed {
     async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
         let account = self.origin.account();
         let name = self.origin.name();
-        let newer = streams
-            .seq_at(account, name, previous.stored_ns.saturating_add(1))
-            .await?;
+        let newer = streams.seq_newer_than(account, name, previous).await?;
         let first = newer.max(floor + 1).max(streams.bounds(account, name)?.start_seq);
         Ok(previous.stored_ns > 0 && first <= previous.seq)
     }
@@ -315,7 +313,8 @@ impl Feed {
             Some(ns) if previous.seq == 0 => at(ns.max(0).unsigned_abs()).await?,
             _ if previous.seq == 0 || self.config.mirror.is_some() => previous.seq + 1,
             // An origin that was recreated or repaired has newer messages at lower sequences.
-            _ => at(previous.stored_ns.saturating_add(1))
+            _ => streams
+                .seq_newer_than(account, name, previous)
                 .await?
                 .min(previous.seq.saturating_add(1)),
         };

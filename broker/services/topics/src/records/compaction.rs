@@ -124,8 +124,13 @@ impl CompactionRound<'_> {
         };
         let ends = streams.bounds(self.stream.account(), self.stream.name())?;
         let checkpoint = Checkpoint::decode(&streams.compaction_note(self.stream)?).unwrap_or_default();
+        let age_ms = self.store.now_ms() - checkpoint.tombstones_since_ms;
+        let retention_ms = settings.tombstone_retention_ms;
+        // If the clock was set back since the checkpoint, the records' own age counts.
         let tombstones_expired = checkpoint.tombstones_seq > 0
-            && self.store.now_ms() - checkpoint.tombstones_since_ms >= settings.tombstone_retention_ms;
+            && (age_ms >= retention_ms
+                || (age_ms < -retention_ms
+                    && self.last_seq_older_than(retention_ms).await? >= checkpoint.tombstones_seq));
         if ends.stable_seq <= checkpoint.clean_seq && !tombstones_expired {
             return Ok(());
         }

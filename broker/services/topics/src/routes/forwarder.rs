@@ -232,8 +232,12 @@ impl PartitionForwarder {
         let newer_seq = match position.stored_ns {
             0 => ends.last_seq + 1,
             stored_ns => {
+                let last = mainstem_streams::command::SourceSeq {
+                    seq: position.offset,
+                    stored_ns,
+                };
                 streams
-                    .seq_at(stream.account(), stream.name(), stored_ns.saturating_add(1))
+                    .seq_newer_than(stream.account(), stream.name(), last)
                     .await?
             }
         };

@@ -158,7 +158,9 @@ impl Transaction {
     }
 
     pub(crate) fn is_overdue(&self, now_ms: i64) -> bool {
-        self.state == State::Ongoing && now_ms - self.begun_ms > self.timeout_ms.into()
+        // One that began in the future, before the clock was set back, would block readers until then.
+        let lead_ms = self.begun_ms - now_ms - (mainstem_streams::machine::MAX_LEAD_NS / 1_000_000) as i64;
+        self.state == State::Ongoing && lead_ms.max(now_ms - self.begun_ms) > self.timeout_ms.into()
     }
 
     /// Aborts a transaction that timed out, and fences its producer.

@@ -18,11 +18,13 @@ use crate::command::StreamId;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
 use crate::events::{StreamEvents, Target};
 use crate::handle::{ConsumerRef, StreamRef};
-use crate::machine::{ConsumerState, StreamState, View};
+use crate::machine::{ConsumerState, MAX_LEAD_NS, StreamState, View};
 use crate::matching::Filters;
 
 /// Interval at which a new leader activates its queues, to spread the load.
 const QUEUE_ACTIVATION_INTERVAL_NS: u64 = 200_000;
+/// Delay before another attempt to activate a consumer whose stream is not in the registry.
+const HIDDEN_RETRY_NS: u64 = 1_000_000_000;
 
 impl ConsumerEngine {
     /// Activates the consumers that must run without a client request, and starts the streams' expiry timers.
@@ -33,7 +35,9 @@ impl ConsumerEngine {
             let mut keys = Vec::new();
             let mut expiry_timers = Vec::new();
             let mut queues = Vec::new();
+            crate::trusted_time::record_stored(view.last_timestamp_ns());
             for stream in view.streams().filter(|stream| stream.is_resident()) {
+                self.time.record_stream(stream.last_ns);
                 if stream.config.has_message_deadlines() {
                     expiry_timers.push(Timer::Deadline(stream.id));
                 } else if stream.config.max_age_ns > 0 {
@@ -84,7 +88,18 @@ impl ConsumerEngine {
         if self.consumers.contains_key(&key) {
             return Some(key);
         }
-        let handle = self.stream(key.0)?;
+        let Some(handle) = self.stream(key.0) else {
+            // A restored stream is hidden until the restore ends, which its group does not see. Its timers must start then.
+            let exists = |view: &mut View| {
+                view.stream(key.0)
+                    .is_some_and(|stream| stream.is_resident() && stream.consumer(key.1).is_some())
+            };
+            if self.parts.machine.with(exists) {
+                self.timers
+                    .set_no_later(Timer::Consumer(key), self.now_ns + HIDDEN_RETRY_NS);
+            }
+            return None;
+        };
         let wall_ns = self.parts.clock.wall_ns();
         let times = (self.now_ns, wall_ns);
         let events = &*self.parts.events;
@@ -177,7 +192,7 @@ impl ConsumerEngine {
 /// Whether the consumer is so new that its create request may still be in progress.
 pub(super) fn is_recent(created_ns: u64, wall_ns: u64) -> bool {
     const RECENT_NS: u64 = 10_000_000_000;
-    wall_ns.saturating_sub(created_ns) < RECENT_NS
+    wall_ns.abs_diff(created_ns) < RECENT_NS
 }
 
 /// Whether the consumer must run without a client request: it pushes, or has an inactivity threshold, a pause, pending acks or a
@@ -211,7 +226,8 @@ pub(super) fn restore_consumer(
     if consumer.owners.is_some() {
         consumer.priorities = Priorities::for_stream(events, &stream_state.config);
     }
-    restore_pending(&mut consumer, state, now_ns, wall_ns);
+    let lead_ns = view.last_timestamp_ns().saturating_sub(wall_ns);
+    restore_pending(&mut consumer, state, (now_ns, wall_ns), lead_ns);
     if consumer.owners.is_some() && consumer.priorities.is_none() && has_skipped_messages(view, &consumer)? {
         consumer.priorities = Some(Box::default());
     }
@@ -284,8 +300,13 @@ fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now_ns: u64) ->
     })
 }
 
-/// Restores unacknowledged deliveries with their remaining ack wait.
-fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, wall_ns: u64) {
+/// Restores unacknowledged deliveries with their remaining ack wait. The group's time is `lead_ns` ahead until it is rewound.
+fn restore_pending(
+    consumer: &mut Consumer,
+    state: &ConsumerState,
+    (now_ns, wall_ns): (u64, u64),
+    lead_ns: u64,
+) {
     if let Some(owners) = &mut consumer.owners {
         consumer.pending.keep_order();
         owners.await_claims(now_ns);
@@ -293,7 +314,11 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, 
     for pending in state.pending.values() {
         // A message that was requeued unseen has count 0, but may have been delivered since.
         let count = u64::from(pending.delivery_count).max(1);
-        let end_ns = pending.delivered_ns.saturating_add(consumer.ack_wait_ns(count));
+        let rewound_ns = pending.delivered_ns.saturating_sub(lead_ns).max(wall_ns);
+        let end_ns = pending
+            .delivered_ns
+            .min(rewound_ns)
+            .saturating_add(consumer.ack_wait_ns(count));
         let left_ns = end_ns.saturating_sub(wall_ns);
         consumer.pending.record_delivery(
             pending.stream_seq,
@@ -318,7 +343,9 @@ fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<
         .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
     let wants_last = has_earlier && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
     let replays = consumer.config.replay_policy == ReplayPolicy::Original;
-    if !wants_last && !replays {
+    // If the consumer was created at a time that has been rewound, it is unknown which messages predate it.
+    let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
+    if is_rewound || (!wants_last && !replays) {
         return Ok(());
     }
     let next_seq = consumer.delivered.stream + 1;

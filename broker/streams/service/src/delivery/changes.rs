@@ -36,6 +36,7 @@ struct StreamStatus {
     is_resident: bool,
     first_seq: u64,
     last_seq: u64,
+    last_ns: u64,
     /// Whether it holds messages that the `max_age` timer must expire.
     has_aging_messages: bool,
     /// Whether expired messages remain that the last `Expire` did not remove.
@@ -53,6 +54,7 @@ impl StreamStatus {
             is_resident: stream.is_resident(),
             first_seq: stream.first_seq,
             last_seq: stream.last_seq,
+            last_ns: stream.last_ns,
             has_aging_messages: stream.config.max_age_ns > 0
                 && stream.msgs > 0
                 && !stream.config.has_message_deadlines(),
@@ -96,6 +98,7 @@ impl ConsumerEngine {
         if !status.is_resident {
             return self.on_stream_unavailable(id);
         }
+        self.time.record_stream(status.last_ns);
         if change.configured {
             self.on_stream_available(id);
         }
@@ -339,6 +342,7 @@ impl ConsumerEngine {
             return;
         };
         let due_ns = first_ns.saturating_add(max_age_ns);
+        let wall_ns = crate::trusted_time::for_deadline(wall_ns, due_ns);
         let delay_ns = if due_ns <= wall_ns {
             let before_ns = wall_ns - max_age_ns + 1;
             // The outcome is not awaited: success shows up as a stream change.

@@ -126,6 +126,11 @@ impl DeadLetterState {
         self.head_ttl.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
     }
 
+    /// Has the first ready message checked at this monotonic time, if it has a TTL.
+    pub(super) fn check_head_at(&mut self, at_ns: u64) {
+        self.head_expiry_ns = self.head_expiry_ns.and(Some(at_ns));
+    }
+
     /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
     pub(super) fn next_timer_ns(&self) -> Option<u64> {
         let has_unsent = !self.is_sending && !self.awaiting_dead_letter.is_empty();
@@ -228,6 +233,11 @@ impl Excess {
     }
 }
 
+fn has_outlived(stored_ns: u64, life_ns: u64, wall_ns: u64) -> bool {
+    let now_ns = crate::trusted_time::for_deadline(wall_ns, stored_ns.saturating_add(life_ns));
+    now_ns.saturating_sub(stored_ns) >= life_ns
+}
+
 /// Discards expired and excess messages from the head of the queue.
 pub(super) fn scan_head(
     view: &mut View,
@@ -269,11 +279,12 @@ pub(super) fn scan_head(
             _ => return Ok(HeadScan::UnknownTtl(pick)),
         };
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
-        let is_expired = ttl_ns
-            .is_some_and(|ttl_ns| wall_ns.saturating_sub(position.timestamp_ns) >= ttl_ns.max(grace_ns));
+        let is_expired =
+            ttl_ns.is_some_and(|ttl_ns| has_outlived(position.timestamp_ns, ttl_ns.max(grace_ns), wall_ns));
         if !is_expired && !excess.is_nonzero() {
             dead.head_expiry_ns = ttl_ns.map(|ttl_ns| {
                 let expiry_ns = position.timestamp_ns.saturating_add(ttl_ns);
+                let wall_ns = crate::trusted_time::for_deadline(wall_ns, expiry_ns);
                 now_ns + expiry_ns.checked_sub(wall_ns).unwrap_or(EXPIRY_SLACK_NS).max(1)
             });
             return Ok(HeadScan::Alive);
@@ -341,7 +352,11 @@ impl Consumer {
     /// Whether the message has outlived `ttl_ns` and its grace period.
     pub(super) fn is_expired(&self, pick: &Pick, ttl_ns: Option<u64>, wall_ns: u64) -> bool {
         ttl_ns.is_some_and(|ttl_ns| {
-            wall_ns.saturating_sub(pick.position.timestamp_ns) >= ttl_ns.max(self.grace_ns(pick, wall_ns))
+            has_outlived(
+                pick.position.timestamp_ns,
+                ttl_ns.max(self.grace_ns(pick, wall_ns)),
+                wall_ns,
+            )
         })
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Planner {
     pub(super) events: Arc<dyn StreamEvents>,
     pub(super) stream: StreamRef,
     pub(super) config: Arc<StreamConfig>,
+    /// Deadlines up to this time are due.
+    pub(super) due_by_ns: u64,
     pub(super) now_ns: u64,
     /// The log entry that was read last.
     pub(super) entry: Option<(u64, Bytes)>,
@@ -63,7 +65,7 @@ impl Planner {
     pub(super) fn plan(mut self) -> Result<(Proposal, Proposal), StorageError> {
         let due = self
             .machine
-            .lookup(|view| view.due(self.stream.id(), self.now_ns))?;
+            .lookup(|view| view.due(self.stream.id(), self.due_by_ns))?;
         Ok((self.plan_expiry(&due)?, self.plan_firings(&due)))
     }
 
@@ -134,10 +136,31 @@ impl Planner {
                 break;
             }
         }
+        for &(due_ns, seq) in &due.suspect_schedules {
+            // An interval starts at the nearest second.
+            let is_late =
+                |next_ns: &u64| due_ns != timed::NEVER && due_ns.saturating_sub(*next_ns) > SECOND_NS;
+            if let Some(next_ns) = self.next_repetition(seq).filter(is_late) {
+                let action = TimedAction::Fire {
+                    due_ns,
+                    next_ns,
+                    rolls_up: false,
+                };
+                self.push(&mut proposal, seq, action, None);
+            }
+        }
         if let Some((seq, error)) = failure {
             tracing::warn!(account = ?self.stream.account(), stream = ?self.stream.name(), seq, %error, "message schedule is postponed");
         }
         proposal
+    }
+
+    /// When a repeating schedule would fire if it started now.
+    fn next_repetition(&mut self, seq: u64) -> Option<u64> {
+        let id = self.stream.id();
+        let loaded = self.load(|view| view.position(id, seq)).ok()??;
+        let pattern = Pattern::from_headers(loaded.native()?.headers).ok()??;
+        Some(pattern.next_repetition(self.now_ns, self.now_ns)?.0)
     }
 
     fn fire(&mut self, proposal: &mut Proposal, seq: u64, due_ns: u64) -> Result<(), Error> {

@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::messages::LOOKUP_ATTEMPTS;
 use super::watermarks::HighWatermark;
+use crate::command::SourceSeq;
 use crate::error::Error;
 use crate::machine::{RecordSpan, View};
 use crate::replica_manager::replica::ReadEntry;
@@ -147,6 +148,26 @@ impl Streams {
         let (record, replica) = self.locate_complete(account, stream)?;
         replica
             .lookup(|view| view.seq_at_time(record.id, at_ns).map_err(from_storage))
+            .await
+    }
+
+    /// Returns the first sequence that may be newer than the message at `position`. It is lower than that message's if the
+    /// stream was repaired or recreated since.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub async fn seq_newer_than(
+        &self,
+        account: &str,
+        stream: &str,
+        position: SourceSeq,
+    ) -> Result<u64, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        replica
+            .lookup(|view| {
+                view.first_seq_newer_than(record.id, position)
+                    .map_err(from_storage)
+            })
             .await
     }
 

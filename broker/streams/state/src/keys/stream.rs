@@ -34,6 +34,18 @@ pub(crate) struct StateRow {
     pub(crate) msg_ids: VecDeque<(u64, u64)>,
     /// The newest runs of the sequence-to-log-position index, which have not been written to a block yet.
     pub(crate) tail: Vec<Run>,
+    /// Oldest first. They end the row, and exist only from format version 6.
+    pub(crate) corrections: Vec<Correction>,
+}
+
+/// Replaces the timestamps of the messages in `first_seq..=last_seq`, which a wrong clock gave them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Correction {
+    /// The log entry that made the correction.
+    pub(crate) index: u64,
+    pub(crate) first_seq: u64,
+    pub(crate) last_seq: u64,
+    pub(crate) timestamp_ns: u64,
 }
 
 pub fn key(group: u32, stream: StreamId) -> Vec<u8> {
@@ -90,6 +102,12 @@ impl StateRow {
             out.put_varint(*count);
         }
         run::encode_into(&mut out, &self.tail);
+        for correction in &self.corrections {
+            out.put_varint(correction.index);
+            out.put_varint(correction.first_seq);
+            out.put_varint(correction.last_seq);
+            out.put_varint(correction.timestamp_ns);
+        }
         out
     }
 
@@ -114,6 +132,18 @@ impl StateRow {
                     .collect::<Result<_, InvalidRow>>()?
             },
             tail: run::decode_from(&mut reader)?,
+            corrections: {
+                let mut corrections = Vec::new();
+                while !reader.is_empty() {
+                    corrections.push(Correction {
+                        index: reader.varint()?,
+                        first_seq: reader.varint()?,
+                        last_seq: reader.varint()?,
+                        timestamp_ns: reader.varint()?,
+                    });
+                }
+                corrections
+            },
         })
     }
 }
@@ -127,7 +157,7 @@ mod tests {
         #[test]
         fn states_round_trip(
             numbers: [u64; 6], sole: Option<Vec<u8>>, last_msg_id: Vec<u8>, msg_ids: Vec<(u64, u64)>,
-            tail in run::tests::runs(),
+            corrections: Vec<[u64; 4]>, tail in run::tests::runs(),
         ) {
             let [msgs, bytes, first_seq, last_seq, last_ns, num_subjects] = numbers;
             let row = StateRow {
@@ -136,6 +166,10 @@ mod tests {
                 last_msg_id: last_msg_id.into(),
                 msg_ids: msg_ids.into(),
                 tail,
+                corrections: corrections
+                    .into_iter()
+                    .map(|[index, first_seq, last_seq, timestamp_ns]| Correction { index, first_seq, last_seq, timestamp_ns })
+                    .collect(),
             };
             prop_assert_eq!(StateRow::decode(&row.encode()), Ok(row));
         }

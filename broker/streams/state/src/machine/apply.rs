@@ -9,7 +9,7 @@ use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, Decoded, Outcome, Publish, StreamId};
-use crate::config::{Retention, Storage, StreamConfig};
+use crate::config::{Storage, StreamConfig};
 use crate::error::Error;
 use crate::matching::Filters;
 
@@ -47,7 +47,8 @@ impl View {
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         // Keep time monotonic within the group, even across leaders.
-        self.last_ns = self.last_ns.max(entry.timestamp_ns());
+        self.pass_time(index, entry.timestamp_ns())?;
+        self.cx.jobs.begin_entry(entry.is_stepped());
         self.prefetch(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
         while outcomes.len() < entry.count() {
@@ -85,7 +86,7 @@ impl View {
                 Decoded::Timed(stream, timed) => self
                     .resident(stream)
                     .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, slot, &timed))?,
-                Decoded::Other(command) => self.command(*command)?,
+                Decoded::Other(command) => self.command(index, *command)?,
             };
             outcomes.push(outcome);
         }
@@ -108,7 +109,7 @@ impl View {
         }
     }
 
-    fn command(&mut self, command: Command) -> Result<Outcome, StorageError> {
+    fn command(&mut self, index: u64, command: Command) -> Result<Outcome, StorageError> {
         let now_ns = self.last_ns;
         match command {
             Command::CreateStream {
@@ -116,11 +117,15 @@ impl View {
                 account,
                 config,
             } => {
+                self.cx.finish_reclaim(stream)?;
                 self.create_stream(stream, &account, config);
                 Ok(NOTHING_REMOVED)
             }
             Command::UpdateStream { stream, config } => self.update_stream(stream, config),
             Command::DeleteStream { stream } => self.delete_stream(stream),
+            Command::AdvanceJobs { stream } => self.advance_jobs(stream),
+            Command::CheckJobs { stream } => Ok(self.check_jobs(stream)),
+            Command::SetTime(change) => self.set_time(index, change).map(|()| NOTHING_REMOVED),
             Command::Purge {
                 stream,
                 filter,
@@ -216,13 +221,8 @@ impl View {
             Err(refused) => return Ok(refused),
         };
         let before = stream.msgs;
-        let becomes_interest =
-            stream.config.retention == Retention::Limits && config.retention == Retention::Interest;
-        let is_narrower = config.max_msgs_per_subject > 0
-            && (stream.config.max_msgs_per_subject <= 0
-                || config.max_msgs_per_subject < stream.config.max_msgs_per_subject);
         let old = std::mem::replace(&mut stream.config, config.into());
-        if !stream.enforce_limits(cx)?.is_complete {
+        if !cx.jobs.is_stepped && !stream.enforce_limits(cx)?.is_complete {
             // The limits are enforced over several commands. The new configuration takes effect only with the last of them.
             stream.config = old;
             return Ok(Outcome::Partial {
@@ -236,12 +236,7 @@ impl View {
         if old.republish.is_some() && stream.config.republish.is_none() {
             stream.clear_outbox(cx);
         }
-        if is_narrower {
-            stream.enforce_subject_limits(cx)?;
-        }
-        if becomes_interest {
-            stream.remove_unwanted(cx, stream.first_seq)?;
-        }
+        stream.enforce_update(cx, &old)?;
         Ok(Outcome::Done {
             removed: before - stream.msgs,
         })

@@ -22,6 +22,9 @@ pub(super) struct Cursors {
     /// The first message to which `max_age` applies, and its timestamp.
     aging_seq: u64,
     pub(super) aging_ns: u64,
+    /// The next block of each [`Index`] that [`DueWork::suspect_schedules`] reports, and whether any remain.
+    suspect_blocks: [u64; 3],
+    has_suspects: bool,
 }
 
 /// A limited batch of a stream's due work.
@@ -34,6 +37,9 @@ pub struct DueWork {
     pub has_more_expired: bool,
     /// Deadline and sequence of each due schedule, in ascending order.
     pub schedules: Vec<(u64, u64)>,
+    /// Deadline and sequence of schedules that a clock that was ahead may have set. After a rewind, each is reported once to each
+    /// leader.
+    pub suspect_schedules: Vec<(u64, u64)>,
 }
 
 fn decode(rows: &Rows, row: &[u8]) -> Result<Block, StorageError> {
@@ -150,7 +156,11 @@ impl StreamState {
         {
             return None;
         }
-        let Some(cursors) = &self.deadline_cursors else {
+        let Some(cursors) = self
+            .deadline_cursors
+            .as_ref()
+            .filter(|cursors| !cursors.has_suspects)
+        else {
             return Some(0);
         };
         let aged_ns = (config.max_age_ns > 0)
@@ -189,6 +199,27 @@ impl StreamState {
         Ok(due)
     }
 
+    /// The next batch of schedules that have not been reported as suspects.
+    fn next_suspects(&mut self, rows: &Rows) -> Result<Vec<(u64, u64)>, StorageError> {
+        let mut suspects = Vec::new();
+        let mut blocks = self.cursors().suspect_blocks;
+        for index in [Index::FirstFiring, Index::NextFiring] {
+            let next = &mut blocks[index as usize];
+            let [from, to] = [*next, u64::MAX].map(|number| index.block_key(rows.group(), self.id, number));
+            rows.scan(&from, &to, |key, row| {
+                if suspects.len() as u64 >= MAX_MESSAGES_PER_COMMAND {
+                    return Ok(ControlFlow::Break(()));
+                }
+                let number = deadline::block_of(key);
+                suspects.extend(decode(rows, row)?.entries(number));
+                *next = number + 1;
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        self.cursors().suspect_blocks = blocks;
+        Ok(suspects)
+    }
+
     /// Messages that have reached `max_age`, except those that never expire, and whether there may be more.
     fn messages_past_max_age(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
         let mut aged = Vec::new();
@@ -222,6 +253,7 @@ impl View {
     }
 
     pub fn due(&mut self, id: StreamId, now_ns: u64) -> Result<DueWork, StorageError> {
+        let is_rewound = !self.rewinds.is_empty();
         let Some((stream, cx)) = self
             .stream_and_context(id)
             .filter(|(stream, _)| stream.next_deadline_ns().is_some())
@@ -258,6 +290,10 @@ impl View {
             due.schedules.extend(stream.due_in(&cx.rows, index, now_ns)?);
         }
         due.schedules.sort_unstable();
+        if is_rewound && stream.config.allow_msg_schedules {
+            due.suspect_schedules = stream.next_suspects(&cx.rows)?;
+        }
+        stream.cursors().has_suspects = due.suspect_schedules.len() as u64 >= MAX_MESSAGES_PER_COMMAND;
         Ok(due)
     }
 }

@@ -204,7 +204,7 @@ impl StreamState {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(last)
+        Ok(last.map(|last| self.runs.corrected(last)))
     }
 
     /// Scans the messages in `from..=end` for up to `limit` matches. `scanned_to` tracks the progress, even if an error ends the
@@ -350,14 +350,21 @@ impl MatchBuffer {
 fn choose_plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<RefillPlan, StorageError> {
     let mut subjects = 0_u64;
     let mut matching = 0_u64;
+    let prefers_scan = |subjects: u64, matching: u64| {
+        let scanning = (MATCHES_PER_REFILL as u64).saturating_mul(stream.msgs) / matching.max(1);
+        scanning <= subjects.saturating_mul(SUBJECT_COST)
+    };
     stream.subjects.scan(&cx.rows, stream.id, filters, |_, row| {
         subjects += 1;
         matching += row.count;
-        Ok(ControlFlow::Continue(()))
+        // Further subjects would only make merging more expensive, and scanning cheaper.
+        Ok(if prefers_scan(subjects, matching) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
     })?;
-    let merging = subjects.saturating_mul(SUBJECT_COST);
-    let scanning = (MATCHES_PER_REFILL as u64).saturating_mul(stream.msgs) / matching.max(1);
-    Ok(if scanning <= merging {
+    Ok(if prefers_scan(subjects, matching) {
         RefillPlan::Scan
     } else {
         RefillPlan::Merge

@@ -206,7 +206,10 @@ impl OutgoingMove {
                     && seen.seq >= mark.seq
                 {
                     bytes += id.len() + ID_OVERHEAD_BYTES;
-                    found.push((bucket, (Box::from(id), seen.seq, seen.timestamp_ns)));
+                    let timestamp_ns = view.stream(self.stream).map_or(seen.timestamp_ns, |stream| {
+                        stream.runs.timestamp_ns(seen.seq, seen.timestamp_ns)
+                    });
+                    found.push((bucket, (Box::from(id), seen.seq, timestamp_ns)));
                 }
                 Ok(ControlFlow::Continue(()))
             },
@@ -336,7 +339,7 @@ impl View {
         MsgIdWatermark {
             bucket: state
                 .and_then(|state| state.msg_ids.buckets.back())
-                .map_or(0, |(bucket, _)| *bucket),
+                .map_or(0, |(bucket, _)| self.last_ns.min(*bucket)),
             seq: state.map_or(0, |state| state.last_seq + 1),
         }
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use mainstem_storage::StorageError;
 
 use super::rows::Rows;
+use super::runs::Runs;
 use crate::command::StreamId;
 use crate::keys::msg_id::{self, MsgIdRow};
 
@@ -14,7 +15,8 @@ const BUCKETS_PER_WINDOW: u64 = 4;
 /// Maximum IDs per stream. Beyond it, the oldest bucket is dropped early.
 const MAX_MSG_IDS: u64 = if cfg!(test) { 40_000 } else { 4_000_000 };
 
-/// A stream's ID buckets, oldest first: each has the time of its first ID and its ID count.
+/// A stream's ID buckets, oldest first: each has the time of its first ID and its ID count. The times ascend, except across a
+/// rewind of the group's time.
 #[derive(Debug, Default)]
 pub(crate) struct MsgIds {
     pub(super) buckets: VecDeque<(u64, u64)>,
@@ -24,7 +26,7 @@ impl MsgIds {
     /// Sequence of the message that was stored with this ID within the window, if any.
     pub(crate) fn get(
         &self,
-        rows: &Rows,
+        (rows, runs): (&Rows, &Runs),
         stream: StreamId,
         id: &[u8],
         window_ns: u64,
@@ -34,7 +36,8 @@ impl MsgIds {
             let key = msg_id::key(rows.group(), stream, *bucket, id);
             if let Some(value) = rows.get(&key)? {
                 let seen = MsgIdRow::decode(&value).map_err(|error| rows.damaged("message ID", error))?;
-                let is_young = now_ns.saturating_sub(seen.timestamp_ns) < window_ns;
+                let stored_ns = runs.timestamp_ns(seen.seq, seen.timestamp_ns);
+                let is_young = now_ns.saturating_sub(stored_ns) < window_ns;
                 return Ok(is_young.then_some(seen.seq));
             }
         }
@@ -55,7 +58,7 @@ impl MsgIds {
             // A full bucket is closed early, or all IDs would be dropped together. IDs with the same timestamp stay in one
             // bucket.
             Some((first_ns, count))
-                if now_ns - *first_ns < window_ns / BUCKETS_PER_WINDOW
+                if now_ns.wrapping_sub(*first_ns) < window_ns / BUCKETS_PER_WINDOW
                     && (*count < MAX_MSG_IDS / BUCKETS_PER_WINDOW || now_ns == *first_ns) =>
             {
                 *count += 1;
@@ -96,11 +99,12 @@ impl MsgIds {
     fn expire(&mut self, rows: &mut Rows, stream: StreamId, before_ns: u64) {
         let mut total: u64 = self.buckets.iter().map(|(_, count)| count).sum();
         while let Some((bucket, count)) = self.buckets.front().copied() {
-            // All IDs of a bucket are older than the start of the next.
+            // All IDs of a bucket are older than the start of any later one.
             let is_old = self
                 .buckets
-                .get(1)
-                .is_some_and(|(next_ns, _)| *next_ns <= before_ns);
+                .iter()
+                .skip(1)
+                .any(|(later_ns, _)| *later_ns <= before_ns);
             if !is_old && total < MAX_MSG_IDS {
                 break;
             }

@@ -24,10 +24,10 @@ impl View {
         let group_id = cx.rows.group();
         let read_time =
             |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("last timestamp", error));
-        let last_ns = cx
+        let (last_ns, rewinds) = cx
             .rows
             .get(&group::key(group_id))?
-            .map_or(Ok(0), |value| read_time(&value))?;
+            .map_or(Ok((0, Vec::new())), |value| read_time(&value))?;
         let mut streams = Streams::default();
         cx.rows
             .scan_prefix(&kind_prefix(group_id, Kind::Stream), |key, value| {
@@ -51,6 +51,7 @@ impl View {
             streams,
             cx,
             last_ns,
+            rewinds,
             broken: None,
             matcher: Matcher::default(),
             commands_since_sweep: 0,
@@ -76,7 +77,7 @@ impl View {
         for stream in self.streams.values() {
             stream.save(batch, group);
         }
-        batch.put(group::key(group), group::encode(self.last_ns));
+        batch.put(group::key(group), group::encode(self.last_ns, &self.rewinds));
         Ok(())
     }
 
@@ -119,7 +120,10 @@ impl View {
     /// Deletes all rows of a deleted stream.
     pub(super) fn delete_rows(&mut self, id: StreamId) {
         let group_id = self.cx.rows.group();
-        for kind in keys::STREAM_KINDS {
+        self.cx.jobs.forget(id);
+        // Removing the messages has deleted their positions, or left them to the steps that release their log space.
+        let is_position = |kind: &Kind| matches!(kind, Kind::Runs | Kind::Deleted);
+        for kind in keys::STREAM_KINDS.into_iter().filter(|kind| !is_position(kind)) {
             self.cx
                 .rows
                 .delete_prefix(&keys::stream_prefix(group_id, kind, id));

@@ -9,6 +9,7 @@ use super::Position;
 use super::rows::{Row, Rows};
 use crate::command::StreamId;
 use crate::keys::run::{self, Run};
+use crate::keys::stream::Correction;
 use crate::keys::{Kind, stream_prefix};
 
 /// Maximum decoded blocks cached per stream.
@@ -20,6 +21,8 @@ type Block = Arc<Vec<Run>>;
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
     pub(super) tail: Vec<Run>,
+    /// Timestamps that replace the stored ones, oldest first. Empty unless a clock was wrong.
+    pub(super) corrections: Vec<Correction>,
     /// Recently used blocks, most recent last.
     cached: Vec<Block>,
     /// The block with the stream's first message, if loaded.
@@ -59,10 +62,28 @@ fn decode(rows: &Rows, row: Option<Row>) -> Result<Option<Block>, StorageError> 
 }
 
 impl Runs {
-    pub(crate) fn new(tail: Vec<Run>) -> Self {
+    pub(crate) fn new(tail: Vec<Run>, corrections: Vec<Correction>) -> Self {
         Self {
             tail,
+            corrections,
             ..Self::default()
+        }
+    }
+
+    /// The timestamp of a message that was stored with `stored_ns`.
+    #[inline]
+    pub(super) fn timestamp_ns(&self, seq: u64, stored_ns: u64) -> u64 {
+        self.corrections
+            .iter()
+            .rfind(|correction| (correction.first_seq..=correction.last_seq).contains(&seq))
+            .map_or(stored_ns, |correction| correction.timestamp_ns)
+    }
+
+    #[inline]
+    pub(super) fn corrected(&self, position: Position) -> Position {
+        Position {
+            timestamp_ns: self.timestamp_ns(position.seq, position.timestamp_ns),
+            ..position
         }
     }
 
@@ -108,14 +129,27 @@ impl Runs {
         seq: u64,
     ) -> Result<Option<Position>, StorageError> {
         if let Some(run) = self.in_tail(seq) {
-            return Ok(run.map(|run| Position::in_run(run, seq)));
+            return Ok(run.map(|run| self.corrected(Position::in_run(run, seq))));
         }
         let block = self.block_of(rows, stream, seq)?;
-        Ok(block.and_then(|block| find(&block, seq).map(|run| Position::in_run(run, seq))))
+        Ok(block.and_then(|block| find(&block, seq).map(|run| self.corrected(Position::in_run(run, seq)))))
     }
 
     /// The run that contains `seq`, or else the next one. Its messages may have been removed.
     pub(crate) fn run_from(
+        &mut self,
+        rows: &Rows,
+        stream: StreamId,
+        seq: u64,
+    ) -> Result<Option<Run>, StorageError> {
+        let run = self.stored_run_from(rows, stream, seq)?;
+        Ok(run.map(|run| Run {
+            timestamp_ns: self.timestamp_ns(run.last_seq(), run.timestamp_ns),
+            ..run
+        }))
+    }
+
+    fn stored_run_from(
         &mut self,
         rows: &Rows,
         stream: StreamId,

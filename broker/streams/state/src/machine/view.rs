@@ -14,6 +14,7 @@ use super::stream::StreamState;
 use super::usage::UsageDelta;
 use super::{Position, Streams, postings};
 use crate::command::{ConsumerId, StreamId};
+use crate::keys::group::Rewind;
 use crate::keys::subject::SubjectRow;
 use crate::matching::Filters;
 
@@ -26,6 +27,8 @@ pub struct View {
     pub(super) cx: Context,
     /// Timestamp of the last entry.
     pub(super) last_ns: u64,
+    /// The rewinds that can still be undone, oldest first.
+    pub(super) rewinds: Vec<Rewind>,
     /// The error that stopped the state machine, if any.
     pub(super) broken: Option<StorageError>,
     pub(super) matcher: Matcher,
@@ -58,7 +61,7 @@ impl View {
         }
     }
 
-    /// Timestamp of the last entry, in nanoseconds since the Unix epoch. No later entry is applied with an earlier one.
+    /// Timestamp of the last entry, in nanoseconds since the Unix epoch. Only a rewind lowers it.
     pub fn last_timestamp_ns(&self) -> u64 {
         self.last_ns
     }
@@ -212,7 +215,7 @@ impl View {
             return Ok(None);
         };
         let row = stream.subjects.get(&self.cx.rows, id, subject)?;
-        Ok(row.map(|row| row.last))
+        Ok(row.map(|row| stream.runs.corrected(row.last)))
     }
 
     /// The last message that matches.
@@ -405,15 +408,7 @@ impl View {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(1);
         };
-        let mut low = stream.first_seq;
-        let mut high = stream.last_seq + 1;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match stream.runs.run_from(&cx.rows, id, middle)? {
-                Some(run) if run.timestamp_ns < at_ns => low = run.last_seq() + 1,
-                _ => high = middle,
-            }
-        }
+        let low = stream.first_stamped_from(&cx.rows, at_ns)?;
         let end = stream.last_seq + 1;
         Ok(stream.next_live(&cx.rows, low)?.unwrap_or(end))
     }
@@ -486,6 +481,9 @@ impl LastPerSubject {
 
     fn positions(self, rows: &Rows, stream: &mut StreamState) -> Result<Vec<Position>, StorageError> {
         let mut last = self.last;
+        for position in &mut last {
+            *position = stream.runs.corrected(*position);
+        }
         for seq in self.earlier {
             last.extend(stream.runs.position(rows, stream.id, seq)?);
         }

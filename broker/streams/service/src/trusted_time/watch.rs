@@ -1,0 +1,256 @@
+//! The task that reads this node's clocks and its peers', and publishes the judge's decisions.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_rpc::clock::{Request, Response};
+use parking_lot::Mutex;
+
+use super::judge::{Judge, MAX_SKEW_NS, PERSIST_NS, STEP_NS, Vote};
+use super::{
+    CHANGES, Change, DOUBT, DOUBTED_NS, IS_WATCHED, LAST_CHANGE, OFFSET_NS, PEER_SKEW_NS, STARTED_NS, STEPS,
+    STORED_NS, now_ns, steady_ns, suspect_gap_ns, system_ns,
+};
+use crate::Streams;
+use crate::machine::MAX_LEAD_NS;
+
+/// Interval between rounds while a clock is in doubt.
+const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between rounds in a cluster otherwise, since clocks also drift apart without a step.
+const PEER_INTERVAL: Duration = Duration::from_secs(10);
+/// A slower response says too little about the peer's clock.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The format version from which nodes respond to the call.
+const CALL_FORMAT: u32 = 6;
+
+struct Watch {
+    judge: Mutex<Judge>,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        IS_WATCHED.store(false, Ordering::Release);
+        STARTED_NS.store(0, Ordering::Relaxed);
+        PEER_SKEW_NS.store(0, Ordering::Relaxed);
+    }
+}
+
+impl Streams {
+    /// Starts guarding the trusted time, if the options say so. Peers are asked once before this returns, so that a node that
+    /// starts with a wrong clock never leads with it.
+    pub(crate) async fn watch_clock(self: &Arc<Self>) {
+        if !self.options.watches_clock {
+            return;
+        }
+        let (steady_ns, offset_ns) = read_system_clock();
+        OFFSET_NS.store(offset_ns, Ordering::Release);
+        STORED_NS.store(0, Ordering::Relaxed);
+        STARTED_NS.store(steady_ns.saturating_add_signed(offset_ns), Ordering::Relaxed);
+        IS_WATCHED.store(true, Ordering::Release);
+        let watch = Arc::new(Watch {
+            judge: Mutex::new(Judge::new(steady_ns, offset_ns)),
+        });
+        self.serve_call(&watch, |watch, _: Request| {
+            std::future::ready(Some(watch.respond()))
+        });
+        let mut pause = watch.round(self).await;
+        let streams = Arc::downgrade(self);
+        let mut stopping = self.stopping.subscribe();
+        tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = DOUBT.notified() => {}
+                    () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                    _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
+                }
+                let Some(streams) = streams.upgrade() else { return };
+                pause = watch.round(&streams).await;
+            }
+            // What the node still writes while it stops must not follow a wrong clock.
+            while stopping.changed().await.is_ok() {}
+        });
+    }
+}
+
+impl Watch {
+    fn respond(&self) -> Response {
+        let own = self.judge.lock().own;
+        Response {
+            settled_ns: steady_ns().saturating_add_signed(own.offset_ns),
+            trusted_ns: now_ns(),
+            is_starting: own.is_starting,
+        }
+    }
+
+    /// Compares the clocks once. Returns the pause before the next round, or `None` if only a step calls for one.
+    async fn round(&self, streams: &Streams) -> Option<Duration> {
+        let (peers, members) = ask_peers(streams).await;
+        let votes: Vec<Vote> = peers.iter().map(|(vote, _)| *vote).collect();
+        let (steady_ns, system_ns) = read_system_clock();
+        let gap_ns = suspect_gap_ns(STARTED_NS.load(Ordering::Relaxed));
+        let mut judge = self.judge.lock();
+        let before_ns = judge.trusted_ns;
+        let step_ns = judge.observe(steady_ns, system_ns, gap_ns > 0);
+        judge.decide(&votes, members);
+        let trusted_ns = judge.trusted_ns;
+        let is_starting = judge.own.is_starting;
+        drop(judge);
+
+        let skew_ns = system_ns.saturating_sub(trusted_ns);
+        let is_doubted = skew_ns.unsigned_abs() > STEP_NS;
+        if let Some(step_ns) = step_ns {
+            STEPS.fetch_add(1, Ordering::Relaxed);
+            log_step(step_ns, skew_ns);
+        }
+        let jump_ns = trusted_ns.saturating_sub(before_ns);
+        let has_jumped = jump_ns.unsigned_abs() > STEP_NS;
+        let ends_doubt = !is_starting && gap_ns > 0;
+        let [from_ns, to_ns] = [before_ns, trusted_ns].map(|ns| steady_ns.saturating_add_signed(ns));
+        if has_jumped || ends_doubt {
+            // Leaders must learn of the change before they can read the new time.
+            *LAST_CHANGE.lock() = Change {
+                to_ns,
+                late_ns: late_range(from_ns, to_ns),
+            };
+            CHANGES.fetch_add(1, Ordering::Release);
+        }
+        if !is_starting {
+            STARTED_NS.store(0, Ordering::Relaxed);
+        } else if has_jumped {
+            STARTED_NS.store(to_ns, Ordering::Relaxed);
+        }
+        OFFSET_NS.store(trusted_ns, Ordering::Release);
+        if has_jumped || !is_doubted {
+            DOUBTED_NS.store(if is_doubted { to_ns } else { 0 }, Ordering::Relaxed);
+        }
+        if has_jumped {
+            log_jump(jump_ns, skew_ns);
+        } else if ends_doubt {
+            tracing::info!(
+                gap_s = gap_ns / 1_000_000_000,
+                "accepting the clock, which is far ahead of the store's last entry: what expired in between is removed now"
+            );
+        }
+        if has_jumped || ends_doubt {
+            for replica in streams.replicas.all() {
+                replica.inbox.wake();
+            }
+        }
+        record_peer_skew(
+            peers
+                .iter()
+                .map(|(_, peer_ns)| peer_ns.saturating_sub(trusted_ns)),
+        );
+
+        if is_doubted || (is_starting && streams.peers.is_some()) {
+            Some(DOUBT_INTERVAL)
+        } else if is_starting {
+            Some(Duration::from_nanos(
+                self.judge.lock().start_remaining_ns(steady_ns),
+            ))
+        } else {
+            streams.peers.is_some().then_some(PEER_INTERVAL)
+        }
+    }
+}
+
+/// The timestamps that were issued while a jump forward was in doubt, such as after the machine was suspended. Their messages
+/// would otherwise age by the whole jump.
+fn late_range(from_ns: u64, to_ns: u64) -> Option<(u64, u64)> {
+    let doubted_ns = DOUBTED_NS.load(Ordering::Relaxed);
+    let first_ns = doubted_ns.max(from_ns.saturating_sub(2 * PERSIST_NS));
+    (doubted_ns > 0 && to_ns > from_ns.saturating_add(MAX_LEAD_NS))
+        .then_some((first_ns, from_ns + MAX_SKEW_NS))
+}
+
+/// The monotonic time, and the system clock's offset from it.
+fn read_system_clock() -> (u64, i64) {
+    loop {
+        let before_ns = steady_ns();
+        let system_ns = system_ns();
+        // A pause of the process between the readings would look like a step.
+        if steady_ns() - before_ns < STEP_NS / 10 {
+            return (before_ns, system_ns.wrapping_sub(before_ns) as i64);
+        }
+    }
+}
+
+/// Returns the vote and the trusted time of each peer that responds, and the number of members that could vote.
+async fn ask_peers(streams: &Streams) -> (Vec<(Vote, i64)>, usize) {
+    let Some(peers) = &streams.peers else {
+        return (Vec::new(), 1);
+    };
+    let mut others: Vec<u64> = streams
+        .meta
+        .with_members(|members| members.nodes().map(|node| node.id).collect());
+    let is_older = |node: u64| peers.is_connected(node) && streams.format_version_of(node) < CALL_FORMAT;
+    others.retain(|node| *node != peers.node_id() && !is_older(*node));
+    let members = others.len() + 1;
+    others.retain(|node| peers.is_connected(*node));
+    let responses = join_all(others.into_iter().map(|node| ask(streams, node))).await;
+    (responses.into_iter().flatten().collect(), members)
+}
+
+async fn ask(streams: &Streams, node: u64) -> Option<(Vote, i64)> {
+    let sent_ns = steady_ns();
+    let request = Request {};
+    let call = streams.call_if_upgraded(node, &request);
+    let response = tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?;
+    // The timeout does not fire if this process was paused.
+    let round_trip_ns =
+        Some(steady_ns() - sent_ns).filter(|ns| u128::from(*ns) <= PEER_TIMEOUT.as_nanos())?;
+    let offset = |time_ns: u64| time_ns.wrapping_sub(sent_ns + round_trip_ns / 2) as i64;
+    let vote = Vote {
+        offset_ns: offset(response.settled_ns),
+        is_starting: response.is_starting,
+    };
+    Some((vote, offset(response.trusted_ns)))
+}
+
+fn record_peer_skew(skews_ns: impl Iterator<Item = i64>) {
+    let skew_ns = skews_ns.max_by_key(|ns| ns.unsigned_abs()).unwrap_or(0);
+    let before_ns = PEER_SKEW_NS.swap(skew_ns, Ordering::Relaxed);
+    if skew_ns.unsigned_abs() > MAX_SKEW_NS && before_ns.unsigned_abs() <= MAX_SKEW_NS {
+        tracing::warn!(
+            skew_s = seconds(skew_ns),
+            "a peer's clock disagrees with this node's"
+        );
+    }
+}
+
+fn log_step(step_ns: i64, skew_ns: i64) {
+    let step_s = seconds(step_ns);
+    if skew_ns.unsigned_abs() > STEP_NS {
+        tracing::warn!(
+            step_s,
+            skew_s = seconds(skew_ns),
+            "the system clock stepped: ignoring it until it has persisted for {} s and most nodes agree",
+            PERSIST_NS / 1_000_000_000
+        );
+    } else {
+        tracing::info!(
+            step_s,
+            "the system clock stepped, and agrees with the time in use"
+        );
+    }
+}
+
+fn log_jump(jump_ns: i64, skew_ns: i64) {
+    let step_s = seconds(jump_ns);
+    if skew_ns.unsigned_abs() > STEP_NS {
+        tracing::warn!(
+            step_s,
+            skew_s = seconds(skew_ns),
+            "the system clock disagrees with most nodes: using their time"
+        );
+    } else {
+        tracing::warn!(step_s, "accepting the time of the system clock");
+    }
+}
+
+/// Rounded to milliseconds.
+fn seconds(ns: i64) -> f64 {
+    (ns / 1_000_000) as f64 / 1000.0
+}

@@ -1,0 +1,247 @@
+//! A group's time, and its correction after a clock was wrong.
+//!
+//! The time is the latest timestamp of any entry, so a clock that was ahead leaves it in the future. A *rewind* sets it back, and
+//! gives the messages from the future the new time. No index is rewritten: each stream keeps a short list of corrections.
+//!
+//! A clock that is behind looks the same, and once it is right again everything would be too old. So a rewind is undone if the
+//! time jumps back to where it was, rather than passing it gradually.
+
+use mainstem_storage::StorageError;
+
+use super::MoveState;
+use super::context::Context;
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{SourceSeq, StreamId, TimeChange};
+use crate::keys::group::Rewind;
+use crate::keys::stream::Correction;
+
+/// The most by which a group's time may lead the clock without being rewound. It exceeds the skew that nodes tolerate among
+/// themselves, so that a change of leader causes no rewind.
+pub const MAX_LEAD_NS: u64 = 5_000_000_000;
+
+/// Maximum rewinds per group that can be undone separately. Further ones are undone together with the last of these.
+const MAX_REWINDS: usize = 8;
+
+/// Maximum corrections per stream. Beyond it the two oldest are merged, which only makes messages younger.
+const MAX_CORRECTIONS: usize = 32;
+
+impl Rewind {
+    fn span_ns(&self) -> u64 {
+        self.from_ns.saturating_sub(self.to_ns)
+    }
+
+    /// The time from which the group counts as being back where it was.
+    fn end_ns(&self) -> u64 {
+        self.from_ns - self.span_ns() / 16
+    }
+}
+
+impl View {
+    /// Whether an entry with this timestamp may undo a rewind. The leader must apply one before it expires anything at that time.
+    #[inline]
+    pub fn ends_rewind(&self, now_ns: u64) -> bool {
+        self.rewinds
+            .last()
+            .is_some_and(|rewind| rewind.end_ns() <= now_ns)
+    }
+
+    /// The first sequence that may be newer than the message at `position`. It is lower than that message's if the stream was
+    /// repaired or recreated since. A corrected timestamp does not make a message new.
+    pub fn first_seq_newer_than(&mut self, id: StreamId, position: SourceSeq) -> Result<u64, StorageError> {
+        let is_corrected = self.stream(id).is_some_and(|stream| {
+            let mut corrections = stream.runs.corrections.iter();
+            corrections.any(|later| position.seq <= later.last_seq && position.stored_ns < later.timestamp_ns)
+        });
+        if is_corrected {
+            return Ok(position.seq + 1);
+        }
+        self.seq_at_time(id, position.stored_ns.saturating_add(1))
+    }
+
+    /// Advances the time to `now_ns`, unless it is later already.
+    #[inline]
+    pub(super) fn pass_time(&mut self, index: u64, now_ns: u64) -> Result<(), StorageError> {
+        let jump_ns = now_ns.saturating_sub(self.last_ns);
+        self.last_ns += jump_ns;
+        while self.ends_rewind(self.last_ns) {
+            if let Some(rewind) = self.rewinds.pop().filter(|rewind| jump_ns > rewind.span_ns() / 2) {
+                self.undo_rewind(index, rewind)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_time(&mut self, index: u64, change: TimeChange) -> Result<(), StorageError> {
+        match change {
+            TimeChange::Rewind { to_ns } => self.rewind(index, to_ns),
+            TimeChange::Advance { to_ns, late_ns } => {
+                self.pass_time(index, to_ns)?;
+                self.for_each_served(|stream, cx| {
+                    if stream.last_ns < late_ns.0 {
+                        return Ok(());
+                    }
+                    let correction = Correction {
+                        index,
+                        first_seq: stream.first_stamped_from(&cx.rows, late_ns.0)?,
+                        last_seq: stream.first_stamped_from(&cx.rows, late_ns.1)?.saturating_sub(1),
+                        timestamp_ns: to_ns,
+                    };
+                    if correction.first_seq <= correction.last_seq {
+                        stream.last_ns = stream.last_ns.max(to_ns);
+                        stream.correct(cx, correction, correction.first_seq)?;
+                    }
+                    Ok(())
+                })
+            }
+        }
+    }
+
+    fn rewind(&mut self, index: u64, to_ns: u64) -> Result<(), StorageError> {
+        // A mirror keeps the timestamps of its origin, so it can be ahead of its group.
+        let served = self.streams().filter(|stream| stream.is_served());
+        let from_ns = served.map(|stream| stream.last_ns).fold(self.last_ns, u64::max);
+        if from_ns <= to_ns {
+            return Ok(());
+        }
+        let lead_ns = self.last_ns.saturating_sub(to_ns);
+        self.last_ns = to_ns;
+        // Corrected messages predate whatever the group creates from now on.
+        let to_ns = to_ns.saturating_sub(1);
+        for earlier in &mut self.rewinds {
+            earlier.to_ns = earlier.to_ns.min(to_ns);
+        }
+        if self.rewinds.len() < MAX_REWINDS {
+            self.rewinds.push(Rewind {
+                index,
+                from_ns,
+                to_ns,
+            });
+        }
+        self.for_each_served(|stream, cx| stream.rewind(cx, index, to_ns, lead_ns))
+    }
+
+    /// Restores the timestamps from before the rewind, and moves the messages stored since behind them.
+    fn undo_rewind(&mut self, index: u64, rewind: Rewind) -> Result<(), StorageError> {
+        self.last_ns = self.last_ns.max(rewind.from_ns);
+        // A long pause after a short rewind is no reason to move timestamps far.
+        let timestamp_ns = self.last_ns.min(rewind.from_ns.saturating_add(rewind.span_ns()));
+        self.for_each_served(|stream, cx| {
+            if stream.last_ns < rewind.to_ns {
+                return Ok(());
+            }
+            let changed_seq = stream.first_stamped_from(&cx.rows, rewind.to_ns)?;
+            let corrections = &mut stream.runs.corrections;
+            let own = corrections.iter().rfind(|undone| undone.index == rewind.index);
+            let correction = Correction {
+                index,
+                first_seq: own.map_or(changed_seq, |own| own.last_seq + 1),
+                last_seq: stream.last_seq,
+                timestamp_ns,
+            };
+            corrections.retain(|kept| kept.index < rewind.index);
+            stream.correct(cx, correction, changed_seq)?;
+            let last = stream.position(&cx.rows, stream.last_seq)?;
+            stream.last_ns = last.map_or(timestamp_ns, |last| last.timestamp_ns);
+            Ok(())
+        })
+    }
+
+    /// Visits the streams in a deterministic order, except those that are arriving: their source corrects them.
+    fn for_each_served(
+        &mut self,
+        mut visit: impl FnMut(&mut StreamState, &mut Context) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut served: Vec<_> = self
+            .streams
+            .values_mut()
+            .filter(|stream| stream.is_served())
+            .collect();
+        served.sort_unstable_by_key(|stream| stream.id);
+        for stream in served {
+            visit(stream, &mut self.cx)?;
+        }
+        Ok(())
+    }
+}
+
+impl StreamState {
+    fn is_served(&self) -> bool {
+        matches!(self.move_state, MoveState::Resident | MoveState::Frozen(_))
+    }
+
+    /// The first sequence with a timestamp of at least `at_ns`, or the next sequence. Its message may have been removed.
+    pub(super) fn first_stamped_from(&mut self, rows: &Rows, at_ns: u64) -> Result<u64, StorageError> {
+        let mut low = self.first_seq;
+        let mut high = self.last_seq + 1;
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match self.runs.run_from(rows, self.id, middle)? {
+                Some(run) if run.timestamp_ns < at_ns => low = run.last_seq() + 1,
+                _ => high = middle,
+            }
+        }
+        Ok(low)
+    }
+
+    /// Brings the times after `to_ns` back to it. The group's time was `lead_ns` ahead.
+    fn rewind(&mut self, cx: &mut Context, index: u64, to_ns: u64, lead_ns: u64) -> Result<(), StorageError> {
+        self.deadline_cursors = None;
+        for consumer in self.consumers.values_mut() {
+            let mut is_changed = false;
+            // A deferred message has a delivery time in the future, and keeps what is left of its delay.
+            for pending in consumer.pending.values_mut() {
+                if pending.delivered_ns > to_ns {
+                    pending.delivered_ns = pending.delivered_ns.saturating_sub(lead_ns).max(to_ns);
+                    is_changed = true;
+                }
+            }
+            if is_changed {
+                consumer.changed = true;
+                cx.changed_bytes += consumer.row_bytes();
+            }
+        }
+        if self.last_ns <= to_ns {
+            return Ok(());
+        }
+        self.last_ns = to_ns;
+        let to_ms = (to_ns / 1_000_000) as i64;
+        for period in self.txn_state.iter_mut().flat_map(|state| &mut state.periods) {
+            period.max_ahead_ms = period
+                .max_ahead_ms
+                .max(period.max_produced_ms.saturating_sub(to_ms));
+        }
+        let correction = Correction {
+            index,
+            first_seq: self.first_stamped_from(&cx.rows, to_ns)?,
+            last_seq: self.last_seq,
+            timestamp_ns: to_ns,
+        };
+        self.correct(cx, correction, correction.first_seq)
+    }
+
+    /// Adds a correction, and has the leader index the TTLs from `changed_seq` again.
+    fn correct(
+        &mut self,
+        cx: &mut Context,
+        correction: Correction,
+        changed_seq: u64,
+    ) -> Result<(), StorageError> {
+        let corrections = &mut self.runs.corrections;
+        corrections.retain(|kept| kept.last_seq >= self.first_seq);
+        corrections.push(correction);
+        if corrections.len() > MAX_CORRECTIONS {
+            let oldest = corrections.remove(0);
+            corrections[0].first_seq = corrections[0].first_seq.min(oldest.first_seq);
+        }
+        if self.config.has_message_deadlines() {
+            let unindexed = self.unindexed_range(&cx.rows)?;
+            let from = unindexed.map_or(changed_seq, |(from, _)| from.min(changed_seq));
+            self.set_unindexed_range(&mut cx.rows, from, self.last_seq + 1);
+        }
+        self.mark_state_dirty(cx);
+        self.record_message_change(cx, |change| change.stored = true);
+        Ok(())
+    }
+}
