@@ -29,6 +29,7 @@ mod sessions;
 mod sources;
 mod symptoms;
 mod timeline;
+mod timers;
 mod transactions;
 
 use std::str::FromStr;
@@ -56,11 +57,11 @@ fn selected_faults() -> Vec<Fault> {
         .collect()
 }
 
-/// Runs one torture test and fails on any violation. Runs are serialized, and take over four minutes in total.
-async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
+/// Runs one torture test and fails on any violation. Runs are serialized, and take about five minutes in total.
+async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool, required: &[Fault]) -> Result<()> {
     let mut faults = selected_faults();
     ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
-    faults.retain(|fault| (*fault == Fault::SmallDisks) == small_disks);
+    faults.retain(|fault| fault.needs_small_disks() == small_disks);
     if faults.is_empty() {
         return Ok(());
     }
@@ -73,6 +74,7 @@ async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool) -> Result<
         },
         fake_fsync: false,
         faults,
+        required: required.to_vec(),
     };
     let report = run::run(&plan).await?;
     println!("{report}");
@@ -93,20 +95,23 @@ async fn a_cluster_loses_nothing() -> Result<()> {
         env_or("TORTURE_NODES", 3)?,
         env_or("TORTURE_MINUTES", 2.0)?,
         false,
+        &[Fault::ClockAhead, Fault::ClockBehind, Fault::RemoveOne],
     )
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_lose_nothing() -> Result<()> {
-    run_and_check(5, 1.5, false).await
+    run_and_check(5, 1.5, false, &[]).await
 }
 
 /// This run is always short, because the streams of most workloads have no size limits and would fill the small disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
-    run_and_check(env_or("TORTURE_NODES", 3)?, 0.1, true).await
+    let minutes = env_or("TORTURE_MINUTES", 0.1_f64)?.min(0.5);
+    let required = [Fault::SmallDisks, Fault::FullLeader];
+    run_and_check(env_or("TORTURE_NODES", 3)?, minutes, true, &required).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -121,8 +126,9 @@ async fn bridges_lose_nothing() -> Result<()> {
         fake_fsync: false,
         faults: selected_faults()
             .into_iter()
-            .filter(|fault| *fault != Fault::SmallDisks)
+            .filter(|fault| !fault.needs_small_disks())
             .collect(),
+        required: Vec::new(),
     };
     bridges::run(&plan).await
 }

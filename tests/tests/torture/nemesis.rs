@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::bulk::{self, StoredMessage};
-use mainstem_tests::faultfs::Loss;
+use mainstem_tests::faultfs::{Loss, WallClock};
 use mainstem_tests::random::Random;
 use mainstem_tests::server::Signal;
 use tokio::time::sleep;
@@ -24,6 +24,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Free space per disk during [`Fault::SmallDisks`].
 pub const SMALL_DISK_FREE_BYTES: u64 = 64 << 20;
+/// Free space on the leader's disk during [`Fault::FullLeader`], which is less than it needs to store messages.
+const FULL_DISK_FREE_BYTES: u64 = 1 << 20;
 /// Clock skew; less than the duplicate windows and timeouts that the clients rely on.
 const SKEW_SECONDS: i64 = 10;
 
@@ -34,7 +36,10 @@ pub enum Fault {
     KillMajority,
     KillAll,
     RollingRestart,
+    RemoveOne,
     ClockSkew,
+    ClockAhead,
+    ClockBehind,
     PauseOne,
     PauseLeader,
     PauseMajority,
@@ -46,6 +51,7 @@ pub enum Fault {
     OneWay,
     SlowLinks,
     SmallDisks,
+    FullLeader,
     FlipBits,
     TruncateFile,
     DeleteFile,
@@ -53,13 +59,16 @@ pub enum Fault {
     PowerAll,
 }
 
-pub const FAULTS: [(Fault, &str); 22] = [
+pub const FAULTS: [(Fault, &str); 26] = [
     (Fault::KillOne, "kill -9 of one"),
     (Fault::KillLeader, "kill -9 of the leader"),
     (Fault::KillMajority, "kill -9 of a majority"),
     (Fault::KillAll, "kill -9 of all"),
     (Fault::RollingRestart, "rolling restart"),
+    (Fault::RemoveOne, "removal of one"),
     (Fault::ClockSkew, "clock skew, then a failover"),
+    (Fault::ClockAhead, "leader's clock a year ahead"),
+    (Fault::ClockBehind, "leader's clock a year behind"),
     (Fault::PauseOne, "SIGSTOP of one"),
     (Fault::PauseLeader, "SIGSTOP of the leader"),
     (Fault::PauseMajority, "SIGSTOP of a majority"),
@@ -71,6 +80,7 @@ pub const FAULTS: [(Fault, &str); 22] = [
     (Fault::OneWay, "one link, one way"),
     (Fault::SlowLinks, "slow links, large messages"),
     (Fault::SmallDisks, "small disks, one node down"),
+    (Fault::FullLeader, "full disk of the leader"),
     (Fault::FlipBits, "flipped bytes in one"),
     (Fault::TruncateFile, "a cut file in one"),
     (Fault::DeleteFile, "a lost file in one"),
@@ -89,7 +99,11 @@ impl Fault {
         matches!(
             self,
             ClockSkew | KillLeader | PauseLeader | IsolateLeader | DropToLeader | DropFromLeader
-        )
+        ) || matches!(self, Fault::ClockAhead | Fault::ClockBehind | Fault::FullLeader)
+    }
+
+    pub fn needs_small_disks(self) -> bool {
+        matches!(self, Fault::SmallDisks | Fault::FullLeader)
     }
 
     /// Whether the fault corrupts a node's files.
@@ -126,7 +140,7 @@ pub struct Nemesis {
     pub faults: Vec<Fault>,
     /// Faults not yet injected in the current round.
     remaining: Vec<Fault>,
-    /// The only node whose files may be corrupted.
+    /// The only node whose files may be corrupted or deleted.
     damage_target: usize,
     /// The last of the large messages published during the current fault, which every replica must have after recovery.
     last_bulk_message: Option<StoredMessage>,
@@ -140,7 +154,7 @@ impl Nemesis {
         let is_supported = |fault: &Fault| {
             (nodes.network.is_some() || !fault.needs_network())
                 && (nodes.simulates_power_failures() || !fault.needs_power())
-                && (!nodes.disks.is_empty() || *fault != Fault::SmallDisks)
+                && (!nodes.disks.is_empty() || !fault.needs_small_disks())
         };
         Nemesis {
             faults: faults.iter().copied().filter(is_supported).collect(),
@@ -166,10 +180,20 @@ impl Nemesis {
         self.remaining.swap_remove(chosen as usize)
     }
 
-    /// Injects one fault for a random time, heals it, and waits until all nodes work again. An error ends the run.
+    /// Returns the first of `faults` that this nemesis can inject and has not injected yet.
+    pub fn first_unused(&self, faults: &[Fault]) -> Option<Fault> {
+        let is_unused = |fault: &Fault| self.faults.contains(fault) && !self.fault_stats.contains_key(fault);
+        faults.iter().copied().find(is_unused)
+    }
+
     pub async fn inject_next(&mut self) -> Result<()> {
-        sleep(Duration::from_millis(self.random.within(200..2000))).await;
         let fault = self.next_fault();
+        self.inject_and_heal(fault).await
+    }
+
+    /// Injects a fault for a random time, heals it, and waits until all nodes work again. An error ends the run.
+    pub async fn inject_and_heal(&mut self, fault: Fault) -> Result<()> {
+        sleep(Duration::from_millis(self.random.within(200..2000))).await;
         let begun_ms = self.world.now_ms();
         println!("{begun_ms:>8} ms: {}", fault.name());
         self.world.take_gap_ms();
@@ -185,6 +209,9 @@ impl Nemesis {
         let mut recovered = self.await_recovery().await;
         if recovered.is_ok() && fault.is_damage() {
             recovered = self.await_full_replication().await;
+        }
+        if recovered.is_ok() && fault == Fault::RemoveOne {
+            recovered = self.await_replacement().await;
         }
         if recovered.is_ok() {
             recovered = self.await_bulk().await;
@@ -236,6 +263,16 @@ impl Nemesis {
                 self.await_recovery().await?;
                 self.kill(&[pick_victim], None)
             }
+            Fault::ClockAhead => self.step_clock(pick_victim, WallClock::YEAR).await,
+            Fault::ClockBehind => self.step_clock(pick_victim, -WallClock::YEAR).await,
+            Fault::RemoveOne => {
+                self.nodes.remove(pick_victim)?;
+                self.await_nodes(|node| node != pick_victim).await
+            }
+            Fault::FullLeader => {
+                self.nodes.fill_disk(pick_victim, FULL_DISK_FREE_BYTES)?;
+                self.await_handover(pick_victim).await
+            }
             Fault::PauseOne | Fault::PauseLeader => self.nodes.signal(pick_victim, Signal::STOP),
             Fault::PauseMajority => majority
                 .iter()
@@ -271,6 +308,37 @@ impl Nemesis {
         }
     }
 
+    /// Steps a node's clock, and sometimes restarts the node, which then has no earlier time to compare it with.
+    async fn step_clock(&mut self, node: usize, seconds: i64) -> Result<()> {
+        self.nodes.skew_clock(node, seconds)?;
+        if self.random.chance(30) {
+            self.kill(&[node], None)?;
+            self.nodes.start_again(&[node])?;
+            self.nodes.await_ready(&[node])?;
+        }
+        self.await_recovery().await
+    }
+
+    /// Waits until another node leads in place of `full`, and publishes through all the others are acknowledged.
+    async fn await_handover(&self, full: usize) -> Result<()> {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        while !self.find_leader().await.is_ok_and(|leader| leader != full) {
+            ensure!(
+                Instant::now() < deadline,
+                "n{full} is full and does not hand over"
+            );
+            self.world.sleep_before_retry().await;
+        }
+        self.await_nodes(|node| node != full).await
+    }
+
+    /// Waits until the empty node that replaces a removed one has all its replicas.
+    pub async fn await_replacement(&self) -> Result<()> {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        self.retry(deadline, || self.nodes.check_replica_counts()).await?;
+        self.await_full_replication().await
+    }
+
     /// Publishes large messages, which must be acknowledged while the fault lasts.
     async fn publish_bulk(&mut self, node: usize, count: u64, bytes: usize) -> Result<()> {
         let mut api = login(self.nodes.address(node)).await?;
@@ -290,14 +358,14 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Picks the target node: the leader for leader faults (if one is known), a fixed node for file damage, and otherwise a
+    /// Picks the target node: the leader for leader faults (if one is known), a fixed node for file damage and removal, and otherwise a
     /// random node.
     async fn pick_victim(&mut self, fault: Fault) -> usize {
         let any = self.random.within(0..self.nodes.len() as u64) as usize;
         match fault {
             _ if fault.targets_leader() => self.find_leader().await.unwrap_or(any),
-            // Always the same node, so that undetected corruption never reaches a majority.
-            _ if fault.is_damage() => self.damage_target,
+            // Always the same node, so that undetected corruption never reaches a majority, also of the nodes left by a removal.
+            _ if fault.is_damage() || fault == Fault::RemoveOne => self.damage_target,
             _ => any,
         }
     }
@@ -374,8 +442,13 @@ impl Nemesis {
 
     /// Waits until a new publish has been acknowledged through each node.
     pub async fn await_recovery(&self) -> Result<()> {
+        self.await_nodes(|_| true).await
+    }
+
+    /// Waits until a new publish has been acknowledged through each node that `is_wanted` selects.
+    async fn await_nodes(&self, is_wanted: impl Fn(usize) -> bool) -> Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        for node in 0..self.nodes.len() {
+        for node in (0..self.nodes.len()).filter(|node| is_wanted(*node)) {
             while let Err(error) = self.probe(node).await {
                 if Instant::now() > deadline {
                     return Err(error.context(format!("n{node} does not work")));

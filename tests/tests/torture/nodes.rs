@@ -1,16 +1,14 @@
 //! The cluster's node processes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
-use mainstem_tests::faultfs::{self, Loss, LossStats, PowerFailureSimulator};
+use mainstem_tests::faultfs::{Loss, LossStats, PowerFailureSimulator, WallClock};
 use mainstem_tests::mount::Mount;
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
@@ -41,8 +39,8 @@ const USERS: &str = "auth:
 
 /// Size of each node's tmpfs disk while no fault has shrunk it.
 const DISK_MIB: u64 = 512;
-/// File in a node's directory that holds its clock offset in seconds, read by the preloaded library `faultfs/clock.c`.
-const SKEW_FILE: &str = "clock-skew";
+/// Size of a disk's free space before it is filled, which bounds the filler's memory.
+const FILLER_BYTES: u64 = 64 << 20;
 
 /// Cluster size and disk setup.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,11 +58,16 @@ pub struct Nodes {
     pub network: Option<Network>,
     /// Whether the disks report fsyncs as successful without syncing.
     pub fake_fsync: bool,
+    /// The node whose disk has been filled.
+    full: Option<usize>,
+    /// The node that has been removed from the cluster, and not yet replaced.
+    removed: Option<usize>,
 }
 
 struct Node {
     server: Server,
     power: Option<PowerFailureSimulator>,
+    clock: WallClock,
     ports: BTreeMap<&'static str, SocketAddr>,
     is_up: bool,
     /// Log output from before the latest start.
@@ -98,14 +101,14 @@ impl Nodes {
         let mut disks = Vec::new();
         for (number, ports) in addresses.into_iter().enumerate() {
             let netns = network.as_ref().map(|network| network.namespace(number));
-            let (launch, power) = launch(netns.as_deref(), options)?;
+            let clock = WallClock::new()?;
+            let (launch, power) = launch(netns.as_deref(), options, &clock)?;
             if !options.with_power {
                 disks.push(Mount::new(launch.dir(), DISK_MIB)?);
             }
             let store = launch.dir().join("store");
             let config = launch.dir().join("mainstem.yaml");
             std::fs::write(&config, &settings)?;
-            std::fs::write(launch.dir().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
             for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
                 let host = address.ip().to_string();
@@ -121,6 +124,7 @@ impl Nodes {
             nodes.push(Node {
                 server: launch.start()?,
                 power,
+                clock,
                 ports,
                 is_up: true,
                 earlier_log: String::new(),
@@ -131,6 +135,8 @@ impl Nodes {
             nodes,
             network,
             fake_fsync: false,
+            full: None,
+            removed: None,
         })
     }
 
@@ -185,12 +191,37 @@ impl Nodes {
     }
 
     pub fn skew_clock(&self, number: usize, seconds: i64) -> Result<()> {
-        // The node has mapped the file, so it must not be truncated.
-        let path = self.nodes[number].server.dir().join(SKEW_FILE);
-        Ok(File::options()
-            .write(true)
-            .open(path)?
-            .write_all_at(&seconds.to_ne_bytes(), 0)?)
+        self.nodes[number].clock.set_offset(seconds)
+    }
+
+    /// Fills a node's disk until about `leave` bytes are free.
+    pub fn fill_disk(&mut self, number: usize, leave: u64) -> Result<()> {
+        self.disks[number].shrink(FILLER_BYTES)?;
+        self.disks[number].fill(leave)?;
+        self.full = Some(number);
+        Ok(())
+    }
+
+    /// Removes a node from the cluster, and leaves its process and clients to themselves.
+    pub fn remove(&mut self, number: usize) -> Result<()> {
+        self.cluster_command((number + 1) % self.len(), &["remove", &format!("n{number}")])?;
+        self.removed = Some(number);
+        Ok(())
+    }
+
+    /// Kills a node and empties its data directory, so that it starts as a new node.
+    fn erase(&mut self, number: usize) -> Result<()> {
+        self.kill(&[number], None, &mut Random::new(0))?;
+        // The directory itself may be a mount point.
+        for entry in std::fs::read_dir(self.nodes[number].server.dir().join("store"))? {
+            let path = entry?.path();
+            if path.is_dir() {
+                std::fs::remove_dir_all(path)?;
+            } else {
+                std::fs::remove_file(path)?;
+            }
+        }
+        Ok(())
     }
 
     /// Kills the nodes simultaneously. With `loss`, also simulates a power failure that discards unsynced writes.
@@ -258,6 +289,15 @@ impl Nodes {
         Ok(())
     }
 
+    /// Checks that all nodes are members, and that no stream has fewer replicas than it wants.
+    pub fn check_replica_counts(&self) -> Result<()> {
+        let members = self.active_node_ids()?;
+        ensure!(members.len() == self.len(), "the members are {members:?}");
+        let replication = &self.status()?["replication"];
+        ensure!(replication["under_replicated"] == 0, "{replication}");
+        Ok(())
+    }
+
     /// Returns the IDs of the active nodes, by name.
     pub fn active_node_ids(&self) -> Result<BTreeMap<String, String>> {
         let status = self.status()?;
@@ -280,21 +320,22 @@ impl Nodes {
     }
 
     fn status(&self) -> Result<Value> {
+        Ok(serde_json::from_slice(
+            &self.cluster_command(0, &["status", "--json"])?,
+        )?)
+    }
+
+    /// Runs `mainstem cluster` against a node, and returns its output.
+    fn cluster_command(&self, number: usize, arguments: &[&str]) -> Result<Vec<u8>> {
         let program = std::fs::canonicalize(binaries::broker()?)?;
         let output = Command::new(program)
-            .args([
-                "cluster",
-                "status",
-                "--json",
-                "--user",
-                "sys",
-                "--password",
-                "secret",
-            ])
-            .args(["--server", &format!("nats://{}", self.address(0))])
+            .arg("cluster")
+            .args(arguments)
+            .args(["--user", "sys", "--password", "secret"])
+            .args(["--server", &format!("nats://{}", self.address(number))])
             .timed_output()?;
         ensure!(output.status.success(), "{output:?}");
-        Ok(serde_json::from_slice(&output.stdout)?)
+        Ok(output.stdout)
     }
 
     /// Starts stopped nodes, without waiting until they are ready.
@@ -325,10 +366,16 @@ impl Nodes {
             .collect()
     }
 
-    /// Undoes all faults: restores links, disks and clocks, resumes paused nodes and restarts killed ones.
+    /// Undoes all faults: restores links, disks and clocks, resumes paused nodes, restarts killed ones and replaces a removed one.
     pub fn heal(&mut self) -> Result<()> {
         if let Some(network) = &mut self.network {
             network.heal()?;
+        }
+        if let Some(number) = self.full.take() {
+            self.disks[number].remove_filler()?;
+        }
+        if let Some(number) = self.removed.take() {
+            self.erase(number)?;
         }
         for disk in &self.disks {
             disk.resize(DISK_MIB << 20)?;
@@ -360,25 +407,31 @@ impl Nodes {
 }
 
 /// Builds the command that runs a node in its network namespace, with the fault injection libraries preloaded.
-fn launch(netns: Option<&str>, options: ClusterOptions) -> Result<(Launch, Option<PowerFailureSimulator>)> {
+fn launch(
+    netns: Option<&str>,
+    options: ClusterOptions,
+    clock: &WallClock,
+) -> Result<(Launch, Option<PowerFailureSimulator>)> {
     let mut launch = Launch::program(Path::new("/usr/bin/env"), "Server is ready")?;
     if let Some(netns) = netns {
         launch = launch.args(["ip", "netns", "exec", netns, "env"]);
     }
     let mut power = None;
-    let mut preload = format!("LD_PRELOAD={}", faultfs::preload_library("clock")?.display());
+    let mut variables = clock.environment()?.to_vec();
     if options.with_power {
         let failing = PowerFailureSimulator::new(&launch.dir().join("store"), launch.dir())?;
-        // Set these variables after `ip`, so that its writes are not tracked.
-        for (name, value) in failing.environment()? {
-            match name {
-                "LD_PRELOAD" => preload = format!("{preload}:{}", value.display()),
-                _ => launch = launch.arg(format!("{name}={}", value.display())),
-            }
-        }
+        variables.extend(failing.environment()?);
         power = Some(failing);
     }
-    launch = launch.arg(preload).arg(format!("CLOCK_SKEW={SKEW_FILE}"));
+    // Set these variables after `ip`, so that its writes are not tracked.
+    let mut libraries = Vec::new();
+    for (name, value) in variables {
+        match name {
+            "LD_PRELOAD" => libraries.push(value.display().to_string()),
+            _ => launch = launch.arg(format!("{name}={}", value.display())),
+        }
+    }
+    launch = launch.arg(format!("LD_PRELOAD={}", libraries.join(":")));
     let program = std::fs::canonicalize(binaries::broker()?)?;
     Ok((launch.free_http_ports().arg(program).arg("serve"), power))
 }

@@ -27,6 +27,7 @@ pub struct Report {
     pub stomp_messages: u64,
     pub transactions: u64,
     pub cross_protocol_messages: u64,
+    pub timers: u64,
     pub acks: u64,
     pub redelivered: u64,
     pub findings: Findings,
@@ -97,6 +98,7 @@ impl fmt::Display for Report {
             ("STOMP messages with a receipt", self.stomp_messages),
             ("Kafka transactions committed", self.transactions),
             ("crossing messages acknowledged", self.cross_protocol_messages),
+            ("timers fired when due", self.timers),
             ("deliveries' acks confirmed", self.acks),
             ("messages delivered again", self.redelivered),
         ];

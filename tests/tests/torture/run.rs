@@ -24,6 +24,7 @@ use crate::torture::report::Report;
 use crate::torture::run_state::{RunState, Violation, login, with_timeout};
 use crate::torture::sessions::MqttWorkload;
 use crate::torture::timeline::Timeline;
+use crate::torture::timers::TimerWorkload;
 use crate::torture::transactions::KafkaWorkload;
 
 /// Timeout for the clients to finish. Each response has its own timeout, but a client may wait for many.
@@ -41,6 +42,8 @@ pub struct RunPlan {
     /// Once the streams exist, disks report fsyncs as successful without syncing.
     pub fake_fsync: bool,
     pub faults: Vec<Fault>,
+    /// Those of `faults` that are injected after `duration` if they have not been drawn by then.
+    pub required: Vec<Fault>,
 }
 
 /// Executes `plan` and returns the report. Saves the nodes' logs on failure.
@@ -79,7 +82,7 @@ async fn run_workloads_with_faults(
     let sessions = MqttWorkload::begin(
         addresses("mqtt").into(),
         world,
-        plan.faults.contains(&Fault::SmallDisks),
+        plan.faults.iter().any(|fault| fault.needs_small_disks()),
     )
     .await
     .context("no sessions of MQTT")?;
@@ -98,14 +101,24 @@ async fn run_workloads_with_faults(
         .then(|| CrossProtocolWorkload::begin(&nemesis.nodes, world))
         .transpose()?;
     let batches = real_fsync.then(|| BatchWorkload::begin(&nemesis.nodes, world));
+    let mut timers = real_fsync.then(|| TimerWorkload::begin(addresses("nats"), world));
     let mut clients = Clients::start(nemesis, world, random);
     clients.spawn_all(sessions.clients(random));
     clients.spawn_all(queues.clients(random));
     let begun = Instant::now();
-    while begun.elapsed() < plan.duration && !world.findings.at_limit() && !world.is_stuck() {
-        nemesis.inject_next().await?;
+    while !world.findings.at_limit() && !world.is_stuck() {
+        if begun.elapsed() < plan.duration {
+            nemesis.inject_next().await?;
+        } else if let Some(fault) = nemesis.first_unused(&plan.required) {
+            nemesis.inject_and_heal(fault).await?;
+        } else {
+            break;
+        }
         if let Some(crossings) = &crossings {
             crossings.check_progress().await;
+        }
+        if let Some(timers) = &mut timers {
+            timers.check_short().await;
         }
     }
     world.end();
@@ -127,6 +140,10 @@ async fn run_workloads_with_faults(
     if let Some(batches) = batches {
         batches.check(nemesis, &world.findings).await?;
     }
+    let timers = match timers {
+        Some(timers) => timers.finish().await?,
+        None => 0,
+    };
     // These checks wait minutes for lost messages, and a run with fake fsyncs only has to detect one loss.
     if real_fsync || world.findings.count_of(Violation::Lost) == 0 {
         sessions.check().await;
@@ -156,6 +173,7 @@ async fn run_workloads_with_faults(
         stomp_messages: receipts.map_or(Ok(0), StompWorkload::check)?,
         transactions,
         cross_protocol_messages: crossings,
+        timers,
         acks,
         redelivered,
         findings: world.findings.clone(),
@@ -180,6 +198,7 @@ pub async fn create_streams(nodes: &Nodes) -> Result<()> {
             Producer::create_stream(&mut api, replicas).await?;
             Bucket::create(&mut api, replicas).await?;
             BatchWorkload::create(&mut api, replicas).await?;
+            TimerWorkload::create(&mut api, replicas).await?;
             crate::torture::sources::create(&mut api, replicas).await?;
             ConsumerWorkload::create(&mut api, replicas).await
         };

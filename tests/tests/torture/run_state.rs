@@ -41,9 +41,13 @@ pub enum Violation {
     Stuck,
     /// A connected consumer receives nothing, although messages for it are acknowledged.
     Stalled,
+    /// A TTL, schedule or retention limit does not take effect, although it is due and all faults are healed.
+    Overdue,
+    /// One takes effect long before it is due.
+    Early,
 }
 
-pub const ALL_VIOLATIONS: [(Violation, &str); 10] = [
+pub const ALL_VIOLATIONS: [(Violation, &str); 12] = [
     (Violation::Lost, "lost"),
     (Violation::Twice, "duplicated"),
     (Violation::Disorder, "out of order"),
@@ -54,6 +58,8 @@ pub const ALL_VIOLATIONS: [(Violation, &str); 10] = [
     (Violation::Backwards, "gone backwards"),
     (Violation::Stuck, "stuck after healing"),
     (Violation::Stalled, "stalled while connected"),
+    (Violation::Overdue, "timers overdue"),
+    (Violation::Early, "timers fired early"),
 ];
 
 /// The violations found by all clients and checkers.

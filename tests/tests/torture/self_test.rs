@@ -1,6 +1,7 @@
 //! Self-tests of the torture harness: each fault has its intended effect, and data loss is detected. Without them, a clean run
 //! would prove nothing.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ATTEMPTS: usize = 10;
 /// Number of file corruptions per attempt. One is not enough, because the node does not need every file.
 const CORRUPTIONS_PER_ATTEMPT: usize = 8;
+/// Length of the date in an RFC 3339 time.
+const DATE_LEN: usize = 10;
 
 /// Returns the number of nodes through which a publish is acknowledged.
 async fn count_working_nodes(nemesis: &Nemesis) -> usize {
@@ -85,6 +88,33 @@ async fn verify_fault(nemesis: &mut Nemesis, observer: &Observer, fault: Fault) 
         ensure!(network.has_throttled()?, "no packet was delayed");
         nemesis.nodes.heal()?;
         return nemesis.await_bulk().await;
+    }
+    if matches!(fault, Fault::ClockAhead | Fault::ClockBehind) {
+        let stepped = read_node_clock(&nemesis.nodes, leader).await?;
+        let right = read_node_clock(&nemesis.nodes, (leader + 1) % 3).await?;
+        let step = if fault == Fault::ClockAhead {
+            Ordering::Greater
+        } else {
+            Ordering::Less
+        };
+        ensure!(
+            stepped[..DATE_LEN].cmp(&right[..DATE_LEN]) == step,
+            "n{leader} has {stepped} at {right}"
+        );
+        return nemesis.nodes.heal();
+    }
+    if fault == Fault::FullLeader {
+        let warning = nemesis.nodes.await_log(leader, "rejecting new writes");
+        nemesis.nodes.heal()?;
+        return warning.map(drop);
+    }
+    if fault == Fault::RemoveOne {
+        nemesis.nodes.heal()?;
+        nemesis.await_replacement().await?;
+        let now = nemesis.nodes.active_node_ids()?;
+        let replaced = now.iter().filter(|(name, id)| ids.get(*name) != Some(*id));
+        ensure!(replaced.count() == 1, "{ids:?} became {now:?}");
+        return Ok(());
     }
     let victim = await_symptoms(nemesis, observer, fault).await?;
     ensure!(
@@ -175,8 +205,8 @@ async fn each_fault_has_its_intended_effect() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn the_small_disks_fault_limits_free_space() -> Result<()> {
-    verify_faults(&[Fault::SmallDisks], false).await
+async fn the_disk_faults_limit_free_space() -> Result<()> {
+    verify_faults(&[Fault::SmallDisks, Fault::FullLeader], false).await
 }
 
 async fn verify_faults(faults: &[Fault], with_power: bool) -> Result<()> {
@@ -219,6 +249,7 @@ async fn data_loss_from_ignored_fsyncs_is_detected() -> Result<()> {
         },
         fake_fsync: true,
         faults: vec![Fault::PowerAll],
+        required: Vec::new(),
     };
     let report = run(&plan).await?;
     let missed = report.findings.count_of(Violation::Lost) + report.findings.count_of(Violation::Diverged);

@@ -64,7 +64,8 @@ impl Symptoms {
             Fault::DropToLeader => Symptoms::cut([(1, 0), (2, 0)]),
             Fault::DropFromLeader => Symptoms::cut([(0, 1), (0, 2)]),
             Fault::OneWay => Symptoms::cut([(0, 1)]),
-            Fault::SlowLinks | Fault::RollingRestart => Symptoms::default(),
+            Fault::SlowLinks | Fault::RollingRestart | Fault::RemoveOne => Symptoms::default(),
+            Fault::ClockAhead | Fault::ClockBehind | Fault::FullLeader => Symptoms::default(),
         }
     }
 
