@@ -162,7 +162,7 @@ impl Rows {
             {
                 break;
             }
-            if let Some(from) = self.deleted_range_start(stored_key) {
+            if let Some((from, _)) = self.deleted_range(stored_key) {
                 let from = from.max(prefix).to_vec();
                 rows.seek_back(&from)?;
                 if rows.current().is_some_and(|(key, _)| key == from) {
@@ -222,11 +222,12 @@ impl Rows {
                     }
                 }
                 (_, Some((key, value))) => {
-                    let flow = if self.is_range_deleted(key) {
-                        ControlFlow::Continue(())
-                    } else {
-                        visit(key, &Bytes::copy_from_slice(value))?
-                    };
+                    // A purge can leave millions of stored rows in a deleted range until the next checkpoint.
+                    if let Some((_, end)) = self.deleted_range(key) {
+                        rows.seek(end.min(to))?;
+                        continue;
+                    }
+                    let flow = visit(key, &Bytes::copy_from_slice(value))?;
                     rows.next()?;
                     flow
                 }
@@ -278,12 +279,13 @@ impl Rows {
     }
 
     fn is_range_deleted(&self, key: &[u8]) -> bool {
-        self.deleted_range_start(key).is_some()
+        self.deleted_range(key).is_some()
     }
 
-    fn deleted_range_start(&self, key: &[u8]) -> Option<&[u8]> {
+    /// The start and end of the unwritten range deletion that covers `key`.
+    fn deleted_range(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
         let range = (Bound::Unbounded, Bound::Included(key));
         let (from, to) = self.deleted_ranges.range::<[u8], _>(range).next_back()?;
-        (key < to.as_slice()).then_some(from.as_slice())
+        (key < to.as_slice()).then_some((from.as_slice(), to.as_slice()))
     }
 }
