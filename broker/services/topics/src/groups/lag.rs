@@ -23,8 +23,8 @@ pub struct GroupLag {
     pub protocol: String,
     pub state: String,
     pub members: usize,
-    /// The sum over all partitions whose end offset is known.
-    pub lag: u64,
+    /// The sum over all partitions; `None` if any is unavailable.
+    pub lag: Option<u64>,
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -70,7 +70,7 @@ impl GroupLag {
             protocol: listed.kind,
             state: listed.state,
             members: members.len(),
-            lag: 0,
+            lag: None,
             partitions: Vec::new(),
         }
     }
@@ -163,8 +163,8 @@ pub async fn account_lag(
             let backlog = backlogs.get(&partition.position());
             partition.end = backlog.map(|backlog| backlog.end);
             partition.lag = backlog.map(|backlog| backlog.records);
-            group.lag += partition.lag.unwrap_or_default();
         }
+        group.lag = group.partitions.iter().map(|partition| partition.lag).sum();
     }
     Ok(groups)
 }
