@@ -6,9 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::mqtt::{self, Login};
 use mainstem_tests::operator::{
-    RunningCommand, check_stored, connect_jetstream, expect_command_failure, publish, run, run_command,
-    status, until, until_replicas_on,
+    CONFIG, RunningCommand, check_stored, connect_jetstream, expect_command_failure, publish, run,
+    run_command, status, until, until_replicas_on,
 };
 use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::watch;
@@ -197,21 +198,39 @@ async fn removal_of_a_node_that_dies_names_its_streams_and_ends_without_them() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_five_nodes_is_drained_although_an_internal_stream_is_on_all() -> Result<()> {
-    run(5, async |cluster| {
-        let config = json!({"subjects": ["t.>"], "num_replicas": 5});
-        cluster.create_stream(0, "t", config).await?;
-        expect_command_failure(cluster, 0, &["drain", "n4"], "t of account A")?;
-        let context = connect_jetstream(cluster, 0).await?;
-        context.delete_stream("t").await?;
-        let config = json!({"subjects": ["$MQTT.sess.>"], "num_replicas": 5});
-        cluster.create_stream(0, "$MQTT_sess", config).await?;
-        let mut drain = RunningCommand::start(cluster, 0, &["drain", "n4"])?;
-        drain.await_output("to copy")?;
-        drain.finish()?;
-        let sessions = context.get_stream("$MQTT_sess").await?;
-        ensure!(sessions.cached_info().config.num_replicas == 3);
-        Ok(())
+async fn one_of_five_nodes_is_drained_while_mqtt_sessions_are_on_all() -> Result<()> {
+    let cluster = Cluster::start_with(5, &format!("{CONFIG}mqtt {{ listen: \"127.0.0.1:-1\" }}")).await?;
+    let tested = drain_one_of_five(&cluster).await;
+    tested.map_err(|error| cluster.attach_logs(error))
+}
+
+async fn drain_one_of_five(cluster: &Cluster) -> Result<()> {
+    let connect_device = async || {
+        let address = mqtt::address(cluster.node(0))?;
+        Login::v5("meter").persistent().connect(address).await.map(Some)
+    };
+    until("the device connects", connect_device)
+        .await?
+        .subscribe("to/meter", 1)
+        .await?;
+    let context = connect_jetstream(cluster, 0).await?;
+    until("the sessions are on five nodes", async || {
+        let info: Value = context.request("STREAM.INFO.$MQTT_sess", &json!({})).await?;
+        let followers = info["cluster"]["replicas"].as_array().map(Vec::len);
+        Ok((followers == Some(4)).then_some(()))
     })
-    .await
+    .await?;
+
+    // A stream whose user asked for five replicas still blocks the drain.
+    let config = json!({"subjects": ["t.>"], "num_replicas": 5});
+    cluster.create_stream(0, "t", config).await?;
+    expect_command_failure(cluster, 0, &["drain", "n4"], "streams: t of account A;")?;
+    context.delete_stream("t").await?;
+
+    let mut drain = RunningCommand::start(cluster, 0, &["drain", "n4"])?;
+    drain.await_output("to copy")?;
+    drain.finish()?;
+    let device = until("the device connects again", connect_device).await?;
+    ensure!(device.session_present, "its session was lost");
+    Ok(())
 }

@@ -19,6 +19,9 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which an obstacle must last before it is reported. An election is over sooner.
 const OBSTACLE_DELAY: Duration = Duration::from_secs(5);
 
+/// Fewer bytes than this take no time to speak of, and copying them says nothing about the rate.
+const SIGNIFICANT_BYTES: u64 = 16 << 20;
+
 /// The error code for a node that is not a member of the cluster.
 const NOT_A_MEMBER: u64 = 10044;
 
@@ -77,10 +80,12 @@ impl ProgressReporter {
 struct Countdown(Option<(u64, Instant)>);
 
 impl Countdown {
-    fn time_left(&mut self, left: u64, now: Instant) -> Option<Duration> {
+    /// Returns `None` until the amount has decreased by `min_decrease`.
+    fn time_left(&mut self, left: u64, min_decrease: u64, now: Instant) -> Option<Duration> {
         self.0.take_if(|(highest, _)| *highest < left);
         let (highest, since) = *self.0.get_or_insert((left, now));
-        let seconds = (now - since).as_secs_f64() * left as f64 / (highest - left) as f64;
+        let decrease = Some(highest - left).filter(|decrease| *decrease >= min_decrease)?;
+        let seconds = (now - since).as_secs_f64() * left as f64 / decrease as f64;
         Duration::try_from_secs_f64(seconds).ok()
     }
 }
@@ -97,13 +102,17 @@ impl Estimate {
     fn describe(&mut self, member: &Value, now: Instant) -> String {
         let bytes = member["bytes_left"].as_u64();
         let replicas = member["replicas"].as_u64();
-        let for_bytes = bytes.and_then(|left| self.bytes.time_left(left, now));
-        let for_replicas = replicas.and_then(|left| self.replicas.time_left(left, now));
+        let for_bytes = bytes.and_then(|left| self.bytes.time_left(left, SIGNIFICANT_BYTES, now));
+        let for_replicas = replicas.and_then(|left| self.replicas.time_left(left, 1, now));
+        let is_rate_unknown = for_bytes.is_none() && bytes.is_some_and(|left| left >= SIGNIFICANT_BYTES);
         let bytes = bytes.map(|bytes| format!("{} to copy", print::bytes(&bytes.into())));
-        let time = for_bytes.max(for_replicas).map(|time| {
-            let ns = time.as_secs().saturating_add(1).saturating_mul(1_000_000_000);
-            format!("about {} to go", print::duration(&ns.into()))
-        });
+        let time = for_bytes
+            .max(for_replicas)
+            .filter(|_| !is_rate_unknown)
+            .map(|time| {
+                let ns = time.as_secs().saturating_add(1).saturating_mul(1_000_000_000);
+                format!("about {} to go", print::duration(&ns.into()))
+            });
         let known: Vec<String> = bytes.into_iter().chain(time).collect();
         if known.is_empty() {
             String::new()
@@ -293,7 +302,8 @@ mod tests {
             |seconds, member: Value| estimate.describe(&member, start + Duration::from_secs(seconds));
         let left = |replicas: u64, mib: u64| json!({"replicas": replicas, "bytes_left": mib << 20});
         assert_eq!(after(0, left(10, 100)), " (100.0 MiB to copy)");
-        assert_eq!(after(10, left(5, 90)), " (90.0 MiB to copy, about 1m31s to go)");
+        assert_eq!(after(5, left(5, 99)), " (99.0 MiB to copy)");
+        assert_eq!(after(20, left(5, 80)), " (80.0 MiB to copy, about 1m21s to go)");
         assert_eq!(after(20, left(5, 0)), " (0 B to copy, about 21s to go)");
         // Nodes of an earlier release report no bytes.
         assert_eq!(after(30, json!({"replicas": 4})), " (about 21s to go)");
