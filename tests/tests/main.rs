@@ -2,6 +2,7 @@
 
 mod abuse;
 mod amqp;
+mod apply_stall;
 mod bridges;
 mod certificates;
 mod clients;
@@ -12,6 +13,7 @@ mod crash;
 mod cross;
 mod damage;
 mod dashboards;
+mod disconnects;
 mod disk_full;
 mod faultfs;
 mod golden;
@@ -20,6 +22,7 @@ mod jetstream;
 mod jetstream_features;
 mod kafka;
 mod layers;
+mod leftovers;
 mod lifecycle;
 mod linking;
 mod logins;

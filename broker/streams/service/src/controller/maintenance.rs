@@ -8,7 +8,7 @@ use mainstem_raft::Group;
 use mainstem_rpc::maintenance::{Request, Response};
 
 use super::Controller;
-use super::nodes::{NodeError, find_node, stream_label, truncate_list};
+use super::nodes::{NodeError, find_meant_node, stream_label, truncate_list};
 use crate::error::Error;
 use crate::replica_manager::replica::META;
 use crate::{Format5, Streams};
@@ -89,7 +89,7 @@ impl Controller {
     async fn find_member(&self, node: &str) -> Result<u64, NodeError> {
         let find = || {
             self.meta.with_members(|members| {
-                let id = find_node(members, node)?;
+                let id = find_meant_node(members, node, |id| self.is_reachable(id))?;
                 if members.is_member(id) {
                     Ok(id)
                 } else {
