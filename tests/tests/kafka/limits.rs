@@ -275,6 +275,41 @@ fn highly_compressed_batches_are_readable_or_rejected() -> Result<()> {
 }
 
 #[test]
+fn at_the_store_limit_only_existing_groups_commit() -> Result<()> {
+    let server = start("streams: {max_store: 1MiB}")?;
+    Kafka::connect(&endpoint(&server, "guest"))?.create_topic("t", &[])?;
+    let mut client = Client::open(&server)?;
+    // Send FindCoordinator (API key 10), then OffsetCommit (8). Its metadata is larger than the batch that no longer fits.
+    client.send(10, 0, &encode_string("old"))?;
+    client.read_response()?;
+    let commit = |client: &mut Client, group: &str| {
+        let request = [
+            encode_string(group),
+            encode_i32s(&[-1]),
+            encode_string(""),
+            encode_i32s(&[-1, -1]),
+            encode_array(1, &encode_string("t")),
+            encode_i32s(&[1, 0, 0, 1]),
+            encode_string(&"m".repeat(4096)),
+        ];
+        client.send(8, 2, &request.concat())?;
+        let response = client.read_response()?;
+        anyhow::Ok(response[response.len() - 2..].to_vec())
+    };
+    assert_eq!(commit(&mut client, "old")?, [0, 0]);
+    let value = "x".repeat(50);
+    let records = batch((-1, -1), &[value.as_str(); 50]);
+    let mut code = 0_i16;
+    while code == 0 {
+        code = client.produce("t", &records)?.0;
+    }
+    assert_eq!(code.to_be_bytes(), POLICY_VIOLATION);
+    assert_eq!(commit(&mut client, "old")?, [0, 0]);
+    assert_eq!(commit(&mut client, "new")?, POLICY_VIOLATION);
+    Ok(())
+}
+
+#[test]
 fn account_limits_apply_to_records_and_topics() -> Result<()> {
     let config = |enabled: bool| {
         format!(

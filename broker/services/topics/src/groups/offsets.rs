@@ -176,7 +176,7 @@ impl GroupEntry {
     }
 
     /// Stores offsets that were decided when the offsets stream was at `decided_seq`. A partition whose offset was committed
-    /// since then keeps it.
+    /// since then keeps it. `decided_seq` is `u64::MAX` outside a transaction.
     pub(crate) async fn commit(
         &self,
         store: &Topics,
@@ -186,7 +186,11 @@ impl GroupEntry {
         let mut guard = self.offsets.lock().await;
         // The cache stays empty after an error, so the next caller reloads it.
         let mut offsets = self.load_offsets(store, guard.take()).await?;
-        let chain = WriteChain::for_leadership(self.leadership);
+        let mut chain = WriteChain::for_leadership(self.leadership);
+        // At a storage limit, existing groups must keep consuming, and a transaction that is decided must end.
+        if !offsets.0.is_empty() || decided_seq != u64::MAX {
+            chain = chain.ignoring_limits();
+        }
         let mut in_flight = Vec::new();
         for (key, committed) in commits {
             let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
@@ -201,7 +205,13 @@ impl GroupEntry {
             }
         }
         for (key, committed, stored) in in_flight {
-            let seq = stored.await.map_err(|error| coordinator_code(&error))?.seq;
+            let seq = match stored.await {
+                Ok(stored) => stored.seq,
+                Err(error) => {
+                    let limit = self.stream.limit_behind(&error, committed.metadata.len());
+                    return Err(limit.map_or(coordinator_code(&error), |_| ErrorCode::POLICY_VIOLATION));
+                }
+            };
             offsets.0.insert(key, (seq, committed));
         }
         *guard = Some(offsets);
