@@ -49,6 +49,7 @@ impl Default for ConnectOptions {
 }
 
 /// The text is not a JSON object, or a value has the wrong type.
+/// The message is logged, so it must not quote a value, which may be a credential.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct BadConnect(pub String);
@@ -63,7 +64,7 @@ impl ConnectOptions {
         let object = match value {
             Value::Object(object) => object,
             Value::Null => return Ok(()),
-            other => return Err(BadConnect(format!("CONNECT needs a JSON object, not {other}"))),
+            _ => return Err(BadConnect("CONNECT needs a JSON object".to_owned())),
         };
         for (key, value) in object {
             if !value.is_null() {
@@ -97,13 +98,21 @@ impl ConnectOptions {
 }
 
 fn set<T: for<'a> Deserialize<'a>>(key: &str, value: Value, field: &mut T) -> Result<(), BadConnect> {
-    *field = serde_json::from_value(value).map_err(|error| BadConnect(format!("{key}: {error}")))?;
+    *field = serde_json::from_value(value).map_err(|_| BadConnect(format!("invalid value for {key}")))?;
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_do_not_quote_credentials() {
+        for bad in [r#"{"pass":424242}"#, r#"[{"pass":"424242"}]"#, r#""424242""#] {
+            let error = ConnectOptions::default().update(bad.as_bytes()).unwrap_err();
+            assert!(!error.0.contains("424242"), "{error}");
+        }
+    }
 
     #[test]
     fn update_changes_only_the_given_options() {

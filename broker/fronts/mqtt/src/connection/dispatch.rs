@@ -165,7 +165,6 @@ fn handle_packets(
             }
             Err(error) if version.is_none() && !connect::gets_connack(error.code) => {
                 // As in other brokers, close without a CONNACK: the peer is probably not an MQTT client.
-
                 return Err(error.into());
             }
             Err(error) => {
