@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mainstem_routing::RouteSource;
 use mainstem_streams::Error;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::SessionRoute;
 use super::levels::{ANNOUNCEMENT_TTL, Levels};
@@ -84,6 +85,9 @@ impl SessionRoute {
         while let Some(row) = rows.next().await? {
             self.apply_subscriptions(&row);
         }
+        // The scan misses a session that is rewritten during its last page. Following the stream confirms that one.
+        let followed = timeout(PASS_INTERVAL, self.catch_up()).await;
+        followed.map_err(|_| Error::NotAvailable)??;
         self.update_levels(Levels::remove_unconfirmed);
         Ok(())
     }
