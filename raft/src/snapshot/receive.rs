@@ -1,6 +1,6 @@
 //! Receives and stages snapshots.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub struct SnapshotReceiver {
     session: AsyncMutex<Session>,
     /// The snapshot's size, or `u64::MAX` if the sender did not announce it.
     pub announced_bytes: AtomicU64,
+    /// Whether a full disk was logged since the last complete transfer. The leader retries for as long as it is full.
+    has_logged_full: AtomicBool,
 }
 
 /// The state of the current transfer.
@@ -56,6 +58,7 @@ impl SnapshotReceiver {
             flusher,
             session: AsyncMutex::default(),
             announced_bytes: AtomicU64::new(u64::MAX),
+            has_logged_full: AtomicBool::new(false),
         })
     }
 
@@ -141,6 +144,7 @@ impl SnapshotReceiver {
             .await;
         let Ok(response) = installed else { return Ok(None) };
         session.is_installing = false;
+        self.has_logged_full.store(false, Ordering::Relaxed);
         // Openraft ignores a snapshot that is outdated.
         self.discard(&mut session).await?;
         Ok(Some(response.vote))
@@ -170,6 +174,21 @@ impl SnapshotReceiver {
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let written = tokio::task::spawn_blocking(move || write(&state)).await;
         written.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))
+    }
+
+    /// Turns the outcome of a step into the sender's response, and logs a failure.
+    fn response_for<T>(&self, outcome: Result<Option<T>, StorageError>) -> PeerResult<T> {
+        let group = self.group.0;
+        let outcome = outcome.map_err(|error| {
+            if !matches!(error, StorageError::Full { .. }) {
+                tracing::error!(group, %error, "cannot stage snapshot");
+            } else if !self.has_logged_full.swap(true, Ordering::Relaxed) {
+                tracing::warn!(group, %error, "cannot stage snapshot; the leader will retry");
+            }
+            Refusal::Stopped
+        })?;
+        // The session was superseded, or an installation is in progress.
+        outcome.ok_or(Refusal::TimedOut)
     }
 }
 
@@ -220,7 +239,8 @@ impl Handler for SnapshotHandler {
                         };
                         let first = have_through.next_index();
                         tracing::info!(group = group.0, peer = from, %vote, first, "receiving snapshot");
-                        let session = to_response(member.incoming.begin(from, applied, have_through).await)?;
+                        let begun = member.incoming.begin(from, applied, have_through).await;
+                        let session = member.incoming.response_for(begun)?;
                         Ok(BeginResponse {
                             session,
                             have_through,
@@ -241,12 +261,11 @@ impl Handler for SnapshotHandler {
                 } => {
                     let staged = async {
                         let member = network.member(group)?;
-                        to_response(
-                            member
-                                .incoming
-                                .receive_chunk(&member, from, session, (number, chunk))
-                                .await,
-                        )
+                        let received = member
+                            .incoming
+                            .receive_chunk(&member, from, session, (number, chunk))
+                            .await;
+                        member.incoming.response_for(received)
                     };
                     respond(responder, &staged.await);
                 }
@@ -259,7 +278,7 @@ impl Handler for SnapshotHandler {
                     let installed = async {
                         let member = network.member(group)?;
                         let ended = member.incoming.end(&member.raft, from, (session, chunks), vote);
-                        to_response(ended.await)
+                        member.incoming.response_for(ended.await)
                     };
                     respond(responder, &installed.await);
                 }
@@ -279,15 +298,6 @@ async fn reusable_prefix(member: &Member, group: GroupId, last: Option<LogId>) -
     let applied = applied.map_err(|_| Refusal::Stopped)?;
     let is_lossless = matches!(member.log.store().note(group, Note::Lossy), Ok(None));
     Ok(applied.filter(|applied| is_lossless && Some(*applied) <= last))
-}
-
-fn to_response<T>(outcome: Result<Option<T>, StorageError>) -> PeerResult<T> {
-    let outcome = outcome.map_err(|error| {
-        tracing::error!(%error, "cannot stage snapshot");
-        Refusal::Stopped
-    })?;
-    // The session was superseded, or an installation is in progress.
-    outcome.ok_or(Refusal::TimedOut)
 }
 
 fn respond<T: WireValue>(responder: Responder, response: &PeerResult<T>) {
