@@ -239,14 +239,20 @@ impl Server {
     /// Starts moves of groups, and then of crowded streams, one at a time until the cluster is balanced.
     pub(super) async fn rebalance(&self) -> Result<()> {
         let mut moved = 0;
+        let mut moved_streams = 0;
         loop {
             let response = self.node_request("REBALANCE", &json!({})).await?;
             if let Some(group) = response["began"].as_u64() {
                 moved += 1;
                 eprintln!("moving group {group}");
             } else if let Some(stream) = response["stream"].as_str() {
+                moved_streams += 1;
                 eprintln!("moving stream {stream} to another leader");
             } else if response["moving"] == 0 {
+                // The count of groups stays the last line, for scripts that read it.
+                if moved_streams > 0 {
+                    eprintln!("{moved_streams} streams were moved");
+                }
                 eprintln!("{moved} groups were moved");
                 return Ok(());
             }
