@@ -45,6 +45,8 @@ struct MoveCoordinator {
     copied_ids: MsgIdWatermark,
     /// The source's count of interior deletions when the target last had all of them. `None` if it may lack any.
     removals: Option<u64>,
+    /// The stream's [last correction](View::last_correction_index) of timestamps when the copy began.
+    correction_index: u64,
     frozen_at: Option<Instant>,
     /// Time at which the target last accepted data.
     last_progress: Instant,
@@ -58,6 +60,7 @@ impl Streams {
         stream: StreamId,
         (number, to): (u64, u32),
     ) {
+        let correction_index = replica.machine.with(|view| view.last_correction_index(stream));
         let mut coordinator = MoveCoordinator {
             streams: self,
             source: replica,
@@ -68,6 +71,7 @@ impl Streams {
             target_group: to,
             copied_ids: MsgIdWatermark::default(),
             removals: None,
+            correction_index,
             frozen_at: None,
             last_progress: Instant::now(),
         };
@@ -276,6 +280,14 @@ impl MoveCoordinator {
         let settle = self
             .inspect(|view, leaving| leaving.verify_step(view))
             .ok_or(Error::StreamNotFound)?;
+        // The messages that were copied before a correction have timestamps from a wrong clock.
+        if self.inspect(|view, leaving| view.last_correction_index(leaving.stream)) > self.correction_index {
+            tracing::warn!(
+                stream = leaving.stream.0,
+                "timestamps were corrected during the stream's move, so it must be copied again"
+            );
+            return Err(Error::BadRequest);
+        }
         self.propose_until_done(queue, &settle).await
     }
 

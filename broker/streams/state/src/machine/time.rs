@@ -60,6 +60,13 @@ impl View {
         self.seq_at_time(id, position.stored_ns.saturating_add(1))
     }
 
+    /// The log index of the latest correction of the stream's timestamps; 0 if its messages have none.
+    pub fn last_correction_index(&self, id: StreamId) -> u64 {
+        self.stream(id)
+            .and_then(|stream| stream.runs.corrections.last())
+            .map_or(0, |correction| correction.index)
+    }
+
     /// Advances the time to `now_ns`, unless it is later already.
     #[inline]
     pub(super) fn pass_time(&mut self, index: u64, now_ns: u64) -> Result<(), StorageError> {

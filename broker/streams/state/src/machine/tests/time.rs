@@ -132,6 +132,20 @@ fn rewinds_by_a_clock_that_was_behind_are_undone_when_it_is_right_again() {
 }
 
 #[test]
+fn rewind_and_its_undoing_each_count_as_a_new_correction() {
+    let harness = &mut harness();
+    publish_all(harness, &[NOW]);
+    let untouched = harness.machine.with(|view| view.last_correction_index(STREAM));
+    rewind(harness, NOW - YEAR);
+    let rewound = harness.machine.with(|view| view.last_correction_index(STREAM));
+    publish_all(harness, &[NOW]);
+    let undone = harness.machine.with(|view| view.last_correction_index(STREAM));
+    assert_eq!(untouched, 0);
+    assert!(rewound > 0);
+    assert!(undone > rewound);
+}
+
+#[test]
 fn rewind_stays_if_time_passes_gradually() {
     let harness = &mut harness();
     publish_all(harness, &[NOW + 1000]);
