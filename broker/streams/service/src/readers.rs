@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
 use crate::from_storage;
-use crate::machine::{GroupMachine, MissHistory, View};
+use crate::machine::{GroupMachine, MissHistory, Scan, View};
 
 /// Maximum queued reads. Further ones are refused, and may be retried by the caller.
 const MAX_QUEUED_READS: usize = 1024;
@@ -32,6 +32,8 @@ struct Pool {
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
     /// At most a quarter of the threads decompress, so that the others remain free for the disk.
     decompressing: Arc<Semaphore>,
+    /// The same share for deferred scans, which can take seconds.
+    scanning: Arc<Semaphore>,
 }
 
 /// Counts one read as in flight until it is dropped.
@@ -64,6 +66,7 @@ impl Readers {
             in_flight: Arc::default(),
             ended: Mutex::new(all_ended),
             decompressing: Arc::new(Semaphore::new(threads.div_ceil(4))),
+            scanning: Arc::new(Semaphore::new(threads.div_ceil(4))),
         })))
     }
 
@@ -131,6 +134,19 @@ impl Readers {
             work()
         })
         .await
+    }
+
+    /// Returns a scan's result. Deferred scans run on the pool, and start in order.
+    pub(crate) async fn finish<R: Send + 'static>(&self, scan: Scan<R>) -> Result<R, Error> {
+        if matches!(scan, Scan::Done(_)) {
+            return scan.finish().map_err(from_storage);
+        }
+        let permit = Arc::clone(&self.0.scanning).acquire_owned().await;
+        let work = move || {
+            let _permit = permit;
+            scan.finish()
+        };
+        self.run(work).await?.map_err(from_storage)
     }
 
     /// Runs a lookup on a group's state without holding its lock during I/O. Cache misses are loaded on a reader thread, and the

@@ -12,7 +12,7 @@ use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, Retention, St
 use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::events::Advisory;
-use crate::machine::View;
+use crate::machine::{Scan, View};
 use crate::matching::Filters;
 use crate::meta::StreamRecord;
 use crate::metadata::reconcile::into_result;
@@ -151,7 +151,21 @@ impl Streams {
             let highest = stream.consumers().next_back().map_or(0, |consumer| consumer.id.0);
             Ok((start_sequence(view, record.id, &config)?, highest))
         };
-        let (start_seq, highest) = replica.lookup(query).await?;
+        let (start, highest) = replica.lookup(query).await?;
+        let start_seq = replica.readers.finish(start).await?;
+        // The engine counts pending messages under the state lock. That is quick if it knows that all subjects match.
+        let filters = Arc::new(Filters::new(config.filters()));
+        let coverage = replica
+            .lookup(|view| {
+                view.scan_coverage(record.id, &filters, start_seq)
+                    .map_err(from_storage)
+            })
+            .await?;
+        if replica.readers.finish(coverage).await? {
+            replica
+                .machine
+                .with(|view| view.confirm_coverage(record.id, &filters));
+        }
         // Derive the ID from the clock too: earlier leaders may have assigned IDs to consumers that are deleted or not yet known
         // here.
         let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
@@ -310,7 +324,7 @@ impl Streams {
 }
 
 /// Returns a new consumer's start sequence under its deliver policy.
-fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
+fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<Scan<u64>, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
     let first = stream.first_seq;
     let last = stream.stable_seq().max(stream.first_seq - 1);
@@ -318,19 +332,19 @@ fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Res
     let start = match config.deliver_policy {
         DeliverPolicy::All => first,
         DeliverPolicy::New => last + 1,
-        DeliverPolicy::ByStartSequence => return Ok(config.opt_start_seq.max(first)),
+        DeliverPolicy::ByStartSequence => config.opt_start_seq,
         DeliverPolicy::ByStartTime => {
             let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0) as u64;
             view.seq_at_time(id, start_ns).map_err(from_storage)?
         }
-        DeliverPolicy::Last => view
-            .last_stable(id, &filters)
-            .map_err(from_storage)?
-            .map_or(last + 1, |position| position.seq),
+        DeliverPolicy::Last => {
+            let scan = view.scan_last_seq(id, &filters).map_err(from_storage)?;
+            return Ok(scan.map(move |seq| seq.unwrap_or(last + 1).max(first)));
+        }
         // The engine finds the actual first message when it activates the consumer.
         DeliverPolicy::LastPerSubject => first,
     };
-    Ok(start.max(first))
+    Ok(Scan::Done(start.max(first)))
 }
 
 /// Formats a number as a fixed-length base 62 string.

@@ -97,9 +97,10 @@ impl Streams {
     #[crate::boxed]
     pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
         let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
-        replica
-            .lookup(|view| view.count_from(stream.id(), filters, seq).map_err(from_storage))
-            .await
+        let scan = replica
+            .lookup(|view| view.scan_count(stream.id(), filters, seq).map_err(from_storage))
+            .await?;
+        replica.readers.finish(scan).await
     }
 }
 

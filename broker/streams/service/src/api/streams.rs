@@ -13,7 +13,7 @@ use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::events::Advisory;
 use crate::handle::StreamRef;
-use crate::machine::View;
+use crate::machine::{Scan, View};
 use crate::matching::{self, Filters};
 use crate::meta::{MetaCommand, StreamRecord};
 use crate::metadata::reconcile::into_result;
@@ -27,6 +27,9 @@ const MAX_SUBJECTS: usize = 100_000;
 
 /// Maximum deleted sequences in one stream info response.
 const MAX_DELETED: usize = 1 << 20;
+
+/// Subjects with their message counts.
+type SubjectCounts = Page<(Box<str>, u64)>;
 
 impl Streams {
     #[crate::boxed]
@@ -302,8 +305,12 @@ impl Streams {
     ) -> Result<StreamInfo, Error> {
         let (record, replica) = self.locate_arrived(account, name).await?;
         let cluster = self.cluster_info(replica.number());
-        let describe = |view: &mut View| build_info(view, record.id, options);
-        let info = replica.lookup(describe).await?;
+        let describe = |view: &mut View| {
+            let info = build_info(view, record.id, options)?;
+            subjects(view, record.id, options).map(|scan| (info, scan))
+        };
+        let (mut info, scan) = replica.lookup(describe).await?;
+        info.subjects = replica.readers.finish(scan).await?;
         Ok(StreamInfo { cluster, ..info })
     }
 
@@ -423,7 +430,7 @@ impl Streams {
         self.describe_in(&replica, record.id, options)
     }
 
-    /// Describes a stream from a local replica.
+    /// Describes a stream from a local replica, without listing subjects.
     pub(crate) fn describe_in(
         &self,
         replica: &Replica,
@@ -520,7 +527,7 @@ impl Streams {
     }
 }
 
-/// Builds a stream's info, without the cluster information.
+/// Builds a stream's info, without the subjects and the cluster information.
 fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
     let state = summarize_stream(view, id)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
@@ -537,9 +544,6 @@ fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<St
     };
     if options.deleted_details {
         info.deleted = Some(view.deleted_seqs(id, MAX_DELETED).map_err(from_storage)?);
-    }
-    if let Some(filter) = &options.subjects_filter {
-        info.subjects = Some(subjects(view, id, filter, options)?);
     }
     Ok(info)
 }
@@ -562,24 +566,31 @@ pub(crate) fn summarize_stream(view: &mut View, id: StreamId) -> Result<StreamSu
     })
 }
 
+/// Lists the subjects that `options` ask for, if any.
 fn subjects(
     view: &mut View,
     id: StreamId,
-    filter: &str,
     options: &InfoOptions,
-) -> Result<Page<(Box<str>, u64)>, Error> {
-    let mut found = view
-        .subjects(id, &Filters::new([filter]), usize::MAX - 1)
-        .map_err(from_storage)?
-        .unwrap_or_default();
-    found.retain(|(subject, _)| options.reader.may_read(subject));
+) -> Result<Scan<Option<SubjectCounts>>, Error> {
+    let Some(filter) = options.subjects_filter.as_deref() else {
+        return Ok(Scan::Done(None));
+    };
+    let scan = view
+        .scan_subjects(id, &Filters::new([filter]))
+        .map_err(from_storage)?;
+    let reader = options.reader.clone();
     let offset = options.offset;
-    let text = |(subject, count): &(Box<[u8]>, u64)| (Box::from(&*String::from_utf8_lossy(subject)), *count);
-    Ok(Page {
-        total: found.len(),
-        offset,
-        items: found.iter().skip(offset).take(MAX_SUBJECTS).map(text).collect(),
-    })
+    Ok(scan.map(move |mut found| {
+        found.retain(|(subject, _)| reader.may_read(subject));
+        let text = |(subject, count): &(Box<[u8]>, u64)| {
+            (Box::<str>::from(&*String::from_utf8_lossy(subject)), *count)
+        };
+        Some(Page {
+            total: found.len(),
+            offset,
+            items: found.iter().skip(offset).take(MAX_SUBJECTS).map(text).collect(),
+        })
+    }))
 }
 
 /// Returns one page of a list, mapping each item.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::machine::{Position, StreamState, View};
-use crate::matching::Filters;
+use crate::machine::{Position, Scan, StreamState, View};
+use crate::matching::{Filters, has_wildcard};
 use crate::meta::StreamRecord;
 use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
@@ -65,7 +65,8 @@ impl Streams {
     pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
         let (record, replica) = self.locate_complete(account, stream)?;
         let begin = |view: &mut View| Batch::begin(Arc::clone(&replica), view, record.id, get);
-        let mut batch = replica.lookup(begin).await?;
+        let (mut batch, pending) = replica.lookup(begin).await?;
+        batch.pending = replica.readers.finish(pending).await?;
         if batch.needs_incremental_scan(get) && batch.up_to_seq > 0 {
             batch.find_last_incrementally(get.seq).await?;
         }
@@ -78,6 +79,24 @@ async fn read_message(
     replica: &Replica,
     get: &GetMessage,
 ) -> Result<StoredMessage, Error> {
+    if let GetMessage::LastBySubject(subject) = get
+        && has_wildcard(subject)
+    {
+        let filters = Filters::new([&**subject]);
+        let scan = replica
+            .lookup(|view| view.scan_last_seq(record.id, &filters).map_err(from_storage))
+            .await?;
+        let seq = replica.readers.finish(scan).await?.ok_or(Error::NoMessageFound)?;
+        let found = replica
+            .lookup(|view| view.position(record.id, seq).map_err(from_storage))
+            .await?;
+        // If the message was removed during the scan, search under the lock, where no removal can interfere.
+        if let Some(position) = found
+            && let Some(message) = replica.load_one(&position).await?
+        {
+            return Ok(message);
+        }
+    }
     for _ in 0..LOOKUP_ATTEMPTS {
         let found = replica.lookup(|view| find(view, record.id, get)).await?;
         let Some(position) = found else { break };
@@ -147,12 +166,13 @@ pub struct BatchEnd {
 }
 
 impl Batch {
+    /// Also returns the scan for `pending`.
     fn begin(
         replica: Arc<Replica>,
         view: &mut View,
         stream: StreamId,
         get: &GetBatch,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, Scan<u64>), Error> {
         let last_seq = view.stream(stream).ok_or(Error::StreamNotFound)?.stable_seq();
         let mut batch = Self {
             replica,
@@ -170,19 +190,19 @@ impl Batch {
             last_seq: 0,
             up_to_seq: 0,
         };
-        if get.multi_last {
+        let pending = if get.multi_last {
             batch.find_last_of_each(view, get)?;
+            Scan::Done(batch.pending)
         } else {
             batch.next = match get.start_ns {
                 Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
                 None => get.seq.max(1),
             };
             batch.first_unread_seq = batch.next;
-            batch.pending = view
-                .count_from(stream, &batch.filters, batch.next)
-                .map_err(from_storage)?;
-        }
-        Ok(batch)
+            view.scan_count(stream, &batch.filters, batch.next)
+                .map_err(from_storage)?
+        };
+        Ok((batch, pending))
     }
 
     fn find_last_of_each(&mut self, view: &mut View, get: &GetBatch) -> Result<(), Error> {
@@ -366,12 +386,13 @@ impl Batch {
         if !self.multi_last {
             let count = |view: &mut View| {
                 if view.stream(stream).is_some_and(|now| now.last_seq > self.end) {
-                    view.count_from(stream, &self.filters, from).map_err(from_storage)
+                    view.scan_count(stream, &self.filters, from).map_err(from_storage)
                 } else {
-                    Ok(pending)
+                    Ok(Scan::Done(pending))
                 }
             };
-            pending = self.replica.lookup(count).await?;
+            let scan = self.replica.lookup(count).await?;
+            pending = self.replica.readers.finish(scan).await?;
         }
         Ok(BatchEnd {
             pending,

@@ -182,19 +182,9 @@ impl StreamState {
         filters: &Filters,
     ) -> Result<Option<Position>, StorageError> {
         if !filters.are_literal() {
-            let near = self
-                .first_seq
-                .max((self.last_seq + 1).saturating_sub(LINEAR_SCAN_DISTANCE));
-            for seq in (near..=self.last_seq).rev() {
-                let Some(position) = self.position(&cx.rows, seq)? else {
-                    continue;
-                };
-                if filters.matches(&self.subject_at(cx, &position)?) {
-                    return Ok(Some(position));
-                }
-            }
-            if near == self.first_seq {
-                return Ok(None);
+            let recent = self.last_recent_match(cx, filters)?;
+            if recent.is_some() || self.first_recent_seq() == self.first_seq {
+                return Ok(recent);
             }
         }
         let mut last: Option<Position> = None;
@@ -205,6 +195,28 @@ impl StreamState {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(last.map(|last| self.runs.corrected(last)))
+    }
+
+    fn first_recent_seq(&self) -> u64 {
+        self.first_seq
+            .max((self.last_seq + 1).saturating_sub(LINEAR_SCAN_DISTANCE))
+    }
+
+    /// The last matching message, if it is among the newest few.
+    pub(super) fn last_recent_match(
+        &mut self,
+        cx: &mut Context,
+        filters: &Filters,
+    ) -> Result<Option<Position>, StorageError> {
+        for seq in (self.first_recent_seq()..=self.last_seq).rev() {
+            let Some(position) = self.position(&cx.rows, seq)? else {
+                continue;
+            };
+            if filters.matches(&self.subject_at(cx, &position)?) {
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
     }
 
     /// Scans the messages in `from..=end` for up to `limit` matches. `scanned_to` tracks the progress, even if an error ends the

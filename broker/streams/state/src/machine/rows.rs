@@ -41,6 +41,23 @@ impl Rows {
         }
     }
 
+    /// A copy of the rows under `prefixes` that later changes do not affect. `None` if the store has no snapshots.
+    pub(super) fn snapshot(&self, prefixes: &[Vec<u8>]) -> Option<Self> {
+        let mut copy = Self::new(self.group, Arc::clone(&self.store).snapshot().ok()?);
+        copy.deleted_ranges.clone_from(&self.deleted_ranges);
+        for prefix in prefixes {
+            let end = keys::prefix_end(prefix);
+            let range = (
+                Bound::Included(prefix.as_slice()),
+                Bound::Excluded(end.as_slice()),
+            );
+            for (key, value) in self.changed.range::<[u8], _>(range) {
+                copy.changed.insert(key.clone(), value.clone());
+            }
+        }
+        Some(copy)
+    }
+
     pub(crate) fn group(&self) -> u32 {
         self.group
     }

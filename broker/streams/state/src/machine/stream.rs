@@ -1,7 +1,7 @@
 //! A stream's replicated state.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -58,6 +58,8 @@ pub struct StreamState {
     pub(super) last_msg_id: Box<[u8]>,
     /// Filter sets that were found to match all of the stream's messages.
     covering_filters: Vec<Filters>,
+    /// Filter sets whose coverage is being scanned, and that match every subject added since the scan began.
+    pub(super) covering_candidates: Vec<Weak<Filters>>,
     pub(super) runs: Runs,
     pub(super) subjects: Subjects,
     pub(super) deleted: Deleted,
@@ -122,6 +124,7 @@ impl StreamState {
             sole_subject: state.sole_subject,
             last_msg_id: state.last_msg_id,
             covering_filters: Vec::new(),
+            covering_candidates: Vec::new(),
             runs: Runs::new(state.tail, state.corrections),
             subjects: Subjects::default(),
             deleted: Deleted::default(),
@@ -156,6 +159,11 @@ impl StreamState {
     /// Drops the cached match-everything filter sets that do not match a new subject.
     pub(super) fn on_new_subject(&mut self, subject: &[u8]) {
         self.covering_filters.retain(|filters| filters.matches(subject));
+        self.covering_candidates.retain(|candidate| {
+            candidate
+                .upgrade()
+                .is_some_and(|filters| filters.matches(subject))
+        });
     }
 
     /// Adds the stream's changes to a checkpoint batch. They stay dirty until [`mark_clean`](StreamState::mark_clean).

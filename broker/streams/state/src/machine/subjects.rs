@@ -101,6 +101,52 @@ impl Subjects {
         self.cache.len()
     }
 
+    /// Copies the matching subjects that differ from their stored rows.
+    pub(super) fn copy_changed(&self, filters: &Filters) -> Self {
+        let mut copy = Self::default();
+        for (subject, cached) in self.cache.matching(filters).filter(|(_, cached)| cached.changed) {
+            let cached = CachedSubject {
+                is_deleted: cached.is_deleted,
+                ..CachedSubject::new(cached.row.clone(), true)
+            };
+            copy.cache.insert(subject.into(), cached);
+        }
+        copy
+    }
+
+    /// Whether every subject starts with `prefix`. Reads no stored subject that does.
+    pub(super) fn all_start_with(
+        &self,
+        rows: &Rows,
+        stream: StreamId,
+        prefix: &[u8],
+    ) -> Result<bool, StorageError> {
+        let mut cached = self.cache.iter();
+        if cached.any(|(subject, cached)| !cached.is_deleted && !subject.starts_with(prefix)) {
+            return Ok(false);
+        }
+        let start = stream_prefix(rows.group(), Kind::Subject, stream);
+        let end = keys::prefix_end(&start);
+        let inside = subject::key(rows.group(), stream, prefix);
+        let after = keys::prefix_end(&inside);
+        for (from, to) in [(start, inside), (after, end)] {
+            let mut exists = false;
+            rows.scan(&from, &to, |key, _| {
+                // Any cached subject outside the prefix is deleted.
+                exists = !self.cache.contains_key(subject::subject_of(key));
+                Ok(if exists {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                })
+            })?;
+            if exists {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Evicts all clean subjects.
     pub(crate) fn evict_clean(&mut self) {
         self.cache.retain(|cached| cached.changed);

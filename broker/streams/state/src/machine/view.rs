@@ -38,7 +38,7 @@ pub struct View {
 }
 
 /// A subject and its message count.
-type SubjectCount = (Box<[u8]>, u64);
+pub(super) type SubjectCount = (Box<[u8]>, u64);
 
 impl View {
     /// All streams, in unspecified order.
@@ -281,6 +281,10 @@ impl View {
             return postings::count_postings(&cx.rows, &prefix, &row, from).map(Some);
         }
         if stream.last_seq - from >= LINEAR_COUNT_DISTANCE {
+            if stream.is_covered_by_prefix(&cx.rows, filters)? {
+                stream.record_covering(filters);
+                return stream.count_from(&cx.rows, from).map(Some);
+            }
             return Ok(None);
         }
         let mut count = 0;

@@ -4,6 +4,7 @@ mod jobs;
 mod marks;
 mod model;
 mod moving;
+mod scans;
 mod store;
 mod time;
 mod writers;
@@ -451,6 +452,10 @@ impl Harness {
                 .map(|()| found)
         });
         assert_eq!(seqs(&found), later);
+        let scan = self.run_query(number, |view| view.scan_count(id, &filters, from));
+        assert_eq!(scan.finish().unwrap(), later.len() as u64);
+        let scan = self.run_query(number, |view| view.scan_last_seq(id, &filters));
+        assert_eq!(scan.finish().unwrap(), matching.last().copied());
         let count = self.run_query(number, |view| view.count_from(id, &filters, from));
         assert_eq!(count, later.len() as u64);
         let last = self.run_query(number, |view| view.last_match(id, &filters));
@@ -476,6 +481,8 @@ impl Harness {
             }
         }
         let subjects = self.run_query(number, |view| view.subjects(id, &filters, 100));
+        let scan = self.run_query(number, |view| view.scan_subjects(id, &filters));
+        assert_eq!(Some(scan.finish().unwrap()), subjects);
         assert_eq!(subjects.unwrap(), counts.into_iter().collect::<Vec<_>>());
         let mut expected: Vec<u64> = last_to.into_values().collect();
         expected.sort_unstable();

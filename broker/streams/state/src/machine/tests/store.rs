@@ -188,6 +188,11 @@ impl StateStore for State {
         })
     }
 
+    fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
+        let rows = self.0.lock().clone();
+        Ok(Arc::new(Self(Mutex::new(rows), MissInjector::default())))
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
         Ok(())
     }
