@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mainstem_raft::Membership;
+use mainstem_raft::{Eligibility, Membership};
 use mainstem_storage::Durability;
 
 use super::Controller;
@@ -15,6 +15,7 @@ struct Convergence<'a, C, N> {
     target: &'a BTreeSet<u64>,
     members: &'a Membership,
     health: MemberHealth<C, N>,
+    eligibility: &'a dyn Fn(u64) -> Eligibility,
 }
 
 impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Convergence<'_, C, N> {
@@ -44,9 +45,10 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Convergence<'_, C, N> {
     fn replace_voters(&self) -> Option<MembershipStep> {
         let mut voters = self.target.clone();
         if !voters.contains(&self.health.own_id) {
-            let mut successors = voters.intersection(&self.members.voters);
-            if let Some(successor) = successors.find(|id| self.health.is_ready(**id)) {
-                return Some(MembershipStep::HandOver(*successor));
+            let successors = voters.intersection(&self.members.voters).copied();
+            let ready = successors.filter(|id| self.health.is_ready(*id));
+            if let Some(successor) = ready.min_by_key(|id| (self.eligibility)(*id)) {
+                return Some(MembershipStep::HandOver(successor));
             }
             // Stay a voter for now. A new voter then takes over leadership and completes the change.
             voters.insert(self.health.own_id);
@@ -85,6 +87,7 @@ impl Controller {
             target: &record.members,
             members: &replica.group.members(),
             health: self.member_health(&replica.group)?,
+            eligibility: &|id| self.eligibility(id),
         };
         convergence.step()
     }
@@ -140,6 +143,7 @@ mod tests {
     struct Group {
         members: Membership,
         leader: u64,
+        full: BTreeSet<u64>,
     }
 
     impl Group {
@@ -151,7 +155,11 @@ mod tests {
                 is_committed: true,
                 ..Membership::default()
             };
-            Self { members, leader }
+            Self {
+                members,
+                leader,
+                full: BTreeSet::new(),
+            }
         }
 
         fn step(&self, target: &BTreeSet<u64>, up: &BTreeSet<u64>) -> Option<MembershipStep> {
@@ -162,6 +170,13 @@ mod tests {
                     own_id: self.leader,
                     is_connected: |id| up.contains(&id),
                     is_caught_up: |id| up.contains(&id),
+                },
+                eligibility: &|id| {
+                    if self.full.contains(&id) {
+                        Eligibility::Full
+                    } else {
+                        Eligibility::Eligible
+                    }
                 },
             };
             convergence.step()
@@ -238,6 +253,17 @@ mod tests {
             group.step(&target, &set(&[1, 2, 4])),
             Some(MembershipStep::SetVoters(target))
         );
+    }
+
+    #[test]
+    fn leaving_leader_prefers_an_eligible_successor() {
+        let mut group = Group::new(&set(&[1, 2, 3]), 1);
+        let target = set(&[2, 3]);
+        let up = set(&[1, 2, 3]);
+        group.full.insert(2);
+        assert_eq!(group.step(&target, &up), Some(MembershipStep::HandOver(3)));
+        group.full.insert(3);
+        assert_eq!(group.step(&target, &up), Some(MembershipStep::HandOver(2)));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Replica reassignment by the metadata leader: moves groups off departing nodes, and repairs under-replicated ones.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -256,7 +257,8 @@ impl Controller {
         };
         let voters = self.meta_group.members().voters.into_iter();
         let ready = voters.filter(|id| *id != health.own_id && health.is_ready(*id));
-        let best = ready.max_by_key(|id| self.meta.with_members(|members| members.is_active(*id)));
+        let is_active = |id: u64| self.meta.with_members(|members| members.is_active(id));
+        let best = ready.max_by_key(|id| (is_active(*id), Reverse(self.eligibility(*id))));
         let Some(to) = best else { return };
         let step = MembershipStep::HandOver(to);
         if let Err(error) = self.execute_membership_step(&self.meta_group, step).await {

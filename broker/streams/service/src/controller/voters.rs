@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mainstem_raft::Membership;
+use mainstem_raft::{Eligibility, Membership};
 
 use super::Controller;
 use super::step::{MemberHealth, MembershipStep};
@@ -18,6 +18,7 @@ struct VoterPlanner<'a, C, N> {
     nodes: &'a Members,
     members: &'a Membership,
     health: MemberHealth<C, N>,
+    eligibility: &'a dyn Fn(u64) -> Eligibility,
 }
 
 impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
@@ -35,8 +36,9 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
             let mut successors = voters.intersection(&members.voters).peekable();
             if !voters.contains(&self.health.own_id) && successors.peek().is_some() {
                 return successors
-                    .find(|id| self.health.is_ready(**id))
                     .copied()
+                    .filter(|id| self.health.is_ready(*id))
+                    .min_by_key(|id| (self.eligibility)(*id))
                     .map(MembershipStep::HandOver);
             }
             // The leader remains a voter until another voter can take over.
@@ -149,6 +151,7 @@ impl Controller {
                 nodes,
                 members: &members,
                 health,
+                eligibility: &|id| self.eligibility(id),
             };
             planner.step()
         });
@@ -199,6 +202,7 @@ mod tests {
                 is_connected: |id| !down.contains(&id),
                 is_caught_up: |id| !down.contains(&id),
             },
+            eligibility: &|_| Eligibility::Eligible,
         };
         planner.step()
     }
