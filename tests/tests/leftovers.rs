@@ -53,6 +53,22 @@ async fn auto_delete_queues_go_when_the_node_of_their_last_consumer_does() -> Re
     .await
 }
 
+#[tokio::test]
+async fn new_queue_inherits_no_bindings() -> Result<()> {
+    let server = stomp::start("")?;
+    let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
+    client.declare("reused").await?;
+    client.bind("reused", "key").await?;
+    let mut api = Api::open(&server).await?;
+    let last_seq = api.state("$EXCHANGES").await?["last_seq"].clone();
+    api.call_ok("STREAM.DELETE.$QUEUE_reused", &Value::Null).await?;
+
+    let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
+    client.declare("reused").await?;
+    assert_ne!(api.state("$EXCHANGES").await?["last_seq"], last_seq);
+    Ok(())
+}
+
 /// Deleting the queue's stream leaves the bindings, as a node does that fails while it deletes a queue.
 #[tokio::test]
 async fn bindings_that_outlive_their_queue_are_removed() -> Result<()> {

@@ -176,15 +176,24 @@ impl Topology {
         .await
     }
 
-    /// Removes all bindings of a deleted queue, and the auto-delete exchanges that this leaves without bindings.
+    /// The sequence of the last change that this node has applied.
+    pub fn last_seq(&self) -> u64 {
+        self.catalog().last_seq
+    }
+
+    /// Removes the bindings of a deleted queue, and the auto-delete exchanges that this leaves without bindings. Bindings after
+    /// `last_seq` stay, because they may belong to a new queue: read it before checking that the queue is missing.
     ///
     /// # Errors
     /// [`Refusal::Failed`]
     #[crate::boxed]
-    pub async fn unbind_queue(&self, queue: &str) -> Result<(), Refusal> {
+    pub async fn unbind_queue(&self, queue: &str, last_seq: u64) -> Result<(), Refusal> {
         let target = Target::Queue(row::queue_number(queue));
         let next = |catalog: &Catalog| {
-            let row_refs: Vec<_> = catalog.bindings_to(target).take(MAX_REMOVAL_BATCH).collect();
+            let stale = catalog
+                .bindings_to(target)
+                .filter(|row_ref| row_ref.seq <= last_seq);
+            let row_refs: Vec<_> = stale.take(MAX_REMOVAL_BATCH).collect();
             Some(row_refs).filter(|row_refs| !row_refs.is_empty())
         };
         loop {

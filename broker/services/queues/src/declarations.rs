@@ -140,19 +140,18 @@ impl Queues {
             Err(error) => return Err(error),
         }
         let unbound = match self.topology(queue.account()).await {
-            // The name was reused, so the bindings may belong to the new queue.
-            Ok(_)
-                if self
-                    .streams()?
-                    .find(queue.account(), queue.name())
-                    .is_ok_and(|now| now.id() != queue.id()) =>
-            {
-                Ok(())
+            Ok(topology) => {
+                let last_seq = topology.last_seq();
+                let current = self.streams()?.find(queue.account(), queue.name());
+                // The name was reused, so the bindings may belong to the new queue.
+                if current.is_ok_and(|now| now.id() != queue.id()) {
+                    return Ok(());
+                }
+                topology
+                    .unbind_queue(&names::name_of(queue), last_seq)
+                    .await
+                    .map_err(QueueError::from)
             }
-            Ok(topology) => topology
-                .unbind_queue(&names::name_of(queue))
-                .await
-                .map_err(QueueError::from),
             Err(error) => Err(error),
         };
         if let Err(error) = unbound {

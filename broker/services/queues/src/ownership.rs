@@ -6,7 +6,7 @@ use mainstem_streams::{StreamRef, Streams};
 use crate::cleanup::keepalive_subject;
 use crate::commands::QueueCommand;
 use crate::lifetime::owner_subject;
-use crate::queues::{CONSUMER, Queues};
+use crate::queues::{Backend, CONSUMER, Queues};
 
 /// Consumer metadata that is present while an auto-delete queue has consumers. If they are lost with their nodes, it tells the
 /// queue from one that still awaits its first consumer.
@@ -23,6 +23,28 @@ pub(crate) fn is_owner_connected(account: &Account, owner: &str) -> bool {
 pub(crate) fn is_marked_consumed(streams: &Streams, queue: &StreamRef) -> bool {
     let consumer = streams.consumer_config(queue.account(), queue.name(), CONSUMER);
     consumer.is_some_and(|config| config.metadata.contains_key(CONSUMED_KEY))
+}
+
+impl Backend {
+    /// Undoes [`Queues::record_consumer`] for a consumer that did not start. The leader takes it for a declaration, which clears
+    /// the mark unless the queue has other consumers.
+    pub fn on_consumer_refused(&self, queue: &StreamRef) {
+        let lifetime = self.queues.lifetime_of(queue);
+        if !lifetime.is_auto_delete || lifetime.owner.is_some() {
+            return;
+        }
+        let queues = self.queues.clone();
+        let queue = queue.clone();
+        self.runtime.spawn(async move {
+            let arguments = [&b"declared"[..]];
+            if let Err(error) = queues
+                .call_with(&queue, QueueCommand::CreateConsumer, &arguments)
+                .await
+            {
+                tracing::warn!("failed to record that a consumer of {queue:?} was refused: {error}");
+            }
+        });
+    }
 }
 
 impl Queues {

@@ -235,6 +235,7 @@ impl Queues {
         let streams = self.streams()?;
         let stream = match streams.look_up(account, name).await {
             Err(Error::StreamNotFound) if declaration.create_if_missing => {
+                self.unbind_if_missing(account, &declaration.name).await?;
                 self.create(account, name, declaration, user).await
             }
             found => found,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{LeaderLocation, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamRef, Streams};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::lifetime::Lifetime;
 use crate::names;
 use crate::ownership::{is_marked_consumed, is_owner_connected};
-use crate::queues::{Backend, QueueError};
+use crate::queues::{Backend, QueueError, Queues};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a queue must have been without its consumers, which may resume through another node.
@@ -143,7 +143,7 @@ impl Sweep {
         }
         for name in due {
             if !self.deleted.contains(&name)
-                && let Err(error) = unbind_if_missing(store, &name.0, &name.1).await
+                && let Err(error) = store.queues.unbind_if_missing(&name.0, &name.1).await
             {
                 tracing::warn!(
                     "failed to remove the bindings of deleted queue {:?}; will retry: {error}",
@@ -167,22 +167,19 @@ async fn has_lost_consumers(store: &Backend, queue: &StreamRef) -> bool {
     false
 }
 
-fn has_exchanges(store: &Backend, account: &str) -> bool {
-    store.streams.find(account, mainstem_exchanges::STREAM).is_ok()
+fn has_exchanges(streams: &Streams, account: &str) -> bool {
+    streams.find(account, mainstem_exchanges::STREAM).is_ok()
 }
 
-fn is_missing(store: &Backend, account: &str, queue: &str) -> bool {
-    store
-        .streams
-        .find(account, &names::stream_name_of(queue))
-        .is_err()
+fn is_missing(streams: &Streams, account: &str, queue: &str) -> bool {
+    streams.find(account, &names::stream_name_of(queue)).is_err()
 }
 
 /// Adds the queues that have bindings, but that this node does not know.
 async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Result<(), QueueError> {
     store.streams.refresh().await?;
     for account in store.streams.accounts() {
-        if !has_exchanges(store, &account) {
+        if !has_exchanges(&store.streams, &account) {
             continue;
         }
         let topology = store.topologies.load(&account).await?;
@@ -192,7 +189,7 @@ async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Resul
             let Some((last, _)) = page.last() else { break };
             after = Some(*last);
             for (_, binding) in page {
-                if !binding.leads_to_exchange && is_missing(store, &account, &binding.destination) {
+                if !binding.leads_to_exchange && is_missing(&store.streams, &account, &binding.destination) {
                     missing.insert((Arc::clone(&account), Box::from(&*binding.destination)));
                 }
             }
@@ -202,14 +199,25 @@ async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Resul
     Ok(())
 }
 
-async fn unbind_if_missing(store: &Backend, account: &str, queue: &str) -> Result<(), QueueError> {
-    if !has_exchanges(store, account) || !store.topologies.follow(account).has_bindings_to(queue) {
-        return Ok(());
+impl Queues {
+    /// Removes the bindings of a queue that does not exist. A declaration does so before it creates the queue: repeating a
+    /// leftover binding would write no new row, and a removal that another node has begun would take it away.
+    #[crate::boxed]
+    pub(crate) async fn unbind_if_missing(&self, account: &str, queue: &str) -> Result<(), QueueError> {
+        let streams = self.streams()?;
+        if !has_exchanges(&streams, account) || !is_missing(&streams, account, queue) {
+            return Ok(());
+        }
+        let topologies = self.topologies()?;
+        if !topologies.follow(account).has_bindings_to(queue) {
+            return Ok(());
+        }
+        let topology = topologies.load(account).await?;
+        let last_seq = topology.last_seq();
+        streams.refresh_account(account).await?;
+        if is_missing(&streams, account, queue) {
+            topology.unbind_queue(queue, last_seq).await?;
+        }
+        Ok(())
     }
-    let topology = store.topologies.load(account).await?;
-    store.streams.refresh_account(account).await?;
-    if is_missing(store, account, queue) {
-        topology.unbind_queue(queue).await?;
-    }
-    Ok(())
 }

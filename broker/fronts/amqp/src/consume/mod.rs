@@ -132,8 +132,14 @@ pub(crate) fn consume(
                 selector: "",
                 filter: Some(&filter),
             };
-            let reader =
-                deliver::start_queue_reader(connection, conn, (&name, stream), (number, kind), options)?;
+            let reader = deliver::start_queue_reader(
+                connection,
+                conn,
+                (&name, stream.clone()),
+                (number, kind),
+                options,
+            )
+            .inspect_err(|_| consumers::on_refused(connection, &stream))?;
             if is_exclusive {
                 presence::announce_exclusive_consumer(connection, conn, &name, reader)?;
             }

@@ -169,6 +169,13 @@ pub fn start_reader<H: ConsumerHost>(
     Ok(number)
 }
 
+/// Call it if a consumer is refused after it was recorded, so that its auto-delete queue does not count as abandoned.
+pub fn on_refused<H: ConsumerHost>(connection: &Connection<H>, queue: &StreamRef) {
+    if let Some(store) = connection.local.front.store() {
+        store.on_consumer_refused(queue);
+    }
+}
+
 fn keepalive_id<H: ConsumerHost>(reader: u32) -> Vec<u8> {
     [&H::inbox_id(reader)[..], b"k"].concat()
 }

@@ -273,7 +273,9 @@ fn start_reader(
             }
         }
     }
-    deliver::start_queue_reader(connection, conn, (declaration, stream), options).map(Some)
+    deliver::start_queue_reader(connection, conn, (declaration, stream.clone()), options)
+        .inspect_err(|_| consumers::on_refused(connection, &stream))
+        .map(Some)
 }
 
 /// Returns the queue declaration for a subscription that is durable, or shared through `x-queue-name`.

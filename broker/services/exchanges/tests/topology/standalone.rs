@@ -173,6 +173,21 @@ async fn the_order_of_arguments_does_not_matter() {
 }
 
 #[tokio::test]
+async fn late_removal_spares_the_bindings_of_a_recreated_queue() {
+    let disk = Disk::new(1);
+    let node = Node::start_on_disk(&disk, None).await;
+    let topology = node.topology().await;
+    bind(&topology, "amq.fanout", "q", "").await;
+    let last_seq = topology.last_seq();
+    topology.unbind_queue("q", last_seq).await.unwrap();
+    assert!(!topology.has_bindings_to("q"));
+    bind(&topology, "amq.fanout", "q", "").await;
+    topology.unbind_queue("q", last_seq).await.unwrap();
+    assert_eq!(route(&topology, "amq.fanout", "").unwrap(), ["q"]);
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn auto_delete_exchanges_are_deleted_with_their_last_binding() {
     let disk = Disk::new(1);
     let node = Node::start_on_disk(&disk, None).await;
@@ -199,7 +214,7 @@ async fn auto_delete_exchanges_are_deleted_with_their_last_binding() {
     unbind(&topology, "second", "r", "").await;
     assert_eq!(route(&topology, "first", "").unwrap(), ["q"]);
     // Unbinding the queue auto-deletes "second", which in turn auto-deletes "first".
-    topology.unbind_queue("q").await.unwrap();
+    topology.unbind_queue("q", topology.last_seq()).await.unwrap();
     for name in ["first", "second", "inside"] {
         assert_eq!(topology.exchange(name), Err(Refusal::NoExchange(name.into())));
     }
