@@ -11,7 +11,7 @@ use crate::command::{Command, TimeChange};
 use crate::error::Error;
 use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
-use crate::trusted_time;
+use crate::trusted_time::{self, Change};
 
 /// The most by which a stream's last message may lead the clock without a rewind. A migration accepts a lead of one minute.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
@@ -31,8 +31,10 @@ enum State {
 
 pub(super) struct GroupTime {
     state: State,
-    /// The number of changes of the trusted time that this engine has handled.
-    change_count: u64,
+    /// The number of changes of the trusted time that this engine has handled; `None` before its first check.
+    change_count: Option<u64>,
+    /// The correction of the timestamps that were issued in doubt, until it has been applied.
+    advance: Option<TimeChange>,
     /// The latest timestamp of a stream's last message.
     latest_ns: u64,
     has_failed: bool,
@@ -42,7 +44,8 @@ impl GroupTime {
     pub(super) fn new() -> Self {
         Self {
             state: State::Idle,
-            change_count: trusted_time::change_count(),
+            change_count: None,
+            advance: None,
             latest_ns: 0,
             has_failed: false,
         }
@@ -50,6 +53,21 @@ impl GroupTime {
 
     pub(super) fn record_stream(&mut self, last_ns: u64) {
         self.latest_ns = self.latest_ns.max(last_ns);
+    }
+
+    /// Takes note of the latest change of the trusted time. Returns whether it happened while this engine was running.
+    fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
+        let is_running = self.change_count.replace(count).is_some();
+        // A new leader makes up for its predecessor only if the group's time is still in the range. Otherwise the correction has
+        // been applied, or another node's clock issued those timestamps and may have been right.
+        self.advance = change
+            .late_ns
+            .filter(|(first_ns, end_ns)| *first_ns <= group_ns && (is_running || group_ns < *end_ns))
+            .map(|late_ns| TimeChange::Advance {
+                to_ns: change.to_ns,
+                late_ns,
+            });
+        is_running
     }
 }
 
@@ -90,15 +108,15 @@ impl ConsumerEngine {
             .machine
             .with(|view| (view.last_timestamp_ns(), view.ends_rewind(to_ns)));
         let change_count = trusted_time::change_count();
-        if std::mem::replace(&mut self.time.change_count, change_count) != change_count {
+        if self.time.change_count != Some(change_count)
+            && self
+                .time
+                .record_change(change_count, trusted_time::last_change(), group_ns)
+        {
             self.restart_timers();
-            let change = trusted_time::last_change();
-            if let Some(late_ns) = change.late_ns.filter(|(first_ns, _)| *first_ns <= group_ns) {
-                return Some(TimeChange::Advance {
-                    to_ns: change.to_ns,
-                    late_ns,
-                });
-            }
+        }
+        if self.time.advance.is_some() {
+            return self.time.advance;
         }
         if ends_rewind {
             return Some(TimeChange::Advance {
@@ -169,6 +187,7 @@ impl ConsumerEngine {
             return;
         }
         self.time.state = State::Idle;
+        self.time.advance = None;
         trusted_time::record_correction();
         self.restart_timers();
     }
@@ -183,5 +202,42 @@ impl ConsumerEngine {
             }
             self.timers.set_no_later(Timer::Consumer(*key), self.now_ns);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JUMP: Change = Change {
+        to_ns: 1000,
+        late_ns: Some((100, 130)),
+    };
+    const ADVANCE: TimeChange = TimeChange::Advance {
+        to_ns: 1000,
+        late_ns: (100, 130),
+    };
+
+    #[test]
+    fn new_leader_corrects_a_group_whose_time_is_still_in_the_doubted_range() {
+        for (group_ns, expected) in [(99, None), (100, Some(ADVANCE)), (130, None), (1000, None)] {
+            let mut time = GroupTime::new();
+            assert!(!time.record_change(1, JUMP, group_ns));
+            assert_eq!(time.advance, expected, "{group_ns}");
+        }
+    }
+
+    #[test]
+    fn jump_back_cancels_a_pending_correction() {
+        let mut time = GroupTime::new();
+        let no_jump = Change {
+            to_ns: 0,
+            late_ns: None,
+        };
+        assert!(!time.record_change(0, no_jump, 50));
+        assert!(time.record_change(1, JUMP, 1000));
+        assert_eq!(time.advance, Some(ADVANCE));
+        assert!(time.record_change(2, no_jump, 1000));
+        assert_eq!(time.advance, None);
     }
 }

@@ -171,6 +171,17 @@ impl Streams {
             .await
     }
 
+    /// See [`View::first_seq_since_correction`].
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub fn seq_since_correction(&self, account: &str, stream: &str) -> Result<u64, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let now_ns = self.wall_ns();
+        let first_seq = |view: &mut View| view.first_seq_since_correction(record.id, now_ns);
+        Ok(replica.machine.with(first_seq))
+    }
+
     /// Starts watching a stream for new messages. Check for existing messages only after this call, or one may be missed.
     ///
     /// # Errors

@@ -7,19 +7,22 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_rpc::clock::{Request, Response};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::judge::{Judge, MAX_SKEW_NS, PERSIST_NS, STEP_NS, Vote};
 use super::{
     CHANGES, Change, DOUBT, DOUBTED_NS, IS_WATCHED, LAST_CHANGE, OFFSET_NS, PEER_SKEW_NS, STARTED_NS, STEPS,
-    STORED_NS, now_ns, steady_ns, suspect_gap_ns, system_ns,
+    STORED_NS, now_ns, status, steady_ns, suspect_gap_ns, system_ns,
 };
 use crate::Streams;
 use crate::machine::MAX_LEAD_NS;
 
 /// Interval between rounds while a clock is in doubt.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between rounds in a cluster otherwise, since clocks also drift apart without a step.
+/// Interval between rounds while a peer is silent, disagrees, or has not settled on a time.
 const PEER_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between rounds while all nodes agree, since clocks also drift apart without a step.
+const AGREED_INTERVAL: Duration = Duration::from_secs(60);
 /// A slower response says too little about the peer's clock.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The format version from which nodes respond to the call.
@@ -27,6 +30,8 @@ const CALL_FORMAT: u32 = 6;
 
 struct Watch {
     judge: Mutex<Judge>,
+    /// Notified by each call from a peer that has not settled on a time.
+    unsettled_peer: Notify,
 }
 
 impl Drop for Watch {
@@ -51,8 +56,12 @@ impl Streams {
         IS_WATCHED.store(true, Ordering::Release);
         let watch = Arc::new(Watch {
             judge: Mutex::new(Judge::new(steady_ns, offset_ns)),
+            unsettled_peer: Notify::new(),
         });
-        self.serve_call(&watch, |watch, _: Request| {
+        self.serve_call(&watch, |watch, request: Request| {
+            if request.is_unsettled {
+                watch.unsettled_peer.notify_one();
+            }
             std::future::ready(Some(watch.respond()))
         });
         let mut pause = watch.round(self).await;
@@ -62,6 +71,10 @@ impl Streams {
             loop {
                 tokio::select! {
                     () = DOUBT.notified() => {}
+                    () = watch.unsettled_peer.notified(), if pause == Some(AGREED_INTERVAL) => {
+                        pause = Some(PEER_INTERVAL);
+                        continue;
+                    }
                     () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
                 }
@@ -151,8 +164,18 @@ impl Watch {
                 self.judge.lock().start_remaining_ns(steady_ns),
             ))
         } else {
-            streams.peers.is_some().then_some(PEER_INTERVAL)
+            let interval = peer_interval(members - 1 - peers.len(), PEER_SKEW_NS.load(Ordering::Relaxed));
+            streams.peers.is_some().then_some(interval)
         }
+    }
+}
+
+/// The pause of a cluster node that has no doubt about its own clock.
+fn peer_interval(silent_peers: usize, peer_skew_ns: i64) -> Duration {
+    if silent_peers == 0 && peer_skew_ns.unsigned_abs() <= MAX_SKEW_NS {
+        AGREED_INTERVAL
+    } else {
+        PEER_INTERVAL
     }
 }
 
@@ -194,8 +217,10 @@ async fn ask_peers(streams: &Streams) -> (Vec<(Vote, i64)>, usize) {
 }
 
 async fn ask(streams: &Streams, node: u64) -> Option<(Vote, i64)> {
+    let request = Request {
+        is_unsettled: status().skew_ns != 0 || STARTED_NS.load(Ordering::Relaxed) != 0,
+    };
     let sent_ns = steady_ns();
-    let request = Request {};
     let call = streams.call_if_upgraded(node, &request);
     let response = tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?;
     // The timeout does not fire if this process was paused.
@@ -253,4 +278,16 @@ fn log_jump(jump_ns: i64, skew_ns: i64) {
 /// Rounded to milliseconds.
 fn seconds(ns: i64) -> f64 {
     (ns / 1_000_000) as f64 / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_are_asked_rarely_only_while_all_respond_and_agree() {
+        assert_eq!(peer_interval(0, -1_000_000), AGREED_INTERVAL);
+        assert_eq!(peer_interval(1, 0), PEER_INTERVAL);
+        assert_eq!(peer_interval(0, -3_000_000_000), PEER_INTERVAL);
+    }
 }

@@ -60,6 +60,22 @@ impl View {
         self.seq_at_time(id, position.stored_ns.saturating_add(1))
     }
 
+    /// The first sequence after the stream's messages whose timestamps were corrected, or are still ahead of `now_ns`.
+    pub fn first_seq_since_correction(&self, id: StreamId, now_ns: u64) -> u64 {
+        let Some(stream) = self.stream(id) else {
+            return 1;
+        };
+        if stream.last_ns.saturating_sub(now_ns) > MAX_LEAD_NS {
+            return stream.last_seq + 1;
+        }
+        let corrected = stream
+            .runs
+            .corrections
+            .iter()
+            .map(|correction| correction.last_seq);
+        corrected.max().unwrap_or(0) + 1
+    }
+
     /// The log index of the latest correction of the stream's timestamps; 0 if its messages have none.
     pub fn last_correction_index(&self, id: StreamId) -> u64 {
         self.stream(id)

@@ -146,6 +146,19 @@ fn rewind_and_its_undoing_each_count_as_a_new_correction() {
 }
 
 #[test]
+fn only_messages_stored_after_a_rewind_count_as_since_the_correction() {
+    let harness = &mut harness();
+    let first_seq = |view: &mut View| view.first_seq_since_correction(STREAM, NOW);
+    publish_all(harness, &[NOW - 20]);
+    assert_eq!(harness.machine.with(first_seq), 1);
+    publish_all(harness, &[NOW + YEAR]);
+    assert_eq!(harness.machine.with(first_seq), 3);
+    rewind(harness, NOW);
+    publish_all(harness, &[NOW + 10]);
+    assert_eq!(harness.machine.with(first_seq), 3);
+}
+
+#[test]
 fn rewind_stays_if_time_passes_gradually() {
     let harness = &mut harness();
     publish_all(harness, &[NOW + 1000]);
