@@ -227,6 +227,13 @@ async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
         }
         await_messages(&mut subscriber, "open", COUNT).await?;
 
+        // The balancer can move the leader to any node, and the failover closes that node's connections.
+        let mut subscribers = Vec::new();
+        for node in 0..cluster.len() {
+            let mut subscriber = Api::open(cluster.node(node)).await?;
+            let live = subscriber.subscribe("out.open").await?;
+            subscribers.push((subscriber, live));
+        }
         let mut api = Disruption::Failover.apply(cluster, "s").await?;
         support::retry("a publish", async || {
             let ack = api.put("in.open", &[("Nats-Msg-Id", "last")], "last").await?;
@@ -234,7 +241,13 @@ async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
             Ok(())
         })
         .await?;
-        assert_ne!(subscriber.next(&live).await?.text(), "1", "the backlog is published again");
+        let mut received = Vec::new();
+        for (subscriber, live) in &mut subscribers {
+            received.push(subscriber.next(live).await.map(|message| message.text()));
+        }
+        let texts: Vec<_> = received.iter().flatten().collect();
+        ensure!(texts.len() == 2, "{received:?}");
+        ensure!(texts.iter().all(|text| *text != "1"), "the backlog is published again");
         support::request(&mut api, "STREAM.UPDATE.full", &full(2 * COUNT)).await?;
         await_messages(&mut api, "full", COUNT).await?;
         await_messages(&mut api, "open", COUNT + 1).await
