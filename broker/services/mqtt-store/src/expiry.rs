@@ -6,16 +6,17 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use mainstem_streams::trusted_time::has_passed_ms;
-use mainstem_streams::{StoredMessage, StreamRef, trusted_time};
+use mainstem_streams::{StoredMessage, StreamRef};
 use tokio::task::JoinSet;
 
 use crate::fence::Fence;
 use crate::index::Index;
+use crate::liveness::Liveness;
 use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
 use crate::message::now_ms;
 use crate::record::Record;
@@ -53,10 +54,10 @@ impl Store {
         self: &Arc<Self>,
         account_streams: &Arc<AccountStreams>,
         index: &Index,
-        writable_since_ms: &mut u64,
+        liveness: &mut Liveness,
     ) -> Result<(), Error> {
         let living = self
-            .live_processes(account_streams, writable_since_ms)
+            .live_processes(account_streams, liveness)
             .await?
             .map(Arc::new);
         let mut due = living
@@ -105,32 +106,29 @@ impl Store {
     async fn live_processes(
         &self,
         account_streams: &AccountStreams,
-        writable_since_ms: &mut u64,
+        liveness: &mut Liveness,
     ) -> Result<Option<HashSet<u64>>, Error> {
         let account = &*account_streams.account.name;
-        let generation = trusted_time::generation();
-        let is_writable = self.write_heartbeat(&account_streams.sessions).await.is_ok();
-        // After a jump of the clock, earlier heartbeats say nothing about a process.
-        if !is_writable || *writable_since_ms == 0 || generation != trusted_time::generation() {
-            *writable_since_ms = now_ms();
-        }
-        if !is_writable {
+        if self.write_heartbeat(&account_streams.sessions).await.is_err() {
+            *liveness = Liveness::default();
             return Ok(None);
         }
-        let writable_since_ns = *writable_since_ms * 1_000_000;
         let heartbeats = self
             .session_rows(account, &format!("{HEARTBEAT_PREFIX}*"))
             .await?;
         // Heartbeats are a third of the grace period apart, so a process may have outlived its last one by that much.
-        let grace_ms = self.grace_ms.load(Ordering::Relaxed) / 3 * 4;
-        let since_ns = now_ms().saturating_sub(grace_ms) * 1_000_000;
+        let grace = Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3 * 4);
+        let age = |row: &StoredMessage| {
+            Duration::from_millis(now_ms().saturating_sub(row.timestamp_ns / 1_000_000))
+        };
+        let ages = liveness.ages(heartbeats.iter().map(|row| (row.seq, age(row))), Instant::now());
         let mut living = HashSet::from([self.process_id]);
-        for stored in heartbeats {
+        for (stored, age) in heartbeats.into_iter().zip(ages) {
             let name = stored.subject.get(HEARTBEAT_PREFIX.len()..).unwrap_or_default();
             let start = std::str::from_utf8(name)
                 .ok()
                 .and_then(|name| u64::from_str_radix(name, 16).ok());
-            if stored.timestamp_ns.max(writable_since_ns) >= since_ns {
+            if age <= grace {
                 living.extend(start);
             } else {
                 account_streams

@@ -13,6 +13,7 @@ mod feed;
 pub mod fence;
 mod index;
 pub mod journal;
+mod liveness;
 mod lookup;
 mod maintenance;
 pub mod message;

@@ -10,6 +10,7 @@ use mainstem_streams::{Error, LeaderLocation};
 use tokio::task::JoinSet;
 
 use crate::index::Index;
+use crate::liveness::Liveness;
 use crate::retention::Retention;
 use crate::store::{AccountStreams, MESSAGES, SESSIONS, Store};
 
@@ -23,9 +24,8 @@ struct Maintenance {
     index: Index,
     retention: Retention,
     empty_groups: HashSet<Box<str>>,
-    /// Unix time in milliseconds since which this leader has been able to write heartbeats. 0 if this node was not the leader.
-    writable_since_ms: u64,
-    /// The generation of the trusted time to which the times above belong.
+    liveness: Liveness,
+    /// The generation of the trusted time to which the times in `index` belong.
     time_generation: u64,
 }
 
@@ -81,7 +81,6 @@ impl Maintenance {
         let generation = mainstem_streams::trusted_time::generation();
         if std::mem::replace(&mut self.time_generation, generation) != generation {
             self.index.reload();
-            self.writable_since_ms = 0;
         }
         let leads_sessions =
             store.streams.leader_location(&account_streams.sessions) == LeaderLocation::Local;
@@ -91,7 +90,7 @@ impl Maintenance {
             log_failure(account, self.maintain_sessions(store, account_streams).await);
         } else {
             account_streams.offline_sessions.store(0, Ordering::Relaxed);
-            self.writable_since_ms = 0;
+            self.liveness = Liveness::default();
         }
         if leads_messages {
             return self.maintain_messages(store, account_streams).await;
@@ -115,7 +114,7 @@ impl Maintenance {
             .offline_sessions
             .store(self.index.offline_count() as u64, Ordering::Relaxed);
         store
-            .process_due_sessions(account_streams, &self.index, &mut self.writable_since_ms)
+            .process_due_sessions(account_streams, &self.index, &mut self.liveness)
             .await?;
         self.index.purge_journals(store.table(account, &SESSIONS)).await
     }
