@@ -284,7 +284,9 @@ fn check_publish_right_after_restart(cell: &Cell) -> Result<()> {
             .store(&cell.subject, &Message::new(attempt.to_string()))
     })?;
     let mut reader = retry(cell.reader_node.timeout, || cell.resume())?;
-    while reader.receive()?.body != attempt.to_string() {}
+    // Leaders still move. A pull consumer's delivery that is lost on the way is repeated only after its ack wait of 30 s.
+    let wait = 2 * cell.reader_node.timeout;
+    while reader.poll(wait)?.context("no message arrived")?.body != attempt.to_string() {}
     Ok(())
 }
 
