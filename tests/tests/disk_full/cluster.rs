@@ -37,6 +37,22 @@ async fn await_recovery(cluster: &Cluster, last: StoredMessage) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the node is ready and accepts clients, or else does neither because of its disk.
+async fn await_service(cluster: &Cluster, number: usize, is_serving: bool) -> Result<()> {
+    let node = cluster.node(number);
+    until(&format!("n{number} serves clients: {is_serving}"), async || {
+        let ready = watch::get_text(node, "/readyz");
+        let is_expected = if is_serving {
+            ready.is_ok()
+        } else {
+            format!("{ready:?}").contains("run out of disk space")
+        };
+        ensure!(is_expected, "{ready:?}");
+        Ok((Api::open(node).await.is_ok() == is_serving).then_some(()))
+    })
+    .await
+}
+
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_node_that_is_down_does_not_fill_the_other_disks() -> Result<()> {
@@ -108,12 +124,16 @@ async fn returning_node_discards_its_stale_replica_to_fit_a_snapshot() -> Result
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn three_full_nodes_keep_their_reserve_and_recover_after_a_purge() -> Result<()> {
     Cluster::run_on_disks(256, async |cluster, disks| {
-        let (mut api, _) = create_stream_and_connect(cluster, -1).await?;
+        create_stream_and_connect(cluster, -1).await?;
+        let [leader, ..] = cluster.await_preferred_leader("s").await?;
         for disk in disks.iter() {
             disk.shrink(96 << 20)?;
         }
         let payload = Random::new(1).bytes(2 * PAYLOAD_BYTES);
         for _ in 0..2 {
+            // The last node to regain space may have released its clients.
+            let connect = async || Api::open(cluster.node(leader)).await.map(Some);
+            let mut api = until("the node accepts clients", connect).await?;
             let mut refused = 0;
             for _ in 0..600 {
                 refused += usize::from(api.put("s.a", &[], &payload).await?["error"]["err_code"] == 10023);
@@ -150,13 +170,14 @@ async fn full_leader_hands_over_its_groups_until_it_has_space() -> Result<()> {
         disks[full].fill(1 << 20)?;
         cluster.node(full).await_log("the disk is full")?;
 
-        let mut api = Api::open(cluster.node(full)).await?;
+        let other = (full + 1) % 3;
+        let mut api = Api::open(cluster.node(other)).await?;
         until("another node leads the metadata group", async || {
             Ok(metadata_leader()?.filter(|leader| *leader != full))
         })
         .await?;
         for name in ["single0", "single1", "single2"] {
-            cluster.create_stream(full, name, json!({})).await?;
+            cluster.create_stream(other, name, json!({})).await?;
         }
         for name in [stream, "single0", "single1", "single2"] {
             until(&format!("{name} stores a message"), async || {
@@ -167,6 +188,37 @@ async fn full_leader_hands_over_its_groups_until_it_has_space() -> Result<()> {
 
         disks[full].remove_filler()?;
         cluster.await_preferred_leader(stream).await.map(drop)
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn full_node_releases_its_clients_only_while_a_majority_has_space() -> Result<()> {
+    Cluster::run_on_disks(256, async |cluster, disks| {
+        cluster.create_stream(0, "s", bulk::config(3, -1)).await?;
+        let mut released = Api::open(cluster.node(0)).await?;
+        disks[0].fill(1 << 20)?;
+        await_service(cluster, 0, false).await?;
+        until("the client is disconnected", async || {
+            Ok(released.state("s").await.err())
+        })
+        .await?;
+
+        disks[1].fill(1 << 20)?;
+        await_service(cluster, 0, true).await?;
+        until("a purge through the full node succeeds", async || {
+            let mut api = Api::open(cluster.node(0)).await?;
+            api.call_ok("STREAM.PURGE.s", &json!({})).await.map(Some)
+        })
+        .await?;
+
+        disks[1].remove_filler()?;
+        await_service(cluster, 0, false).await?;
+        let last = bulk::store(&mut Api::open(cluster.node(2)).await?, "s", 8, PAYLOAD_BYTES).await?;
+        disks[0].remove_filler()?;
+        await_service(cluster, 0, true).await?;
+        last.await_at(cluster.node(0).nats_address()?).await
     })
     .await
 }

@@ -29,7 +29,7 @@ pub enum CloseReason {
     Write(String),
     Read(String),
     ServerShutdown,
-    /// The client connected to a node that was removed from its cluster, or is in maintenance.
+    /// The client connected to a node that was removed from its cluster, is in maintenance, or is full.
     OutOfService,
     /// A reload revoked the user's credentials.
     CredentialsChanged,

@@ -245,17 +245,17 @@ impl Frontends {
     }
 
     /// Refuses new clients, or admits them again. The administrative APIs stay open.
-    pub(super) fn set_refusing(&self, is_refusing: bool) {
+    pub(super) fn set_refusing(&self, is_refusing: bool, is_refusing_kafka: bool) {
         self.mqtt.set_refusing(is_refusing);
         self.stomp.set_refusing(is_refusing);
         self.amqp.set_refusing(is_refusing);
-        self.kafka.set_refusing(is_refusing);
-        self.kafka_external.set_refusing(is_refusing);
+        self.kafka.set_refusing(is_refusing_kafka);
+        self.kafka_external.set_refusing(is_refusing_kafka);
         self.client_apis().for_each(|http| http.set_refusing(is_refusing));
     }
 
     /// Like [`drain`](Self::drain), for frontends that [refuse](Self::set_refusing) new clients and keep their ports.
-    pub(super) async fn release_clients(&self) {
+    pub(super) async fn release_clients(&self, includes_kafka: bool) {
         for http in self.client_apis() {
             http.release_clients(NOTIFY_TIMEOUT).await;
         }
@@ -263,7 +263,11 @@ impl Frontends {
             self.mqtt.release_clients(NOTIFY_TIMEOUT),
             self.stomp.release_clients(NOTIFY_TIMEOUT),
             self.amqp.release_clients(NOTIFY_TIMEOUT),
-            self.kafka.release_clients(NOTIFY_TIMEOUT)
+            async {
+                if includes_kafka {
+                    self.kafka.release_clients(NOTIFY_TIMEOUT).await;
+                }
+            }
         );
     }
 

@@ -1,7 +1,8 @@
-//! Takes a running node out of service when it is removed from its cluster or enters maintenance, and returns it to service.
+//! Takes a running node out of service when it is removed, in maintenance or full, and returns it to service.
 //!
 //! Out of service, it is not ready, is not advertised, and has no clients. Operators keep the system account, the console and
-//! the monitoring port.
+//! the monitoring port. A full node also keeps its Kafka clients: they go to the leaders by themselves, and could not fetch its
+//! single-replica partitions anywhere else.
 
 use front_nats::Front;
 use mainstem_config::options::Options;
@@ -22,13 +23,18 @@ pub(super) fn restore_removal(
     let streams = &running.streams;
     if streams.is_clustered() && removed::is_recorded(&store_dir(options), streams.node_id()) {
         streams.controller().mark_removed();
-        set_refusing(front, frontends, true);
+        set_refusing(front, frontends, ServiceState::Removed);
     }
 }
 
-fn set_refusing(front: &Front, frontends: &Frontends, is_refusing: bool) {
+fn refuses_kafka(state: ServiceState) -> bool {
+    matches!(state, ServiceState::Maintenance | ServiceState::Removed)
+}
+
+fn set_refusing(front: &Front, frontends: &Frontends, state: ServiceState) {
+    let is_refusing = state != ServiceState::InService;
     front.set_out_of_service(is_refusing);
-    frontends.set_refusing(is_refusing);
+    frontends.set_refusing(is_refusing, refuses_kafka(state));
 }
 
 /// The service states of a node, beginning with the current one.
@@ -63,9 +69,14 @@ impl Broker {
         match state {
             ServiceState::InService if self.is_in_service() => {}
             ServiceState::InService => self.return_to_service().await,
-            ServiceState::Maintenance => self.leave_service("this node is in maintenance").await,
+            ServiceState::Full => {
+                let reason = "this node has run out of disk space, and other nodes have not";
+                self.leave_service(state, reason).await;
+            }
+            ServiceState::Maintenance => self.leave_service(state, "this node is in maintenance").await,
             ServiceState::Removed => {
-                self.leave_service("this node was removed from the cluster").await;
+                self.leave_service(state, "this node was removed from the cluster")
+                    .await;
                 if let Some(cluster) = &self.cluster {
                     cluster.isolate();
                     record_removal(&self.options, cluster.identity.node_id).await;
@@ -74,21 +85,26 @@ impl Broker {
         }
     }
 
-    async fn leave_service(&mut self, reason: &'static str) {
-        tracing::warn!("disconnecting all clients and refusing new ones: {reason}");
+    async fn leave_service(&mut self, state: ServiceState, reason: &'static str) {
+        let includes_kafka = refuses_kafka(state);
+        let except = if includes_kafka { "" } else { " but Kafka's" };
+        tracing::warn!("disconnecting all clients{except} and refusing new ones: {reason}");
         self.readiness.set_out_of_service(Some(reason));
-        set_refusing(&self.serving.front, &self.frontends, true);
+        set_refusing(&self.serving.front, &self.frontends, state);
         if let Some(cluster) = &self.cluster {
             cluster.withdraw_urls();
         }
         self.stop_fixtures().await;
         self.bridges.stop().await;
-        tokio::join!(self.frontends.release_clients(), self.serving.release_clients());
+        tokio::join!(
+            self.frontends.release_clients(includes_kafka),
+            self.serving.release_clients()
+        );
     }
 
     async fn return_to_service(&mut self) {
         tracing::info!("this node accepts clients again");
-        set_refusing(&self.serving.front, &self.frontends, false);
+        set_refusing(&self.serving.front, &self.frontends, ServiceState::InService);
         self.readiness.set_out_of_service(None);
         if let Some(cluster) = &self.cluster {
             cluster.advertise_urls(&self.serving.front);

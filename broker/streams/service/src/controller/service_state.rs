@@ -16,6 +16,8 @@ use crate::peers::PeerResponse;
 pub enum ServiceState {
     #[default]
     InService,
+    /// The node is full or has not caught up since, and a majority of nodes has space. Kafka clients stay.
+    Full,
     /// An operator took the node out of service, until that is ended or the node restarts.
     Maintenance,
     /// The node was removed from the cluster. This is final.
@@ -34,6 +36,22 @@ impl Controller {
             ServiceState::Maintenance
         } else {
             ServiceState::InService
+        });
+    }
+
+    /// Takes this node out of service for its full disk, or returns it. Maintenance and removal take precedence.
+    pub(super) fn set_full(&self, on: bool) {
+        let (from, to) = if on {
+            (ServiceState::InService, ServiceState::Full)
+        } else {
+            (ServiceState::Full, ServiceState::InService)
+        };
+        self.service_state.send_if_modified(|state| {
+            let is_due = *state == from;
+            if is_due {
+                *state = to;
+            }
+            is_due
         });
     }
 
