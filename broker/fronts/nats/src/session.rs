@@ -406,6 +406,8 @@ fn log_disconnect(connection: &Connection, label: &str, reason: &CloseReason) {
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     if let CloseReason::Protocol(ProtocolError::Payload { size }) = reason {
         report_payload_limit(connection, size);
+    } else if *reason == CloseReason::Protocol(ProtocolError::ControlLine) {
+        Limit::NatsControlLine.report("refused a protocol line");
     }
     let front = &connection.local.front;
     let label = connection.label(conn);

@@ -172,6 +172,14 @@ impl From<ProtocolError> for CloseReason {
                 Limit::StompFrame.report(&error);
                 Kind::TooLong
             }
+            ProtocolError::LineTooLong { .. } => {
+                Limit::StompHeader.report(&error);
+                Kind::Protocol
+            }
+            ProtocolError::TooManyHeaders { .. } => {
+                Limit::StompHeaders.report(&error);
+                Kind::Protocol
+            }
             _ => Kind::Protocol,
         };
         Self::with_error(kind, error.to_string(), None)

@@ -16,6 +16,9 @@ pub struct ProtocolError {
 }
 
 impl ProtocolError {
+    /// A frame is larger than the maximum that the parser was given.
+    pub const FRAME_TOO_LARGE: Self = Self::frame("frame size exceeds frame-max");
+
     pub(crate) const fn new(code: ReplyCode, what: &'static str) -> Self {
         Self {
             code,

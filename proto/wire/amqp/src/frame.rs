@@ -97,7 +97,7 @@ pub fn parse(data: &[u8], max_payload_bytes: usize) -> Result<Parsed<'_>, Protoc
     let channel = u16::from_be_bytes([high, low]);
     let len = u32::from_be_bytes([a, b, c, d]) as usize;
     if len > max_payload_bytes {
-        return Err(ProtocolError::frame("frame size exceeds frame-max"));
+        return Err(ProtocolError::FRAME_TOO_LARGE);
     }
     if kind == FrameKind::HeartBeat && (channel, len) != (0, 0) {
         return Err(ProtocolError::frame(

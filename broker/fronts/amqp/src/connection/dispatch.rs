@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use front_common::Progress;
 use front_queues::consumers;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use mainstem_streams::Streams;
 use wire_amqp::{
     ConnectionClose, ConnectionCloseOk, Expected, Frame, FrameKind, Greeting, Method, PROTOCOL_HEADER,
-    Parsed, Part, ReplyCode, greeting, parse,
+    Parsed, Part, ProtocolError, ReplyCode, greeting, parse,
 };
 
 use crate::connection::handshake;
@@ -121,7 +122,8 @@ fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Resul
                 Greeting::Other => return Err(CloseReason::OtherProtocol),
             }
         }
-        match parse(&data[used..], max_frame_bytes)? {
+        let parsed = parse(&data[used..], max_frame_bytes);
+        match parsed.inspect_err(|error| report_frame_limit(connection, error, max_frame_bytes))? {
             Parsed::Incomplete { total } => {
                 needs = total;
                 break;
@@ -133,6 +135,15 @@ fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Resul
         }
     }
     Ok(Progress { used, needs })
+}
+
+/// Reports a frame that exceeds `amqp.max_frame`, as opposed to the handshake's maximum or a lower one that the client chose.
+#[cold]
+fn report_frame_limit(connection: &Connection, error: &ProtocolError, max_frame_bytes: usize) {
+    let is_configured = max_frame_bytes == connection.local.front.config.load().max_frame_bytes;
+    if is_configured && *error == ProtocolError::FRAME_TOO_LARGE {
+        Limit::AmqpFrame.report("refused a frame");
+    }
 }
 
 fn handle_frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use front_common::connection_registry::truncate_name;
 use front_queues::count;
 use mainstem_core::Conn;
+use mainstem_core::limits::Limit;
 use wire_amqp::{
     ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
     ConnectionUpdateSecret, ConnectionUpdateSecretOk, MethodId, ReplyCode, Table, Value,
@@ -139,7 +140,7 @@ pub(crate) fn tune_ok(
     mut tuned: NegotiatedParams,
     tune: ConnectionTuneOk,
 ) -> Result<(), CloseReason> {
-    let negotiate = |parameter, min, max: u32, requested: u32| {
+    let negotiate = |parameter, limit: Limit, min, max: u32, requested: u32| {
         let (comparison, bound, value) = match requested {
             0 => ("higher", "maximum", max),
             requested if requested < min => ("lower", "minimum", min),
@@ -150,12 +151,27 @@ pub(crate) fn tune_ok(
         let text = format!(
             "negotiated {parameter} = {requested}{no_limit} is {comparison} than the {bound} allowed value ({value})"
         );
+        if requested == 0 || requested > max {
+            limit.report(&text);
+        }
         Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(TUNE_OK))
     };
     let max = tuned.max_frame_bytes as u32;
-    tuned.max_frame_bytes = negotiate("frame_max", MIN_FRAME_BYTES, max, tune.frame_max)? as usize;
+    tuned.max_frame_bytes = negotiate(
+        "frame_max",
+        Limit::AmqpFrame,
+        MIN_FRAME_BYTES,
+        max,
+        tune.frame_max,
+    )? as usize;
     let max = tuned.max_channels.into();
-    tuned.max_channels = negotiate("channel_max", 1, max, tune.channel_max.into())? as u16;
+    tuned.max_channels = negotiate(
+        "channel_max",
+        Limit::AmqpChannels,
+        1,
+        max,
+        tune.channel_max.into(),
+    )? as u16;
     tuned.heartbeat = (tune.heartbeat > 0).then(|| Duration::from_secs(tune.heartbeat.into()));
     let now = Instant::now();
     {

@@ -163,15 +163,14 @@ fn check_buffer_limit(connection: &Connection, number: u16, len: usize) -> Resul
         let all = || client.channels.values().map(Channel::held_bytes).sum::<usize>();
         held + len > SMALL_MESSAGE_BYTES && all() + len > max_bytes
     });
-    match is_over {
-        Some(true) => Err(Refusal::new(
-            ReplyCode::RESOURCE_ERROR,
-            format!(
-                "connection buffer limit of {max_bytes} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
-            ),
-        )),
-        _ => Ok(()),
+    if is_over != Some(true) {
+        return Ok(());
     }
+    let text = format!(
+        "connection buffer limit of {max_bytes} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
+    );
+    Limit::AmqpMessage.report(&text);
+    Err(Refusal::new(ReplyCode::RESOURCE_ERROR, text))
 }
 
 pub(crate) fn on_content_body(

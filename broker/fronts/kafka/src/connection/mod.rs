@@ -130,6 +130,12 @@ impl Connection {
             Instant::now() + Duration::from_millis(self.client.front.config.load().connect_timeout_ms);
         loop {
             if let Err(reason) = self.step(login_deadline).await {
+                // Requests other than Produce, and those before authentication, may have a lower bound that is fixed.
+                if let CloseReason::TooLong { length, max_bytes } = &reason
+                    && *max_bytes == self.client.front.config.load().max_request_bytes
+                {
+                    Limit::KafkaRequest.report(format_args!("refused {length} bytes"));
+                }
                 return (reason, self.socket);
             }
             self.client.memory.release();

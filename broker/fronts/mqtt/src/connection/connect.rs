@@ -142,7 +142,7 @@ fn check_will(
         return Ok(());
     };
     publish::subject_of(connection, &will.topic)?;
-    summary.check_size(principal.max_payload())?;
+    summary.check_size(principal.max_payload(), principal)?;
     if will.is_permitted(principal) && !summary.has_reserved_reply() {
         Ok(())
     } else {

@@ -37,6 +37,7 @@ pub(crate) fn subscribe(
 ) -> Result<(), CloseReason> {
     let config = connection.local.front.config.load();
     if packet.filters().nth(max_filters(&config)).is_some() {
+        Limit::MqttSubscriptions.report("refused a SUBSCRIBE with too many filters");
         return Err(CloseReason::with_text(
             ReasonCode::QUOTA_EXCEEDED,
             "too many topic filters in one SUBSCRIBE",
@@ -46,6 +47,7 @@ pub(crate) fn subscribe(
     let has_too_many_levels =
         |filter: Filter<'_>| filter.filter.split('/').count() > max_levels.min(subject::MAX_TOKENS);
     if packet.filters().any(has_too_many_levels) {
+        Limit::MqttTopicLevels.report("refused a topic filter");
         return Err(CloseReason::with_text(
             ReasonCode::MALFORMED_PACKET,
             "topic filter exceeds mqtt.max_topic_levels",
@@ -235,6 +237,7 @@ fn add(
 ) -> Result<QoS, ReasonCode> {
     let config = connection.local.front.config.load();
     if filter.filter.len() > config.max_topic_bytes {
+        Limit::MqttTopic.report("refused a topic filter");
         return Err(ReasonCode::TOPIC_FILTER_INVALID);
     }
     let max_cost = max_filters(&config).saturating_mul(AVERAGE_FILTER_COST);

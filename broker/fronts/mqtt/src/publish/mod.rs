@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use front_common::address;
+use mainstem_core::auth::Principal;
 use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
@@ -65,9 +66,12 @@ impl PublishSummary {
         summary
     }
 
-    pub(crate) fn check_size(&self, max_payload: usize) -> Result<(), CloseReason> {
+    pub(crate) fn check_size(&self, max_payload: usize, principal: &Principal) -> Result<(), CloseReason> {
         let text = if self.bytes > max_payload {
-            Limit::AccountPayload.report(format_args!("refused an MQTT message of {} bytes", self.bytes));
+            Limit::AccountPayload.report_in(
+                &principal.account().name,
+                format_args!("refused an MQTT message of {} bytes", self.bytes),
+            );
             "message exceeds the account's max_payload"
         } else if self.properties > MAX_PROPERTIES {
             "message has too many properties"
@@ -130,6 +134,12 @@ pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>
     let config = connection.local.front.config.load();
     let levels = 1 + topic.bytes().filter(|&byte| byte == b'/').count();
     if topic.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_LEVELS) {
+        let limit = if topic.len() > config.max_topic_bytes {
+            Limit::MqttTopic
+        } else {
+            Limit::MqttTopicLevels
+        };
+        limit.report("refused a topic");
         return Err(CloseReason::with_text(
             ReasonCode::TOPIC_NAME_INVALID,
             "topic exceeds mqtt.max_topic or mqtt.max_topic_levels",
@@ -149,14 +159,9 @@ pub(crate) fn publish(
     let topic = resolve_alias(connection, packet)?;
     let client_state = connection.with_client(|client| {
         let publisher = client.uses_no_local.then(|| client.publisher_mark());
-        (
-            client.version,
-            client.account_streams.clone(),
-            publisher,
-            client.max_payload,
-        )
+        (client.version, client.account_streams.clone(), publisher)
     });
-    let Some((version, account_streams, publisher, max_payload)) = client_state else {
+    let Some((version, account_streams, publisher)) = client_state else {
         return Ok(());
     };
     if account_streams.is_none() && packet.qos != QoS::AtMostOnce {
@@ -182,10 +187,11 @@ pub(crate) fn publish(
         return Ok(());
     }
     let summary = PublishSummary::of(packet.payload, packet.properties);
-    let subject = match summary
-        .check_size(max_payload)
-        .and_then(|()| subject_of(connection, &topic))
-    {
+    let checked = connection.with_client(|client| summary.check_size(client.max_payload, &client.principal));
+    let Some(checked) = checked else {
+        return Ok(());
+    };
+    let subject = match checked.and_then(|()| subject_of(connection, &topic)) {
         Ok(subject) => subject,
         // Refuse only this message for a bridge: if disconnected, it would send the same message again and never get past it.
         Err(CloseReason::WithCode { code, .. }) if is_in_process(connection) => {
@@ -356,6 +362,7 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
             .cloned()
     });
     if packet.topic_alias > max {
+        Limit::MqttTopicAliases.report("refused a topic alias");
         return Err(CloseReason::code(ReasonCode::TOPIC_ALIAS_INVALID));
     }
     let unknown = || CloseReason::with_text(ReasonCode::PROTOCOL_ERROR, "unknown topic alias");
@@ -398,6 +405,7 @@ fn check_is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) 
         });
     }
     if exceeds_maximum && !is_known {
+        Limit::MqttReceiveMaximum.report("refused a QoS 2 message");
         return Err(CloseReason::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED));
     }
     Ok(!is_known)

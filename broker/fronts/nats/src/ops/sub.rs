@@ -37,6 +37,7 @@ pub(crate) fn subscribe(
     }
     let config = connection.local.front.config.load();
     if config.max_subject_tokens > 0 && subject::tokens(filter).count() > config.max_subject_tokens {
+        Limit::NatsSubjectTokens.report("refused a subscription");
         let quoted = quote(filter);
         let text = format!("Permissions Violation for Subscription to {quoted}, too many tokens");
         return send_error(connection, conn, &text);

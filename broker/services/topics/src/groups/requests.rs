@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mainstem_core::limits::Limit;
 use mainstem_streams::{Error, LeaderLocation};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -68,6 +69,11 @@ impl Scope<'_> {
         let options = **self.store.options.load();
         let sessions_ms = options.min_session_ms as i64..=options.max_session_ms as i64;
         if !sessions_ms.contains(&request.session_timeout_ms.into()) {
+            let timeout_ms = i64::from(request.session_timeout_ms);
+            if timeout_ms > *sessions_ms.end() {
+                Limit::KafkaSessionTimeout
+                    .report(format_args!("refused a session timeout of {timeout_ms} ms"));
+            }
             return refused(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
         // The member ID repeats the client ID.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use mainstem_core::limits::Limit;
 use mainstem_record::{Reader, Truncated, Writer as _};
 use mainstem_streams::LeaderLocation;
 use mainstem_streams::command::{StreamId, Writer};
@@ -105,6 +106,9 @@ impl Scope<'_> {
         let timeout_ms = request.transaction_timeout_ms;
         let max_ms = self.store.options.load().max_transaction_ms;
         if timeout_ms <= 0 || timeout_ms as u64 > max_ms {
+            if timeout_ms > 0 {
+                Limit::KafkaTransactionTimeout.report(format_args!("refused a timeout of {timeout_ms} ms"));
+            }
             return Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT);
         }
         let current = (request.producer_id >= 0).then(|| writer(request.producer_id, request.producer_epoch));
