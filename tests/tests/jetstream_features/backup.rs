@@ -7,9 +7,10 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::clients::{Client, natscli};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::deadline::Deadline;
+use mainstem_tests::faultfs::WallClock;
 use mainstem_tests::jetstream::{self, Api, consumer_config};
 use mainstem_tests::process::Timed as _;
-use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
 
@@ -206,6 +207,46 @@ async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Re
         }
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn timers_run_in_a_stream_that_is_restored_from_the_future() -> Result<()> {
+    const SECOND_NS: u64 = 1_000_000_000;
+    let clock = WallClock::new()?;
+    clock.set_offset(WallClock::YEAR)?;
+    let source = clock
+        .attach(Launch::jetstream(&binaries::broker()?, "")?)?
+        .start()?;
+    let api = &mut Api::open(&source).await?;
+    let config = json!({"subjects": ["s.>"], "allow_msg_schedules": true});
+    api.stream("s", config.clone()).await?;
+    api.publish_stored("s.first", "x").await?;
+    let schedule = [
+        ("Nats-Schedule", "@every 1s"),
+        ("Nats-Schedule-Target", "s.fired"),
+    ];
+    api.put("s.schedule", &schedule, "x").await?;
+    let consumer = json!({"ack_policy": "explicit", "ack_wait": 2 * SECOND_NS, "filter_subject": "s.first"});
+    api.consumer("s", "c", consumer).await?;
+    let inbox = api.pull("s", "c", json!({"batch": 1})).await?;
+    api.next(&inbox).await?;
+    api.until_state("s", |state| state["last_seq"] != 2).await?;
+    let sid = start_snapshot(api, false).await?;
+    let archive = download(api, &sid).await?;
+
+    let target = jetstream::start("")?;
+    let api = &mut Api::open(&target).await?;
+    restore(api, config, &archive).await?;
+    let restored = api.state("s").await?;
+    assert_eq!(restored["first_seq"], 1);
+    api.until_state("s", |state| state["last_seq"] != restored["last_seq"])
+        .await?;
+    let inbox = api.pull("s", "c", json!({"batch": 1})).await?;
+    assert_eq!(api.next(&inbox).await?.text(), "x");
+    api.call_ok("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["s.>"], "allow_msg_schedules": true, "allow_rollup_hdrs": true, "max_age": SECOND_NS})).await?;
+    api.until_state("s", |state| state["first_seq"] != 1)
+        .await
+        .map(drop)
 }
 
 #[tokio::test]

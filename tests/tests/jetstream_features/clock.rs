@@ -185,6 +185,25 @@ async fn lasting_step_expires_only_what_was_stored_before_it() -> Result<()> {
 }
 
 #[tokio::test]
+async fn message_stored_in_doubt_is_corrected_after_a_restart() -> Result<()> {
+    let clock = WallClock::new()?;
+    let mut server = start(&clock)?;
+    let mut api = Api::open(&server).await?;
+    api.stream("kept", json!({"subjects": ["kept"], "max_age": DAY_NS / 24}))
+        .await?;
+    api.publish_stored("kept", "before").await?;
+    clock.set_offset(2 * 3600)?;
+    api.publish_stored("kept", "in doubt").await?;
+    server.await_log("get the new time if the clock's step is accepted")?;
+    server.restart(Signal::KILL)?;
+
+    let mut api = Api::open(&server).await?;
+    api.until_state("kept", |state| state["first_seq"] != 1).await?;
+    assert_eq!(api.state("kept").await?["messages"], 1);
+    Ok(())
+}
+
+#[tokio::test]
 async fn node_that_restarts_with_a_wrong_clock_uses_the_time_of_its_peers() -> Result<()> {
     Cluster::run_on_clocks(async |cluster, clocks| {
         let mut api = Api::open(cluster.node(0)).await?;

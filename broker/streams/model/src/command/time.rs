@@ -12,10 +12,21 @@ pub enum TimeChange {
     /// Sets the time forward. Messages with timestamps in the half-open range `late_ns` were stamped by a clock that was behind,
     /// and count as stored now.
     Advance { to_ns: u64, late_ns: (u64, u64) },
+    /// Records the leader's doubt, so that any later leader can correct the timestamps. `None` withdraws it.
+    Doubt(Option<Doubt>),
+}
+
+/// The leader issues the timestamps in the half-open range `late_ns` while its system clock is `step_ns` ahead of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    pub late_ns: (u64, u64),
+    pub step_ns: u64,
 }
 
 const REWIND: u8 = 0;
 const ADVANCE: u8 = 1;
+const DOUBT: u8 = 2;
+const NO_DOUBT: u8 = 3;
 
 impl TimeChange {
     pub(super) fn encode(self, out: &mut Vec<u8>) {
@@ -30,6 +41,13 @@ impl TimeChange {
                 out.put_varint(late_ns.0);
                 out.put_varint(late_ns.1);
             }
+            Self::Doubt(Some(doubt)) => {
+                out.put_u8(DOUBT);
+                out.put_varint(doubt.late_ns.0);
+                out.put_varint(doubt.late_ns.1);
+                out.put_varint(doubt.step_ns);
+            }
+            Self::Doubt(None) => out.put_u8(NO_DOUBT),
         }
     }
 
@@ -42,6 +60,11 @@ impl TimeChange {
                 to_ns: reader.varint()?,
                 late_ns: (reader.varint()?, reader.varint()?),
             }),
+            DOUBT => Ok(Self::Doubt(Some(Doubt {
+                late_ns: (reader.varint()?, reader.varint()?),
+                step_ns: reader.varint()?,
+            }))),
+            NO_DOUBT => Ok(Self::Doubt(None)),
             _ => Err(InvalidCommand::Value),
         }
     }

@@ -1,6 +1,6 @@
 //! Loads one staged stream into its group. Commands are rebuilt from checked values, never copied from the archive.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use mainstem_core::limits::Limit;
@@ -17,6 +17,7 @@ use crate::limits::{account_limit, node_limit};
 use crate::machine::Commands;
 use crate::meta::StreamRecord;
 use crate::metadata::replication::is_managed;
+use crate::timed::{NEVER, Pattern, ScheduleDirective};
 use mainstem_streams_state::backup::BackupError;
 
 const PROPOSAL_BYTES: usize = 256 << 10;
@@ -29,8 +30,10 @@ const MAX_ID_BUCKETS: usize = 256;
 const MAX_SOURCE_POSITIONS: usize = 100_000;
 const MAX_EXEMPT_HOLDS: usize = 1024;
 const MAX_BATCH_MESSAGES: u32 = 1 << 24;
-/// Maximum lead of an archived timestamp over this node's clock. A stream's last timestamp advances the clock of its group,
-/// which other accounts share.
+/// Maximum repeating schedules that continue from the present if the archive is from the future.
+const MAX_REPETITIONS: usize = 1 << 20;
+/// In a client's restore, a timestamp that leads this node's clock by more becomes the current time. A stream's last timestamp
+/// advances the clock of its group, which other accounts share.
 const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
 
 /// The permission checks for the client that runs a restore.
@@ -54,6 +57,10 @@ pub(super) struct StreamLoader {
     batch_gap: u64,
     last_seq: u64,
     last_ns: u64,
+    /// The time that the first timestamp from the future became.
+    rewound_ns: Option<u64>,
+    /// When each repeating schedule would fire if it started now, by sequence.
+    repetitions: HashMap<u64, u64>,
     gap: u64,
     message_bytes: usize,
     state_bytes: usize,
@@ -79,6 +86,8 @@ impl StreamLoader {
             batch_gap: 0,
             last_seq: 0,
             last_ns: 0,
+            rewound_ns: None,
+            repetitions: HashMap::new(),
             gap: 0,
             message_bytes: 0,
             state_bytes: 0,
@@ -91,7 +100,7 @@ impl StreamLoader {
     }
 
     pub(super) async fn load_message(&mut self, taken: MovedMessage<'_>) -> Result<(), BackupError> {
-        self.check_time(taken.timestamp_ns)?;
+        let timestamp_ns = self.admit_time(taken.timestamp_ns);
         if let Record::Batch(batch) = taken.record {
             self.require(
                 is_managed(&self.record.config) && batch.messages <= MAX_BATCH_MESSAGES,
@@ -103,12 +112,22 @@ impl StreamLoader {
         self.batch.push(|out| {
             MovedMessage {
                 move_id: self.record.moves.arrival_move_id,
+                timestamp_ns,
                 ..taken
             }
             .encode(self.record.id, out)
         });
         self.message_bytes += self.batch.bytes.len() - before;
         self.last_seq += u64::from(taken.record.messages());
+        if let Some(next_ns) = self.next_repetition(&taken.record) {
+            if self.repetitions.len() < MAX_REPETITIONS {
+                self.repetitions.insert(taken.seq, next_ns);
+            }
+            if timestamp_ns < taken.timestamp_ns {
+                let firings = vec![(next_ns, taken.seq)];
+                self.push(MoveStep::Schedules { firings });
+            }
+        }
         self.flush_if_full().await
     }
 
@@ -135,7 +154,17 @@ impl StreamLoader {
             // Skip the republish outbox: the original stream has republished these messages, and nothing proves that they were
             // ever stored.
             MoveStep::Outbox { .. } if self.archived_config.is_some() => return Ok(false),
-            MoveStep::MsgIds { bucket, .. } => {
+            MoveStep::Schedules { firings } if self.rewound_ns.is_some() => {
+                for (due_ns, seq) in firings.iter_mut().filter(|(due_ns, _)| *due_ns != NEVER) {
+                    *due_ns = self.repetitions.get(&*seq).copied().unwrap_or(NEVER).min(*due_ns);
+                }
+            }
+            MoveStep::MsgIds { bucket, ids } => {
+                if self.rewound_ns.is_some() {
+                    for (_, _, timestamp_ns) in ids {
+                        *timestamp_ns = self.last_ns.min(*timestamp_ns);
+                    }
+                }
                 // A rewind of the origin's time corrects the IDs, but not the times that name their buckets.
                 if *bucket > self.streams.wall_ns() + MAX_CLOCK_SKEW_NS {
                     *bucket = self.last_ns;
@@ -167,10 +196,12 @@ impl StreamLoader {
             }
             MoveStep::Consumer { row, .. } => *row = self.load_consumer(row, permissions)?.encode().into(),
             MoveStep::TransactionState { row } => {
-                let open = TransactionState::decode(row)
-                    .map_err(|_| Error::BadRequest)?
-                    .open
-                    .into_iter();
+                let mut state = TransactionState::decode(row).map_err(|_| Error::BadRequest)?;
+                if let Some(to_ns) = self.rewound_ns {
+                    state.rewind(to_ns);
+                    *row = state.encode().into();
+                }
+                let open = state.open.into_iter();
                 self.open_transactions = open
                     .map(|(id, open)| Marker {
                         writer: Writer { id, epoch: 0 },
@@ -202,15 +233,38 @@ impl StreamLoader {
             .ok_or_else(|| BackupError::failed(problem))
     }
 
-    fn check_time(&mut self, time_ns: u64) -> Result<(), BackupError> {
-        if time_ns > self.last_ns {
-            self.require(
-                time_ns <= self.streams.wall_ns() + MAX_CLOCK_SKEW_NS,
-                "the archive has timestamps in the future: check the clocks",
-            )?;
-            self.last_ns = time_ns;
+    /// The timestamp to store for an archived one. After a cluster restore, the group's leader rewinds the time instead.
+    fn admit_time(&mut self, mut time_ns: u64) -> u64 {
+        if self.archived_config.is_some() && time_ns > self.last_ns {
+            let wall_ns = self.streams.wall_ns();
+            if time_ns > wall_ns + MAX_CLOCK_SKEW_NS {
+                time_ns = wall_ns.max(self.last_ns);
+                if self.rewound_ns.is_none() {
+                    self.rewound_ns = Some(time_ns);
+                    tracing::warn!(
+                        account = &*self.record.account,
+                        stream = &*self.record.config.name,
+                        "the archive's timestamps are ahead of the clock, and are set back to it"
+                    );
+                }
+            }
         }
-        Ok(())
+        self.last_ns = self.last_ns.max(time_ns);
+        time_ns
+    }
+
+    /// In a client's restore, when a repeating schedule would fire if it started now.
+    fn next_repetition(&self, record: &Record<'_>) -> Option<u64> {
+        let Record::Native(native) = record else {
+            return None;
+        };
+        if self.archived_config.is_none() || !self.record.config.allow_msg_schedules {
+            return None;
+        }
+        ScheduleDirective::decode(native.properties)?;
+        let now_ns = self.streams.wall_ns();
+        let pattern = Pattern::from_headers(native.headers).ok()??;
+        Some(pattern.next_repetition(now_ns, now_ns)?.0)
     }
 
     fn load_consumer(
@@ -260,6 +314,11 @@ impl StreamLoader {
                 .ok_or_else(|| BackupError::Failed(format!("permission denied for consumer {name:?}")))?;
         }
         clamp_consumer_positions(&mut row, self.last_seq);
+        if self.rewound_ns.is_some() {
+            for pending in &mut row.pending {
+                pending.delivered_ns = pending.delivered_ns.min(self.last_ns);
+            }
+        }
         Ok(row)
     }
 
@@ -280,8 +339,8 @@ impl StreamLoader {
         Ok(())
     }
 
-    async fn complete(&mut self, summary: MoveSummary) -> Result<(), BackupError> {
-        self.check_time(summary.last_ns)?;
+    async fn complete(&mut self, mut summary: MoveSummary) -> Result<(), BackupError> {
+        summary.last_ns = self.admit_time(summary.last_ns);
         let stream = self.record.id;
         let config = StreamConfig::clone(&self.record.config);
         let max_msgs_per_subject = self

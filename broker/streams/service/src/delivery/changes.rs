@@ -326,6 +326,9 @@ impl ConsumerEngine {
     /// Proposes the removal of messages older than `max_age`, and schedules the next check.
     pub(super) fn expire(&mut self, stream: StreamId) {
         let wall_ns = self.parts.clock.wall_ns();
+        if !self.parts.expiry.is_open() {
+            return;
+        }
         let oldest = self.parts.machine.with(|view| {
             let state = view.stream(stream).filter(|state| {
                 state.is_resident()

@@ -243,6 +243,7 @@ pub(super) fn scan_head(
     view: &mut View,
     consumer: &mut Consumer,
     (now_ns, wall_ns): (u64, u64),
+    may_expire: bool,
 ) -> Result<HeadScan, StorageError> {
     let ready = count_undelivered(view, consumer)? + consumer.pending.queued() as u64;
     let wanted = consumer.waiting.wanted(ready);
@@ -279,6 +280,7 @@ pub(super) fn scan_head(
             _ => return Ok(HeadScan::UnknownTtl(pick)),
         };
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
+        let ttl_ns = ttl_ns.filter(|_| may_expire);
         let is_expired =
             ttl_ns.is_some_and(|ttl_ns| has_outlived(position.timestamp_ns, ttl_ns.max(grace_ns), wall_ns));
         if !is_expired && !excess.is_nonzero() {

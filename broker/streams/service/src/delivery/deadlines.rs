@@ -62,6 +62,9 @@ impl ConsumerEngine {
         });
         let Some((due_ns, config)) = next else { return };
         let now_ns = self.parts.clock.wall_ns();
+        if !self.parts.expiry.is_open() {
+            return;
+        }
         let Some(stream) = self.stream(id) else {
             // The stream is being created, restored or deleted.
             return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));

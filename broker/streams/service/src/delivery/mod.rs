@@ -52,6 +52,7 @@ pub(crate) use self::input::{ConsumerKey, EngineInbox, Input};
 use self::progress::Proposal;
 use self::reading::DiskReads;
 pub(crate) use self::subscription_waiters::SubscriptionWaiters;
+pub(crate) use self::time::ExpiryGate;
 use self::timers::Timers;
 use crate::clock::{Clock, Sleep};
 use crate::command::StreamId;
@@ -86,6 +87,7 @@ pub(crate) struct EngineParts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) readers: Readers,
+    pub(crate) expiry: ExpiryGate,
 }
 
 /// The kinds of engine timers.

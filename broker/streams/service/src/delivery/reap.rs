@@ -138,9 +138,10 @@ impl ConsumerEngine {
         if !self.consumers.get(&key).is_some_and(|active| needs_scan(active)) || self.is_leaving(key.0) {
             return true;
         }
+        let may_expire = self.parts.expiry.is_open();
         let mut is_clear = false;
         for _ in 0..MAX_SCANS_PER_TURN {
-            match self.cached_lookup(key, |view, consumer| scan_head(view, consumer, times)) {
+            match self.cached_lookup(key, |view, consumer| scan_head(view, consumer, times, may_expire)) {
                 Some(HeadScan::Alive) => {
                     is_clear = true;
                     break;

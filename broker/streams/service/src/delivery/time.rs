@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::{ConsumerEngine, Timer};
-use crate::command::{Command, TimeChange};
+use crate::clock::Sleep;
+use crate::command::{Command, Doubt, TimeChange};
 use crate::error::Error;
 use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
-use crate::trusted_time::{self, Change};
+use crate::trusted_time::{self, Change, MAX_SKEW_NS, PERSIST_NS};
 
 /// The most by which a stream's last message may lead the clock without a rewind. A migration accepts a lead of one minute.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
@@ -19,22 +20,63 @@ const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// A recorded doubt covers at most this much of the past and of the future. A busy group renews it halfway.
+const DOUBT_REACH_NS: u64 = 2 * PERSIST_NS;
+/// The range of an `Advance` that only lets time pass.
+const NOTHING_LATE: (u64, u64) = (u64::MAX, u64::MAX);
+
+/// Keeps messages from expiring while a correction that makes them younger is outstanding.
+#[derive(Default)]
+pub(crate) struct ExpiryGate {
+    /// The number of changes of the trusted time for which no such correction is needed.
+    open_at: Option<u64>,
+}
+
+impl ExpiryGate {
+    /// Whether messages may expire at a time that was read before this call. If not, the timers restart once they may.
+    pub(super) fn is_open(&self) -> bool {
+        self.open_at == Some(trusted_time::change_count())
+    }
+}
+
 enum State {
     Idle,
-    /// Nothing may expire during a change that `blocks`, because it makes messages younger.
+    /// Consumers wait for a change that `blocks`.
     Changing {
+        change: TimeChange,
         outcome: BoxFuture<'static, Result<(), String>>,
         blocks: bool,
     },
     Retrying(BoxFuture<'static, ()>),
 }
 
+/// What the clock and the group say about the time.
+#[derive(Clone, Copy, Default)]
+struct Reading {
+    wall_ns: u64,
+    /// See [`trusted_time::doubted_step`].
+    doubted_step: Option<(u64, u64)>,
+    group_ns: u64,
+    recorded: Option<Doubt>,
+    ends_rewind: bool,
+    tick_ns: Option<u64>,
+}
+
 pub(super) struct GroupTime {
     state: State,
     /// The number of changes of the trusted time that this engine has handled; `None` before its first check.
     change_count: Option<u64>,
-    /// The correction of the timestamps that were issued in doubt, until it has been applied.
+    /// The time since which the trusted time has run without a jump or a restart.
+    continuous_since_ns: u64,
+    /// The correction of the timestamps that this node issued in doubt, until it has been applied.
     advance: Option<TimeChange>,
+    /// Whether this node has doubted a step since it became the leader.
+    has_doubted: bool,
+    has_logged_doubt: bool,
+    /// Whether expiry waits for a correction.
+    is_holding: bool,
+    /// The wall time of the group's next tick, and the timer for it.
+    tick: Option<(u64, Sleep)>,
     /// The latest timestamp of a stream's last message.
     latest_ns: u64,
     has_failed: bool,
@@ -45,7 +87,12 @@ impl GroupTime {
         Self {
             state: State::Idle,
             change_count: None,
+            continuous_since_ns: 0,
             advance: None,
+            has_doubted: false,
+            has_logged_doubt: false,
+            is_holding: false,
+            tick: None,
             latest_ns: 0,
             has_failed: false,
         }
@@ -58,8 +105,9 @@ impl GroupTime {
     /// Takes note of the latest change of the trusted time. Returns whether it happened while this engine was running.
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
-        // A new leader makes up for its predecessor only if the group's time is still in the range. Otherwise the correction has
-        // been applied, or another node's clock issued those timestamps and may have been right.
+        self.continuous_since_ns = change.to_ns;
+        // Without a recorded doubt, a new leader makes up for its predecessor only if the group's time is still in the range.
+        // Otherwise the correction has been applied, or another node's clock issued those timestamps and may have been right.
         self.advance = change
             .late_ns
             .filter(|(first_ns, end_ns)| *first_ns <= group_ns && (is_running || group_ns < *end_ns))
@@ -69,25 +117,101 @@ impl GroupTime {
             });
         is_running
     }
+
+    /// The outstanding change that makes messages younger.
+    fn correction(&self, reading: &Reading) -> Option<TimeChange> {
+        let since_ns = self.continuous_since_ns;
+        // The step counts as accepted if this node jumped or started at a time that the stepped clock has shown.
+        let accepted = reading
+            .recorded
+            .filter(|doubt| doubt.late_ns.0.saturating_add(doubt.step_ns) <= since_ns + MAX_SKEW_NS)
+            .map(|Doubt { late_ns, step_ns }| TimeChange::Advance {
+                to_ns: since_ns.min(late_ns.1.saturating_add(step_ns)),
+                late_ns: (late_ns.0, since_ns.min(late_ns.1)),
+            });
+        let undo = reading.ends_rewind.then_some(TimeChange::Advance {
+            to_ns: reading.wall_ns,
+            late_ns: NOTHING_LATE,
+        });
+        accepted.or(self.advance).or(undo)
+    }
+
+    /// The outstanding change that expiry need not wait for.
+    fn upkeep(&self, reading: &Reading) -> Option<TimeChange> {
+        let to_ns = reading.wall_ns;
+        if reading.group_ns.saturating_sub(to_ns) > MAX_LEAD_NS
+            || self.latest_ns.saturating_sub(to_ns) > MAX_STREAM_LEAD_NS
+        {
+            return Some(TimeChange::Rewind { to_ns });
+        }
+        if reading.tick_ns.is_some_and(|tick_ns| tick_ns <= to_ns) {
+            return Some(TimeChange::Advance {
+                to_ns,
+                late_ns: NOTHING_LATE,
+            });
+        }
+        let Some((since_ns, step_ns)) = reading.doubted_step else {
+            // A predecessor's doubt stays for as long as the other nodes may accept its step.
+            let is_over = |doubt: Doubt| self.has_doubted || doubt.late_ns.1 <= to_ns;
+            return reading
+                .recorded
+                .is_some_and(is_over)
+                .then_some(TimeChange::Doubt(None));
+        };
+        let is_covered = reading.recorded.is_some_and(|doubt| {
+            reading.group_ns.saturating_add(DOUBT_REACH_NS / 2) < doubt.late_ns.1
+                && doubt.step_ns.abs_diff(step_ns) <= MAX_SKEW_NS
+        });
+        // This node may have noticed the step later than its predecessor.
+        let first_ns = reading
+            .recorded
+            .map_or(since_ns, |doubt| since_ns.min(doubt.late_ns.0));
+        let first_ns = first_ns
+            .max(self.continuous_since_ns)
+            .max(to_ns.saturating_sub(DOUBT_REACH_NS));
+        let doubt = Doubt {
+            late_ns: (first_ns, to_ns + DOUBT_REACH_NS),
+            step_ns,
+        };
+        (since_ns <= reading.group_ns && !is_covered).then_some(TimeChange::Doubt(Some(doubt)))
+    }
 }
 
 impl ConsumerEngine {
     /// Corrects the group's time if necessary. Returns `Pending` while consumers and timers must not run.
     pub(super) fn poll_group_time(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
+            let reading = self.read_time();
+            let correction = self.time.correction(&reading);
+            let open_at = self.time.change_count.filter(|_| correction.is_none());
+            self.parts.expiry.open_at = open_at;
+            let was_held = std::mem::replace(&mut self.time.is_holding, correction.is_some());
+            if was_held && correction.is_none() {
+                trusted_time::record_correction();
+                self.restart_timers();
+            }
             match &mut self.time.state {
                 State::Idle => {
-                    let Some(change) = self.next_time_change() else {
+                    let Some(change) = correction.or_else(|| self.time.upkeep(&reading)) else {
                         self.time.has_failed = false;
+                        self.poll_tick(&reading, cx);
                         return Poll::Ready(());
                     };
                     self.time.state = State::Changing {
+                        change,
                         outcome: self.propose_time_change(change),
-                        blocks: matches!(change, TimeChange::Advance { .. }) && !self.time.has_failed,
+                        blocks: correction.is_some() && !self.time.has_failed,
                     };
                 }
-                State::Changing { outcome, blocks } => match outcome.as_mut().poll(cx) {
-                    Poll::Ready(outcome) => self.on_time_changed(outcome),
+                State::Changing {
+                    change,
+                    outcome,
+                    blocks,
+                } => match outcome.as_mut().poll(cx) {
+                    Poll::Ready(outcome) => {
+                        let change = *change;
+                        self.on_time_changed(change, outcome);
+                    }
                     Poll::Pending if *blocks => return Poll::Pending,
                     Poll::Pending => return Poll::Ready(()),
                 },
@@ -101,32 +225,47 @@ impl ConsumerEngine {
         }
     }
 
-    fn next_time_change(&mut self) -> Option<TimeChange> {
-        let to_ns = self.parts.clock.wall_ns();
-        let (group_ns, ends_rewind) = self
-            .parts
-            .machine
-            .with(|view| (view.last_timestamp_ns(), view.ends_rewind(to_ns)));
+    fn read_time(&mut self) -> Reading {
+        // A jump is counted before it shows in the time or ends the doubt, so the count must be read after them.
+        let wall_ns = self.parts.clock.wall_ns();
+        let doubted_step = trusted_time::doubted_step();
+        let reading = self.parts.machine.with(|view| Reading {
+            wall_ns,
+            doubted_step,
+            group_ns: view.last_timestamp_ns(),
+            recorded: view.doubt(),
+            ends_rewind: view.ends_rewind(wall_ns),
+            tick_ns: view.next_tick_ns(),
+        });
+        self.time.has_doubted |= doubted_step.is_some();
         let change_count = trusted_time::change_count();
         if self.time.change_count != Some(change_count)
             && self
                 .time
-                .record_change(change_count, trusted_time::last_change(), group_ns)
+                .record_change(change_count, trusted_time::last_change(), reading.group_ns)
         {
+            self.time.tick = None;
             self.restart_timers();
         }
-        if self.time.advance.is_some() {
-            return self.time.advance;
-        }
-        if ends_rewind {
-            return Some(TimeChange::Advance {
-                to_ns,
-                late_ns: (u64::MAX, u64::MAX),
+        reading
+    }
+
+    /// Has the engine woken for the group's next tick.
+    fn poll_tick(&mut self, reading: &Reading, cx: &mut Context<'_>) {
+        let tick = &mut self.time.tick;
+        if tick.as_ref().map(|(tick_ns, _)| *tick_ns) != reading.tick_ns {
+            *tick = reading.tick_ns.map(|tick_ns| {
+                let wait_ns = tick_ns.saturating_sub(reading.wall_ns);
+                let until_ns = self.parts.clock.steady_ns().saturating_add(wait_ns);
+                (tick_ns, self.parts.clock.sleep_until(until_ns))
             });
         }
-        let is_ahead = group_ns.saturating_sub(to_ns) > MAX_LEAD_NS
-            || self.time.latest_ns.saturating_sub(to_ns) > MAX_STREAM_LEAD_NS;
-        is_ahead.then_some(TimeChange::Rewind { to_ns })
+        if tick
+            .take_if(|(_, sleep)| sleep.as_mut().poll(cx).is_ready())
+            .is_some()
+        {
+            cx.waker().wake_by_ref();
+        }
     }
 
     fn propose_time_change(&self, change: TimeChange) -> BoxFuture<'static, Result<(), String>> {
@@ -173,7 +312,7 @@ impl ConsumerEngine {
         })
     }
 
-    fn on_time_changed(&mut self, outcome: Result<(), String>) {
+    fn on_time_changed(&mut self, change: TimeChange, outcome: Result<(), String>) {
         let had_failed = std::mem::replace(&mut self.time.has_failed, outcome.is_err());
         if let Err(error) = outcome {
             if !had_failed {
@@ -187,9 +326,20 @@ impl ConsumerEngine {
             return;
         }
         self.time.state = State::Idle;
-        self.time.advance = None;
-        trusted_time::record_correction();
-        self.restart_timers();
+        match change {
+            TimeChange::Rewind { .. } => {
+                trusted_time::record_correction();
+                self.restart_timers();
+            }
+            TimeChange::Advance { .. } => self.time.advance = self.time.advance.filter(|own| *own != change),
+            TimeChange::Doubt(Some(_)) if !std::mem::replace(&mut self.time.has_logged_doubt, true) => {
+                tracing::info!(
+                    group = self.parts.group,
+                    "messages that are stored now get the new time if the clock's step is accepted"
+                );
+            }
+            TimeChange::Doubt(_) => {}
+        }
     }
 
     /// Timers run on the monotonic clock, so those that stand for a wall time must be set again.
@@ -225,6 +375,74 @@ mod tests {
             assert!(!time.record_change(1, JUMP, group_ns));
             assert_eq!(time.advance, expected, "{group_ns}");
         }
+    }
+
+    const NOW: u64 = 1_000_000 * SECOND_NS;
+    const STEP: u64 = 3600 * SECOND_NS;
+    const DOUBT: Doubt = Doubt {
+        late_ns: (NOW, NOW + DOUBT_REACH_NS),
+        step_ns: STEP,
+    };
+
+    fn reading(wall_ns: u64, recorded: Option<Doubt>) -> Reading {
+        Reading {
+            wall_ns,
+            group_ns: wall_ns,
+            recorded,
+            ..Reading::default()
+        }
+    }
+
+    #[test]
+    fn any_leader_that_jumped_or_started_after_the_step_corrects_a_recorded_doubt() {
+        for (to_ns, expected_ns) in [
+            (NOW - STEP, None),
+            (NOW + 10 * SECOND_NS, None),
+            (NOW + STEP + PERSIST_NS, Some(NOW + STEP + PERSIST_NS)),
+            (NOW + 9 * STEP, Some(NOW + STEP + DOUBT_REACH_NS)),
+        ] {
+            let mut time = GroupTime::new();
+            let reading = reading(NOW + 9 * STEP, Some(DOUBT));
+            time.record_change(1, Change { to_ns, late_ns: None }, reading.group_ns);
+            let expected = expected_ns.map(|to_ns| TimeChange::Advance {
+                to_ns,
+                late_ns: DOUBT.late_ns,
+            });
+            assert_eq!(time.correction(&reading), expected, "{to_ns}");
+        }
+    }
+
+    #[test]
+    fn doubt_is_recorded_and_renewed_only_while_the_group_stores_something() {
+        let time = GroupTime::new();
+        let renewed = Doubt {
+            late_ns: (NOW, NOW + PERSIST_NS + DOUBT_REACH_NS),
+            ..DOUBT
+        };
+        for (wall_ns, group_ns, recorded, expected) in [
+            (NOW, NOW - 1, None, None),
+            (NOW, NOW, None, Some(DOUBT)),
+            (NOW + STEP, NOW + 1, Some(DOUBT), None),
+            (NOW + PERSIST_NS, NOW + PERSIST_NS, Some(DOUBT), Some(renewed)),
+        ] {
+            let reading = Reading {
+                group_ns,
+                doubted_step: Some((NOW, STEP)),
+                ..reading(wall_ns, recorded)
+            };
+            let expected = expected.map(|doubt| TimeChange::Doubt(Some(doubt)));
+            assert_eq!(time.upkeep(&reading), expected, "{group_ns}");
+        }
+    }
+
+    #[test]
+    fn own_doubt_is_withdrawn_at_once_and_that_of_a_predecessor_at_its_end() {
+        let mut time = GroupTime::new();
+        let withdrawal = Some(TimeChange::Doubt(None));
+        assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), None);
+        assert_eq!(time.upkeep(&reading(DOUBT.late_ns.1, Some(DOUBT))), withdrawal);
+        time.has_doubted = true;
+        assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), withdrawal);
     }
 
     #[test]

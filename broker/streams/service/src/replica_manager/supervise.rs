@@ -80,6 +80,7 @@ impl Streams {
             clock: Arc::clone(&self.clock),
             registry: Arc::clone(&self.registry),
             readers: replica.readers.clone(),
+            expiry: delivery::ExpiryGate::default(),
         })
     }
 

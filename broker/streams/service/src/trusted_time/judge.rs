@@ -3,9 +3,9 @@
 /// A smaller change of the system clock is followed at once.
 pub(super) const STEP_NS: u64 = 500_000_000;
 /// Clocks that differ by no more than this agree.
-pub(super) const MAX_SKEW_NS: u64 = 2_000_000_000;
+pub(crate) const MAX_SKEW_NS: u64 = 2_000_000_000;
 /// How long a step must persist, and how long a node's clock counts as unconfirmed after a start.
-pub(super) const PERSIST_NS: u64 = 30_000_000_000;
+pub(crate) const PERSIST_NS: u64 = 30_000_000_000;
 
 /// A node's system clock, without a step that has not persisted yet.
 #[derive(Clone, Copy, Debug)]

@@ -14,7 +14,8 @@ use std::time::{Instant, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::judge::{MAX_SKEW_NS, STEP_NS};
+use self::judge::STEP_NS;
+pub(crate) use self::judge::{MAX_SKEW_NS, PERSIST_NS};
 
 /// A node that starts this long after its store's last entry doubts its clock.
 const SUSPECT_GAP_NS: u64 = 24 * 3600 * 1_000_000_000;
@@ -39,7 +40,7 @@ static CORRECTIONS: AtomicU64 = AtomicU64::new(0);
 static STEPS: AtomicU64 = AtomicU64::new(0);
 static PEER_SKEW_NS: AtomicI64 = AtomicI64::new(0);
 
-/// A jump of the trusted time, or the end of the doubt after a start.
+/// The start of the node, a jump of the trusted time, or the end of the doubt after a start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
     pub(crate) to_ns: u64,
@@ -121,6 +122,13 @@ pub fn status() -> Status {
         peer_skew_ns: PEER_SKEW_NS.load(Ordering::Relaxed),
         steps: STEPS.load(Ordering::Relaxed),
     }
+}
+
+/// While a step forward is in doubt, the trusted time at which the doubt began, and the lead of the system clock.
+pub(crate) fn doubted_step() -> Option<(u64, u64)> {
+    let since_ns = Some(DOUBTED_NS.load(Ordering::Relaxed)).filter(|ns| *ns > 0)?;
+    let step_ns = system_ns().saturating_sub(now_ns());
+    (step_ns > crate::machine::MAX_LEAD_NS).then_some((since_ns, step_ns))
 }
 
 pub(crate) fn change_count() -> u64 {

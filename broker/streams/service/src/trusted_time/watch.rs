@@ -52,7 +52,13 @@ impl Streams {
         let (steady_ns, offset_ns) = read_system_clock();
         OFFSET_NS.store(offset_ns, Ordering::Release);
         STORED_NS.store(0, Ordering::Relaxed);
-        STARTED_NS.store(steady_ns.saturating_add_signed(offset_ns), Ordering::Relaxed);
+        let started_ns = steady_ns.saturating_add_signed(offset_ns);
+        STARTED_NS.store(started_ns, Ordering::Relaxed);
+        *LAST_CHANGE.lock() = Change {
+            to_ns: started_ns,
+            late_ns: None,
+        };
+        CHANGES.fetch_add(1, Ordering::Release);
         IS_WATCHED.store(true, Ordering::Release);
         let watch = Arc::new(Watch {
             judge: Mutex::new(Judge::new(steady_ns, offset_ns)),
@@ -146,7 +152,8 @@ impl Watch {
                 "accepting the clock, which is far ahead of the store's last entry: what expired in between is removed now"
             );
         }
-        if has_jumped || ends_doubt {
+        // Leaders also record a doubt in their groups, and withdraw it.
+        if has_jumped || ends_doubt || is_doubted || step_ns.is_some() {
             for replica in streams.replicas.all() {
                 replica.inbox.wake();
             }

@@ -1,8 +1,13 @@
-//! The row with a group's own state: the timestamp of its last entry, and the rewinds of its time that can still be undone.
+//! The row with a group's own state: the timestamp of its last entry, the rewinds of its time that can still be undone, and its
+//! leader's doubt about that time.
 
 use mainstem_record::Writer;
 
 use super::{InvalidRow, Kind, kind_prefix, new_value, read_value};
+use crate::command::Doubt;
+
+/// Takes the place of a rewind's log index, which is never 0.
+const DOUBT_TAG: u64 = 0;
 
 /// The entry at `index` set the group's time back from `from_ns` to `to_ns`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,8 +21,8 @@ pub(crate) fn key(group: u32) -> Vec<u8> {
     kind_prefix(group, Kind::Group)
 }
 
-/// Rewinds exist only from format version 6.
-pub(crate) fn encode(last_ns: u64, rewinds: &[Rewind]) -> Vec<u8> {
+/// Rewinds and doubts exist only from format version 6.
+pub(crate) fn encode(last_ns: u64, rewinds: &[Rewind], doubt: Option<Doubt>) -> Vec<u8> {
     let mut out = new_value();
     out.put_varint(last_ns);
     for rewind in rewinds {
@@ -25,21 +30,36 @@ pub(crate) fn encode(last_ns: u64, rewinds: &[Rewind]) -> Vec<u8> {
         out.put_varint(rewind.from_ns);
         out.put_varint(rewind.to_ns);
     }
+    if let Some(doubt) = doubt {
+        out.put_varint(DOUBT_TAG);
+        out.put_varint(doubt.late_ns.0);
+        out.put_varint(doubt.late_ns.1);
+        out.put_varint(doubt.step_ns);
+    }
     out
 }
 
-pub(crate) fn decode(value: &[u8]) -> Result<(u64, Vec<Rewind>), InvalidRow> {
+pub(crate) fn decode(value: &[u8]) -> Result<(u64, Vec<Rewind>, Option<Doubt>), InvalidRow> {
     let mut reader = read_value(value)?;
     let last_ns = reader.varint()?;
     let mut rewinds = Vec::new();
+    let mut doubt = None;
     while !reader.is_empty() {
-        rewinds.push(Rewind {
-            index: reader.varint()?,
-            from_ns: reader.varint()?,
-            to_ns: reader.varint()?,
-        });
+        match reader.varint()? {
+            DOUBT_TAG => {
+                doubt = Some(Doubt {
+                    late_ns: (reader.varint()?, reader.varint()?),
+                    step_ns: reader.varint()?,
+                });
+            }
+            index => rewinds.push(Rewind {
+                index,
+                from_ns: reader.varint()?,
+                to_ns: reader.varint()?,
+            }),
+        }
     }
-    Ok((last_ns, rewinds))
+    Ok((last_ns, rewinds, doubt))
 }
 
 #[cfg(test)]
@@ -49,9 +69,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(last_ns: u64, rewinds: Vec<[u64; 3]>) {
-            let rewinds: Vec<_> = rewinds.into_iter().map(|[index, from_ns, to_ns]| Rewind { index, from_ns, to_ns }).collect();
-            prop_assert_eq!(decode(&encode(last_ns, &rewinds)), Ok((last_ns, rewinds)));
+        fn round_trip(last_ns: u64, rewinds: Vec<[u64; 3]>, doubt: Option<((u64, u64), u64)>) {
+            let rewinds: Vec<_> = rewinds.into_iter().map(|[index, from_ns, to_ns]| Rewind { index: index.max(1), from_ns, to_ns }).collect();
+            let doubt = doubt.map(|(late_ns, step_ns)| Doubt { late_ns, step_ns });
+            prop_assert_eq!(decode(&encode(last_ns, &rewinds, doubt)), Ok((last_ns, rewinds, doubt)));
         }
     }
 }

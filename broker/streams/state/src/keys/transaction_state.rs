@@ -56,6 +56,16 @@ pub(super) fn read_list<'a, T, C: FromIterator<T>>(
 }
 
 impl TransactionState {
+    /// Keeps lookups by producer time correct after the timestamps from the future were set back to `to_ns`.
+    pub fn rewind(&mut self, to_ns: u64) {
+        let to_ms = (to_ns / 1_000_000) as i64;
+        for period in &mut self.periods {
+            period.max_ahead_ms = period
+                .max_ahead_ms
+                .max(period.max_produced_ms.saturating_sub(to_ms));
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = new_value();
         out.put_varint(self.start_seq);

@@ -24,10 +24,10 @@ impl View {
         let group_id = cx.rows.group();
         let read_time =
             |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("last timestamp", error));
-        let (last_ns, rewinds) = cx
+        let (last_ns, rewinds, doubt) = cx
             .rows
             .get(&group::key(group_id))?
-            .map_or(Ok((0, Vec::new())), |value| read_time(&value))?;
+            .map_or(Ok((0, Vec::new(), None)), |value| read_time(&value))?;
         let mut streams = Streams::default();
         cx.rows
             .scan_prefix(&kind_prefix(group_id, Kind::Stream), |key, value| {
@@ -52,6 +52,7 @@ impl View {
             cx,
             last_ns,
             rewinds,
+            doubt,
             broken: None,
             matcher: Matcher::default(),
             commands_since_sweep: 0,
@@ -77,7 +78,10 @@ impl View {
         for stream in self.streams.values() {
             stream.save(batch, group);
         }
-        batch.put(group::key(group), group::encode(self.last_ns, &self.rewinds));
+        batch.put(
+            group::key(group),
+            group::encode(self.last_ns, &self.rewinds, self.doubt),
+        );
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use super::context::Context;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{SourceSeq, StreamId, TimeChange};
+use crate::command::{Doubt, StreamId, TimeChange};
 use crate::keys::group::Rewind;
 use crate::keys::stream::Correction;
 
@@ -47,33 +47,22 @@ impl View {
             .is_some_and(|rewind| rewind.end_ns() <= now_ns)
     }
 
-    /// The first sequence that may be newer than the message at `position`. It is lower than that message's if the stream was
-    /// repaired or recreated since. A corrected timestamp does not make a message new.
-    pub fn first_seq_newer_than(&mut self, id: StreamId, position: SourceSeq) -> Result<u64, StorageError> {
-        let is_corrected = self.stream(id).is_some_and(|stream| {
-            let mut corrections = stream.runs.corrections.iter();
-            corrections.any(|later| position.seq <= later.last_seq && position.stored_ns < later.timestamp_ns)
+    /// The time at which the group needs an entry, so that an idle period does not look like a jump that undoes a rewind. A
+    /// rewind needs four of them.
+    #[inline]
+    pub fn next_tick_ns(&self) -> Option<u64> {
+        let ticks = self.rewinds.iter().map(|rewind| {
+            let interval_ns = rewind.span_ns().div_ceil(4).max(1);
+            let passed_ns = self.last_ns.saturating_sub(rewind.to_ns) % interval_ns;
+            self.last_ns.saturating_add(interval_ns - passed_ns)
         });
-        if is_corrected {
-            return Ok(position.seq + 1);
-        }
-        self.seq_at_time(id, position.stored_ns.saturating_add(1))
+        ticks.min()
     }
 
-    /// The first sequence after the stream's messages whose timestamps were corrected, or are still ahead of `now_ns`.
-    pub fn first_seq_since_correction(&self, id: StreamId, now_ns: u64) -> u64 {
-        let Some(stream) = self.stream(id) else {
-            return 1;
-        };
-        if stream.last_ns.saturating_sub(now_ns) > MAX_LEAD_NS {
-            return stream.last_seq + 1;
-        }
-        let corrected = stream
-            .runs
-            .corrections
-            .iter()
-            .map(|correction| correction.last_seq);
-        corrected.max().unwrap_or(0) + 1
+    /// The doubt that a leader has recorded, until it is withdrawn or its timestamps are corrected.
+    #[inline]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.doubt
     }
 
     /// The log index of the latest correction of the stream's timestamps; 0 if its messages have none.
@@ -99,16 +88,25 @@ impl View {
     pub(super) fn set_time(&mut self, index: u64, change: TimeChange) -> Result<(), StorageError> {
         match change {
             TimeChange::Rewind { to_ns } => self.rewind(index, to_ns),
+            TimeChange::Doubt(doubt) => {
+                self.doubt = doubt;
+                Ok(())
+            }
             TimeChange::Advance { to_ns, late_ns } => {
                 self.pass_time(index, to_ns)?;
+                self.doubt.take_if(|doubt| late_ns.0 <= doubt.late_ns.0);
                 self.for_each_served(|stream, cx| {
                     if stream.last_ns < late_ns.0 {
                         return Ok(());
                     }
+                    let next_seq = stream.first_stamped_from(&cx.rows, late_ns.1)?;
+                    // Another leader may have accepted the step earlier, and timestamps must ascend.
+                    let next = stream.runs.run_from(&cx.rows, stream.id, next_seq)?;
+                    let to_ns = next.map_or(to_ns, |next| next.timestamp_ns.min(to_ns));
                     let correction = Correction {
                         index,
                         first_seq: stream.first_stamped_from(&cx.rows, late_ns.0)?,
-                        last_seq: stream.first_stamped_from(&cx.rows, late_ns.1)?.saturating_sub(1),
+                        last_seq: next_seq.saturating_sub(1),
                         timestamp_ns: to_ns,
                     };
                     if correction.first_seq <= correction.last_seq {
@@ -130,6 +128,7 @@ impl View {
         }
         let lead_ns = self.last_ns.saturating_sub(to_ns);
         self.last_ns = to_ns;
+        self.doubt = None;
         // Corrected messages predate whatever the group creates from now on.
         let to_ns = to_ns.saturating_sub(1);
         for earlier in &mut self.rewinds {
@@ -228,12 +227,10 @@ impl StreamState {
         if self.last_ns <= to_ns {
             return Ok(());
         }
+        self.record_corrected(cx, self.last_seq, self.last_ns.max(to_ns + lead_ns + 1))?;
         self.last_ns = to_ns;
-        let to_ms = (to_ns / 1_000_000) as i64;
-        for period in self.txn_state.iter_mut().flat_map(|state| &mut state.periods) {
-            period.max_ahead_ms = period
-                .max_ahead_ms
-                .max(period.max_produced_ms.saturating_sub(to_ms));
+        if let Some(state) = &mut self.txn_state {
+            state.rewind(to_ns);
         }
         let correction = Correction {
             index,
@@ -251,6 +248,7 @@ impl StreamState {
         correction: Correction,
         changed_seq: u64,
     ) -> Result<(), StorageError> {
+        self.record_corrected(cx, correction.last_seq, correction.timestamp_ns)?;
         let corrections = &mut self.runs.corrections;
         corrections.retain(|kept| kept.last_seq >= self.first_seq);
         corrections.push(correction);

@@ -1,7 +1,7 @@
 //! Corrections of a group's time.
 
 use super::*;
-use crate::command::{SourceSeq, TimeChange};
+use crate::command::{Doubt, SourceSeq, TimeChange};
 
 const STREAM: StreamId = StreamId(0);
 const NOW: u64 = 1 << 50;
@@ -146,19 +146,6 @@ fn rewind_and_its_undoing_each_count_as_a_new_correction() {
 }
 
 #[test]
-fn only_messages_stored_after_a_rewind_count_as_since_the_correction() {
-    let harness = &mut harness();
-    let first_seq = |view: &mut View| view.first_seq_since_correction(STREAM, NOW);
-    publish_all(harness, &[NOW - 20]);
-    assert_eq!(harness.machine.with(first_seq), 1);
-    publish_all(harness, &[NOW + YEAR]);
-    assert_eq!(harness.machine.with(first_seq), 3);
-    rewind(harness, NOW);
-    publish_all(harness, &[NOW + 10]);
-    assert_eq!(harness.machine.with(first_seq), 3);
-}
-
-#[test]
 fn rewind_stays_if_time_passes_gradually() {
     let harness = &mut harness();
     publish_all(harness, &[NOW + 1000]);
@@ -186,8 +173,54 @@ fn messages_stored_while_a_step_was_in_doubt_do_not_age_by_it_or_count_as_new() 
     };
     let next = harness
         .machine
-        .with(|view| view.first_seq_newer_than(STREAM, forwarded));
+        .with(|view| view.first_seq_to_forward(STREAM, forwarded, NOW + YEAR));
     assert_eq!(next.unwrap(), 4);
+}
+
+#[test]
+fn doubt_survives_a_restart_until_its_messages_are_corrected_in_order() {
+    let harness = &mut harness();
+    let doubt = Doubt {
+        late_ns: (NOW, NOW + 30),
+        step_ns: YEAR,
+    };
+    publish_all(harness, &[NOW - 20, NOW]);
+    propose(
+        harness,
+        NOW + 1,
+        &Command::SetTime(TimeChange::Doubt(Some(doubt))),
+    );
+    publish_all(harness, &[NOW + 10, NOW + YEAR]);
+    assert_eq!(timestamps(harness), [NOW - 20, NOW, NOW + 10, NOW + YEAR]);
+    assert_eq!(harness.machine.with(|view| view.doubt()), Some(doubt));
+    let advance = TimeChange::Advance {
+        to_ns: NOW + YEAR + 5,
+        late_ns: doubt.late_ns,
+    };
+    propose(harness, NOW + YEAR + 5, &Command::SetTime(advance));
+    assert_eq!(
+        timestamps(harness),
+        [NOW - 20, NOW + YEAR, NOW + YEAR, NOW + YEAR]
+    );
+    assert_eq!(harness.machine.with(|view| view.doubt()), None);
+}
+
+#[test]
+fn four_ticks_keep_an_idle_group_from_undoing_a_rewind() {
+    let harness = &mut harness();
+    publish_all(harness, &[NOW + YEAR]);
+    rewind(harness, NOW);
+    for _ in 0..4 {
+        let to_ns = harness.machine.with(|view| view.next_tick_ns()).unwrap();
+        let tick = TimeChange::Advance {
+            to_ns,
+            late_ns: (u64::MAX, u64::MAX),
+        };
+        propose(harness, to_ns, &Command::SetTime(tick));
+    }
+    assert_eq!(harness.machine.with(|view| view.next_tick_ns()), None);
+    publish_all(harness, &[NOW + 3 * YEAR]);
+    assert_eq!(timestamps(harness), [NOW, NOW + 3 * YEAR]);
 }
 
 #[test]
