@@ -87,9 +87,10 @@ pub trait StreamEvents: Send + Sync + 'static {
         0
     }
 
-    /// Reports the outcomes of one frontend's publishes in an account, in log order and once per ticket. Unknown outcomes are
-    /// reported as [`Error::OutcomeUnknown`], except to [`FrontId::NATS`]. Publishes without a ticket are not reported. This may
-    /// run inside the call that submits publishes, so further publishing must be left to another task.
+    /// Reports the outcomes of one frontend's publishes in an account, once per ticket. They are in log order, except that a
+    /// publish waits for the job that removes what it replaces. Unknown outcomes are reported as [`Error::OutcomeUnknown`],
+    /// except to [`FrontId::NATS`]. Publishes without a ticket are not reported. This may run inside the call that submits
+    /// publishes, so further publishing must be left to another task.
     fn on_published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>);
 
     /// Confirms to `reply` that an acknowledgement is committed.

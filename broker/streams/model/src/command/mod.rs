@@ -25,7 +25,7 @@ pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
-pub use time::TimeChange;
+pub use time::{Doubt, TimeChange};
 pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
 
@@ -157,7 +157,8 @@ pub enum Outcome {
     /// The message was stored in a counter stream, and `total` is its counter's new value. Only the leader's proposer reports
     /// it. Requires format version 5.
     Counted { seq: u64, total: Box<str> },
-    /// Stored at this sequence, but a job is still removing the messages that it rolls up. Requires format version 6.
+    /// Stored at this sequence, but a job is still removing the messages that it rolls up or evicts. Requires format
+    /// version 6.
     RollingUp { seq: u64 },
     /// Not stored, because a message with the same ID already was.
     Duplicate { seq: u64 },

@@ -219,7 +219,12 @@ impl Streams {
             account: Box::from(&*record.account),
             config: (*record.config).clone(),
         };
-        into_result(ingress.proposals.call(&command).await?)
+        loop {
+            match ingress.proposals.call(&command).await? {
+                Outcome::Partial { .. } => {}
+                outcome => return into_result(outcome),
+            }
+        }
     }
 
     /// Creates an already recorded stream in its data group, unless it exists there. If this node leads the group, the command
@@ -247,10 +252,14 @@ impl Streams {
             account: Box::from(&*latest.account),
             config: (*latest.config).clone(),
         };
-        let created = replica.proposals.submit_in_term(&command, term).await;
-        let outcomes = created.map_err(|_| Error::OutcomeUnknown)??;
-        let outcome = outcomes.into_iter().next();
-        outcome.map_or(Err(Error::OutcomeUnknown), into_result)
+        loop {
+            let created = replica.proposals.submit_in_term(&command, term).await;
+            let outcomes = created.map_err(|_| Error::OutcomeUnknown)??;
+            match outcomes.into_iter().next().ok_or(Error::OutcomeUnknown)? {
+                Outcome::Partial { .. } => {}
+                outcome => return into_result(outcome),
+            }
+        }
     }
 
     /// Applies the recorded configuration to the stream's data, in whichever group holds it by then.

@@ -47,6 +47,8 @@ struct MoveCoordinator {
     removals: Option<u64>,
     /// The stream's [last correction](View::last_correction_index) of timestamps when the copy began.
     correction_index: u64,
+    /// Whether the target may have messages that an earlier leader copied.
+    may_resume: bool,
     frozen_at: Option<Instant>,
     /// Time at which the target last accepted data.
     last_progress: Instant,
@@ -72,6 +74,7 @@ impl Streams {
             copied_ids: MsgIdWatermark::default(),
             removals: None,
             correction_index,
+            may_resume: true,
             frozen_at: None,
             last_progress: Instant::now(),
         };
@@ -149,6 +152,19 @@ impl MoveCoordinator {
 
     async fn run(&mut self) -> Result<(), Error> {
         let queue = self.target_queue()?;
+        if self.may_resume && self.correction_index > 0 {
+            // What an earlier leader copied may predate any correction.
+            if !self.is_online()
+                || self
+                    .prepare_target(&queue)
+                    .await?
+                    .is_none_or(|next| next > self.first_seq())
+            {
+                self.correction_index = 0;
+            }
+            self.may_resume = false;
+        }
+        self.check_timestamps()?;
         if self.is_online() {
             self.copy_online(&queue).await?;
             self.freeze().await?;
@@ -159,6 +175,7 @@ impl MoveCoordinator {
         tokio::time::timeout(left, finish)
             .await
             .map_err(|_| Error::NotAvailable)??;
+        self.check_timestamps()?;
         self.record_outcome(true).await?;
         let frozen_for = frozen_at.elapsed();
         self.propose_until_done(&queue, &self.leaving.step(MoveStep::CutOver))
@@ -171,6 +188,18 @@ impl MoveCoordinator {
             "stream move completed"
         );
         Ok(())
+    }
+
+    /// Fails the move if the target may have timestamps that have since been corrected.
+    fn check_timestamps(&self) -> Result<(), Error> {
+        if self.inspect(|view, leaving| view.last_correction_index(leaving.stream)) <= self.correction_index {
+            return Ok(());
+        }
+        tracing::warn!(
+            stream = self.leaving.stream.0,
+            "timestamps may have been corrected during the stream's move, so it must be copied again"
+        );
+        Err(Error::BadRequest)
     }
 
     /// Returns the target group's proposal queue.
@@ -280,14 +309,6 @@ impl MoveCoordinator {
         let settle = self
             .inspect(|view, leaving| leaving.verify_step(view))
             .ok_or(Error::StreamNotFound)?;
-        // The messages that were copied before a correction have timestamps from a wrong clock.
-        if self.inspect(|view, leaving| view.last_correction_index(leaving.stream)) > self.correction_index {
-            tracing::warn!(
-                stream = leaving.stream.0,
-                "timestamps were corrected during the stream's move, so it must be copied again"
-            );
-            return Err(Error::BadRequest);
-        }
         self.propose_until_done(queue, &settle).await
     }
 
@@ -298,11 +319,15 @@ impl MoveCoordinator {
             .inspect(|view, leaving| view.prepare_step(leaving))
             .map_err(from_storage)?
             .ok_or(Error::StreamNotFound)?;
-        match queue.call(&arrival).await? {
-            Outcome::Stored { seq } => Ok(Some(seq + 1)),
-            Outcome::Duplicate { .. } => Ok(None),
-            Outcome::Refused(error) => Err(error),
-            _ => Err(Error::NotAvailable),
+        loop {
+            match queue.call(&arrival).await? {
+                // The target is still releasing an earlier copy of the stream.
+                Outcome::Partial { .. } => self.last_progress = Instant::now(),
+                Outcome::Stored { seq } => return Ok(Some(seq + 1)),
+                Outcome::Duplicate { .. } => return Ok(None),
+                Outcome::Refused(error) => return Err(error),
+                _ => return Err(Error::NotAvailable),
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Holds back the acknowledgement of a rollup until the messages that it replaces are gone.
+//! Holds back the acknowledgement of a publish until the messages that it rolls up or evicts are gone.
 
 use std::sync::Arc;
 
@@ -23,7 +23,11 @@ impl Proposer {
             };
             for (stream, publishers) in publishers.split(|stream| stream) {
                 let seqs: Vec<_> = outcomes.by_ref().take(publishers.len()).map(rollup_seq).collect();
-                if seqs.iter().any(Option::is_some) {
+                let is_awaited = publishers
+                    .tickets()
+                    .zip(&seqs)
+                    .any(|((_, ticket), seq)| seq.is_some() && !ticket.is_empty());
+                if is_awaited {
                     self.acknowledge_after_jobs(stream, publishers, seqs);
                 }
             }

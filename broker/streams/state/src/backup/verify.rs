@@ -216,7 +216,7 @@ impl Contents {
                 consumer.0 <= MAX_SEQ && ConsumerRow::decode(row).is_ok()
             }
             (MoveStep::Job { row }, Some(last)) => Job::decode(row).is_ok_and(|job| match job {
-                Job::Purge(purge) => purge.below_seq <= last + 1,
+                Job::Purge(purge) | Job::Rollup(purge) => purge.below_seq <= last + 1,
                 _ => true,
             }),
             (MoveStep::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),

@@ -1,8 +1,7 @@
 //! The row that counts the live bytes in a bucket of 64 consecutive log entries.
 
-use mainstem_record::Writer;
-
-use super::{InvalidRow, Kind, kind_prefix, new_value, number_at_end, read_value, with_number};
+use super::{Kind, kind_prefix, number_at_end, with_number};
+pub(crate) use super::{decode_number as decode, encode_number as encode};
 
 pub(crate) const ENTRIES_PER_BUCKET: u64 = 64;
 
@@ -12,16 +11,6 @@ pub(crate) fn key(group: u32, bucket: u64) -> Vec<u8> {
 
 pub(crate) fn bucket_of(key: &[u8]) -> Option<u64> {
     number_at_end(key)
-}
-
-pub(crate) fn encode(bytes: u64) -> Vec<u8> {
-    let mut out = new_value();
-    out.put_varint(bytes);
-    out
-}
-
-pub(crate) fn decode(value: &[u8]) -> Result<u64, InvalidRow> {
-    Ok(read_value(value)?.varint()?)
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub(crate) enum Job {
         to: u64,
         filters: Vec<Box<[u8]>>,
     },
+    /// The purge of a subject's rollup. A subject has at most one, since a later rollup includes an earlier one.
+    Rollup(Purge),
 }
 
 /// Removes the matching messages below `below_seq`, except the newest `keep` of them.
@@ -45,6 +47,11 @@ const SUBJECT_LIMITS: u8 = 2;
 const PURGE: u8 = 3;
 const UNWANTED: u8 = 4;
 const RELEASED: u8 = 5;
+const ROLLUP: u8 = 6;
+
+pub(crate) fn rollup_key(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
+    [&stream_prefix(group, Kind::Job, stream)[..], &[ROLLUP], subject].concat()
+}
 
 impl Job {
     fn tag(&self) -> u8 {
@@ -54,6 +61,7 @@ impl Job {
             Self::Purge(_) => PURGE,
             Self::Unwanted { .. } => UNWANTED,
             Self::Released { .. } => RELEASED,
+            Self::Rollup(_) => ROLLUP,
         }
     }
 
@@ -68,6 +76,7 @@ impl Job {
                 key
             }
             Self::Released { hold, .. } => with_number(key, hold.0),
+            Self::Rollup(purge) => rollup_key(group, stream, &purge.filter),
             Self::Limits | Self::SubjectLimits { .. } | Self::Unwanted { .. } => key,
         }
     }
@@ -78,7 +87,7 @@ impl Job {
         match self {
             Self::Limits => {}
             Self::SubjectLimits { from } => out.put_bytes(from),
-            Self::Purge(purge) => {
+            Self::Purge(purge) | Self::Rollup(purge) => {
                 out.put_bytes(&purge.filter);
                 out.put_varint(purge.below_seq);
                 out.put_varint(purge.keep);
@@ -112,12 +121,7 @@ impl Job {
             SUBJECT_LIMITS => Self::SubjectLimits {
                 from: read_bytes(reader)?,
             },
-            PURGE => Self::Purge(Purge {
-                filter: read_bytes(reader)?,
-                below_seq: reader.varint()?,
-                keep: reader.varint()?,
-                from: read_bytes(reader)?,
-            }),
+            PURGE => Self::Purge(read_purge(reader)?),
             UNWANTED => Self::Unwanted {
                 from: reader.varint()?,
                 to: reader.varint()?,
@@ -131,9 +135,19 @@ impl Job {
                     (0..count).map(|_| read_bytes(reader)).collect::<Result<_, _>>()?
                 },
             },
+            ROLLUP => Self::Rollup(read_purge(reader)?),
             _ => return Err(InvalidRow::Value),
         })
     }
+}
+
+fn read_purge(reader: &mut Reader<'_>) -> Result<Purge, InvalidRow> {
+    Ok(Purge {
+        filter: read_bytes(reader)?,
+        below_seq: reader.varint()?,
+        keep: reader.varint()?,
+        from: read_bytes(reader)?,
+    })
 }
 
 fn read_bytes(reader: &mut Reader<'_>) -> Result<Box<[u8]>, InvalidRow> {
@@ -150,12 +164,14 @@ mod tests {
         #[test]
         fn round_trips(numbers: [u64; 3], one: Box<[u8]>, other: Box<[u8]>) {
             let [hold, from, to] = numbers;
+            let purge = Purge { filter: one.clone(), below_seq: from, keep: to, from: other.clone() };
             let jobs = [
                 Job::Limits,
                 Job::SubjectLimits { from: one.clone() },
-                Job::Purge(Purge { filter: one.clone(), below_seq: from, keep: to, from: other.clone() }),
+                Job::Purge(purge.clone()),
                 Job::Unwanted { from, to },
                 Job::Released { hold: ConsumerId(hold), from, to, filters: vec![one, other] },
+                Job::Rollup(purge),
             ];
             prop_assert!(jobs.is_sorted_by_key(|job| job.key(1, StreamId(2))));
             for job in jobs {
@@ -164,7 +180,7 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(tag in 0..7_u8, bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(tag in 0..8_u8, bytes: Vec<u8>) {
             let _ = Job::decode(&[&[1, tag][..], &bytes].concat());
         }
     }

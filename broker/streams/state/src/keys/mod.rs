@@ -21,7 +21,7 @@ pub(crate) mod subject;
 pub mod transaction_state;
 pub(crate) mod writer;
 
-use mainstem_record::{Reader, Truncated};
+use mainstem_record::{Reader, Truncated, Writer};
 
 use crate::command::{InvalidCommand, StreamId};
 use crate::config::InvalidConfig;
@@ -154,6 +154,17 @@ fn read_value(value: &[u8]) -> Result<Reader<'_>, InvalidRow> {
         VERSION => Ok(reader),
         other => Err(InvalidRow::Version(other)),
     }
+}
+
+/// Encodes a value that consists of one number.
+pub(crate) fn encode_number(number: u64) -> Vec<u8> {
+    let mut out = new_value();
+    out.put_varint(number);
+    out
+}
+
+pub(crate) fn decode_number(value: &[u8]) -> Result<u64, InvalidRow> {
+    Ok(read_value(value)?.varint()?)
 }
 
 #[cfg(test)]

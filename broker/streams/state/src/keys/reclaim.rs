@@ -1,9 +1,8 @@
 //! The messages of a purged or deleted stream whose log space is not released yet: the sequences from the row's value up to the
 //! key's end sequence. The row belongs to the group, so it outlives the stream and does not move with it. Format 6.
 
-use mainstem_record::Writer;
-
-use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix, with_number};
+use super::{Kind, number_at_end, stream_prefix, with_number};
+pub(crate) use super::{decode_number as decode, encode_number as encode};
 use crate::command::StreamId;
 
 pub(crate) fn key(group: u32, stream: StreamId, end_seq: u64) -> Vec<u8> {
@@ -12,16 +11,6 @@ pub(crate) fn key(group: u32, stream: StreamId, end_seq: u64) -> Vec<u8> {
 
 pub(crate) fn end_of(key: &[u8]) -> u64 {
     number_at_end(key).unwrap_or_default()
-}
-
-pub(crate) fn encode(from_seq: u64) -> Vec<u8> {
-    let mut out = new_value();
-    out.put_varint(from_seq);
-    out
-}
-
-pub(crate) fn decode(value: &[u8]) -> Result<u64, InvalidRow> {
-    Ok(read_value(value)?.varint()?)
 }
 
 #[cfg(test)]

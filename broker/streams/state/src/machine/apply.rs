@@ -48,6 +48,7 @@ impl View {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         // Keep time monotonic within the group, even across leaders.
         self.pass_time(index, entry.timestamp_ns())?;
+        self.cx.proposed_ns = entry.timestamp_ns();
         self.cx.jobs.begin_entry(entry.is_stepped());
         self.prefetch(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
@@ -117,7 +118,9 @@ impl View {
                 account,
                 config,
             } => {
-                self.cx.finish_reclaim(stream)?;
+                if !self.cx.release_earlier_copy(stream)? && !self.streams.contains_key(&stream) {
+                    return Ok(Outcome::Partial { removed: 0 });
+                }
                 self.create_stream(stream, &account, config);
                 Ok(NOTHING_REMOVED)
             }

@@ -30,7 +30,7 @@ impl StreamState {
                 u64::MAX => Ok(true),
                 max => self.trim_subjects(cx, (&b">"[..], from), budget, |count, _| count > max),
             },
-            Job::Purge(purge) => self.step_purge(cx, purge, budget),
+            Job::Purge(purge) | Job::Rollup(purge) => self.step_purge(cx, purge, budget),
             // Deleting the last consumer removes everything at once, so without any this is a stream that was restored without
             // its consumers, and keeps its messages.
             Job::Unwanted { .. }
@@ -51,7 +51,7 @@ impl StreamState {
     }
 
     /// Removes the first message while `is_excess` holds.
-    fn trim_start(
+    pub(super) fn trim_start(
         &mut self,
         cx: &mut Context,
         budget: &mut Budget,

@@ -17,13 +17,15 @@ use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, MoveStep, Outcome, StreamId};
 use crate::error::Error;
-use crate::keys::job::Job;
+use crate::keys::job::{Job, rollup_key};
 use crate::keys::{self, Kind, kind_prefix, reclaim, stream_prefix};
 
 /// Messages and subjects that the steps of one entry visit together.
 const WORK_PER_ENTRY: u64 = MAX_MESSAGES_PER_COMMAND;
 /// What a step may visit after that, so that a small operation does not wait behind a large one.
 const MIN_WORK_PER_STEP: u64 = if cfg!(test) { 1 } else { 32 };
+/// Messages that an entry's publishes may replace one for one, in addition. Only records of very many messages reach this.
+pub(super) const REPLACEMENTS_PER_ENTRY: u64 = 16 * WORK_PER_ENTRY;
 
 /// Maximum purges per group whose counts wait to be taken. The oldest count is dropped.
 const MAX_PURGE_COUNTS: usize = 64;
@@ -52,6 +54,8 @@ pub(super) struct Jobs {
     pub(super) is_stepped: bool,
     /// The work that the entry's steps have done.
     pub(super) work: u64,
+    /// The part of [`REPLACEMENTS_PER_ENTRY`] that the entry has used.
+    replacements: u64,
     streams: BTreeSet<StreamId>,
     /// The streams with [unreleased log space](super::reclaim), each with the end of its newest such range.
     pub(super) reclaims: BTreeMap<StreamId, u64>,
@@ -78,6 +82,17 @@ impl Jobs {
     pub(super) fn begin_entry(&mut self, is_stepped: bool) {
         self.is_stepped = is_stepped;
         self.work = 0;
+        self.replacements = 0;
+    }
+
+    /// How many old messages a record of `count` messages may replace outside the entry's budget.
+    pub(super) fn take_replacements(&mut self, count: u32) -> u64 {
+        let mut count = u64::from(count);
+        if self.is_stepped {
+            count = count.min(REPLACEMENTS_PER_ENTRY.saturating_sub(self.replacements).max(1));
+            self.replacements += count;
+        }
+        count
     }
 
     /// The work that the entry's next step may do.
@@ -151,7 +166,36 @@ impl StreamState {
         Ok(is_done)
     }
 
-    fn put_job(&self, cx: &mut Context, mut job: Job) -> Result<(), StorageError> {
+    /// Removes the first message while `is_excess` holds, to make room for a record of `count` messages. Returns whether it left
+    /// a job.
+    pub(super) fn evict(
+        &mut self,
+        cx: &mut Context,
+        count: u32,
+        is_excess: impl Fn(&Self) -> bool,
+    ) -> Result<bool, StorageError> {
+        let allowance = cx.jobs.allowance();
+        let mut budget = Budget(allowance + cx.jobs.take_replacements(count));
+        let is_done = self.trim_start(cx, &mut budget, is_excess)?;
+        cx.jobs.work += allowance.saturating_sub(budget.0);
+        if !is_done {
+            self.put_job(cx, Job::Limits)?;
+        }
+        Ok(!is_done)
+    }
+
+    /// The sequence below which an unfinished rollup removes the subject's messages; 0 if there is none.
+    pub(super) fn rolled_up_below(&self, cx: &Context, subject: &[u8]) -> Result<u64, StorageError> {
+        if cx.jobs.has(self.id)
+            && let Some(value) = cx.rows.get(&rollup_key(cx.rows.group(), self.id, subject))?
+            && let Job::Rollup(purge) = decode(&cx.rows, &value)?
+        {
+            return Ok(purge.below_seq);
+        }
+        Ok(0)
+    }
+
+    pub(super) fn put_job(&self, cx: &mut Context, mut job: Job) -> Result<(), StorageError> {
         let key = job.key(cx.rows.group(), self.id);
         if let Job::Unwanted { from, to } = &mut job
             && let Some(value) = cx.rows.get(&key)?
@@ -177,8 +221,10 @@ impl StreamState {
             cx.rows.delete(key.clone());
             let before = self.msgs;
             let is_done = self.take_step(cx, &mut job)?;
-            if let Job::Purge(purge) = &job {
+            if matches!(job, Job::Purge(_) | Job::Rollup(_)) {
                 self.skip_removed(cx)?;
+            }
+            if let Job::Purge(purge) = &job {
                 cx.jobs
                     .add_purge_count(self.id, &purge.filter, before - self.msgs);
             }

@@ -113,7 +113,8 @@ impl View {
         }
     }
 
-    /// Creates the target's copy of a stream, or resumes it. The outcome has the last sequence received so far.
+    /// Creates the target's copy of a stream, or resumes it. The outcome has the last sequence received so far, or is
+    /// `Partial` while an earlier copy is being released.
     fn prepare_move(
         &mut self,
         (id, move_id): (StreamId, u64),
@@ -133,7 +134,9 @@ impl View {
                 _ => drop(self.delete_stream(id)?),
             }
         }
-        self.cx.finish_reclaim(id)?;
+        if !self.cx.release_earlier_copy(id)? {
+            return Ok(Outcome::Partial { removed: 0 });
+        }
         let config = StreamConfig { first_seq, ..config };
         let mut stream = StreamState::new(id, account, config, created_ns);
         let seq = stream.last_seq;

@@ -13,6 +13,7 @@ use super::{MAX_SEQ, Padding, Position};
 use crate::command::{Conditions, Outcome, Publish, Rollup};
 use crate::config::{Discard, Retention, Storage};
 use crate::error::{Error, StoreRefusal};
+use crate::keys::job::{Job, Purge};
 use crate::keys::msg_id::MsgIdRow;
 use crate::keys::run::Run;
 use crate::matching::{Filters, is_literal};
@@ -182,9 +183,14 @@ impl StreamState {
             // Remove all older messages in one step first: removing them individually after the store would stall the group.
             self.remove_all(cx, self.last_seq)?;
         }
-        let seq = self.store(cx, slot, message)?;
+        let (seq, is_evicting) = self.store(cx, slot, message)?;
         self.record_msg_id(cx, slot, conditions, seq);
-        self.roll_up_for(cx, conditions, (message.subject, seq), u64::from(message.count))
+        let outcome = self.roll_up_for(cx, conditions, (message.subject, seq), u64::from(message.count))?;
+        // Waiting for the evictions also keeps publishers from outrunning them. Only `Stored` can report a counter's total.
+        if is_evicting && !self.config.allow_msg_counter {
+            return Ok(Outcome::RollingUp { seq });
+        }
+        Ok(outcome)
     }
 
     /// Applies the rollup of the publish that ends at `seq`, if it has one, and returns the publish's outcome.
@@ -332,44 +338,71 @@ impl StreamState {
         self.check_ready(&cx.rows, size, slot.timestamp_ns)
     }
 
-    /// Appends a message and enforces the stream's limits. Returns the message's last sequence.
+    /// Appends a message and enforces the stream's limits. Returns the message's last sequence, and whether it left evictions to
+    /// a job.
     pub(super) fn store(
         &mut self,
         cx: &mut Context,
         slot: LogSlot,
         message: &RecordInfo<'_>,
-    ) -> Result<u64, StorageError> {
+    ) -> Result<(u64, bool), StorageError> {
         let was_within = self.is_within_limits();
         let msgs_before = self.msgs;
         let bytes_before = self.bytes;
         let pushed = self.append(cx, slot, message)?;
-        if pushed.count > limit_or_unlimited(self.config.max_msgs_per_subject) {
+        let mut is_evicting = false;
+        let max = limit_or_unlimited(self.config.max_msgs_per_subject);
+        if pushed.count > max {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
             let mut count = pushed.count;
             if let Some(replaced) = pushed.replaced {
                 self.remove_known(cx, &replaced, message.subject)?;
                 count -= 1;
             }
-            let max = limit_or_unlimited(self.config.max_msgs_per_subject);
-            if count > max && cx.jobs.has(self.id) {
-                // Any excess that this message did not cause is left to a job.
-                let budget = &mut Budget(message.count.into());
-                self.trim_subject(cx, message.subject, budget, |count, _| count > max)?;
-            } else if count > max {
-                self.enforce_subject_limit(cx, message.subject)?;
+            if count > max {
+                is_evicting = self.evict_from_subject(cx, message, max)?;
             }
         }
         let seq = self.last_seq;
-        if !was_within && cx.jobs.has(self.id) {
-            // The stream must not grow, or the job that enforces its limits might never end.
-            while !self.is_within_limits() && (self.msgs > msgs_before || self.bytes > bytes_before) {
-                self.remove_first(cx)?;
-            }
-            return Ok(seq);
+        if self.is_within_limits() {
+            return Ok((seq, is_evicting));
         }
-        // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
-        while !self.enforce_limits(cx)?.is_complete && was_within {}
-        Ok(seq)
+        // A job removes an earlier excess. The stream only must not grow, or that job might never end.
+        let is_behind = !was_within && cx.jobs.has(self.id);
+        let is_excess = |stream: &Self| {
+            !stream.is_within_limits()
+                && (!is_behind || stream.msgs > msgs_before || stream.bytes > bytes_before)
+        };
+        if cx.jobs.is_stepped {
+            is_evicting |= self.evict(cx, message.count, is_excess)?;
+        } else if is_behind {
+            self.trim_start(cx, &mut Budget(u64::MAX), is_excess)?;
+        } else {
+            // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
+            while !self.enforce_limits(cx)?.is_complete && was_within {}
+        }
+        Ok((seq, is_evicting))
+    }
+
+    /// Enforces `max_msgs_per_subject` after a message was appended. Returns whether it left a job.
+    fn evict_from_subject(
+        &mut self,
+        cx: &mut Context,
+        message: &RecordInfo<'_>,
+        max: u64,
+    ) -> Result<bool, StorageError> {
+        let replacements = cx.jobs.take_replacements(message.count);
+        let is_capped = replacements < u64::from(message.count);
+        if !is_capped && !cx.jobs.has(self.id) {
+            return self.enforce_subject_limit(cx, message.subject).map(|()| false);
+        }
+        // Any excess that this message did not cause already has a job.
+        let budget = &mut Budget(replacements);
+        if self.trim_subject(cx, message.subject, budget, |count, _| count > max)? || !is_capped {
+            return Ok(false);
+        }
+        self.put_job(cx, Job::SubjectLimits { from: Box::default() })?;
+        Ok(true)
     }
 
     /// Appends a message to the stream's indexes.
@@ -515,12 +548,22 @@ impl StreamState {
             Rollup::Subject => Filters::new([subject]),
             Rollup::All => Filters::all(),
         };
-        // A schedule must be its subject's first message at once, since that is how a later publish finds it.
-        let is_schedule = self.config.allow_msg_schedules && self.firing_ns(&cx.rows, self.last_seq)? != 0;
-        if cx.jobs.is_stepped && conditions.rollup == Rollup::Subject && !is_schedule {
-            self.purge(cx, &filters, self.last_seq + 1 - keep, 0)?;
+        if cx.jobs.is_stepped && conditions.rollup == Rollup::Subject {
+            let below_seq = self.last_seq + 1 - keep;
+            if self.config.allow_msg_schedules {
+                // A replaced schedule must not fire while it waits for its removal.
+                self.stop_schedule(cx, subject, below_seq)?;
+            }
+            let rollup = Job::Rollup(Purge {
+                filter: subject.into(),
+                below_seq,
+                keep: 0,
+                from: Box::default(),
+            });
+            // Unfinished evictions come first, as they would in a single entry.
+            self.start_jobs(cx, [Job::Limits, rollup])?;
         } else {
-            while !self.purge_part(cx, &filters, 0, keep)?.is_complete {}
+            while !self.purge(cx, &filters, 0, keep)?.is_complete {}
         }
         self.skip_removed(cx)
     }

@@ -95,7 +95,18 @@ impl Context {
         Ok(())
     }
 
-    /// Takes all remaining steps, before another copy of the stream writes rows for the same sequences.
+    /// Releases an earlier copy of a stream, before another writes rows for the same sequences. Returns whether that is done: a
+    /// stepped entry takes only one step.
+    pub(super) fn release_earlier_copy(&mut self, id: StreamId) -> Result<bool, StorageError> {
+        if !self.jobs.is_stepped {
+            self.finish_reclaim(id)?;
+        } else if self.jobs.reclaims.contains_key(&id) {
+            self.reclaim_step(id)?;
+        }
+        Ok(!self.jobs.reclaims.contains_key(&id))
+    }
+
+    /// Takes all remaining steps.
     pub(super) fn finish_reclaim(&mut self, id: StreamId) -> Result<(), StorageError> {
         while self.jobs.reclaims.contains_key(&id) {
             self.reclaim_step(id)?;

@@ -368,20 +368,9 @@ impl StreamState {
             };
             return self.start_jobs(cx, [Job::Purge(purge)]).map(Removal::complete);
         }
-        self.purge_part(cx, filters, below_seq, keep)
-    }
-
-    /// Purges without a job, up to the per-command limit unless it removes everything.
-    pub(super) fn purge_part(
-        &mut self,
-        cx: &mut Context,
-        filters: &Filters,
-        below_seq: u64,
-        keep: u64,
-    ) -> Result<Removal, StorageError> {
-        self.record_message_change(cx, |change| change.purged = true);
         if !filters.is_all() {
-            return self.purge_subjects(cx, filters, below_seq, keep);
+            let end = if below_seq == 0 { u64::MAX } else { below_seq };
+            return self.purge_subjects(cx, filters, end, keep);
         }
         if below_seq > self.last_seq {
             return self.remove_all(cx, below_seq - 1).map(Removal::complete);
@@ -403,10 +392,9 @@ impl StreamState {
         &mut self,
         cx: &mut Context,
         filters: &Filters,
-        below_seq: u64,
+        end: u64,
         keep: u64,
     ) -> Result<Removal, StorageError> {
-        let end = if below_seq == 0 { u64::MAX } else { below_seq };
         let step = match keep {
             // Clients can see the state between two steps of a purge, so the selection must be the same on every replica and on
             // replay.

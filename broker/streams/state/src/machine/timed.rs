@@ -29,14 +29,36 @@ impl StreamState {
         let cursors = self.cursors();
         cursors.aging_ns = cursors.aging_ns.min(position.timestamp_ns);
         self.index_message(cx, position, message)?;
-        // A publish to a schedule's subject stops the schedule. The schedule is the subject's first message, because storing it
-        // rolled up the subject.
+        // A publish to a schedule's subject stops the schedule.
         if self.config.allow_msg_schedules
-            && let Some((2.., first, _)) = self.subjects.summary(&cx.rows, self.id, message.subject)?
             && headers::value(message.headers, timed::SCHEDULER_HEADER).is_none()
-            && self.firing_ns(&cx.rows, first)? != 0
         {
-            self.reschedule(&mut cx.rows, first, NEVER)?;
+            self.stop_schedule(cx, message.subject, position.seq)?;
+        }
+        Ok(())
+    }
+
+    /// Stops the subject's schedule, if it has one below `below_seq`. Storing a schedule rolls up its subject, so it is the first
+    /// message that no rollup is removing.
+    pub(super) fn stop_schedule(
+        &mut self,
+        cx: &mut Context,
+        subject: &[u8],
+        below_seq: u64,
+    ) -> Result<(), StorageError> {
+        let Some((_, first, _)) = self.subjects.summary(&cx.rows, self.id, subject)? else {
+            return Ok(());
+        };
+        let from = self.rolled_up_below(cx, subject)?;
+        let retained = if first < from {
+            self.subjects.next(&cx.rows, self.id, subject, from)?
+        } else {
+            Some(first)
+        };
+        if let Some(seq) = retained.filter(|seq| *seq < below_seq)
+            && self.firing_ns(&cx.rows, seq)? != 0
+        {
+            self.reschedule(&mut cx.rows, seq, NEVER)?;
         }
         Ok(())
     }
@@ -98,7 +120,9 @@ impl StreamState {
         let Some((_, _, last)) = self.subjects.summary(&cx.rows, self.id, subject)? else {
             return Ok(None);
         };
-        Ok((self.firing_ns(&cx.rows, last.seq)? == 0).then(timed::invalid_scheduler))
+        let is_ordinary =
+            self.firing_ns(&cx.rows, last.seq)? == 0 && last.seq >= self.rolled_up_below(cx, subject)?;
+        Ok(is_ordinary.then(timed::invalid_scheduler))
     }
 
     pub(super) fn purge_schedule(&mut self, cx: &mut Context, subject: &[u8]) -> Result<(), StorageError> {
@@ -178,7 +202,7 @@ impl StreamState {
         self.enqueue_republish(cx, self.last_seq + 1, slot.timestamp_ns, &record)?;
         // Remove the message first, so that storing the delete marker does not evict another message.
         self.remove_known(cx, position, &subject)?;
-        let seq = self.store(cx, slot, &marker)?;
+        let (seq, _) = self.store(cx, slot, &marker)?;
         self.record_msg_id(cx, slot, &Conditions::default(), seq);
         Ok(())
     }

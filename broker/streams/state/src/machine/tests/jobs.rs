@@ -1,16 +1,18 @@
 //! Operations on a whole stream take bounded steps, and end as if they had taken one entry.
 
-use mainstem_record::{EntryBuilder, Native, Record};
+use mainstem_record::{Batch, EntryBuilder, Native, Record};
 use mainstem_storage::Liveness;
 
 use super::moving::move_to_new_machine;
 use super::{Harness, config};
 use crate::command::{
-    Command, Conditions, ConsumerId, Outcome, Progress, Publish, Rollup, SeqPair, StreamId,
+    Command, Conditions, ConsumerId, MoveStep, Outcome, Progress, Publish, Rollup, SeqPair, StreamId,
 };
 use crate::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
+use crate::machine::jobs::REPLACEMENTS_PER_ENTRY;
 use crate::machine::remove::MAX_MESSAGES_PER_COMMAND;
 use crate::matching::Filters;
+use crate::timed::NEVER;
 
 const STREAM: StreamId = StreamId(0);
 const MESSAGES: u64 = 300;
@@ -45,19 +47,21 @@ fn message(number: u64, rollup: Rollup) -> Vec<u8> {
         if number.is_multiple_of(2) { "a" } else { "b" },
         number % 10
     );
-    let publish = Publish {
-        conditions: Conditions {
-            rollup,
-            ..Conditions::default()
-        },
-        record: Record::Native(Native {
-            subject: subject.as_bytes(),
-            payload: &[0; 3][..number as usize % 3],
-            ..Native::default()
-        }),
+    let record = Record::Native(Native {
+        subject: subject.as_bytes(),
+        payload: &[0; 3][..number as usize % 3],
+        ..Native::default()
+    });
+    publish(record, rollup)
+}
+
+fn publish(record: Record<'_>, rollup: Rollup) -> Vec<u8> {
+    let conditions = Conditions {
+        rollup,
+        ..Conditions::default()
     };
     let mut out = Vec::new();
-    publish.encode(STREAM, &mut out);
+    Publish { conditions, record }.encode(STREAM, &mut out);
     out
 }
 
@@ -234,40 +238,160 @@ fn operations() -> Vec<(&'static str, Retention, Vec<u8>)> {
     ]
 }
 
+/// Applies a command at once and in steps, with writes, crashes and a move between them, and compares the results.
+fn assert_steps_equal_one_entry(name: &str, setup: impl Fn(bool) -> Harness, command: &[u8]) {
+    let check = encode(&Command::CheckJobs { stream: STREAM });
+    let mut at_once = setup(false);
+    while let Outcome::Partial { .. } = at_once.apply_one(command) {}
+    assert!(!at_once.needs_step(), "{name}");
+    let mut stepped = setup(true);
+    stepped.apply_bounded(command);
+    let mut steps = 0;
+    while stepped.needs_step() {
+        assert_eq!(stepped.apply_one(&check), Outcome::Partial { removed: 0 });
+        let publish = message(steps, Rollup::None);
+        assert_eq!(
+            stepped.apply_bounded(&publish),
+            at_once.apply_one(&publish),
+            "{name}"
+        );
+        match steps {
+            1 | 5 => stepped.checkpoint(),
+            2 | 7 => stepped.reopen(),
+            3 => {
+                stepped = move_to_new_machine(stepped, STREAM, 1);
+                stepped.is_stepped = true;
+            }
+            6 => stepped.clean(),
+            _ => {}
+        }
+        stepped.advance();
+        steps += 1;
+    }
+    assert!(steps > 4, "{name} took {steps} steps");
+    assert_eq!(stepped.apply_one(&check), Outcome::Done { removed: 0 });
+    stepped.assert_same_as(&at_once, name);
+}
+
 #[test]
 fn steps_are_bounded_and_equal_one_entry_despite_writes_crashes_and_a_move() {
-    let check = encode(&Command::CheckJobs { stream: STREAM });
     for (name, retention, command) in operations() {
-        let mut at_once = Harness::filled(retention, false);
-        while let Outcome::Partial { .. } = at_once.apply_one(&command) {}
-        assert!(!at_once.needs_step(), "{name}");
-        let mut stepped = Harness::filled(retention, true);
-        stepped.apply_bounded(&command);
-        let mut steps = 0;
-        while stepped.needs_step() {
-            assert_eq!(stepped.apply_one(&check), Outcome::Partial { removed: 0 });
-            let publish = message(steps, Rollup::None);
-            assert_eq!(
-                stepped.apply_bounded(&publish),
-                at_once.apply_one(&publish),
-                "{name}"
-            );
-            match steps {
-                1 | 5 => stepped.checkpoint(),
-                2 | 7 => stepped.reopen(),
-                3 => {
-                    stepped = move_to_new_machine(stepped, STREAM, 1);
-                    stepped.is_stepped = true;
-                }
-                6 => stepped.clean(),
-                _ => {}
-            }
-            stepped.advance();
-            steps += 1;
-        }
-        assert!(steps > 4, "{name} took {steps} steps");
-        assert_eq!(stepped.apply_one(&check), Outcome::Done { removed: 0 });
-        stepped.assert_same_as(&at_once, name);
+        assert_steps_equal_one_entry(
+            name,
+            |is_stepped| Harness::filled(retention, is_stepped),
+            &command,
+        );
+    }
+}
+
+#[test]
+fn the_evictions_of_one_record_take_steps_and_delay_its_acknowledgement() {
+    let large = Record::Native(Native {
+        subject: b"a.2",
+        payload: &[0; 4000],
+        ..Native::default()
+    });
+    let batch = Record::Batch(Batch {
+        messages: 100,
+        subject: b"a.2",
+        data: &[0; 1000],
+        ..Batch::default()
+    });
+    // Each limit is reached by 1,000 messages.
+    let cases = [
+        ("max_bytes", update(|config| config.max_bytes = 34_000), large),
+        ("max_msgs", update(|config| config.max_msgs = 1000), batch),
+        (
+            "max_msgs_per_subject",
+            update(|config| config.max_msgs_per_subject = 100),
+            batch,
+        ),
+    ];
+    for (name, limit, record) in cases {
+        let setup = |is_stepped| {
+            let mut harness = Harness::filled(Retention::Limits, is_stepped);
+            harness.fill(1000 - MESSAGES);
+            harness.apply_one(&limit);
+            harness.finish_jobs();
+            harness
+        };
+        let command = publish(record, Rollup::None);
+        let count = u64::from(record.messages());
+        let mut harness = setup(true);
+        let outcome = harness.apply_one(&command);
+        assert_eq!(outcome, Outcome::RollingUp { seq: 1000 + count }, "{name}");
+        let removed = 1000 + count - harness.messages();
+        let max = count.min(REPLACEMENTS_PER_ENTRY) + MAX_MESSAGES_PER_COMMAND;
+        assert!(removed <= max, "{name}: one entry removed {removed} messages");
+        assert_steps_equal_one_entry(name, setup, &command);
+    }
+}
+
+#[test]
+fn publishes_that_replace_one_message_each_need_no_job() {
+    let mut harness = Harness::filled(Retention::Limits, true);
+    harness.apply_one(&update(|config| config.max_msgs = MESSAGES as i64));
+    let mut entry = EntryBuilder::new(harness.now_ns);
+    for number in 0..100 {
+        entry.push(&message(number, Rollup::None));
+    }
+    let stored: Vec<_> = (1..=100)
+        .map(|at| Outcome::Stored { seq: MESSAGES + at })
+        .collect();
+    assert_eq!(harness.apply(entry), stored);
+    assert_eq!((harness.messages(), harness.needs_step()), (MESSAGES, false));
+}
+
+const DUE_NS: u64 = 100;
+
+/// A schedule on `a.2`, which is due at `DUE_NS`.
+fn schedule() -> Vec<u8> {
+    let record = Record::Native(Native {
+        subject: b"a.2",
+        properties: &[2, 0, DUE_NS as u8],
+        ..Native::default()
+    });
+    publish(record, Rollup::Subject)
+}
+
+fn with_schedules(is_stepped: bool) -> Harness {
+    let mut harness = Harness::filled(Retention::Limits, is_stepped);
+    harness.apply_one(&update(|config| config.allow_msg_schedules = true));
+    harness
+}
+
+#[test]
+fn the_rollup_of_a_schedule_takes_steps() {
+    assert_steps_equal_one_entry("schedule", with_schedules, &schedule());
+}
+
+#[test]
+fn a_schedule_can_be_stopped_before_its_rollup_ends() {
+    let cancellation = Record::Native(Native {
+        subject: b"b.1",
+        headers: b"NATS/1.0\r\nNats-Scheduler: a.2\r\n\r\n",
+        properties: &[2, 1, 0],
+        ..Native::default()
+    });
+    let seq = MESSAGES + 1;
+    let firing_ns =
+        |harness: &Harness, seq| harness.machine.with(|view| view.firing_ns(STREAM, seq)).unwrap();
+    // With each command, the firing times of the schedule and of the command's message after the last step.
+    for (command, expected) in [
+        (message(2, Rollup::None), [NEVER, 0]),
+        (schedule(), [0, DUE_NS]),
+        (publish(cancellation, Rollup::None), [0, 0]),
+    ] {
+        let mut harness = with_schedules(true);
+        assert_eq!(harness.apply_bounded(&schedule()), Outcome::RollingUp { seq });
+        harness.checkpoint();
+        harness.reopen();
+        assert_eq!(firing_ns(&harness, seq), DUE_NS);
+        harness.apply_bounded(&command);
+        assert!(harness.needs_step());
+        assert_eq!(firing_ns(&harness, seq), NEVER);
+        harness.finish_jobs();
+        assert_eq!([seq, seq + 1].map(|seq| firing_ns(&harness, seq)), expected);
     }
 }
 
@@ -395,15 +519,41 @@ fn a_stream_deleted_during_a_job_leaves_no_rows() {
 }
 
 #[test]
-fn a_stream_can_return_before_its_earlier_copy_is_released() {
-    let mut harness = Harness::filled(Retention::Limits, true);
-    harness.apply_one(&encode(&Command::DeleteStream { stream: STREAM }));
-    harness.apply_one(&encode(&Command::CreateStream {
+fn a_returning_stream_waits_while_steps_release_its_earlier_copy() {
+    let create = Command::CreateStream {
         stream: STREAM,
         account: "A".into(),
         config: stream_config(Retention::Limits),
-    }));
+    };
+    let prepare = Command::Moving {
+        stream: STREAM,
+        number: 1,
+        step: MoveStep::Prepare {
+            account: "A".into(),
+            created_ns: 1,
+            first_seq: 1,
+            config: stream_config(Retention::Limits),
+        },
+    };
+    let release = |command: &Command| {
+        let mut harness = Harness::filled(Retention::Limits, true);
+        harness.apply_one(&encode(&Command::DeleteStream { stream: STREAM }));
+        let mut steps = 0;
+        let outcome = loop {
+            match harness.apply_one(&encode(command)) {
+                Outcome::Partial { .. } => steps += 1,
+                outcome => break outcome,
+            }
+            assert!(harness.machine.with(|view| view.stream(STREAM).is_none()));
+            harness.reopen();
+        };
+        assert!(steps > 10, "{steps} steps");
+        assert_eq!((harness.live_bytes(), harness.needs_step()), (0, false));
+        (harness, outcome)
+    };
+    assert_eq!(release(&prepare).1, Outcome::Stored { seq: 0 });
+    let (mut harness, outcome) = release(&create);
+    assert_eq!(outcome, Outcome::Done { removed: 0 });
     harness.fill(MESSAGES);
-    assert!(!harness.needs_step());
     harness.assert_same_as(&Harness::filled(Retention::Limits, false), "after the return");
 }
