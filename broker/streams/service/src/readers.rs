@@ -141,12 +141,20 @@ impl Readers {
         if matches!(scan, Scan::Done(_)) {
             return scan.finish().map_err(from_storage);
         }
+        self.scan(move || scan.finish()).await?.map_err(from_storage)
+    }
+
+    /// Runs work that visits many subjects. Calls start in order.
+    pub(crate) async fn scan<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Error> {
         let permit = Arc::clone(&self.0.scanning).acquire_owned().await;
-        let work = move || {
+        self.run(move || {
             let _permit = permit;
-            scan.finish()
-        };
-        self.run(work).await?.map_err(from_storage)
+            work()
+        })
+        .await
     }
 
     /// Runs a lookup on a group's state without holding its lock during I/O. Cache misses are loaded on a reader thread, and the
@@ -164,9 +172,14 @@ impl Readers {
                 return machine.with(query);
             };
             let machine = Arc::clone(machine);
-            self.run(move || machine.fetch(&missed, ahead_bytes))
-                .await?
-                .map_err(from_storage)?;
+            let is_long_scan = missed.is_long_scan();
+            let fetch = move || machine.fetch(&missed, ahead_bytes);
+            let fetched = if is_long_scan {
+                self.scan(fetch).await?
+            } else {
+                self.run(fetch).await?
+            };
+            fetched.map_err(from_storage)?;
         }
     }
 }

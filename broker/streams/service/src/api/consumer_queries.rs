@@ -106,7 +106,8 @@ impl Streams {
     ) -> Result<Page<ConsumerInfo>, Error> {
         let (record, replica) = self.locate(account, stream)?;
         let keys = consumer_key_page(&replica, record.id, offset, limit);
-        let items = query_each(&replica, &keys, ConsumerEngine::info).await?;
+        let replies = query_each(&replica, &keys, ConsumerEngine::inspect).await?;
+        let items = try_join_all(replies.into_iter().map(await_reply)).await?;
         Ok(self.page_with_cluster_info(&replica, &keys, items.into_iter().flatten().collect()))
     }
 
@@ -188,7 +189,7 @@ pub(super) async fn query_deferred<R: Send + 'static>(
 }
 
 /// Waits for the engine's reply. Fails if the engine stops first, as on a loss of leadership.
-async fn await_reply<R>(reply: oneshot::Receiver<R>) -> Result<R, Error> {
+pub(super) async fn await_reply<R>(reply: oneshot::Receiver<R>) -> Result<R, Error> {
     reply.await.map_err(|_| Error::NotAvailable)
 }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use mainstem_core::limits::Limit;
 
-use super::consumer_queries::{query_deferred, query_engine};
+use super::consumer_queries::{await_reply, query_engine};
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, Retention, StreamConfig};
 use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::events::Advisory;
-use crate::machine::{Scan, View};
+use crate::machine::{Scan, StreamState, View};
 use crate::matching::Filters;
 use crate::meta::StreamRecord;
 use crate::metadata::reconcile::into_result;
@@ -64,7 +64,8 @@ impl Streams {
         action: Action,
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
-        let _guard = self.stream_locks.lock(account, stream).await;
+        let scanned = self.scan_before_lock(account, stream, &config, pedantic).await?;
+        let guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
         let can_match = self.can_match_existing(&config, &record.config);
         config
@@ -103,13 +104,23 @@ impl Streams {
                 (record.id, id)
             }
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
-            None => self.new_consumer(account, &replica, &record, config).await?,
+            None => {
+                let scanned_seq = scanned.filter(|(id, _)| *id == record.id).map(|(_, seq)| seq);
+                self.new_consumer(account, &replica, &record, config, scanned_seq)
+                    .await?
+            }
         };
         // Locate the stream again: it may have moved meanwhile.
         if let Ok((_, replica)) = self.locate(account, stream)
-            && let Ok(info) = query_deferred(&replica, move |engine| engine.activate_and_describe(key)).await
+            && let Ok(reply) = query_engine(&replica, move |engine| engine.activate_and_describe(key)).await
         {
-            return self.with_cluster_info(&replica, info);
+            // Counting the pending messages may take a long scan.
+            if has_many_subjects(&replica, record.id) {
+                drop(guard);
+            }
+            if let Ok(info) = await_reply(reply).await {
+                return self.with_cluster_info(&replica, info);
+            }
         }
         // Leadership has moved. A retry at the new leader finds a named consumer, but would duplicate an unnamed one, so delete
         // that.
@@ -123,6 +134,54 @@ impl Streams {
             self.announce_consumer_deleted(account, &record.config.name, &name);
         }
         Err(Error::NotAvailable)
+    }
+
+    /// Does a new consumer's scans in advance if they can be long, because other streams share the API lock. Returns the stream
+    /// and the start sequence.
+    async fn scan_before_lock(
+        &self,
+        account: &str,
+        stream: &str,
+        config: &ConsumerConfig,
+        pedantic: bool,
+    ) -> Result<Option<(StreamId, u64)>, Error> {
+        let is_large = self
+            .locate(account, stream)
+            .is_ok_and(|(record, replica)| has_many_subjects(&replica, record.id));
+        if !is_large {
+            return Ok(None);
+        }
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let mut config = config.clone();
+        let limits = self.consumer_limits(account);
+        // The request reports an invalid configuration when it has the lock.
+        let is_valid = config.validate(&record.config, &limits, pedantic).is_ok();
+        let name = if config.durable.is_empty() {
+            &config.name
+        } else {
+            &config.durable
+        };
+        if !is_valid || self.find_consumer(&replica, record.id, name).is_some() {
+            return Ok(None);
+        }
+        let start = replica
+            .lookup(|view| start_sequence(view, record.id, &config))
+            .await?;
+        let start_seq = replica.readers.finish(start).await?;
+        // The engine needs no selection if it knows that all subjects match.
+        let filters = Arc::new(Filters::new(config.filters()));
+        let coverage = replica
+            .lookup(|view| {
+                view.scan_coverage(record.id, &filters, start_seq)
+                    .map_err(from_storage)
+            })
+            .await?;
+        if replica.readers.finish(coverage).await? {
+            replica
+                .machine
+                .with(|view| view.confirm_coverage(record.id, &filters));
+        }
+        Ok(Some((record.id, start_seq)))
     }
 
     /// Whether repeating a create request can match the existing consumer. As in nats-server, it cannot for an ephemeral
@@ -139,6 +198,7 @@ impl Streams {
         replica: &Replica,
         record: &StreamRecord,
         config: ConsumerConfig,
+        scanned_seq: Option<u64>,
     ) -> Result<(StreamId, ConsumerId), Error> {
         if config.holder().is_some() {
             return Err(crate::config::HOLD_IS_RESERVED);
@@ -149,23 +209,16 @@ impl Streams {
             let stream = view.stream(record.id).ok_or(Error::StreamNotFound)?;
             stream.check_new_consumer(&config)?;
             let highest = stream.consumers().next_back().map_or(0, |consumer| consumer.id.0);
-            Ok((start_sequence(view, record.id, &config)?, highest))
+            let start = match scanned_seq {
+                Some(seq) if config.deliver_policy == DeliverPolicy::Last => {
+                    Scan::Done(seq.max(stream.first_seq))
+                }
+                _ => start_sequence(view, record.id, &config)?,
+            };
+            Ok((start, highest))
         };
         let (start, highest) = replica.lookup(query).await?;
         let start_seq = replica.readers.finish(start).await?;
-        // The engine counts pending messages under the state lock. That is quick if it knows that all subjects match.
-        let filters = Arc::new(Filters::new(config.filters()));
-        let coverage = replica
-            .lookup(|view| {
-                view.scan_coverage(record.id, &filters, start_seq)
-                    .map_err(from_storage)
-            })
-            .await?;
-        if replica.readers.finish(coverage).await? {
-            replica
-                .machine
-                .with(|view| view.confirm_coverage(record.id, &filters));
-        }
         // Derive the ID from the clock too: earlier leaders may have assigned IDs to consumers that are deleted or not yet known
         // here.
         let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
@@ -321,6 +374,12 @@ impl Streams {
             .find(|name| self.find_consumer(replica, stream, name).is_none())
             .unwrap_or_default()
     }
+}
+
+fn has_many_subjects(replica: &Replica, id: StreamId) -> bool {
+    replica
+        .machine
+        .with(|view| view.stream(id).is_some_and(StreamState::has_many_subjects))
 }
 
 /// Returns a new consumer's start sequence under its deliver policy.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::consumer_queries::query_engine;
+use super::consumer_queries::query_deferred;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -155,7 +155,7 @@ impl Streams {
     pub async fn local_consumer_info(&self, stream: StreamId, name: &str) -> Option<ConsumerInfo> {
         let replica = self.replicas.get(self.by_id(stream)?.group())?;
         let (consumer, _) = self.find_consumer(&replica, stream, name)?;
-        query_engine(&replica, move |engine| engine.info((stream, consumer)))
+        query_deferred(&replica, move |engine| engine.inspect((stream, consumer)))
             .await
             .ok()?
     }

@@ -107,10 +107,12 @@ impl ConsumerEngine {
             .parts
             .machine
             .with(|view| restore_consumer(view, events, (key, handle), times));
-        let consumer = restored.unwrap_or_else(|error| {
+        let mut consumer = restored.unwrap_or_else(|error| {
             tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "cannot restore consumer");
             None
         })?;
+        consumer.needs_initial_info =
+            consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns);
         let has_pending = !consumer.pending.is_empty();
         let name = Box::from(&**consumer.handle.name());
         self.keys_by_name.insert((key.0, name), key);
@@ -124,22 +126,9 @@ impl ConsumerEngine {
             self.reserve_ahead(key);
         }
         self.check_interest(key);
-        self.save_initial_info(key, wall_ns);
+        self.save_initial_info(key);
         self.tick(key);
         Some(key)
-    }
-
-    /// Saves a new push consumer's info before it starts delivering, so that the create response shows the full backlog.
-    fn save_initial_info(&mut self, key: ConsumerKey, wall_ns: u64) {
-        let is_new = |consumer: &&mut Box<Consumer>| {
-            consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns)
-        };
-        if self.consumers.get_mut(&key).filter(is_new).is_some() {
-            let info = self.info(key).map(Box::new);
-            if let Some(consumer) = self.consumers.get_mut(&key) {
-                consumer.initial_info = info;
-            }
-        }
     }
 
     /// Reserves the first deliveries before any request arrives. Skipped if acks are pending: the next request may be far off,
@@ -168,6 +157,7 @@ impl ConsumerEngine {
         let filters = Filters::new(config.filters());
         let filters_changed = std::mem::replace(&mut consumer.filters, filters) != consumer.filters;
         (consumer.cached_count, consumer.initial_info) = (None, None);
+        consumer.needs_initial_info = false;
         let mut redeliver = Vec::new();
         if config.deliver_subject != consumer.config.deliver_subject {
             consumer.push = new_push_state(&consumer.handle, &config, self.now_ns);
@@ -267,6 +257,7 @@ fn consumer_from_state(
         },
         cached_count: None,
         last_per_subject: VecDeque::new(),
+        unlisted_up_to: None,
         pending: PendingAcks::default(),
         owners: Owners::from_config(&state.config),
         dead_letters: None,
@@ -282,6 +273,7 @@ fn consumer_from_state(
         activity: state.activity,
         exhausted: BTreeSet::new(),
         initial_info: None,
+        needs_initial_info: false,
         is_ready: false,
         is_reading: false,
         unpacked: None,
@@ -357,13 +349,24 @@ fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<
         consumer.pace.original_up_to = Some(since - 1);
     }
     if wants_last {
-        let last = view.last_per_subject(stream, &consumer.filters, since - 1)?;
-        let left = last
-            .iter()
-            .map(|position| position.seq)
-            .filter(|&seq| seq >= next_seq);
-        consumer.last_per_subject = left.collect();
+        consumer.last_per_subject.clear();
+        consumer.unlisted_up_to = Some(since - 1);
         consumer.next_seq = since;
+        if !view.is_long_scan(stream, &consumer.filters)? {
+            list_initial_messages(view, consumer)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fills a consumer's last-per-subject list, unless that is done. A long scan is a cache miss, if the lookup allows those.
+pub(super) fn list_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
+    if let Some(up_to) = consumer.unlisted_up_to {
+        let from = consumer.delivered.stream + 1;
+        consumer.last_per_subject = view
+            .initial_seqs(consumer.key, &consumer.filters, from, up_to)?
+            .into();
+        consumer.unlisted_up_to = None;
     }
     Ok(())
 }

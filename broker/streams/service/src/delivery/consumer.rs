@@ -49,6 +49,8 @@ pub(super) struct Consumer {
     pub(super) cached_count: Option<CachedCount>,
     /// Undelivered initial messages of a last-per-subject consumer. They precede all others.
     pub(super) last_per_subject: VecDeque<u64>,
+    /// Set until a long scan has filled `last_per_subject`: the last sequence that predates the consumer.
+    pub(super) unlisted_up_to: Option<u64>,
     pub(super) pending: PendingAcks,
     /// Delivery ownership. Only queue consumers have it.
     pub(super) owners: Option<Box<Owners>>,
@@ -72,6 +74,8 @@ pub(super) struct Consumer {
     pub(super) exhausted: BTreeSet<u64>,
     /// A new push consumer's info from before its first delivery, kept for the create response.
     pub(super) initial_info: Option<Box<ConsumerInfo>>,
+    /// Whether `initial_info` must be saved before the first delivery.
+    pub(super) needs_initial_info: bool,
     /// Whether the consumer is in the engine's `ready` queue.
     pub(super) is_ready: bool,
     /// Whether a reader thread is loading data for the consumer.
@@ -346,7 +350,10 @@ impl Consumer {
         match self.pending.first() {
             None => {
                 // The remaining last-per-subject messages are undelivered, so the floor stays below them.
-                let next_seq = self.last_per_subject.front().copied().unwrap_or(self.next_seq);
+                let next_seq = match self.unlisted_up_to {
+                    Some(_) => self.delivered.stream.max(self.ack_floor.stream) + 1,
+                    None => self.last_per_subject.front().copied().unwrap_or(self.next_seq),
+                };
                 self.ack_floor = SeqPair {
                     consumer: self.delivered.consumer,
                     stream: next_seq.saturating_sub(1),

@@ -10,9 +10,29 @@ use super::activation::{is_recent, restore_consumer};
 use super::consumer::{Consumer, InfoRequest};
 use super::input::ConsumerKey;
 use super::picks::count_undelivered;
+use super::reading::DiskRead;
 use crate::command::{SeqPair, StreamId};
 use crate::machine::{CacheMiss, MissHistory, View};
 use crate::types::{ConsumerInfo, SeqInfo};
+
+/// Who asks for a consumer's info.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A create request, which reached the engine at this wall time.
+    Creation {
+        requested_ns: u64,
+    },
+    Request,
+    Monitoring,
+}
+
+/// The slowest reads that may happen under the state lock. Slower ones are cache misses.
+#[derive(Clone, Copy)]
+enum Reads {
+    Cache,
+    Disk,
+    LongScans,
+}
 
 impl ConsumerEngine {
     /// Activates a consumer and returns its info. A newly created push consumer is described as it was before its first
@@ -25,19 +45,42 @@ impl ConsumerEngine {
         // Reserve its first deliveries here too: the consumer may already have been active without a reservation.
         self.reserve_ahead(key);
         self.touch_queue(key);
-        let wall_ns = self.parts.clock.wall_ns();
-        let first = self
+        let (reply, response) = oneshot::channel();
+        let requested_ns = self.parts.clock.wall_ns();
+        self.describe_for(
+            Purpose::Creation { requested_ns },
+            key,
+            reply,
+            MissHistory::default(),
+        );
+        response
+    }
+
+    /// Saves a new push consumer's info before it starts delivering, so that the create response shows the full backlog. Returns
+    /// `false` if that needs a long scan, after which the consumer is served.
+    pub(super) fn save_initial_info(&mut self, key: ConsumerKey) -> bool {
+        if self
             .consumers
-            .get_mut(&key)
-            .and_then(|consumer| consumer.initial_info.take());
-        match first.filter(|info| is_recent(info.created_ns, wall_ns)) {
-            Some(info) => {
-                let (reply, response) = oneshot::channel();
-                self.respond_with_info(key, Some(*info), reply);
-                response
-            }
-            None => self.describe(key),
+            .get(&key)
+            .is_none_or(|consumer| !consumer.needs_initial_info)
+        {
+            return true;
         }
+        let (mut info, missed) = self.build_info(key, Reads::Disk);
+        if let Some(missed) = missed
+            && let Some(consumer) = self.consumers.get_mut(&key)
+        {
+            if let Some(ahead_bytes) = consumer.misses.get_or_insert_default().record(&missed) {
+                self.read_for(key, DiskRead::State(missed, ahead_bytes));
+                return false;
+            }
+            info = self.build_info(key, Reads::LongScans).0;
+        }
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.initial_info = info.map(Box::new);
+            consumer.needs_initial_info = false;
+        }
+        true
     }
 
     /// Returns the consumer's info once the acks that it reflects are committed, so that no later response is behind it. `None`
@@ -48,24 +91,58 @@ impl ConsumerEngine {
         response
     }
 
+    /// Like [`describe`](Self::describe), but waits for no commit. May block on disk.
+    pub(crate) fn inspect(&mut self, key: ConsumerKey) -> oneshot::Receiver<Option<ConsumerInfo>> {
+        let (reply, response) = oneshot::channel();
+        self.describe_for(Purpose::Monitoring, key, reply, MissHistory::default());
+        response
+    }
+
     pub(super) fn describe_to(
         &mut self,
         key: ConsumerKey,
         reply: oneshot::Sender<Option<ConsumerInfo>>,
+        misses: MissHistory,
+    ) {
+        self.describe_for(Purpose::Request, key, reply, misses);
+    }
+
+    fn describe_for(
+        &mut self,
+        purpose: Purpose,
+        key: ConsumerKey,
+        reply: oneshot::Sender<Option<ConsumerInfo>>,
         mut misses: MissHistory,
     ) {
-        let (info, missed) = self.build_info(key, false);
-        let Some(missed) = missed else {
-            return self.respond_with_info(key, info, reply);
+        if let Purpose::Creation { requested_ns } = purpose
+            && let Some(consumer) = self.consumers.get_mut(&key)
+            && let Some(info) = consumer.initial_info.take()
+            && is_recent(info.created_ns, requested_ns)
+        {
+            return self.respond_with_info(key, Some(*info), reply);
+        }
+        let reads = match purpose {
+            Purpose::Creation { .. } | Purpose::Request => Reads::Cache,
+            Purpose::Monitoring => Reads::Disk,
         };
-        match misses.record(&missed) {
-            Some(ahead_bytes) => self.read_then((missed, ahead_bytes), move |engine| {
-                engine.describe_to(key, reply, misses);
-            }),
-            None => {
-                let info = self.info(key);
-                self.respond_with_info(key, info, reply);
+        let (mut info, missed) = self.build_info(key, reads);
+        if let Some(missed) = missed {
+            if let Some(ahead_bytes) = misses.record(&missed) {
+                return self.read_then((missed, ahead_bytes), move |engine| {
+                    engine.describe_for(purpose, key, reply, misses);
+                });
             }
+            info = self.build_info(key, Reads::LongScans).0;
+        }
+        if matches!(purpose, Purpose::Creation { .. })
+            && let Some(consumer) = self.consumers.get_mut(&key)
+        {
+            consumer.needs_initial_info = false;
+        }
+        if purpose == Purpose::Monitoring {
+            drop(reply.send(info));
+        } else {
+            self.respond_with_info(key, info, reply);
         }
     }
 
@@ -103,23 +180,16 @@ impl ConsumerEngine {
         self.recheck_stream(stream);
     }
 
-    /// Returns a consumer's info, whether it is active or not. May block on disk. `None` if it does not exist.
-    pub(crate) fn info(&mut self, key: ConsumerKey) -> Option<ConsumerInfo> {
-        self.build_info(key, true).0
-    }
-
-    /// Builds a consumer's info. Unless `may_block` is set, reports a cache miss instead of reading from disk.
-    fn build_info(&mut self, key: ConsumerKey, may_block: bool) -> (Option<ConsumerInfo>, Option<CacheMiss>) {
+    /// Builds a consumer's info, whether it is active or not. `None` if it does not exist, or with a cache miss.
+    fn build_info(&mut self, key: ConsumerKey, reads: Reads) -> (Option<ConsumerInfo>, Option<CacheMiss>) {
         let Some(handle) = self.stream(key.0) else {
             return (None, None);
         };
         let machine = Arc::clone(&self.parts.machine);
-        let with_view = |with_view: &mut dyn FnMut(&mut View) -> Option<ConsumerInfo>| {
-            if may_block {
-                (machine.with(with_view), None)
-            } else {
-                machine.read_cached(with_view)
-            }
+        let with_view = |with_view: &mut dyn FnMut(&mut View) -> Option<ConsumerInfo>| match reads {
+            Reads::Cache => machine.read_cached(with_view),
+            Reads::Disk => machine.read_without_long_scans(with_view),
+            Reads::LongScans => (machine.with(with_view), None),
         };
         let stream = Arc::clone(handle.name());
         self.expire_requests(key);

@@ -1,5 +1,6 @@
 //! Selects the messages for a consumer's next delivery batch (slice), and counts its backlog.
 
+use super::activation::list_initial_messages;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use super::{ConsumerEngine, priorities};
@@ -131,6 +132,7 @@ fn fill_picks(
     if consumer.priorities.is_some() {
         return priorities::pick_by_priority(view, consumer, picks, limit, bytes);
     }
+    list_initial_messages(view, consumer)?;
     pick_redeliveries(view, consumer, picks, limit, &mut bytes)?;
     let cursor = pick_new_messages(view, consumer, picks, limit, &mut bytes)?;
     let mut pending = count_pending(view, consumer, &cursor)?;
@@ -375,6 +377,7 @@ pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Res
     if let Some(priorities) = &consumer.priorities {
         return priorities.ready_count(view, (consumer.key.0, &consumer.pending));
     }
+    list_initial_messages(view, consumer)?;
     let cursor = PickCursor {
         next_seq: consumer.next_seq,
         last_per_subject_taken: 0,

@@ -50,12 +50,35 @@ impl ConsumerEngine {
     pub(super) fn read_for(&mut self, key: ConsumerKey, request: DiskRead) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.is_reading = true;
-            if self.reads.in_flight < MAX_CONCURRENT_READS {
-                self.begin_read(key, request)
-            } else {
-                self.reads.waiting.push_back((key, request))
+            match request {
+                // A scan takes no place among the concurrent reads, or it would delay other consumers.
+                DiskRead::State(missed, _) if missed.is_long_scan() => {
+                    self.scan_then(missed, move |engine, scanned| {
+                        if scanned.is_none() {
+                            engine.delay_delivery(key, BUSY_RETRY_DELAY_NS);
+                        }
+                        engine.serve_after_read(key, scanned.unwrap_or(Ok(())).map(|()| Entries::default()));
+                    });
+                }
+                request if self.reads.in_flight < MAX_CONCURRENT_READS => self.begin_read(key, request),
+                request => self.reads.waiting.push_back((key, request)),
             }
         }
+    }
+
+    /// Fetches a miss that is a long scan, and then runs `then` on the engine. It gets `None` if too many reads are queued.
+    fn scan_then(
+        &self,
+        missed: CacheMiss,
+        then: impl FnOnce(&mut ConsumerEngine, Option<Result<(), StorageError>>) + Send + 'static,
+    ) {
+        let readers = self.parts.readers.clone();
+        let machine = self.parts.machine.clone();
+        let inbox = self.parts.inbox.clone();
+        tokio::spawn(async move {
+            let scanned = readers.scan(move || machine.fetch(&missed, 0)).await.ok();
+            inbox.run(move |engine| then(engine, scanned));
+        });
     }
 
     /// Decompresses a large batch on a reader thread, and then serves the consumer.
@@ -132,6 +155,13 @@ impl ConsumerEngine {
         (missed, ahead_bytes): (CacheMiss, usize),
         then: impl FnOnce(&mut ConsumerEngine) + Send + 'static,
     ) {
+        if missed.is_long_scan() {
+            return self.scan_then(missed, move |engine, scanned| {
+                if scanned.is_some() {
+                    then(engine);
+                }
+            });
+        }
         let machine = self.parts.machine.clone();
         let inbox = self.parts.inbox.clone();
         self.parts.readers.read(move || {
@@ -147,6 +177,10 @@ impl ConsumerEngine {
         if let Some((next, request)) = self.reads.waiting.pop_front() {
             self.begin_read(next, request);
         }
+        self.serve_after_read(key, read);
+    }
+
+    fn serve_after_read(&mut self, key: ConsumerKey, read: Result<Entries, StorageError>) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };

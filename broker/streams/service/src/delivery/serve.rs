@@ -60,6 +60,9 @@ impl ConsumerEngine {
         if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
         }
+        if consumer.needs_initial_info {
+            return self.save_initial_info(key) && self.may_deliver(key);
+        }
         let events = &self.parts.events;
         match &mut consumer.push {
             Some(push) => {

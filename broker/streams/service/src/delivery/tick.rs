@@ -401,9 +401,10 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.remove(&key) else {
             return;
         };
-        self.parts
-            .machine
-            .with(|view| view.set_activity(key.0, key.1, consumer.activity));
+        self.parts.machine.with(|view| {
+            view.set_activity(key.0, key.1, consumer.activity);
+            view.release_initial_seqs(key);
+        });
         let name = (key.0, Box::from(&**consumer.handle.name()));
         // Another consumer may have the name by now.
         if self.keys_by_name.get(&name) == Some(&key) {

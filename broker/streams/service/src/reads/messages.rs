@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::machine::{Position, Scan, StreamState, View};
+use crate::machine::{Position, Scan, StreamState, SubjectSet, View};
 use crate::matching::{Filters, has_wildcard};
 use crate::meta::StreamRecord;
 use crate::replica_manager::replica::{Loaded, Replica};
@@ -65,8 +65,14 @@ impl Streams {
     pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
         let (record, replica) = self.locate_complete(account, stream)?;
         let begin = |view: &mut View| Batch::begin(Arc::clone(&replica), view, record.id, get);
-        let (mut batch, pending) = replica.lookup(begin).await?;
-        batch.pending = replica.readers.finish(pending).await?;
+        let (mut batch, scan) = replica.lookup(begin).await?;
+        match scan {
+            BatchScan::Pending(scan) => batch.pending = replica.readers.finish(scan).await?,
+            BatchScan::Subjects(scan) => {
+                let subjects = replica.readers.finish(scan).await?;
+                batch.find_last_among(subjects, get).await?;
+            }
+        }
         if batch.needs_incremental_scan(get) && batch.up_to_seq > 0 {
             batch.find_last_incrementally(get.seq).await?;
         }
@@ -90,7 +96,7 @@ async fn read_message(
         let found = replica
             .lookup(|view| view.position(record.id, seq).map_err(from_storage))
             .await?;
-        // If the message was removed during the scan, search under the lock, where no removal can interfere.
+        // If the message was removed during the scan, search again: a selection follows removals.
         if let Some(position) = found
             && let Some(message) = replica.load_one(&position).await?
         {
@@ -165,14 +171,20 @@ pub struct BatchEnd {
     pub up_to_seq: u64,
 }
 
+/// What a batch must find out before its first message.
+enum BatchScan {
+    Pending(Scan<u64>),
+    /// The subjects of a `multi_last` request.
+    Subjects(Scan<SubjectSet>),
+}
+
 impl Batch {
-    /// Also returns the scan for `pending`.
     fn begin(
         replica: Arc<Replica>,
         view: &mut View,
         stream: StreamId,
         get: &GetBatch,
-    ) -> Result<(Self, Scan<u64>), Error> {
+    ) -> Result<(Self, BatchScan), Error> {
         let last_seq = view.stream(stream).ok_or(Error::StreamNotFound)?.stable_seq();
         let mut batch = Self {
             replica,
@@ -190,22 +202,30 @@ impl Batch {
             last_seq: 0,
             up_to_seq: 0,
         };
-        let pending = if get.multi_last {
-            batch.find_last_of_each(view, get)?;
-            Scan::Done(batch.pending)
+        let scan = if get.multi_last {
+            match batch.find_last_of_each(view, get, None)? {
+                Some(scan) => BatchScan::Subjects(scan),
+                None => BatchScan::Pending(Scan::Done(batch.pending)),
+            }
         } else {
             batch.next = match get.start_ns {
                 Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
                 None => get.seq.max(1),
             };
             batch.first_unread_seq = batch.next;
-            view.scan_count(stream, &batch.filters, batch.next)
-                .map_err(from_storage)?
+            let count = view.scan_count(stream, &batch.filters, batch.next);
+            BatchScan::Pending(count.map_err(from_storage)?)
         };
-        Ok((batch, pending))
+        Ok((batch, scan))
     }
 
-    fn find_last_of_each(&mut self, view: &mut View, get: &GetBatch) -> Result<(), Error> {
+    /// Locates the messages of a `multi_last` request, or returns the long scan for its `subjects`.
+    fn find_last_of_each(
+        &mut self,
+        view: &mut View,
+        get: &GetBatch,
+        subjects: Option<&SubjectSet>,
+    ) -> Result<Option<Scan<SubjectSet>>, Error> {
         // Limit wildcard requests: every subject of the stream is compared with each requested filter.
         let max_subjects = limit_or_unlimited(get.max_subjects);
         if get.subjects.len() > max_subjects && !self.filters.are_literal() {
@@ -218,22 +238,71 @@ impl Batch {
                 match view.seq_at_time(self.stream, up_to_ns).map_err(from_storage)? {
                     seq if seq > first_seq => seq - 1,
                     // The stream had no messages at that time.
-                    _ => return Ok(()),
+                    _ => return Ok(None),
                 }
             }
             (seq, _) => seq.min(self.end),
         };
         if self.needs_incremental_scan(get) || self.up_to_seq == 0 {
-            return Ok(());
+            return Ok(None);
         }
-        let mut last = view
-            .last_per_subject_limited(self.stream, &self.filters, self.up_to_seq, max_subjects)
+        let last = match subjects {
+            Some(subjects) => view.last_of_each(self.stream, subjects, self.up_to_seq).map(Some),
+            None => {
+                match view.scan_subjects_up_to(self.stream, &self.filters, self.up_to_seq, max_subjects) {
+                    Ok(None) => view.last_per_subject_limited(
+                        self.stream,
+                        &self.filters,
+                        self.up_to_seq,
+                        max_subjects,
+                    ),
+                    scan => return scan.map_err(from_storage),
+                }
+            }
+        };
+        let mut last = last
             .map_err(from_storage)?
+            .filter(|last| last.len() <= max_subjects)
             .ok_or(Error::TooManySubjects)?;
         last.retain(|position| position.seq >= get.seq);
         self.pending = last.len() as u64;
         self.located = last.into_iter();
-        Ok(())
+        Ok(None)
+    }
+
+    /// Completes a `multi_last` request whose `subjects` were scanned. Messages may have been replaced during the scan, so this
+    /// adds the subjects of the newer ones, and then begins the batch again at the present.
+    async fn find_last_among(&mut self, mut subjects: SubjectSet, get: &GetBatch) -> Result<(), Error> {
+        let max_subjects = limit_or_unlimited(get.max_subjects);
+        if subjects.len() > max_subjects {
+            return Err(Error::TooManySubjects);
+        }
+        let replica = Arc::clone(&self.replica);
+        let is_bounded = self.up_to_seq < self.end || (1..=self.end).contains(&get.up_to_seq);
+        // Newer messages add no subject below a fixed bound.
+        let mut from = if is_bounded { u64::MAX } else { self.end + 1 };
+        while subjects.len() <= max_subjects.saturating_mul(2) {
+            let step = |view: &mut View| {
+                let is_current = view
+                    .add_subjects_from(self.stream, &self.filters, &mut from, &mut subjects)
+                    .map_err(from_storage)?;
+                if is_current {
+                    self.end = view
+                        .stream(self.stream)
+                        .ok_or(Error::StreamNotFound)?
+                        .stable_seq();
+                    self.next = self.end + 1;
+                    self.first_unread_seq = self.next;
+                    self.find_last_of_each(view, get, Some(&subjects))?;
+                }
+                Ok(is_current)
+            };
+            if replica.lookup(step).await? {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+        }
+        Err(Error::TooManySubjects)
     }
 
     /// Whether the request is for the last messages of an unbounded number of subjects. One scan for them would block the group.

@@ -4,7 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::join;
 use mainstem_storage::{GroupId, LogStore};
-use mainstem_streams::{GetBatch, GetMessage, InfoOptions};
+use mainstem_streams::command::Conditions;
+use mainstem_streams::config::{ConsumerConfig, DeliverPolicy};
+use mainstem_streams::{Error, GetBatch, GetMessage, InfoOptions};
 
 use crate::common::gate::GatedLog;
 use crate::common::{ACCOUNT, Harness};
@@ -102,5 +104,91 @@ async fn direct_get_disk_reads_do_not_block_publishes() {
     };
     let info = streams.stream_info(ACCOUNT, "S", &options).await.unwrap();
     assert_eq!(info.subjects.unwrap().total, 2);
+    harness.stop().await;
+}
+
+/// More subjects than a read visits under the state lock.
+const MANY: u64 = 2100;
+
+/// Stores a message on each of `S.1.a` to `S.2100.a`, then on `S.1.a`, `S.1.b` and `S.2.b`, then 300 on `S.c`.
+async fn with_many_subjects() -> Harness {
+    let harness = Harness::new().await;
+    harness.create_stream("S", |_| {}).await;
+    for number in 1..=MANY {
+        harness.send("S", &format!("S.{number}.a"), "", Conditions::default());
+    }
+    for subject in ["S.1.a", "S.1.b", "S.2.b"] {
+        harness.publish("S", subject, "").await.unwrap();
+    }
+    harness.fill("S", "S.c", 300).await;
+    // Only stored subjects count, and a shutdown stores them.
+    harness.restart().await
+}
+
+async fn take_seqs_and_pending(harness: &Harness, count: usize) -> Vec<(u64, u64)> {
+    let got = harness.recorder.take(count).await;
+    got.iter().map(|got| (got.seq, got.pending)).collect()
+}
+
+#[tokio::test]
+async fn wildcard_reads_of_many_subjects_are_exact() {
+    let harness = with_many_subjects().await;
+    let get = |filter: &str| GetBatch {
+        subjects: vec![filter.into()],
+        multi_last: true,
+        max_subjects: 10,
+        ..GetBatch::default()
+    };
+    let streams = &harness.streams;
+    let mut batch = streams.get_batch(ACCOUNT, "S", &get("S.*.b")).await.unwrap();
+    let messages = batch.read().await.unwrap();
+    let seqs: Vec<u64> = messages.iter().map(|message| message.seq).collect();
+    assert_eq!(seqs, [MANY + 2, MANY + 3]);
+    // It would keep the store open during the restart.
+    drop(batch);
+    let refused = streams.get_batch(ACCOUNT, "S", &get("S.*.a")).await;
+    assert!(matches!(refused, Err(Error::TooManySubjects)));
+
+    let sparse = |config: &mut ConsumerConfig| config.filter_subject = "S.*.b".into();
+    assert_eq!(
+        harness.create_consumer("S", "sparse", sparse).await.num_pending,
+        2
+    );
+    let last = |config: &mut ConsumerConfig| {
+        sparse(config);
+        config.deliver_policy = DeliverPolicy::Last;
+    };
+    assert_eq!(harness.create_consumer("S", "last", last).await.num_pending, 1);
+    let keys = |config: &mut ConsumerConfig| {
+        config.filter_subject = "S.*.a".into();
+        config.deliver_policy = DeliverPolicy::LastPerSubject;
+    };
+    assert_eq!(harness.create_consumer("S", "keys", keys).await.num_pending, MANY);
+
+    // A restart loses what the scans found.
+    let harness = harness.restart().await;
+    harness.pull("S", "sparse", "inbox", 2);
+    assert_eq!(
+        take_seqs_and_pending(&harness, 2).await,
+        [(MANY + 2, 1), (MANY + 3, 0)]
+    );
+    let listed = harness.streams.local_consumer_list(ACCOUNT, "S", 0, 10).await;
+    let pending: Vec<u64> = listed
+        .unwrap()
+        .items
+        .iter()
+        .map(|info| info.num_pending)
+        .collect();
+    assert_eq!(pending, [MANY, 1, 0]);
+    harness.pull("S", "keys", "inbox", 1);
+    assert_eq!(take_seqs_and_pending(&harness, 1).await, [(2, MANY - 1)]);
+
+    let watch = |config: &mut ConsumerConfig| {
+        keys(config);
+        config.deliver_subject = "watcher".into();
+    };
+    let info = harness.create_consumer("S", "watch", watch).await;
+    assert_eq!((info.num_pending, info.delivered.consumer), (MANY, 0));
+    assert_eq!(take_seqs_and_pending(&harness, 1).await, [(2, MANY - 1)]);
     harness.stop().await;
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use mainstem_storage::StorageError;
 
-use super::{GroupMachine, View};
+use super::{GroupMachine, SelectionKey, View};
 use crate::keys;
 
 /// Number of misses on already fetched data after which a query reads the disk under the lock.
@@ -32,12 +32,24 @@ pub enum CacheMiss {
     Rows(Vec<u8>, Vec<u8>),
     /// A backward scan: start key and lower bound.
     RowsBefore(Vec<u8>, Vec<u8>),
+    /// The sequences that a wildcard selects among many subjects.
+    Selection(SelectionKey),
+}
+
+impl CacheMiss {
+    /// Whether fetching it visits many subjects, which can take seconds.
+    #[must_use]
+    pub fn is_long_scan(&self) -> bool {
+        matches!(self, Self::Selection(_))
+    }
 }
 
 /// Whether reads are restricted to the cache, and the first miss if so.
 #[derive(Debug, Default)]
 pub(super) struct ReadMode {
     is_cache_only: Cell<bool>,
+    /// Whether a long scan of subjects is a miss.
+    defers_scans: Cell<bool>,
     missed: RefCell<Option<CacheMiss>>,
 }
 
@@ -46,7 +58,12 @@ impl ReadMode {
         self.is_cache_only.get()
     }
 
+    pub(super) fn defers_scans(&self) -> bool {
+        self.defers_scans.get()
+    }
+
     pub(super) fn set_cache_only(&self, is_cache_only: bool) {
+        self.defers_scans.set(is_cache_only);
         self.is_cache_only.set(is_cache_only);
         self.missed.take();
     }
@@ -88,8 +105,22 @@ impl GroupMachine {
     /// Like [`with`](GroupMachine::with), but never reads from disk. If a miss is returned, the result is invalid:
     /// [fetch](GroupMachine::fetch) the data and repeat the query.
     pub fn read_cached<R>(&self, query: impl FnOnce(&mut View) -> R) -> (R, Option<CacheMiss>) {
+        self.read_with_misses(true, query)
+    }
+
+    /// Like [`read_cached`](GroupMachine::read_cached), but reads from disk. Only a long scan of subjects is a miss.
+    pub fn read_without_long_scans<R>(&self, query: impl FnOnce(&mut View) -> R) -> (R, Option<CacheMiss>) {
+        self.read_with_misses(false, query)
+    }
+
+    fn read_with_misses<R>(
+        &self,
+        is_cache_only: bool,
+        query: impl FnOnce(&mut View) -> R,
+    ) -> (R, Option<CacheMiss>) {
         let mut view = self.lock();
-        view.cx.rows.read_mode.set_cache_only(true);
+        view.cx.rows.read_mode.set_cache_only(is_cache_only);
+        view.cx.rows.read_mode.defers_scans.set(true);
         let found = query(&mut view);
         let missed = view.cx.rows.read_mode.missed.take();
         view.cx.rows.read_mode.set_cache_only(false);
@@ -116,6 +147,7 @@ impl GroupMachine {
     pub fn fetch(&self, missed: &CacheMiss, ahead_bytes: usize) -> Result<(), StorageError> {
         match missed {
             CacheMiss::Entry(index) => self.fetch_entries(*index, ahead_bytes.min(MAX_LOG_READ_AHEAD_BYTES)),
+            CacheMiss::Selection(key) => self.fetch_selection(key),
             CacheMiss::Row(key) => self.store.get(key).map(drop),
             CacheMiss::Rows(key, end) => self.fetch_rows(key, key..end, ahead_bytes, false),
             CacheMiss::RowsBefore(key, start) => {

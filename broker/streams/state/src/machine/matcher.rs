@@ -1,10 +1,11 @@
 //! Finds the next messages that match filters, without reading those that do not.
 //!
 //! For a single subject, its postings give the answer. For other filters, the next few hundred matches are computed at once, by
-//! whichever is cheaper: merging the postings of the matching subjects, or scanning every message.
+//! whichever is cheaper: merging the postings of the matching subjects, or scanning every message. Sparse matches among many
+//! subjects come from a selection.
 
 use std::collections::{BinaryHeap, VecDeque};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use foldhash::HashMap;
 use mainstem_storage::StorageError;
@@ -12,6 +13,7 @@ use mainstem_storage::StorageError;
 use super::Position;
 use super::context::Context;
 use super::postings;
+use super::selections::Rule;
 use super::stream::StreamState;
 use crate::command::StreamId;
 use crate::matching::Filters;
@@ -33,6 +35,9 @@ const MAX_SCAN_SEQS: u64 = if cfg!(test) { 16 } else { 65_536 };
 /// Cost of reading a subject's row, in units of scanned messages.
 const SUBJECT_COST: u64 = 8;
 
+/// Subjects that the search for the last match visits for every [`LINEAR_SCAN_DISTANCE`] messages. Old messages cost more.
+const SUBJECTS_PER_ROUND: usize = if cfg!(test) { 2 } else { 8192 };
+
 /// Number of refills before the cheaper strategy is chosen again.
 const REFILLS_PER_PLAN: u32 = 64;
 
@@ -53,6 +58,8 @@ enum RefillPlan {
     #[default]
     Merge,
     Scan,
+    /// There are too many subjects to choose. Scans a few messages at a time, for as long as they contain a match.
+    Probe,
 }
 
 /// Precomputed matches, by stream and filter set.
@@ -187,6 +194,15 @@ impl StreamState {
                 return Ok(recent);
             }
         }
+        if cx.rows.read_mode.defers_scans() {
+            if let Some(seqs) = self.subjects.selections.get(filters, Rule::All) {
+                let last = seqs.last();
+                return last.map_or(Ok(None), |seq| self.position(&cx.rows, seq));
+            }
+            self.defer_long_scan(&cx.rows, filters, Rule::All)?;
+        } else if self.may_scan_many(filters) {
+            return self.last_earlier_match(cx, filters);
+        }
         let mut last: Option<Position> = None;
         self.subjects.scan(&cx.rows, self.id, filters, |_, row| {
             if last.is_none_or(|last| row.last.seq > last.seq) {
@@ -195,6 +211,43 @@ impl StreamState {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(last.map(|last| self.runs.corrected(last)))
+    }
+
+    /// The last match before the newest few messages. Visits the subjects and, backwards, the messages in turns, until either
+    /// search ends. Both have the same result, so it does not matter which one does on a replica.
+    fn last_earlier_match(
+        &mut self,
+        cx: &mut Context,
+        filters: &Filters,
+    ) -> Result<Option<Position>, StorageError> {
+        let mut last: Option<Position> = None;
+        let mut from: Option<Vec<u8>> = None;
+        let mut end = Some(self.first_recent_seq());
+        loop {
+            let page = (from.as_deref(), SUBJECTS_PER_ROUND);
+            let next = self
+                .subjects
+                .scan_page(&cx.rows, self.id, filters, page, |_, row| {
+                    last = last.max(Some(row.last));
+                    Ok(())
+                })?;
+            if next.is_none() {
+                return Ok(last.map(|last| self.runs.corrected(last)));
+            }
+            // The first page has only the cached subjects. Most scans end with the second, and need no message.
+            if from.is_some()
+                && let Some(before) = end
+            {
+                let start = before.saturating_sub(LINEAR_SCAN_DISTANCE).max(self.first_seq);
+                match self.last_match_in(cx, filters, start..before) {
+                    Ok(None) if start > self.first_seq => end = Some(start),
+                    Ok(found) => return Ok(found),
+                    // This replica's log may lack an entry that the subjects make unnecessary.
+                    Err(_) => end = None,
+                }
+            }
+            from = next;
+        }
     }
 
     fn first_recent_seq(&self) -> u64 {
@@ -208,7 +261,16 @@ impl StreamState {
         cx: &mut Context,
         filters: &Filters,
     ) -> Result<Option<Position>, StorageError> {
-        for seq in (self.first_recent_seq()..=self.last_seq).rev() {
+        self.last_match_in(cx, filters, self.first_recent_seq()..self.last_seq + 1)
+    }
+
+    fn last_match_in(
+        &mut self,
+        cx: &mut Context,
+        filters: &Filters,
+        seqs: Range<u64>,
+    ) -> Result<Option<Position>, StorageError> {
+        for seq in seqs.rev() {
             let Some(position) = self.position(&cx.rows, seq)? else {
                 continue;
             };
@@ -289,18 +351,54 @@ impl MatchBuffer {
         filters: &Filters,
         from: u64,
     ) -> Result<(), StorageError> {
+        if let Some(selected) = stream.subjects.selections.get(filters, Rule::All) {
+            self.seqs
+                .extend(selected.iter_from(from).take(MATCHES_PER_REFILL));
+            self.through = self.seqs.back().copied().unwrap_or(stream.last_seq);
+            return Ok(());
+        }
         if stream.last_seq - from < LINEAR_SCAN_DISTANCE {
             return self.scan(cx, stream, filters, from);
         }
         if self.refills_left == 0 {
-            self.plan = choose_plan(cx, stream, filters)?;
+            self.plan = if cx.rows.read_mode.defers_scans() && stream.is_long_scan(&cx.rows, filters)? {
+                RefillPlan::Probe
+            } else {
+                choose_plan(cx, stream, filters)?
+            };
             self.refills_left = REFILLS_PER_PLAN;
         }
         self.refills_left -= 1;
         match self.plan {
             RefillPlan::Merge => self.merge(cx, stream, filters, from),
             RefillPlan::Scan => self.scan(cx, stream, filters, from),
+            RefillPlan::Probe => self.probe(cx, stream, filters, from),
         }
+    }
+
+    /// Refills from the next few messages. If none matches, the next refill uses a selection or another plan.
+    fn probe(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut StreamState,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<(), StorageError> {
+        let start = stream.next_live(&cx.rows, from)?.unwrap_or(stream.last_seq);
+        let end = stream.last_seq.min(start + LINEAR_SCAN_DISTANCE);
+        stream.scan_matches(
+            cx,
+            filters,
+            (start, end),
+            MATCHES_PER_REFILL,
+            &mut self.seqs,
+            &mut self.through,
+        )?;
+        if self.seqs.is_empty() && end < stream.last_seq {
+            stream.defer_long_scan(&cx.rows, filters, Rule::All)?;
+            self.plan = choose_plan(cx, stream, filters)?;
+        }
+        Ok(())
     }
 
     /// Refills by scanning every message.
@@ -330,6 +428,7 @@ impl MatchBuffer {
         filters: &Filters,
         from: u64,
     ) -> Result<(), StorageError> {
+        stream.defer_long_scan(&cx.rows, filters, Rule::All)?;
         let mut nearest = BinaryHeap::new();
         stream
             .subjects

@@ -3,6 +3,7 @@
 //! Under the lock, such a read only takes a snapshot of the store and copies the unwritten changes, whose size a checkpoint
 //! bounds. Its result is that of this moment, whatever is applied or checkpointed while it runs.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
@@ -20,6 +21,11 @@ use crate::matching::{Filters, literal_prefix};
 
 /// A read of more stored subjects than this is deferred. Small in tests.
 const MAX_LOCKED_SUBJECTS: usize = if cfg!(test) { 1 } else { 2048 };
+
+/// Messages that one call of [`View::add_subjects_from`] reads. Small in tests.
+const MESSAGES_PER_STEP: usize = if cfg!(test) { 2 } else { 8192 };
+
+pub type SubjectSet = BTreeSet<Box<[u8]>>;
 
 type Work<R> = Box<dyn FnOnce() -> Result<R, StorageError> + Send>;
 
@@ -63,7 +69,7 @@ impl View {
             return Ok(Scan::Done(count));
         }
         let Some((rows, subjects)) = self.snapshot_if_large(id, filters, filters)? else {
-            return self.count_from(id, filters, from).map(Scan::Done);
+            return self.count_by_subject(id, filters, from).map(Scan::Done);
         };
         let filters = filters.clone();
         Ok(Scan::defer(move || {
@@ -96,6 +102,68 @@ impl View {
             found.sort_unstable();
             Ok(found)
         }))
+    }
+
+    /// A deferred scan for the matching subjects that have a message at or below `up_to`. It stops once it has more than `limit`.
+    /// `None` if visiting the subjects under the lock is quick.
+    pub fn scan_subjects_up_to(
+        &self,
+        id: StreamId,
+        filters: &Filters,
+        up_to: u64,
+        limit: usize,
+    ) -> Result<Option<Scan<SubjectSet>>, StorageError> {
+        let Some((rows, subjects)) = self.snapshot_if_large(id, filters, filters)? else {
+            return Ok(None);
+        };
+        let filters = filters.clone();
+        Ok(Some(Scan::defer(move || {
+            let mut found = SubjectSet::new();
+            subjects.scan(&rows, id, &filters, |subject, row| {
+                if row.first <= up_to {
+                    found.insert(subject.into());
+                }
+                Ok(if found.len() > limit {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                })
+            })?;
+            Ok(found)
+        })))
+    }
+
+    /// Adds the matching subjects of some messages at or after `from`, and advances it. Returns whether it reached the end.
+    pub fn add_subjects_from(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: &mut u64,
+        found: &mut SubjectSet,
+    ) -> Result<bool, StorageError> {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
+            return Ok(true);
+        };
+        for _ in 0..MESSAGES_PER_STEP {
+            let Some(seq) = stream.next_live(&cx.rows, *from)? else {
+                return Ok(true);
+            };
+            let Some(position) = stream.runs.position(&cx.rows, id, seq)? else {
+                return Err(cx.missing_from_index(id, seq));
+            };
+            let subject = stream.subject_at(cx, &position)?;
+            if filters.matches(&subject) {
+                found.insert(Box::from(&subject[..]));
+            }
+            *from = seq + 1;
+        }
+        Ok(false)
+    }
+
+    /// Whether a scan for `filters` visits so many subjects that it should be deferred.
+    pub fn is_long_scan(&self, id: StreamId, filters: &Filters) -> Result<bool, StorageError> {
+        self.stream(id)
+            .map_or(Ok(false), |stream| stream.is_long_scan(&self.cx.rows, filters))
     }
 
     /// The sequence of [`last_stable`](View::last_stable) as a scan.
@@ -188,26 +256,41 @@ impl View {
         filters: &Filters,
         wanted: &Filters,
     ) -> Result<Option<(Rows, Subjects)>, StorageError> {
-        let Some(stream) = self.stream(id).filter(|stream| stream.may_scan_many(filters)) else {
-            return Ok(None);
-        };
-        let rows = &self.cx.rows;
-        let page = (Some(&b""[..]), MAX_LOCKED_SUBJECTS);
-        let rest = stream
-            .subjects
-            .scan_page(rows, id, filters, page, |_, _| Ok(()))?;
-        if rest.is_none() {
-            return Ok(None);
+        match self.stream(id) {
+            Some(stream) if stream.is_long_scan(&self.cx.rows, filters)? => {
+                Ok(stream.snapshot(&self.cx.rows, wanted))
+            }
+            _ => Ok(None),
         }
-        let prefixes = [Kind::Subject, Kind::Posting].map(|kind| stream_prefix(rows.group(), kind, id));
-        let snapshot = rows.snapshot(&prefixes);
-        Ok(snapshot.map(|snapshot| (snapshot, stream.subjects.copy_changed(wanted))))
     }
 }
 
 impl StreamState {
-    fn may_scan_many(&self, filters: &Filters) -> bool {
-        self.num_subjects > MAX_LOCKED_SUBJECTS as u64 && !filters.are_literal()
+    /// Whether a scan of the subjects can be long.
+    #[inline]
+    pub fn has_many_subjects(&self) -> bool {
+        self.num_subjects > MAX_LOCKED_SUBJECTS as u64
+    }
+
+    pub(super) fn may_scan_many(&self, filters: &Filters) -> bool {
+        self.has_many_subjects() && !filters.are_literal()
+    }
+
+    pub(super) fn is_long_scan(&self, rows: &Rows, filters: &Filters) -> Result<bool, StorageError> {
+        if !self.may_scan_many(filters) {
+            return Ok(false);
+        }
+        let page = (Some(&b""[..]), MAX_LOCKED_SUBJECTS);
+        let rest = self
+            .subjects
+            .scan_page(rows, self.id, filters, page, |_, _| Ok(()))?;
+        Ok(rest.is_some())
+    }
+
+    /// A snapshot of the subjects that match `wanted`. `None` if the store has no snapshots.
+    pub(super) fn snapshot(&self, rows: &Rows, wanted: &Filters) -> Option<(Rows, Subjects)> {
+        let prefixes = [Kind::Subject, Kind::Posting].map(|kind| stream_prefix(rows.group(), kind, self.id));
+        Some((rows.snapshot(&prefixes)?, self.subjects.copy_changed(wanted)))
     }
 
     /// Whether the first filter is a prefix followed by `>`, and all subjects have that prefix, as in a key-value bucket. Takes

@@ -9,6 +9,7 @@ use super::postings::{
     block_key, block_prefix, decode_block, last_posting, next_in, next_posting, remove_posting,
 };
 use super::rows::Rows;
+use super::selections::Selections;
 use super::subject_map::{SubjectMap, SubjectRange};
 use crate::command::StreamId;
 use crate::keys::posting::{self, Posting};
@@ -91,6 +92,7 @@ impl CachedSubject {
 #[derive(Debug, Default)]
 pub(crate) struct Subjects {
     cache: SubjectMap<CachedSubject>,
+    pub(super) selections: Selections,
 }
 
 /// Estimated checkpoint size of a subject's row.
@@ -154,6 +156,7 @@ impl Subjects {
 
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
         self.cache.clear();
+        self.selections = Selections::default();
         rows.delete_prefix(&stream_prefix(rows.group(), Kind::Subject, stream));
         rows.delete_prefix(&stream_prefix(rows.group(), Kind::Posting, stream));
     }
@@ -176,6 +179,7 @@ impl Subjects {
     /// Marks all subjects as clean after a checkpoint. Evicts new and deleted ones: many are never used again, and the others
     /// cost only one read.
     pub(crate) fn mark_clean(&mut self) {
+        self.selections.evict();
         self.cache.retain(|cached| {
             cached.changed = false;
             !cached.is_new && !cached.is_deleted
@@ -265,6 +269,7 @@ impl Subjects {
             first: last.seq - more,
             len: more + 1,
         };
+        self.selections.on_stored(subject, &(added.first..=last.seq));
         let Some(cached) = self
             .load_cached(rows, stream, subject)?
             .filter(|cached| !cached.is_deleted)
@@ -327,6 +332,7 @@ impl Subjects {
         subject: &[u8],
         seq: u64,
     ) -> Result<RemoveResult, StorageError> {
+        self.selections.on_removed(subject, seq);
         let Some(cached) = self
             .load_cached(rows, stream, subject)?
             .filter(|cached| !cached.is_deleted)

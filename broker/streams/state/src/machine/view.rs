@@ -10,9 +10,10 @@ use super::context::{Change, Context};
 use super::liveness::SearchHint;
 use super::matcher::Matcher;
 use super::rows::Rows;
+use super::selections::Rule;
 use super::stream::StreamState;
 use super::usage::UsageDelta;
-use super::{Position, Streams, postings};
+use super::{Position, Streams, SubjectSet, postings};
 use crate::command::{ConsumerId, StreamId};
 use crate::keys::group::Rewind;
 use crate::keys::subject::SubjectRow;
@@ -29,6 +30,8 @@ pub struct View {
     pub(super) last_ns: u64,
     /// The rewinds that can still be undone, oldest first.
     pub(super) rewinds: Vec<Rewind>,
+    /// The timestamps that must be corrected if a step of the leader's clock is accepted.
+    pub(super) doubt: Option<crate::command::Doubt>,
     /// The error that stopped the state machine, if any.
     pub(super) broken: Option<StorageError>,
     pub(super) matcher: Matcher,
@@ -238,6 +241,19 @@ impl View {
         if let Some(count) = self.count_if_cheap(id, filters, from)? {
             return Ok(count);
         }
+        if let Some(stream) = self.stream(id) {
+            stream.defer_long_scan(&self.cx.rows, filters, Rule::All)?;
+        }
+        self.count_by_subject(id, filters, from)
+    }
+
+    /// Counts by visiting every matching subject.
+    pub(super) fn count_by_subject(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<u64, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(0);
         };
@@ -279,6 +295,9 @@ impl View {
             };
             let prefix = postings::block_prefix(&cx.rows, id, subject);
             return postings::count_postings(&cx.rows, &prefix, &row, from).map(Some);
+        }
+        if let Some(seqs) = stream.subjects.selections.get(filters, Rule::All) {
+            return Ok(Some(seqs.count_from(from)));
         }
         if stream.last_seq - from >= LINEAR_COUNT_DISTANCE {
             if stream.is_covered_by_prefix(&cx.rows, filters)? {
@@ -362,6 +381,28 @@ impl View {
         let mut last = last.positions(rows, stream)?;
         last.sort_unstable();
         Ok(Some(last))
+    }
+
+    /// Like [`last_per_subject`](View::last_per_subject), for the given subjects.
+    pub fn last_of_each(
+        &mut self,
+        id: StreamId,
+        subjects: &SubjectSet,
+        up_to: u64,
+    ) -> Result<Vec<Position>, StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(Vec::new());
+        };
+        let rows = &self.cx.rows;
+        let mut last = LastPerSubject::new(up_to);
+        for subject in subjects {
+            if let Some(row) = stream.subjects.get(rows, id, subject)? {
+                last.add(rows, id, subject, &row)?;
+            }
+        }
+        let mut last = last.positions(rows, stream)?;
+        last.sort_unstable();
+        Ok(last)
     }
 
     /// One page of [`last_per_subject`](View::last_per_subject), so that the lock can be released in between. Reads up to

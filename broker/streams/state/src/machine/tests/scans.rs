@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use mainstem_record::{EntryBuilder, Native, Record};
+use mainstem_storage::StorageError;
 
 use super::{Harness, with_stream};
-use crate::command::{Command, Conditions, Publish, StreamId};
-use crate::machine::Scan;
+use crate::command::{Command, Conditions, ConsumerId, Publish, StreamId};
+use crate::machine::{CacheMiss, Scan, SelectionKey, View};
 use crate::matching::Filters;
 
 const STREAM: StreamId = StreamId(0);
@@ -114,4 +115,119 @@ fn coverage_is_confirmed_only_if_subjects_added_meanwhile_match() {
             .unwrap();
         assert!(!again.finish().unwrap(), "{added}");
     }
+}
+
+/// Like [`stored`], followed by `a.1.x` (7), `a.2.x` (8), `a.1.x` (9) and six messages on `b`.
+fn sparse() -> (Harness, Filters) {
+    let mut harness = stored();
+    publish(&mut harness, &["a.1.x", "a.2.x", "a.1.x"]);
+    publish(&mut harness, &["b"; 6]);
+    harness.checkpoint();
+    (harness, Filters::new(["a.*.x"]))
+}
+
+fn missed_selection<R>(harness: &Harness, query: impl FnOnce(&mut View) -> R) -> SelectionKey {
+    match harness.machine.read_cached(query).1 {
+        Some(CacheMiss::Selection(key)) => key,
+        other => panic!("expected a missing selection, got {other:?}"),
+    }
+}
+
+fn cached<R>(harness: &Harness, query: impl FnOnce(&mut View) -> Result<R, StorageError>) -> R {
+    harness.machine.read_cached(query).0.unwrap()
+}
+
+#[test]
+fn a_selection_answers_sparse_queries_and_follows_changes_during_and_after_its_scan() {
+    let (mut harness, filters) = sparse();
+    let count = |view: &mut View| view.count_from(STREAM, &filters, 1);
+    let last = |view: &mut View| view.last_match(STREAM, &filters);
+    let matches = |view: &mut View| -> Result<Vec<u64>, StorageError> {
+        let mut found = Vec::new();
+        view.next_matches(STREAM, &filters, 1, 10, &mut found)?;
+        Ok(found.iter().map(|position| position.seq).collect())
+    };
+    let key = missed_selection(&harness, count);
+    assert_eq!(missed_selection(&harness, last), key);
+    assert_eq!(missed_selection(&harness, matches), key);
+
+    let machine = Arc::clone(&harness.machine);
+    let change = || {
+        publish(&mut harness, &["a.3.x", "a.4.x", "b", "b", "b", "b", "b"]);
+        purge(&mut harness, "a.2.x");
+        purge(&mut harness, "a.4.x");
+        harness.checkpoint();
+    };
+    machine.fetch_selection_with(&key, change).unwrap();
+    assert_eq!(cached(&harness, count), 3);
+    assert_eq!(cached(&harness, matches), [7, 9, 16]);
+    assert_eq!(cached(&harness, last).unwrap().seq, 16);
+
+    purge(&mut harness, "a.1.x");
+    publish(&mut harness, &["a.5.x"]);
+    assert_eq!(cached(&harness, count), 2);
+    assert_eq!(cached(&harness, matches), [16, 23]);
+}
+
+#[test]
+fn a_selection_is_discarded_if_the_stream_is_emptied_during_its_scan() {
+    let (mut harness, filters) = sparse();
+    let count = |view: &mut View| view.count_from(STREAM, &filters, 1);
+    let key = missed_selection(&harness, count);
+    let machine = Arc::clone(&harness.machine);
+    let change = || {
+        purge(&mut harness, "");
+        publish(&mut harness, &["a.1.x", "b"]);
+    };
+    machine.fetch_selection_with(&key, change).unwrap();
+    assert_eq!(cached(&harness, count), 1);
+}
+
+#[test]
+fn initial_sequences_omit_later_messages_and_those_removed_during_the_scan() {
+    let (mut harness, _) = sparse();
+    let filters = Filters::all();
+    let consumer = (STREAM, ConsumerId(1));
+    let initial = |view: &mut View| view.initial_seqs(consumer, &filters, 3, 12);
+    let key = missed_selection(&harness, initial);
+    let machine = Arc::clone(&harness.machine);
+    let change = || {
+        publish(&mut harness, &["a.4", "c"]);
+        purge(&mut harness, "a.5");
+    };
+    machine.fetch_selection_with(&key, change).unwrap();
+    assert_eq!(cached(&harness, initial), [3, 4, 6, 8, 9, 12]);
+    machine.with(|view| view.release_initial_seqs(consumer));
+    assert_eq!(missed_selection(&harness, initial), key);
+}
+
+#[test]
+fn the_last_messages_of_scanned_subjects_include_those_stored_since() {
+    let (mut harness, filters) = sparse();
+    let machine = Arc::clone(&harness.machine);
+    let scan = machine.with(|view| view.scan_subjects_up_to(STREAM, &filters, 15, 10));
+    publish(&mut harness, &["a.2.x", "b", "b", "a.3.x"]);
+    let mut subjects = scan.unwrap().unwrap().finish().unwrap();
+    assert_eq!(subjects.len(), 2);
+    let last = machine.with(|view| {
+        let mut from = 16;
+        while !view.add_subjects_from(STREAM, &filters, &mut from, &mut subjects)? {}
+        view.last_of_each(STREAM, &subjects, 19)
+    });
+    let seqs: Vec<u64> = last.unwrap().iter().map(|position| position.seq).collect();
+    assert_eq!(seqs, [9, 16, 19]);
+}
+
+#[test]
+fn the_last_match_under_the_lock_is_the_same_if_the_log_lacks_old_messages() {
+    let (harness, filters) = sparse();
+    let last = |filters: &Filters| {
+        let last = harness.machine.with(|view| view.last_match(STREAM, filters));
+        last.unwrap()
+    };
+    let found = last(&filters).unwrap();
+    assert_eq!(found.seq, 9);
+    assert_eq!(last(&Filters::new(["a.*.y"])), None);
+    harness.log.remove(found.index);
+    assert_eq!(last(&filters), Some(found));
 }

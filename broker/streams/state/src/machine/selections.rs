@@ -1,0 +1,352 @@
+//! Selections: the sequences that a wildcard selects among many subjects, found once and then kept current.
+//!
+//! A query that would visit many subjects reports a cache miss instead. Fetching it scans a snapshot without the state lock,
+//! and adds what was stored and removed meanwhile. Selections are local to the node, so apply never reads them.
+
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
+
+use mainstem_storage::StorageError;
+use parking_lot::Mutex;
+
+use super::cached_read::CacheMiss;
+use super::postings::{block_prefix, last_posting_to, scan_postings};
+use super::rows::Rows;
+use super::seq_set::SeqSet;
+use super::stream::StreamState;
+use super::subjects::Subjects;
+use super::{GroupMachine, View};
+use crate::command::{ConsumerId, StreamId};
+use crate::matching::Filters;
+
+/// Maximum selections per stream. Each costs a comparison of subjects for every message that is stored or removed.
+const MAX_SELECTIONS: usize = 16;
+
+/// Maximum bitmap words of a stream's selections, which take about 30 bytes each.
+const MAX_WORDS: usize = 1 << 21;
+
+/// A selection is dropped if it is not read during this many changes of its stream.
+const MAX_UNREAD_CHANGES: u32 = 1 << 20;
+
+/// Which messages of the matching subjects are selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rule {
+    All,
+    /// Each subject's last one at or below `up_to`. No earlier one replaces it when it is removed, so consumers cannot share it.
+    Last {
+        consumer: ConsumerId,
+        up_to: u64,
+    },
+}
+
+/// Identifies a selection that a query needs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SelectionKey {
+    stream: StreamId,
+    filters: Vec<Vec<u8>>,
+    rule: Rule,
+}
+
+#[derive(Debug)]
+enum State {
+    Scanning {
+        /// Locked until the scan ends.
+        running: Arc<Mutex<()>>,
+        stored: SeqSet,
+        removed: SeqSet,
+    },
+    Ready(SeqSet),
+    /// It exceeds [`MAX_WORDS`], so queries visit the subjects.
+    TooLarge,
+}
+
+#[derive(Debug)]
+struct Selection {
+    filters: Filters,
+    rule: Rule,
+    state: State,
+    unread_changes: u32,
+}
+
+impl Selection {
+    fn is_scanning(&self) -> bool {
+        matches!(self.state, State::Scanning { .. })
+    }
+
+    fn word_count(&self) -> usize {
+        match &self.state {
+            State::Ready(seqs) => seqs.word_count(),
+            State::Scanning { .. } | State::TooLarge => 0,
+        }
+    }
+}
+
+/// A stream's selections, most recently read last.
+#[derive(Debug, Default)]
+pub(super) struct Selections(Vec<Selection>);
+
+impl Selections {
+    #[inline]
+    pub(super) fn on_stored(&mut self, subject: &[u8], added: &RangeInclusive<u64>) {
+        for selection in &mut self.0 {
+            selection.unread_changes = selection.unread_changes.saturating_add(1);
+            if let State::Scanning { stored: seqs, .. } | State::Ready(seqs) = &mut selection.state
+                && selection.rule == Rule::All
+                && selection.filters.matches(subject)
+            {
+                added.clone().for_each(|seq| seqs.insert(seq));
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_removed(&mut self, subject: &[u8], seq: u64) {
+        for selection in &mut self.0 {
+            selection.unread_changes = selection.unread_changes.saturating_add(1);
+            if selection.filters.matches(subject) {
+                match &mut selection.state {
+                    State::Scanning { removed, .. } => removed.insert(seq),
+                    State::Ready(seqs) => seqs.remove(seq),
+                    State::TooLarge => {}
+                }
+            }
+        }
+    }
+
+    /// The selected sequences, if they are known.
+    pub(super) fn get(&mut self, filters: &Filters, rule: Rule) -> Option<&mut SeqSet> {
+        let at = self.position(filters, rule)?;
+        self.0[at..].rotate_left(1);
+        let selection = self.0.last_mut()?;
+        selection.unread_changes = 0;
+        match &mut selection.state {
+            State::Ready(seqs) => Some(seqs),
+            State::Scanning { .. } | State::TooLarge => None,
+        }
+    }
+
+    fn position(&self, filters: &Filters, rule: Rule) -> Option<usize> {
+        self.0
+            .iter()
+            .position(|selection| selection.rule == rule && selection.filters == *filters)
+    }
+
+    fn state(&self, filters: &Filters, rule: Rule) -> Option<&State> {
+        self.position(filters, rule).map(|at| &self.0[at].state)
+    }
+
+    /// Drops the unused selections, and then the least recently read ones until the limits hold.
+    pub(super) fn evict(&mut self) {
+        self.0
+            .retain(|selection| selection.is_scanning() || selection.unread_changes < MAX_UNREAD_CHANGES);
+        while self.0.len() > MAX_SELECTIONS
+            || self.0.iter().map(Selection::word_count).sum::<usize>() > MAX_WORDS
+        {
+            let Some(at) = self.0.iter().position(|selection| !selection.is_scanning()) else {
+                break;
+            };
+            self.0.remove(at);
+        }
+    }
+
+    /// Takes the selection whose scan holds `lock`. There is none if the stream was emptied or replaced meanwhile.
+    fn take_scanned(&mut self, lock: &Arc<Mutex<()>>) -> Option<Selection> {
+        let at = self.0.iter().position(
+            |selection| matches!(&selection.state, State::Scanning { running, .. } if Arc::ptr_eq(running, lock)),
+        )?;
+        Some(self.0.remove(at))
+    }
+}
+
+impl StreamState {
+    /// Fails with a cache miss if a scan for `filters` would be long, and the query can be repeated with a selection.
+    pub(super) fn defer_long_scan(
+        &self,
+        rows: &Rows,
+        filters: &Filters,
+        rule: Rule,
+    ) -> Result<(), StorageError> {
+        if !rows.read_mode.defers_scans() {
+            return Ok(());
+        }
+        let defers = match self.subjects.selections.state(filters, rule) {
+            Some(state) => !matches!(state, State::TooLarge),
+            None => self.is_long_scan(rows, filters)?,
+        };
+        if !defers {
+            return Ok(());
+        }
+        let error = StorageError::NotCached;
+        rows.read_mode.record(&error, || {
+            CacheMiss::Selection(SelectionKey {
+                stream: self.id,
+                filters: filters.iter().map(<[u8]>::to_vec).collect(),
+                rule,
+            })
+        });
+        Err(error)
+    }
+}
+
+impl View {
+    /// The sequences of [`last_per_subject`](View::last_per_subject) at or after `from`, for a consumer. `up_to` is not 0.
+    pub fn initial_seqs(
+        &mut self,
+        (id, consumer): (StreamId, ConsumerId),
+        filters: &Filters,
+        from: u64,
+        up_to: u64,
+    ) -> Result<Vec<u64>, StorageError> {
+        let rule = Rule::Last { consumer, up_to };
+        if let Some((stream, cx)) = self.stream_and_context(id) {
+            if let Some(seqs) = stream.subjects.selections.get(filters, rule) {
+                return Ok(seqs.iter_from(from).collect());
+            }
+            stream.defer_long_scan(&cx.rows, filters, rule)?;
+        }
+        let last = self.last_per_subject(id, filters, up_to)?;
+        let seqs = last.iter().map(|position| position.seq);
+        Ok(seqs.filter(|seq| *seq >= from).collect())
+    }
+
+    /// Drops what is kept for a consumer's [`initial_seqs`](View::initial_seqs).
+    pub fn release_initial_seqs(&mut self, (id, owner): (StreamId, ConsumerId)) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            let selections = &mut stream.subjects.selections.0;
+            selections.retain(
+                |selection| !matches!(selection.rule, Rule::Last { consumer, .. } if consumer == owner),
+            );
+        }
+    }
+
+    /// Starts to record the changes to a selection, unless it exists. The caller holds `lock` until it ends the scan.
+    fn begin_selection(&mut self, key: &SelectionKey, filters: &Filters, lock: &Arc<Mutex<()>>) -> Begun {
+        let Some((stream, cx)) = self.stream_and_context(key.stream) else {
+            return Begun::Nothing;
+        };
+        match stream.subjects.selections.state(filters, key.rule) {
+            Some(State::Scanning { running, .. }) => return Begun::Earlier(Arc::clone(running)),
+            Some(State::Ready(_) | State::TooLarge) => return Begun::Nothing,
+            None => {}
+        }
+        stream.subjects.selections.0.push(Selection {
+            filters: filters.clone(),
+            rule: key.rule,
+            state: State::Scanning {
+                running: Arc::clone(lock),
+                stored: SeqSet::default(),
+                removed: SeqSet::default(),
+            },
+            unread_changes: 0,
+        });
+        Begun::Scan(stream.snapshot(&cx.rows, filters).map(Box::new))
+    }
+
+    /// Completes a selection with the result of its scan, which is `None` if it is too large.
+    fn end_selection(
+        &mut self,
+        id: StreamId,
+        lock: &Arc<Mutex<()>>,
+        scanned: Result<Option<SeqSet>, StorageError>,
+    ) -> Result<(), StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(mut selection) = stream.subjects.selections.take_scanned(lock) else {
+            return Ok(());
+        };
+        let mut scanned = scanned?;
+        if let (Some(seqs), State::Scanning { stored, removed, .. }) = (&mut scanned, &selection.state) {
+            stored.iter_from(0).for_each(|seq| seqs.insert(seq));
+            removed.iter_from(0).for_each(|seq| seqs.remove(seq));
+            if seqs.len() == stream.msgs && !stream.is_covered(&selection.filters) {
+                stream.record_covering(&selection.filters);
+            }
+        }
+        let fitting = scanned.filter(|seqs| seqs.word_count() <= MAX_WORDS);
+        selection.state = fitting.map_or(State::TooLarge, State::Ready);
+        selection.unread_changes = 0;
+        stream.subjects.selections.0.push(selection);
+        stream.subjects.selections.evict();
+        Ok(())
+    }
+}
+
+/// What remains to be done for a selection.
+enum Begun {
+    Nothing,
+    /// Another thread scans for it, and holds this lock meanwhile.
+    Earlier(Arc<Mutex<()>>),
+    /// Scan this snapshot. `None` if the store has no snapshots.
+    Scan(Option<Box<(Rows, Subjects)>>),
+}
+
+impl GroupMachine {
+    /// Finds a selection, or waits for the thread that does. Blocking.
+    pub(super) fn fetch_selection(&self, key: &SelectionKey) -> Result<(), StorageError> {
+        self.fetch_selection_with(key, || {})
+    }
+
+    /// Calls `after_snapshot` before it scans, so that tests can change the stream then.
+    pub(super) fn fetch_selection_with(
+        &self,
+        key: &SelectionKey,
+        after_snapshot: impl FnOnce(),
+    ) -> Result<(), StorageError> {
+        let filters = Filters::new(&key.filters);
+        let lock = Arc::new(Mutex::new(()));
+        let _running = lock.lock();
+        let snapshot = match self.with(|view| view.begin_selection(key, &filters, &lock)) {
+            Begun::Nothing => return Ok(()),
+            Begun::Earlier(running) => {
+                drop(running.lock());
+                return Ok(());
+            }
+            Begun::Scan(snapshot) => snapshot,
+        };
+        after_snapshot();
+        let scanned = match snapshot {
+            Some(snapshot) => select(&snapshot.0, &snapshot.1, key, &filters),
+            None => self.with(|view| match view.stream(key.stream) {
+                Some(stream) => select(&view.cx.rows, &stream.subjects, key, &filters),
+                None => Ok(None),
+            }),
+        };
+        self.with(|view| view.end_selection(key.stream, &lock, scanned))
+    }
+}
+
+/// Scans for the selected sequences. `None` if they exceed [`MAX_WORDS`].
+fn select(
+    rows: &Rows,
+    subjects: &Subjects,
+    key: &SelectionKey,
+    filters: &Filters,
+) -> Result<Option<SeqSet>, StorageError> {
+    let mut seqs = SeqSet::default();
+    let flow = |seqs: &SeqSet| {
+        if seqs.word_count() > MAX_WORDS {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    subjects.scan(rows, key.stream, filters, |subject, row| {
+        let prefix = || block_prefix(rows, key.stream, subject);
+        match key.rule {
+            Rule::All => scan_postings(rows, &prefix(), row, 0, |seq| {
+                seqs.insert(seq);
+                flow(&seqs)
+            })?,
+            Rule::Last { up_to, .. } if row.last.seq <= up_to => seqs.insert(row.last.seq),
+            Rule::Last { up_to, .. } if row.first <= up_to => {
+                if let Some(seq) = last_posting_to(rows, &prefix(), row, up_to)? {
+                    seqs.insert(seq);
+                }
+            }
+            Rule::Last { .. } => {}
+        }
+        Ok(flow(&seqs))
+    })?;
+    Ok(flow(&seqs).is_continue().then_some(seqs))
+}
