@@ -1,4 +1,6 @@
 //! Replaces node IDs in log lines with names. Working on the formatted line also covers libraries and the texts of errors.
+//!
+//! A JSON number stays a number, because collectors index fields by type. The name follows it in a field of its own.
 
 use std::borrow::Cow;
 
@@ -25,8 +27,14 @@ pub(super) fn replace_ids(line: &str, name_of: impl Fn(u64) -> Option<String>) -
             && !before.ends_with(LITERAL_PREFIX)
             && let Some(name) = line[start..end].parse().ok().and_then(&name_of)
         {
-            let quote = if is_json_value(before) { "\"" } else { "" };
-            named.extend([&line[copied..start], quote, name.as_str(), quote]);
+            if is_json_value(before) {
+                named.push_str(&line[copied..end]);
+                if let Some((_, key)) = before.strip_suffix("\":").and_then(|text| text.rsplit_once('"')) {
+                    named.extend([",\"", key, "_name\":\"", name.as_str(), "\""]);
+                }
+            } else {
+                named.extend([&line[copied..start], name.as_str()]);
+            }
             copied = end;
         }
     }
@@ -88,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn a_json_line_stays_valid() {
+    fn json_numbers_stay_and_are_followed_by_names() {
         assert_eq!(
             named(r#"{"message":"a \":# \\","peer":#,"node":1}"#),
-            r#"{"message":"a \":n2 \\","peer":"n2","node":"first"}"#
+            r#"{"message":"a \":n2 \\","peer":9223372036854775001,"peer_name":"n2","node":1,"node_name":"first"}"#
         );
     }
 }
