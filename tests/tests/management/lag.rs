@@ -26,6 +26,7 @@ fn await_lag(nodes: &[Server], lag: u64) -> Result<()> {
         let output = cli(&nodes[0], &["kafka", "groups", "--json"])?;
         let groups: Value = serde_json::from_slice(&output.stdout)?;
         ensure!(groups[0]["lag"] == lag, "{groups}");
+        ensure!(groups[0]["unavailable_partitions"] == 0, "{groups}");
 
         let metrics: Result<String> = nodes
             .iter()

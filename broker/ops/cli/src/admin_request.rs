@@ -18,9 +18,21 @@ impl Server {
     /// many as the node count that the responses report.
     pub(super) async fn admin_request(
         &self,
+        subject: (&str, &str),
+        request: &Value,
+        wanted: Option<usize>,
+    ) -> Result<Vec<Value>> {
+        self.admin_request_within(subject, request, wanted, NEXT_RESPONSE_TIMEOUT)
+            .await
+    }
+
+    /// Like [`Self::admin_request`], and waits up to `next_timeout` for each response after the first.
+    pub(super) async fn admin_request_within(
+        &self,
         (prefix, verb): (&str, &str),
         request: &Value,
         wanted: Option<usize>,
+        next_timeout: Duration,
     ) -> Result<Vec<Value>> {
         let inbox = self.client.new_inbox();
         let mut responses = self.client.subscribe(inbox.clone()).await?;
@@ -38,7 +50,7 @@ impl Server {
             if all.len() as u64 >= wanted.map_or(nodes.unwrap_or(1), |wanted| wanted as u64) {
                 break;
             }
-            timeout = NEXT_RESPONSE_TIMEOUT.min(self.timeout);
+            timeout = next_timeout.min(self.timeout);
         }
         if all.is_empty() {
             bail!(

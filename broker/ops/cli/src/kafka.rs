@@ -30,8 +30,9 @@ pub enum Verb {
 impl Server {
     pub(super) async fn kafka(&self, Verb::Groups { group, account }: Verb) -> Result<()> {
         let request = json!({"group": group, "account": account});
+        // The coordinator responds seconds after the other nodes if it waits for a partition's leader.
         let responses = self
-            .admin_request(("$JS.API.KAFKA.", "GROUPS"), &request, None)
+            .admin_request_within(("$JS.API.KAFKA.", "GROUPS"), &request, None, self.timeout)
             .await?;
         let groups: Vec<&Value> = responses
             .iter()
@@ -60,8 +61,14 @@ impl Server {
             }
             None => table(
                 &["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"],
-                groups.into_iter(),
+                groups.iter().copied(),
             )?,
+        }
+        for group in &groups {
+            if let Some(count @ 1..) = group["unavailable_partitions"].as_u64() {
+                let name = escape::cell(&group["group"]);
+                eprintln!("warning: the lag of group {name} omits unavailable partitions: {count}");
+            }
         }
         ensure!(
             left_out == 0,

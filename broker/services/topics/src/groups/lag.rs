@@ -23,8 +23,10 @@ pub struct GroupLag {
     pub protocol: String,
     pub state: String,
     pub members: usize,
-    /// The sum over all partitions; `None` if any is unavailable.
-    pub lag: Option<u64>,
+    /// The sum over the partitions that are available.
+    pub lag: u64,
+    /// The number of partitions that `lag` leaves out.
+    pub unavailable_partitions: usize,
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -70,7 +72,8 @@ impl GroupLag {
             protocol: listed.kind,
             state: listed.state,
             members: members.len(),
-            lag: None,
+            lag: 0,
+            unavailable_partitions: 0,
             partitions: Vec::new(),
         }
     }
@@ -163,8 +166,9 @@ pub async fn account_lag(
             let backlog = backlogs.get(&partition.position());
             partition.end = backlog.map(|backlog| backlog.end);
             partition.lag = backlog.map(|backlog| backlog.records);
+            group.lag += partition.lag.unwrap_or_default();
+            group.unavailable_partitions += usize::from(backlog.is_none());
         }
-        group.lag = group.partitions.iter().map(|partition| partition.lag).sum();
     }
     Ok(groups)
 }
