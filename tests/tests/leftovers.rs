@@ -54,6 +54,29 @@ async fn auto_delete_queues_go_when_the_node_of_their_last_consumer_does() -> Re
 }
 
 #[tokio::test]
+async fn only_an_accepted_subscription_marks_its_queue_as_consumed() -> Result<()> {
+    let server = stomp::start("")?;
+    let mut api = Api::open(&server).await?;
+    let long_key = "k".repeat(256);
+    let cases = [
+        (long_key.as_str(), "1", false),
+        ("key", "many", false),
+        ("key", "1", true),
+    ];
+    for (key, prefetch, is_accepted) in cases {
+        let mut client = stomp::Client::connect(stomp::address(&server)?)?;
+        let destination = format!("/topic/{key}");
+        let headers = [("x-queue-name", "q"), ("prefetch-count", prefetch)];
+        let subscribed = client.subscribe("0", &destination, "auto", &headers);
+        assert_eq!(subscribed.is_ok(), is_accepted, "{subscribed:?}");
+        let info = api.call_ok("CONSUMER.INFO.$QUEUE_q.queue", &Value::Null).await?;
+        let mark = &info["config"]["metadata"]["mainstem.queue.consumed"];
+        assert_eq!(mark == "true", is_accepted, "{info}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn new_queue_inherits_no_bindings() -> Result<()> {
     let server = stomp::start("")?;
     let mut client = amqp::Client::connect(amqp::address(&server)?).await?;

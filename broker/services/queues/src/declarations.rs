@@ -139,22 +139,10 @@ impl Queues {
             Ok(_) | Err(Error::StreamNotFound) => {}
             Err(error) => return Err(error),
         }
-        let unbound = match self.topology(queue.account()).await {
-            Ok(topology) => {
-                let last_seq = topology.last_seq();
-                let current = self.streams()?.find(queue.account(), queue.name());
-                // The name was reused, so the bindings may belong to the new queue.
-                if current.is_ok_and(|now| now.id() != queue.id()) {
-                    return Ok(());
-                }
-                topology
-                    .unbind_queue(&names::name_of(queue), last_seq)
-                    .await
-                    .map_err(QueueError::from)
-            }
-            Err(error) => Err(error),
-        };
-        if let Err(error) = unbound {
+        if let Err(error) = self
+            .unbind_if_missing(queue.account(), &names::name_of(queue))
+            .await
+        {
             tracing::warn!("failed to remove the bindings of {queue:?}: {error}");
         }
         Ok(())

@@ -143,6 +143,7 @@ impl Sweep {
         }
         for name in due {
             if !self.deleted.contains(&name)
+                && has_leftover_bindings(store, &name.0, &name.1)
                 && let Err(error) = store.queues.unbind_if_missing(&name.0, &name.1).await
             {
                 tracing::warn!(
@@ -175,6 +176,13 @@ fn is_missing(streams: &Streams, account: &str, queue: &str) -> bool {
     streams.find(account, &names::stream_name_of(queue)).is_err()
 }
 
+/// Whether a missing queue has bindings, according to this node. Asks no other node.
+fn has_leftover_bindings(store: &Backend, account: &str, queue: &str) -> bool {
+    has_exchanges(&store.streams, account)
+        && is_missing(&store.streams, account, queue)
+        && store.topologies.follow(account).has_bindings_to(queue)
+}
+
 /// Adds the queues that have bindings, but that this node does not know.
 async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Result<(), QueueError> {
     store.streams.refresh().await?;
@@ -205,15 +213,16 @@ impl Queues {
     #[crate::boxed]
     pub(crate) async fn unbind_if_missing(&self, account: &str, queue: &str) -> Result<(), QueueError> {
         let streams = self.streams()?;
-        if !has_exchanges(&streams, account) || !is_missing(&streams, account, queue) {
+        if !has_exchanges(&streams, account) {
             return Ok(());
         }
-        let topologies = self.topologies()?;
-        if !topologies.follow(account).has_bindings_to(queue) {
+        // A copy that is loading or behind may lack a leftover binding.
+        let topology = self.topologies()?.load(account).await?;
+        if !topology.has_bindings_to(queue) {
             return Ok(());
         }
-        let topology = topologies.load(account).await?;
         let last_seq = topology.last_seq();
+        // A binding may reach this node before the new queue that it belongs to.
         streams.refresh_account(account).await?;
         if is_missing(&streams, account, queue) {
             topology.unbind_queue(queue, last_seq).await?;

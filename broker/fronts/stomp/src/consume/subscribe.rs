@@ -70,6 +70,8 @@ pub(crate) fn subscribe(
         )
     };
     let bind = |route: Route| {
+        // Invalid headers must leave neither a binding nor a queue that counts as consumed.
+        parse_options(frame, (&key, has_id), None)?;
         let declaration = bound_queue(connection, conn, frame, &key, &route)?;
         if exchanges::bind(connection, conn, frame, (&declaration, &route))? {
             read(declaration, None)
@@ -215,19 +217,14 @@ fn exclusive_owner(
         .transpose()
 }
 
-/// Starts consuming a queue, and returns the reader's number. `None`: a lookup is pending, and the frame must be retried.
-fn start_reader(
-    connection: &Connection,
-    conn: &Rc<Conn>,
+fn parse_options(
     frame: &Frame<'_>,
-    declaration: QueueDeclaration,
     (key, has_id): (&str, bool),
     selection: Option<Selection>,
-) -> Result<Option<u32>, Refusal> {
-    let destination = frame.require("destination")?;
-    let options = deliver::SubscribeOptions {
+) -> Result<deliver::SubscribeOptions, Refusal> {
+    Ok(deliver::SubscribeOptions {
         key: has_id.then(|| key.into()),
-        destination: (&*destination).into(),
+        destination: (&*frame.require("destination")?).into(),
         mode: frame.ack_mode()?,
         prefetch: numeric_header(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
         priority: numeric_header(frame, "x-priority", "a number")?,
@@ -243,7 +240,20 @@ fn start_reader(
             match_unfiltered: flag(frame, StreamFilter::MATCH_UNFILTERED) == Some(true),
         },
         selection,
-    };
+    })
+}
+
+/// Starts consuming a queue, and returns the reader's number. `None`: a lookup is pending, and the frame must be retried.
+fn start_reader(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    declaration: QueueDeclaration,
+    key: (&str, bool),
+    selection: Option<Selection>,
+) -> Result<Option<u32>, Refusal> {
+    let destination = frame.require("destination")?;
+    let options = parse_options(frame, key, selection)?;
     let Some(stream) = queue::find_for_subscribe(connection, conn, frame, declaration.clone())? else {
         return Ok(None);
     };

@@ -144,9 +144,9 @@ pub(crate) fn bind(
     if topology(connection, frame, &route.exchange)?.is_none() {
         return Ok(false);
     }
-    if queue::find_for_subscribe(connection, conn, frame, declaration.clone())?.is_none() {
+    let Some(stream) = queue::find_for_subscribe(connection, conn, frame, declaration.clone())? else {
         return Ok(false);
-    }
+    };
     if take_prepared(connection) {
         return Ok(true);
     }
@@ -155,7 +155,11 @@ pub(crate) fn bind(
     let principal = connection
         .with_client(|client| client.principal.clone())
         .ok_or_else(Refusal::no_queues)?;
-    let work = async move { store.queues.bind_subscription(&principal, &declaration).await };
+    let work = async move {
+        store.queues.bind_subscription(&principal, &declaration).await?;
+        store.queues.record_consumer(&stream).await;
+        Ok(())
+    };
     spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
     Ok(false)
 }

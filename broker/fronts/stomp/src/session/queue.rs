@@ -67,7 +67,8 @@ pub(crate) fn find_for_subscribe(
     mut declaration: QueueDeclaration,
 ) -> Result<Option<StreamRef>, Refusal> {
     check_subscription(connection, frame, &declaration)?;
-    declaration.is_for_consumer = true;
+    // A binding may still be refused, so its consumer is recorded afterwards.
+    declaration.is_for_consumer = declaration.binding.is_none();
     if declaration.lifetime.owner.is_some() {
         connection.with_client(|client| client.exclusive_queues.insert(declaration.name.clone()));
     }
