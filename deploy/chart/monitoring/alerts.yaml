@@ -104,7 +104,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
-          action: "Start the peer if it is down; otherwise check firewalls and certificate expiry. Remove it if it is permanently lost."
+          action: "Start the peer if it is down; otherwise check firewalls and certificate expiry. Remove it if it is permanently lost. If `mainstem cluster status` lists it twice, it started without its data: restart it with its volume, or give up its single-replica streams with `mainstem cluster remove NAME --force --accept-loss`."
           page: docs/clustering.md
       - alert: MainstemPeerDropsMessages
         expr: rate(mainstem_peer_dropped_messages_total{job="mainstem"}[5m]) > 0

@@ -146,6 +146,35 @@ async fn single_replica_stream_outlasts_a_start_without_its_volume() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unfinished_drain_outlasts_a_start_without_the_volume() -> Result<()> {
+    run(3, async |cluster| {
+        connect_jetstream(cluster, 0).await?.delete_stream("s").await?;
+        create_stream_per_node(cluster).await?;
+        // While the volume is away its stream cannot move, which keeps the host's drain unfinished.
+        unmount(cluster)?;
+        until_states(cluster, "n2", &["active", "draining"]).await?;
+        until("n2 is drained", async || {
+            run_command(cluster, 0, &["drain", "n2"])?;
+            Ok(Some(()))
+        })
+        .await?;
+
+        cluster.kill(2)?;
+        std::fs::remove_dir_all(data_dir(cluster, 2))?;
+        cluster.start_again(2)?;
+        until("the new ID is draining", async || {
+            Ok(cluster.logs().contains("stays draining").then_some(()))
+        })
+        .await?;
+        until_states(cluster, "n2", &["drained", "draining"]).await?;
+
+        mount(cluster)?;
+        until_states(cluster, "n2", &["drained"]).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaced_node_with_only_replicated_data_rejoins_with_its_volume() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;

@@ -3,6 +3,7 @@
 mod balance;
 mod converge;
 mod crowding;
+mod full_node;
 mod grow;
 mod leadership;
 mod leave;
@@ -122,6 +123,7 @@ impl Controller {
             tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
             tokio::spawn(track_remote_leaders(weak())),
             tokio::spawn(leadership::hand_over_while_ineligible(weak())),
+            tokio::spawn(full_node::release_clients_while_full(weak())),
         ];
         if service.node_id() == grow::STANDALONE_NODE_ID {
             tasks.push(tokio::spawn(grow::adopt_groups(
@@ -201,11 +203,18 @@ impl Controller {
         let Ok(service) = self.service() else {
             return PeerResponse::NotLeader;
         };
+        let is_new = self.meta.with_members(|members| !members.is_member(id));
+        let inherits_drain = is_new && self.inherits_drain(&node).await;
         match service
             .propose_metadata(MetaCommand::PutNode(node).encode())
             .await
         {
-            PeerResponse::Done(_) => PeerResponse::Done(id),
+            PeerResponse::Done(_) => {
+                if inherits_drain {
+                    self.continue_drain(id).await;
+                }
+                PeerResponse::Done(id)
+            }
             PeerResponse::Refused(error) => PeerResponse::Refused(error),
             PeerResponse::NotLeader => PeerResponse::NotLeader,
             PeerResponse::Unknown => PeerResponse::Unknown,

@@ -22,6 +22,33 @@ pub(super) fn successor(members: &Members, id: u64, is_connected: impl Fn(u64) -
 }
 
 impl Controller {
+    /// Whether a new ID must continue the drain of its host, because streams depend on an earlier ID that may return. Ask before
+    /// the node is a member: afterwards, an operator's drain looks like the one that follows any replacement.
+    pub(super) async fn inherits_drain(&self, new: &NodeRecord) -> bool {
+        let earlier: Vec<(u64, NodeState)> = self.meta.with_members(|members| {
+            let same_host = members.nodes().filter(|old| is_same_host(old, new));
+            same_host.map(|old| (old.id, members.state(old.id))).collect()
+        });
+        if earlier.is_empty() || earlier.iter().any(|(_, state)| *state != NodeState::Draining) {
+            return false;
+        }
+        let survey = self.survey_cluster().await;
+        earlier
+            .iter()
+            .any(|(old, _)| !self.streams_depending_on(*old, &survey).is_empty())
+    }
+
+    /// Drains a new member that [inherits a drain](Self::inherits_drain).
+    pub(super) async fn continue_drain(&self, node: u64) {
+        match self.set_node_state(node, NodeState::Draining).await {
+            Ok(()) => tracing::warn!(
+                node,
+                "a draining node rejoined without its data, and stays draining"
+            ),
+            Err(error) => tracing::warn!(node, "failed to continue a node's drain; drain it again: {error}"),
+        }
+    }
+
     /// Removes or drains each unreachable node whose name and address now belong to a connected one.
     pub(super) async fn replace_nodes(&self) -> Result<(), Error> {
         let replaced: Vec<(u64, u64)> = self.meta.with_members(|members| {
