@@ -161,5 +161,12 @@ export interface Group {
   topics: string[];
   lag: number | null;
   consumed: U64;
-  partitions: { topic: string; partition: number; offset: U64; end_offset: U64 | null; lag: number | null }[];
+  partitions: {
+    topic: string;
+    partition: number;
+    offset: U64;
+    committed: boolean;
+    end_offset: U64 | null;
+    lag: number | null;
+  }[];
 }

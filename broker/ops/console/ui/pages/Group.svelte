@@ -21,7 +21,7 @@
   const columns: Column<Group["partitions"][number]>[] = [
     { label: "Topic", cell: (row) => link("topic", row.topic) },
     { label: "Partition", numeric: true, cell: (row) => row.partition },
-    { label: "Committed offset", numeric: true, cell: (row) => row.offset },
+    { label: "Committed offset", numeric: true, cell: (row) => (row.committed ? row.offset : null) },
     { label: "End offset", numeric: true, cell: (row) => row.end_offset },
     { label: "Lag", numeric: true, cell: (row) => lag(row.lag) },
   ];
