@@ -216,7 +216,7 @@ impl Streams {
             };
         }
         self.check_capacity(account, config, 0)?;
-        let group = self.controller.group_for_new(config).await?;
+        let group = self.controller.group_for_new(account, config).await?;
         let _reservation = self.controller.pending.reserve(group);
         if let Some(reason) = self.meta_group.is_quorum_full() {
             if matches!(reason, mainstem_storage::StorageError::Full { .. }) {

@@ -305,7 +305,10 @@ impl Staging {
             target_group: None,
         };
         let staged = retry(|| async {
-            let group = streams.controller.group_for_new(&record.config).await?;
+            let group = streams
+                .controller
+                .group_for_new(&record.account, &record.config)
+                .await?;
             let staged = StagedStream {
                 owner: self.operation.id,
                 keeps_id: self.target.is_none(),

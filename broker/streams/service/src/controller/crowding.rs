@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Controller;
-use super::leadership::preferred_leader;
+use super::leadership::Leaders;
 use super::nodes::stream_label;
 use super::placement::{active_move_count, group_fits_stream, is_spread, replica_count};
 use super::reassign::ClusterSurvey;
@@ -62,6 +62,7 @@ impl<'a> Family<'a> {
 struct Spreader<'a> {
     catalog: &'a StreamCatalog,
     members: &'a Members,
+    preferred: &'a Leaders,
     /// Whether streams can move into and out of the group now.
     is_healthy: &'a dyn Fn(&GroupRecord) -> bool,
     may_move: &'a dyn Fn(StreamId) -> bool,
@@ -70,7 +71,7 @@ struct Spreader<'a> {
 impl<'a> Spreader<'a> {
     /// Returns the next stream to move, and its new group. Each move narrows a difference between two leaders, so they end.
     fn next_move(&self) -> Option<(&'a StreamRecord, u32)> {
-        let leader_of = |group: &Arc<GroupRecord>| Some((group.id, preferred_leader(self.members, group)?));
+        let leader_of = |group: &Arc<GroupRecord>| Some((group.id, *self.preferred.get(&group.id)?));
         let groups = self.members.groups().filter(|group| (self.is_healthy)(group));
         let leaders: BTreeMap<u32, u64> = groups.filter_map(leader_of).collect();
         let mut families: BTreeMap<Family<'a>, Vec<&'a StreamRecord>> = BTreeMap::new();
@@ -125,6 +126,7 @@ impl Controller {
         survey: &ClusterSurvey,
     ) -> Result<(usize, Option<String>), Error> {
         let is_up = |node: u64| survey.connected.contains(&node);
+        let preferred = self.preferred_leaders();
         let (moving, next) = self.meta.with_all(|catalog, members| {
             let moving = active_move_count(catalog, members, is_up);
             if moving > 0 {
@@ -136,6 +138,7 @@ impl Controller {
             let spreader = Spreader {
                 catalog,
                 members,
+                preferred: &preferred,
                 is_healthy: &|group| group.members.iter().all(is_well),
                 may_move: &|stream| !recent.contains_key(&stream),
             };
@@ -157,6 +160,7 @@ mod tests {
 
     use super::*;
     use crate::config::StreamConfig;
+    use crate::controller::leadership::even_leaders;
     use crate::meta::{Moves, NodeRecord};
 
     /// Spreads streams, each given by its group and topic, over groups 16 to 21 on three nodes. Group `down` is unusable. Returns
@@ -192,10 +196,12 @@ mod tests {
                 moves: Moves::default(),
             }));
         }
+        let preferred = even_leaders(&members);
         for moves in 0..streams.len() {
             let spreader = Spreader {
                 catalog: &catalog,
                 members: &members,
+                preferred: &preferred,
                 is_healthy: &|group| group.id != down,
                 may_move: &|_| true,
             };

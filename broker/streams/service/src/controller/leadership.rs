@@ -40,13 +40,63 @@ fn best_candidate(group: u32, mut candidates: Vec<(Candidate, u64)>) -> Option<(
     candidates.get(group as usize % candidates.len()).copied()
 }
 
-/// Returns the node that leads the group while all are well: its active members take turns by group number.
-pub(super) fn preferred_leader(members: &Members, group: &GroupRecord) -> Option<u64> {
-    let active = || group.members.iter().copied().filter(|id| members.is_active(*id));
-    active().nth(group.id as usize % active().count().max(1))
+/// A leader for each group, by group number.
+pub(super) type Leaders = BTreeMap<u32, u64>;
+
+/// Lets each group's active members take turns by group number. This is even only among groups with the same members.
+fn leaders_in_turn(members: &Members) -> Leaders {
+    let leader_of = |group: &Arc<GroupRecord>| {
+        let active = || group.members.iter().copied().filter(|id| members.is_active(*id));
+        let leader = active().nth(group.id as usize % active().count().max(1))?;
+        Some((group.id, leader))
+    };
+    members.groups().filter_map(leader_of).collect()
+}
+
+/// Starts from [`leaders_in_turn`], and passes a group to another member while that one leads at least two fewer groups of the same
+/// persistence mode and size. Each pass narrows a difference, so they end.
+pub(super) fn even_leaders(members: &Members) -> Leaders {
+    let mut leaders = leaders_in_turn(members);
+    let sizes = 2..members.active().count();
+    let groups = || members.groups().filter(|group| sizes.contains(&group.replicas));
+    let key = |group: &GroupRecord, node: u64| (group.durability as u8, group.replicas, node);
+    let mut counts: BTreeMap<(u8, usize, u64), usize> = BTreeMap::new();
+    for group in groups() {
+        if let Some(leader) = leaders.get(&group.id) {
+            *counts.entry(key(group, *leader)).or_default() += 1;
+        }
+    }
+    let mut is_settled = false;
+    while !is_settled {
+        is_settled = true;
+        for group in groups() {
+            let count = |node: u64| counts.get(&key(group, node)).copied().unwrap_or(0);
+            let active = group.members.iter().copied().filter(|id| members.is_active(*id));
+            if let Some(leader) = leaders.get_mut(&group.id)
+                && let Some(to) = active.min_by_key(|id| count(*id))
+                && count(to) + 2 <= count(*leader)
+            {
+                *counts.entry(key(group, *leader)).or_default() -= 1;
+                *counts.entry(key(group, to)).or_default() += 1;
+                *leader = to;
+                is_settled = false;
+            }
+        }
+    }
+    leaders
 }
 
 impl Controller {
+    /// Returns the node that leads each group while all are well. Do not call it while reading the metadata.
+    pub(super) fn preferred_leaders(&self) -> Leaders {
+        // A node of an older release knows only the turns, and would hand its groups back for ever.
+        if self.service().is_ok_and(|service| service.has_peer_below(6)) {
+            self.meta.with_members(leaders_in_turn)
+        } else {
+            self.meta.with_members(even_leaders)
+        }
+    }
+
     /// Returns how well a node is suited to lead. Every choice of a leader, or of a group for a stream, consults it.
     pub(super) fn eligibility(&self, node: u64) -> Eligibility {
         let service = self.service();
@@ -137,6 +187,7 @@ impl Controller {
         if !self.may_lead(self.node_id()) {
             return;
         }
+        let preferred = self.preferred_leaders();
         let replicas = self.replicas.all();
         let leading = replicas.iter().filter(|replica| replica.is_leader());
         for replica in leading.filter(|replica| !self.pinned_leaders.is_pinned(replica.number())) {
@@ -144,7 +195,7 @@ impl Controller {
             if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
                 continue;
             }
-            let Some(to) = self.balancing_target(&replica.group) else {
+            let Some(to) = self.balancing_target(&replica.group, &preferred) else {
                 continue;
             };
             if let Err(error) = self.transfer_leadership(&replica.group, to).await {
@@ -161,13 +212,14 @@ impl Controller {
     }
 
     /// Returns the group's preferred leader, if it is another node and can take over now.
-    fn balancing_target(&self, group: &Group) -> Option<u64> {
+    fn balancing_target(&self, group: &Group, leaders: &Leaders) -> Option<u64> {
         let voters = group.members().voters;
         let preferred = self.meta.with_members(|members| {
             let record = members.group(group.id().0)?;
             // While the membership changes, the preferred leader may change too.
             let is_joining = |id: &u64| members.is_active(*id) && !voters.contains(id);
-            preferred_leader(members, record).filter(|_| !record.members.iter().any(is_joining))
+            let preferred = leaders.get(&record.id).copied();
+            preferred.filter(|id| record.members.contains(id) && !record.members.iter().any(is_joining))
         })?;
         // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
         let can_take_over = preferred != self.node_id()

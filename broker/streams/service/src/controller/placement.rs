@@ -8,10 +8,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Controller;
+use super::leadership::Leaders;
 use super::plan::PlannedGroup;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::kind::TOPIC_KEY;
 use crate::meta::totals::is_dedicated;
 use crate::meta::{GroupRecord, Members, MetaCommand, StreamCatalog, StreamRecord};
 use crate::metadata::cluster::{LEADER_TIMEOUT, durability_of};
@@ -118,15 +120,15 @@ pub(crate) fn replica_count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
 }
 
-/// Picks the fitting group with the fewest members that are departing or not `is_up`, then with the fewest streams. A stream that
-/// wants a dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
-fn best_group(
+/// Returns the fitting groups with the fewest members that are departing or not `is_up`, those with the fewest streams first. A
+/// stream that wants a dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
+fn best_groups(
     members: &Members,
     catalog: &StreamCatalog,
     pending: &PendingPlacements,
     config: &StreamConfig,
     is_up: impl Fn(u64) -> bool,
-) -> Option<u32> {
+) -> Vec<u32> {
     let is_healthy = |id: &&u64| is_up(**id) && members.is_active(**id);
     let missing = |group: &GroupRecord| {
         let healthy = group.members.iter().filter(is_healthy).count();
@@ -148,9 +150,9 @@ fn best_group(
     let fitting = members
         .groups()
         .filter(|group| group_fits_stream(members, group, config));
-    fitting
+    let mut ranks: Vec<(usize, i64, u32)> = fitting
         .filter(|group| has_room(group) && is_spread(members, group, config))
-        .min_by_key(|group| {
+        .map(|group| {
             let is_arriving = |record: &&Arc<StreamRecord>| record.moves.target_group == Some(group.id);
             let arriving = catalog.moving().filter(is_arriving).count() as i64;
             (
@@ -159,7 +161,40 @@ fn best_group(
                 group.id,
             )
         })
-        .map(|group| group.id)
+        .collect();
+    ranks.sort_unstable();
+    let best = ranks.iter().take_while(|rank| rank.0 == ranks[0].0);
+    best.map(|rank| rank.2).collect()
+}
+
+/// A topic's partition other than the first. The leaders take such partitions in turn, starting from the first one's leader. The
+/// groups' stream counts would not do: the empty groups of a new node would get the whole topic.
+#[derive(Clone, Copy)]
+struct LaterPartition {
+    number: usize,
+    /// The group of partition 0.
+    first_group: u32,
+}
+
+impl LaterPartition {
+    fn of(catalog: &StreamCatalog, account: &str, config: &StreamConfig) -> Option<Self> {
+        config.metadata.get(TOPIC_KEY)?;
+        let (first, number) = config.name.split_once(':')?;
+        Some(Self {
+            number: number.parse().ok()?,
+            first_group: catalog.find(account, first)?.group,
+        })
+    }
+
+    /// Picks the first of `groups` whose leader has the turn.
+    fn pick(self, groups: &[u32], leaders: &Leaders) -> Option<u32> {
+        let nodes: BTreeSet<&u64> = groups.iter().filter_map(|group| leaders.get(group)).collect();
+        let first = leaders.get(&self.first_group)?;
+        let start = nodes.iter().filter(|node| **node < first).count();
+        let turn = start.wrapping_add(self.number).checked_rem(nodes.len())?;
+        let leader = nodes.into_iter().nth(turn);
+        groups.iter().copied().find(|group| leaders.get(group) == leader)
+    }
 }
 
 /// Returns the streams whose group does not fit them and that are not moving yet. If a stream that wants a dedicated group
@@ -206,32 +241,43 @@ pub(crate) struct MoveAttempts(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Controller {
     /// Picks an existing data group of the cluster for a new stream.
-    pub(super) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
+    fn group_for(&self, config: &StreamConfig, partition: Option<LaterPartition>) -> Result<u32, Error> {
         self.peers.as_ref().ok_or(Error::NotAvailable)?;
         self.check_placement_cluster(config)?;
         let is_up = |node: u64| self.may_lead(node);
-        self.meta
-            .with_all(|catalog, members| best_group(members, catalog, &self.pending, config, is_up))
+        let groups = self
+            .meta
+            .with_all(|catalog, members| best_groups(members, catalog, &self.pending, config, is_up));
+        partition
+            .and_then(|partition| partition.pick(&groups, &self.preferred_leaders()))
+            .or(groups.first().copied())
             .ok_or(Error::NoSuitablePeers)
     }
 
     /// Like [`group_for`](Self::group_for), but creates a group if none fits.
-    async fn group_for_or_create(&self, config: &StreamConfig) -> Result<u32, Error> {
-        match self.group_for(config) {
+    async fn group_for_or_create(
+        &self,
+        config: &StreamConfig,
+        partition: Option<LaterPartition>,
+    ) -> Result<u32, Error> {
+        match self.group_for(config, partition) {
             Err(Error::NoSuitablePeers) => self.add_group_for(config).await,
             group => group,
         }
     }
 
     /// Picks or creates the group for a new stream, in a cluster or on a standalone node.
-    pub(crate) async fn group_for_new(&self, config: &StreamConfig) -> Result<u32, Error> {
+    pub(crate) async fn group_for_new(&self, account: &str, config: &StreamConfig) -> Result<u32, Error> {
         if self.peers.is_none() {
             return Ok(self.service()?.standalone_group_for(config).await);
         }
         self.await_planned_groups(config).await;
+        let partition = self
+            .meta
+            .with(|catalog| LaterPartition::of(catalog, account, config));
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            match self.group_for_or_create(config).await {
+            match self.group_for_or_create(config, partition).await {
                 // Another request added a group concurrently, which may fit this stream too.
                 Err(Error::NotAvailable) if Instant::now() < deadline => {
                     tokio::time::sleep(TRANSFER_RETRY_DELAY).await
@@ -339,7 +385,7 @@ impl Controller {
                 record.id,
                 (Instant::now() + MOVE_RETRY_DELAY, record.moves.last_move_id + 1),
             );
-            let to = match self.group_for_or_create(&record.config).await {
+            let to = match self.group_for_or_create(&record.config, None).await {
                 // No suitable nodes remain. Leave this stream where it is, and continue with the others.
                 Err(Error::NoSuitablePeers) => {
                     tracing::debug!(
@@ -364,6 +410,7 @@ mod tests {
 
     use super::*;
     use crate::config::StreamPlacement;
+    use crate::controller::leadership::even_leaders;
     use crate::meta::totals::{DEDICATED, GROUP_KEY};
     use crate::meta::{Moves, NodeRecord};
 
@@ -418,6 +465,18 @@ mod tests {
         catalog
     }
 
+    fn best_group(
+        members: &Members,
+        catalog: &StreamCatalog,
+        pending: &PendingPlacements,
+        config: &StreamConfig,
+        is_up: impl Fn(u64) -> bool,
+    ) -> Option<u32> {
+        best_groups(members, catalog, pending, config, is_up)
+            .first()
+            .copied()
+    }
+
     fn misplaced_ids(catalog: &StreamCatalog, members: &Members) -> Vec<u64> {
         misplaced_streams(catalog, members)
             .iter()
@@ -457,6 +516,45 @@ mod tests {
             None
         );
         assert!(misplaced_ids(&catalog, &members).is_empty());
+    }
+
+    #[test]
+    fn partitions_are_spread_over_the_leaders_although_new_groups_are_empty() {
+        let mut members = cluster();
+        members.put_node(NodeRecord {
+            id: 4,
+            ..NodeRecord::default()
+        });
+        for (id, nodes) in [(21, [1, 2, 3]), (22, [2, 3, 4]), (23, [1, 3, 4])] {
+            members.put_group(GroupRecord::new(id, Durability::Synced, nodes.into()));
+        }
+        let leaders = even_leaders(&members);
+        let mut partition = config(3, &[], &[(TOPIC_KEY, "mark")]);
+        // Partition 0 is the stream S1.
+        let mut streams = vec![(22, &partition)];
+        streams.extend(
+            [19, 20, 21]
+                .repeat(20)
+                .into_iter()
+                .map(|group| (group, &partition)),
+        );
+        let catalog = catalog_of(&streams);
+        let mut counts = BTreeMap::from([(leaders[&22], 1)]);
+        for number in 1..12 {
+            partition.name = format!("S1:{number}").into();
+            let groups = best_groups(
+                &members,
+                &catalog,
+                &PendingPlacements::default(),
+                &partition,
+                |_| true,
+            );
+            let later = LaterPartition::of(&catalog, "A", &partition).unwrap();
+            *counts
+                .entry(leaders[&later.pick(&groups, &leaders).unwrap()])
+                .or_default() += 1;
+        }
+        assert_eq!(counts, [(1, 3), (2, 3), (3, 3), (4, 3)].into());
     }
 
     #[test]

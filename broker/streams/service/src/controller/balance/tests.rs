@@ -2,6 +2,7 @@ use mainstem_storage::Durability;
 use proptest::prelude::*;
 
 use super::*;
+use crate::controller::leadership::even_leaders;
 use crate::controller::plan;
 use crate::meta::NodeRecord;
 
@@ -280,6 +281,42 @@ fn rebalancing_assigns_replicas_to_a_new_node() {
             .count()
     };
     assert!(shared(4) + 1 >= shared(1) && shared(4) > 0, "{loads:?}");
+}
+
+#[test]
+fn every_node_leads_a_share_after_one_is_added() {
+    // Node IDs are random, so the new one can sort anywhere. Group numbers depend on the cluster's history.
+    for (new, skipped) in [5, 15, 25, 35]
+        .into_iter()
+        .flat_map(|id| [(id, 0), (id, 1), (id, 2)])
+    {
+        let mut cluster = Cluster::new(0);
+        let unrelated = GroupRecord::new(
+            cluster.members.next_group() + skipped,
+            Durability::Synced,
+            [10].into(),
+        );
+        cluster.members.put_group(unrelated);
+        for id in [10, 20, 30] {
+            cluster.add(id);
+        }
+        cluster.create_missing_groups();
+        cluster.add(new);
+        cluster.create_missing_groups();
+        for balances in [false, true] {
+            cluster.run(balances);
+            let leaders = even_leaders(&cluster.members);
+            let counts = [10, 20, 30, new].map(|id| {
+                let led = cluster.members.groups().filter(|group| leaders[&group.id] == id);
+                led.filter(|group| group.replicas == 3 && group.durability == Durability::Synced)
+                    .count()
+            });
+            assert!(
+                counts.iter().all(|count| (1..=3).contains(count)),
+                "{counts:?} with node {new}, {skipped} skipped, rebalanced: {balances}"
+            );
+        }
+    }
 }
 
 #[test]
