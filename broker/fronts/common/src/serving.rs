@@ -25,6 +25,9 @@ pub trait FrontLifecycle: Send + Sync + 'static {
     /// Disconnects all clients, and waits up to `timeout` for them to close.
     fn disconnect_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
 
+    /// Notes that the node is going out of service, but keeps running.
+    fn suspend(&self) {}
+
     /// Undoes what [`disconnect_clients`](Self::disconnect_clients) did to keep new clients from staying.
     fn resume(&self) {}
 }
@@ -156,7 +159,9 @@ impl<F: FrontLifecycle> Serving<F> {
 
     /// Closes new connections from now on, or serves them again. The ports stay bound, so that no other program takes them.
     pub fn set_refusing(&self, is_refusing: bool) {
-        if !is_refusing {
+        if is_refusing {
+            self.front.suspend();
+        } else {
             self.front.resume();
         }
         self.is_refusing.store(is_refusing, Ordering::Relaxed);

@@ -46,6 +46,8 @@ pub(crate) enum CloseReason {
     Kicked,
     #[error("server is shutting down")]
     Stopping,
+    #[error("server is out of service")]
+    OutOfService,
 }
 
 impl CloseReason {
@@ -59,6 +61,7 @@ impl CloseReason {
             Self::Idle
             | Self::Kicked
             | Self::Stopping
+            | Self::OutOfService
             | Self::NoStreams
             | Self::UserRevoked
             | Self::Refused => Some(Level::INFO),

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
@@ -41,6 +41,8 @@ pub struct Front {
     listening: [ArcSwap<ListenAddrs>; 2],
     /// Set to true on shutdown. Receivers are also notified on each configuration reload.
     pub(crate) stopping: watch::Sender<bool>,
+    /// Whether `stopping` stands for maintenance or removal, and not for a shutdown.
+    pub(crate) is_out_of_service: AtomicBool,
 }
 
 /// Counters since startup, and the number of open connections.
@@ -68,6 +70,7 @@ impl Front {
             tasks: Mutex::default(),
             listening: Default::default(),
             stopping: watch::Sender::default(),
+            is_out_of_service: AtomicBool::new(false),
         }
     }
 

@@ -44,7 +44,12 @@ impl FrontLifecycle for Front {
         }
     }
 
+    fn suspend(&self) {
+        self.is_out_of_service.store(true, Ordering::Relaxed);
+    }
+
     fn resume(&self) {
+        self.is_out_of_service.store(false, Ordering::Relaxed);
         self.stopping.send_replace(false);
     }
 }

@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::args::{Cluster, ClusterVerb};
+use super::nodes::is_not_a_member;
 use super::status::{
     Group, METADATA_GROUP, Node, Replica, Status, Unavailable, UnavailableStream, add_states, merge_status,
     shared_names,
@@ -24,11 +25,11 @@ impl Server {
             ClusterVerb::Add { node } => self.node_command("ADD", json!({ "node": node })).await,
             ClusterVerb::Drain { node, no_wait } => {
                 self.node_command("DRAIN", json!({ "node": node })).await?;
-                if no_wait {
-                    Ok(())
-                } else {
-                    self.await_node(&node, &["drained"]).await
+                if !no_wait {
+                    self.await_node(&node, &["drained"]).await?;
+                    eprintln!("{node} is drained");
                 }
+                Ok(())
             }
             ClusterVerb::Remove {
                 node,
@@ -38,11 +39,13 @@ impl Server {
             } => {
                 let request = json!({ "node": node, "force": force, "accept_loss": accept_loss });
                 self.node_command("REMOVE", request).await?;
-                if no_wait || force {
-                    Ok(())
-                } else {
-                    self.await_node(&node, &[]).await
+                if !no_wait {
+                    if !force {
+                        self.await_node(&node, &[]).await?;
+                    }
+                    eprintln!("{node} was removed from the cluster");
                 }
+                Ok(())
             }
             ClusterVerb::Maintenance { node, end, no_wait } => {
                 if end {
@@ -59,9 +62,15 @@ impl Server {
                 let groups = self.request_all_nodes("$SYS.REQ.SERVER.PING.RAFTZ").await?;
                 let mut status = merge_status(&servers, &groups);
                 // Node states come from the metadata group, so this request fails without a quorum.
-                if let Ok(list) = self.node_request("LIST", &json!({})).await {
-                    add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
-                    status.replication = list["replication"].clone();
+                match self.node_request("LIST", &json!({})).await {
+                    Ok(list) => {
+                        add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
+                        status.replication = list["replication"].clone();
+                    }
+                    Err(error) if is_not_a_member(&error) => {
+                        status.removed_node = Some(self.client.server_info().server_name);
+                    }
+                    Err(_) => {}
                 }
                 if self.as_json {
                     print::json(&serde_json::to_value(&status)?)
@@ -116,6 +125,13 @@ fn print_status(status: &Status) -> Result<()> {
         status.leader.clone().unwrap_or_else(none)
     )?;
     writeln!(out)?;
+    if let Some(name) = &status.removed_node {
+        writeln!(
+            out,
+            "This node, {name}, was removed from the cluster. Its view below is stale, and nodes shown as OFFLINE \
+             may be healthy: ask one of them with --server.\n"
+        )?;
+    }
     let has_zones = status.nodes.iter().any(|node| node.zone.is_some());
     let node = |node: &Node| {
         let mut row = vec![

@@ -37,7 +37,7 @@ impl Server {
 
     pub(super) async fn end_maintenance(&self, node: &str) -> Result<()> {
         self.maintenance_request(node, Some(false)).await?;
-        eprintln!("{node} is not in maintenance");
+        eprintln!("ended the maintenance of {node}");
         Ok(())
     }
 
@@ -47,13 +47,17 @@ impl Server {
         let mut progress_at = Instant::now();
         while let Some(leading @ 1..) = status["leading"].as_u64() {
             if leading < fewest {
-                eprintln!("{node} leads {leading} replicated groups");
+                eprintln!(
+                    "{node} leads {}",
+                    print::count(leading, "replicated group", "replicated groups")
+                );
                 fewest = leading;
                 progress_at = Instant::now();
             } else if progress_at.elapsed() >= STUCK_TIMEOUT {
                 bail!(
-                    "{node} still leads {leading} groups, whose other replicas are offline, behind, full or in \
-                     maintenance; it stays in maintenance, and hands them over when it can"
+                    "{node} still leads {}, whose other replicas are offline, behind, full or in \
+                     maintenance; it stays in maintenance, and hands over when it can",
+                    print::count(leading, "group", "groups")
                 );
             }
             tokio::time::sleep(POLL_INTERVAL).await;

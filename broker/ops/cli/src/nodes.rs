@@ -33,6 +33,12 @@ struct Refusal {
     description: String,
 }
 
+/// Whether the error says that a node is not a member of the cluster. For `LIST`, that is the connected node.
+pub(super) fn is_not_a_member(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref::<Refusal>();
+    refusal.is_some_and(|refusal| refusal.code == NOT_A_MEMBER)
+}
+
 /// Prints rate-limited progress messages while waiting for a node operation.
 struct ProgressReporter {
     last: String,
@@ -102,6 +108,9 @@ impl Estimate {
     fn describe(&mut self, member: &Value, now: Instant) -> String {
         let bytes = member["bytes_left"].as_u64();
         let replicas = member["replicas"].as_u64();
+        if replicas == Some(0) {
+            return String::new();
+        }
         let for_bytes = bytes.and_then(|left| self.bytes.time_left(left, SIGNIFICANT_BYTES, now));
         let for_replicas = replicas.and_then(|left| self.replicas.time_left(left, 1, now));
         let is_rate_unknown = for_bytes.is_none() && bytes.is_some_and(|left| left >= SIGNIFICANT_BYTES);
@@ -152,7 +161,8 @@ fn describe_obstacle(node: &str, member: &Value) -> Option<String> {
     } else {
         let count = member["leaderless_groups"].as_u64()?;
         Some(format!(
-            "{count} groups have no leader: start the offline nodes, or remove them with --force"
+            "{} no leader: start the offline nodes, or remove them with --force",
+            print::count(count, "group has", "groups have")
         ))
     }
 }
@@ -231,9 +241,7 @@ impl Server {
 
     /// Whether the error says that the connected node, which has this name, was removed from the cluster.
     fn is_removed_node(&self, name: &str, error: &anyhow::Error) -> bool {
-        let refusal = error.downcast_ref::<Refusal>();
-        refusal.is_some_and(|refusal| refusal.code == NOT_A_MEMBER)
-            && self.client.server_info().server_name == name
+        is_not_a_member(error) && self.client.server_info().server_name == name
     }
 
     /// Starts moves of groups, and then of crowded streams, one at a time until the cluster is balanced.
@@ -251,7 +259,10 @@ impl Server {
             } else if response["moving"] == 0 {
                 // The count of groups stays the last line, for scripts that read it.
                 if moved_streams > 0 {
-                    eprintln!("{moved_streams} streams were moved");
+                    eprintln!(
+                        "{} moved",
+                        print::count(moved_streams, "stream was", "streams were")
+                    );
                 }
                 eprintln!("{moved} groups were moved");
                 return Ok(());
@@ -313,5 +324,6 @@ mod tests {
         assert_eq!(after(20, left(5, 0)), " (0 B to copy, about 21s to go)");
         // Nodes of an earlier release report no bytes.
         assert_eq!(after(30, json!({"replicas": 4})), " (about 21s to go)");
+        assert_eq!(after(40, left(0, 0)), "");
     }
 }

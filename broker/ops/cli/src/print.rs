@@ -17,6 +17,11 @@ pub fn list(value: &Value) -> String {
     items.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
+/// Formats a count with the words that agree with it: `1 stream was`, `2 streams were`.
+pub fn count(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
 /// Formats a byte count in the largest fitting binary unit, such as `1.5 KiB`.
 pub fn bytes(value: &Value) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];

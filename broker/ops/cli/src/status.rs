@@ -14,6 +14,9 @@ pub(super) const METADATA_GROUP: &str = "_meta_";
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct Status {
     pub(super) cluster: String,
+    /// The node that answered, if it was removed from the cluster. The other fields are then out of date.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed_node: Option<String>,
     /// The metadata leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<String>,
@@ -112,6 +115,7 @@ pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
     let leader = names.as_ref().and_then(|names| names.leader.clone());
     Status {
         cluster: cluster.unwrap_or_default(),
+        removed_node: None,
         leader,
         nodes,
         groups: names.into_iter().chain(groups.into_values()).collect(),

@@ -1,5 +1,7 @@
 //! The SASL exchange, and the connection's principal across reloads.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use front_common::login::Endpoint;
 use mainstem_core::auth::scram::Mechanism as Scram;
@@ -102,7 +104,11 @@ impl Login {
     fn recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
         self.reloads.mark_unchanged();
         if *self.stopping.borrow_and_update() {
-            return Err(CloseReason::Stopping);
+            return Err(if client.front.is_out_of_service.load(Ordering::Relaxed) {
+                CloseReason::OutOfService
+            } else {
+                CloseReason::Stopping
+            });
         }
         if let Some(connected) = &mut self.connected {
             client
