@@ -11,3 +11,4 @@ mod republish;
 mod sources;
 mod support;
 mod timed;
+mod wrong_clock_forwarding;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
+use mainstem_streams::machine::is_forwarded;
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -142,7 +143,8 @@ impl Pump {
                 Ok(Ok(submitted)) => matches!(timeout(wait, submitted.wait_until_stored()).await, Ok(Ok(()))),
                 _ => false,
             };
-            let is_new = |seq: SourceSeq| seq.seq > progress.offered && !saved.covers(seq);
+            let now_ns = self.streams.wall_ns();
+            let is_new = |seq: SourceSeq| seq.seq > progress.offered && !is_forwarded(saved, seq, now_ns);
             let mut messages = batch.messages;
             messages.retain(|message| is_new(message.seq));
             forwarder.publish_live(&messages).await;

@@ -10,7 +10,6 @@ use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
-use mainstem_streams::machine::MAX_LEAD_NS;
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
@@ -73,8 +72,6 @@ struct CopyAttempt {
     start_seq: u64,
     /// The last message that was submitted.
     previous: SourceSeq,
-    /// The earliest time that a copy's link may carry. See [`time_to_pass`].
-    min_stored_ns: u64,
 }
 
 impl Feed {
@@ -223,16 +220,7 @@ impl Feed {
             .then(|| rules::source_id(&self.source));
         let previous = service.position(&self.destination, source).await?;
         streams.catch_up(origin.account(), origin.name()).await?;
-        let last_seq = streams.bounds(origin.account(), origin.name())?.last_seq;
-        // A mirror that is created again gets the same messages at the same sequences.
-        let min_stored_ns = time_to_pass(previous, last_seq, streams.wall_ns())
-            .filter(|_| source.is_some() && self.origin_config.mirror.is_none());
         let mut start_seq = self.start_seq(streams, previous).await?;
-        if min_stored_ns.is_some() {
-            let first_seq = streams.seq_since_correction(origin.account(), origin.name())?;
-            let earliest = streams.bounds(origin.account(), origin.name())?.start_seq;
-            start_seq = start_seq.min(first_seq.max(earliest));
-        }
         let mut consumer = None;
         let mut filters = Filters::new(rules::filters(&self.source));
         self.check_current(streams)?;
@@ -287,7 +275,6 @@ impl Feed {
             consumer,
             start_seq,
             previous,
-            min_stored_ns: min_stored_ns.unwrap_or(0),
         })
     }
 
@@ -392,10 +379,7 @@ impl Feed {
                 ..rules::conditions(&self.config, &message.headers)
             };
             let record = Record::Native(native);
-            session.previous = SourceSeq {
-                seq,
-                stored_ns: stored_ns.max(session.min_stored_ns),
-            };
+            session.previous = SourceSeq { seq, stored_ns };
             if is_mirror {
                 batch.push(&Import {
                     is_mirror,
@@ -459,29 +443,5 @@ impl Feed {
             }
             None => Ok(()),
         }
-    }
-}
-
-/// The time that copies must carry to pass a mark that a clock left in the future, if the origin ends before the mark and so was
-/// recreated or repaired. Lowering the mark instead would let retries be stored twice.
-fn time_to_pass(mark: SourceSeq, origin_last_seq: u64, now_ns: u64) -> Option<u64> {
-    (origin_last_seq < mark.seq && mark.stored_ns.saturating_sub(now_ns) > MAX_LEAD_NS)
-        .then_some(mark.stored_ns.saturating_add(1))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{SourceSeq, time_to_pass};
-
-    #[test]
-    fn only_a_shorter_origin_passes_a_mark_from_the_future() {
-        let mark = SourceSeq {
-            seq: 100,
-            stored_ns: 1 << 50,
-        };
-        assert_eq!(time_to_pass(mark, 100, 0), None);
-        assert_eq!(time_to_pass(mark, 3, mark.stored_ns), None);
-        let stored_ns = time_to_pass(mark, 3, 0).unwrap();
-        assert!(!mark.covers(SourceSeq { seq: 1, stored_ns }));
     }
 }

@@ -193,7 +193,11 @@ impl PartitionForwarder {
         }
         self.position.send_replace(Some(Position {
             offset: chunk.last_seq,
-            stored_ns: stored_ns.max(chunk.stored_ns),
+            // A time from the future must not outlive the correction of the partition's timestamps.
+            stored_ns: match chunk.stored_ns {
+                0 => stored_ns.min(ends.last_ns),
+                latest_ns => latest_ns,
+            },
         }));
         Ok(())
     }

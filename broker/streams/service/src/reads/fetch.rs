@@ -8,7 +8,7 @@ use super::messages::LOOKUP_ATTEMPTS;
 use super::watermarks::HighWatermark;
 use crate::command::SourceSeq;
 use crate::error::Error;
-use crate::machine::{RecordSpan, View};
+use crate::machine::{RecordSpan, View, is_ahead};
 use crate::replica_manager::replica::ReadEntry;
 use crate::unpack::{EntryRecord, find_record};
 use crate::{Streams, from_storage};
@@ -55,6 +55,8 @@ pub struct StreamBounds {
     /// The last sequence before the first message of any open transaction.
     pub stable_seq: u64,
     pub last_seq: u64,
+    /// The timestamp of the last message, which may have been removed.
+    pub last_ns: u64,
     pub msgs: u64,
     pub bytes: u64,
 }
@@ -133,6 +135,7 @@ impl Streams {
                 start_seq: stream.start_seq(),
                 stable_seq: stream.stable_seq(),
                 last_seq: stream.last_seq,
+                last_ns: stream.last_ns,
                 msgs: stream.msgs,
                 bytes: stream.bytes,
             })
@@ -162,24 +165,30 @@ impl Streams {
         stream: &str,
         position: SourceSeq,
     ) -> Result<u64, Error> {
+        if is_ahead(position.stored_ns, self.wall_ns()) {
+            self.check_rewound(account, stream).await?;
+        }
         let (record, replica) = self.locate_complete(account, stream)?;
+        let now_ns = self.wall_ns();
         replica
             .lookup(|view| {
-                view.first_seq_newer_than(record.id, position)
+                view.first_seq_to_forward(record.id, position, now_ns)
                     .map_err(from_storage)
             })
             .await
     }
 
-    /// See [`View::first_seq_since_correction`].
-    ///
-    /// # Errors
-    /// As [`fetch`](Streams::fetch).
-    pub fn seq_since_correction(&self, account: &str, stream: &str) -> Result<u64, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
-        let now_ns = self.wall_ns();
-        let first_seq = |view: &mut View| view.first_seq_since_correction(record.id, now_ns);
-        Ok(replica.machine.with(first_seq))
+    /// Fails while the stream's group is about to set its time back. Until then, new messages get a time from the future, and
+    /// could pass for ones that have been forwarded.
+    pub(crate) async fn check_rewound(&self, account: &str, stream: &str) -> Result<(), Error> {
+        let group_ns = {
+            let (_, replica) = self.locate_complete(account, stream)?;
+            replica.machine.with(|view| view.last_timestamp_ns())
+        };
+        if is_ahead(group_ns, self.wall_ns()) && self.require_format_6().await?.is_some() {
+            return Err(Error::NotAvailable);
+        }
+        Ok(())
     }
 
     /// Starts watching a stream for new messages. Check for existing messages only after this call, or one may be missed.

@@ -28,6 +28,8 @@ pub(crate) struct Context {
     pub(super) has_counters: bool,
     /// Index of the last log entry in which a counter total was refused as outdated. Its later increments are refused too.
     pub(super) stale_entry: Option<u64>,
+    /// The leader's clock when it proposed the current entry. Unlike the group's time, it is right before a rewind too.
+    pub(super) proposed_ns: u64,
     log: Arc<dyn LogStore>,
     /// The log entry that was read last, cached with its index.
     entry: Option<(u64, Bytes)>,
@@ -71,6 +73,7 @@ impl Context {
             changed_bytes: 0,
             has_counters: false,
             stale_entry: None,
+            proposed_ns: 0,
             log,
             entry: None,
         })

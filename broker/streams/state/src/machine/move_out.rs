@@ -207,7 +207,7 @@ impl OutgoingMove {
                 {
                     bytes += id.len() + ID_OVERHEAD_BYTES;
                     let timestamp_ns = view.stream(self.stream).map_or(seen.timestamp_ns, |stream| {
-                        stream.runs.timestamp_ns(seen.seq, seen.timestamp_ns)
+                        stream.runs.removable_timestamp_ns(seen.seq, seen.timestamp_ns)
                     });
                     found.push((bucket, (Box::from(id), seen.seq, timestamp_ns)));
                 }

@@ -36,9 +36,11 @@ impl MsgIds {
             let key = msg_id::key(rows.group(), stream, *bucket, id);
             if let Some(value) = rows.get(&key)? {
                 let seen = MsgIdRow::decode(&value).map_err(|error| rows.damaged("message ID", error))?;
-                let stored_ns = runs.timestamp_ns(seen.seq, seen.timestamp_ns);
-                let is_young = now_ns.saturating_sub(stored_ns) < window_ns;
-                return Ok(is_young.then_some(seen.seq));
+                let stored_ns = runs.removable_timestamp_ns(seen.seq, seen.timestamp_ns);
+                // A move sorts a bucket from the future behind newer ones, which may have the ID too.
+                if now_ns.saturating_sub(stored_ns) < window_ns {
+                    return Ok(Some(seen.seq));
+                }
             }
         }
         Ok(None)

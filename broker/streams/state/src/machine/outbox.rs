@@ -196,13 +196,41 @@ impl StreamState {
 impl View {
     /// The next rows after `seq`, up to the first open transaction.
     pub fn outbox(&self, id: StreamId, seq: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        read_rows(&self.cx.rows, id, seq + 1..=self.stable_seq(id), MAX_READ_BYTES)
+        self.corrected_outbox(id, seq + 1..=self.stable_seq(id), MAX_READ_BYTES)
+    }
+
+    /// Like [`read_rows`], with the timestamps that a rewind has set back. One that was set forward stays, because a destination
+    /// would take a resent copy with a later time for a new message.
+    fn corrected_outbox(
+        &self,
+        id: StreamId,
+        seqs: RangeInclusive<u64>,
+        max_bytes: u64,
+    ) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        let mut found = read_rows(&self.cx.rows, id, seqs, max_bytes)?;
+        let Some(stream) = self
+            .stream(id)
+            .filter(|stream| !stream.runs.corrections.is_empty())
+        else {
+            return Ok(found);
+        };
+        for (seq, value) in &mut found {
+            let Ok(row) = OutboxRow::decode(value) else {
+                continue;
+            };
+            let timestamp_ns = stream.runs.removable_timestamp_ns(*seq, row.timestamp_ns);
+            if timestamp_ns < row.timestamp_ns {
+                let corrected = OutboxRow { timestamp_ns, ..row }.encode();
+                *value = corrected.into();
+            }
+        }
+        Ok(found)
     }
 }
 
 impl OutgoingMove {
     pub(super) fn outbox(&self, view: &View) -> Result<Vec<Command>, StorageError> {
-        let rows = read_rows(&view.cx.rows, self.stream, 1..=MAX_SEQ, u64::MAX)?;
+        let rows = view.corrected_outbox(self.stream, 1..=MAX_SEQ, u64::MAX)?;
         Ok(rows
             .into_iter()
             .map(|(seq, row)| {

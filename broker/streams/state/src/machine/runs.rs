@@ -79,6 +79,38 @@ impl Runs {
             .map_or(stored_ns, |correction| correction.timestamp_ns)
     }
 
+    /// Like [`timestamp_ns`](Self::timestamp_ns), for a message that may have been removed before a correction. It is then
+    /// outside the corrected range, but no newer than the messages behind it.
+    pub(super) fn removable_timestamp_ns(&self, seq: u64, stored_ns: u64) -> u64 {
+        self.corrections
+            .iter()
+            .filter(|correction| seq <= correction.last_seq)
+            .fold(stored_ns, |timestamp_ns, correction| {
+                if seq < correction.first_seq {
+                    timestamp_ns.min(correction.timestamp_ns)
+                } else {
+                    correction.timestamp_ns
+                }
+            })
+    }
+
+    /// The earliest timestamp that a message had before the stream's last correction; `None` if no run contains it.
+    pub(super) fn uncorrected_ns(
+        &mut self,
+        rows: &Rows,
+        stream: StreamId,
+        seq: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        let run = self.stored_run_from(rows, stream, seq)?;
+        Ok(run.filter(|run| run.first_seq <= seq).map(|run| {
+            let earlier = self.corrections.iter().rev().skip(1);
+            earlier
+                .filter(|correction| (correction.first_seq..=correction.last_seq).contains(&seq))
+                .map(|correction| correction.timestamp_ns)
+                .fold(run.timestamp_ns, u64::min)
+        }))
+    }
+
     #[inline]
     pub(super) fn corrected(&self, position: Position) -> Position {
         Position {

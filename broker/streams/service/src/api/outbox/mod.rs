@@ -50,7 +50,7 @@ impl Streams {
     /// Waits for messages after `seq` in this node's replica of the outbox. Also returns the sequence to continue after.
     ///
     /// # Errors
-    /// The stream was deleted or has left this replica.
+    /// The stream was deleted or has left this replica, or its group's time is about to be set back.
     #[crate::boxed]
     pub async fn read_outbox(
         &self,
@@ -61,6 +61,7 @@ impl Streams {
         let mut seen = None;
         let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
+            self.check_rewound(stream.account(), stream.name()).await?;
             let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
             let query = |view: &mut View| {
                 Ok((

@@ -2,9 +2,10 @@
 
 use super::moving::{apply_until_done, move_to_new_machine};
 use super::*;
-use crate::command::{Cycle, ForwardingLink, Share, SourceSeq};
+use crate::command::{Cycle, ForwardingLink, Share, SourceSeq, TimeChange};
 use crate::config::{Discard, Republish, SubjectTransform};
 use crate::error::{Error, StoreRefusal};
+use crate::keys::outbox::OutboxRow;
 
 const STREAM: StreamId = StreamId(0);
 
@@ -202,4 +203,129 @@ fn reused_source_sequence_with_a_later_timestamp_is_not_a_duplicate() {
     assert_eq!(forward(harness, 0, 3, b""), Outcome::Duplicate { seq: 1 });
     assert_eq!(forward_at(harness, 2, [0, 4], b""), Outcome::Stored { seq: 2 });
     assert_eq!(forward_at(harness, 2, [0, 4], b""), Outcome::Duplicate { seq: 2 });
+}
+
+const NOW: u64 = 1 << 50;
+const FUTURE: u64 = NOW + (1 << 40);
+
+fn rewind(harness: &mut Harness) {
+    harness.now_ns = NOW;
+    let mut entry = EntryBuilder::new(NOW);
+    entry.push_with(|out| Command::SetTime(TimeChange::Rewind { to_ns: NOW }).encode(out));
+    harness.apply(entry);
+}
+
+fn publish_at(harness: &mut Harness, at_ns: u64, msg_id: &[u8]) -> Outcome {
+    harness.now_ns = at_ns;
+    let conditions = Conditions {
+        msg_id,
+        ..Conditions::default()
+    };
+    harness.apply(entry(harness, conditions, b"")).remove(0)
+}
+
+fn first_to_forward(harness: &mut Harness, seq: u64, stored_ns: u64) -> u64 {
+    let position = SourceSeq { seq, stored_ns };
+    let first = |view: &mut View| view.first_seq_to_forward(STREAM, position, NOW);
+    harness.machine.with(first).unwrap()
+}
+
+#[test]
+fn mark_from_the_future_covers_no_message_of_the_present() {
+    let harness = &mut harness();
+    harness.now_ns = FUTURE;
+    forward_at(harness, FUTURE, [0, 9], b"");
+    harness.now_ns = NOW;
+    let duplicate = Outcome::Duplicate { seq: 1 };
+    assert_eq!(
+        forward_at(harness, NOW, [0, 1], b""),
+        duplicate,
+        "before format 6"
+    );
+    harness.is_stepped = true;
+    assert_eq!(forward_at(harness, FUTURE, [0, 9], b""), duplicate);
+    assert_eq!(
+        forward_at(harness, NOW, [1, 2], b""),
+        Outcome::Refused(Error::WrongLastSequence { last: 9 })
+    );
+    assert_eq!(forward_at(harness, NOW, [0, 1], b""), Outcome::Stored { seq: 2 });
+    assert_eq!(
+        forward_at(harness, NOW, [0, 1], b""),
+        Outcome::Duplicate { seq: 2 }
+    );
+}
+
+#[test]
+fn refused_message_is_still_new_when_the_time_of_the_mark_has_come() {
+    let harness = &mut harness();
+    harness.is_stepped = true;
+    harness.now_ns = NOW;
+    forward_at(harness, FUTURE, [0, 8], b"");
+    forward_at(harness, FUTURE, [8, 9], b"");
+    let full = Outcome::Refused(Error::StoreFailed(StoreRefusal::MaxMsgs));
+    assert_eq!(forward_at(harness, NOW, [0, 1], b""), full);
+    harness.now_ns = FUTURE;
+    assert_eq!(forward_at(harness, NOW, [0, 1], b""), full);
+}
+
+#[test]
+fn position_from_the_future_holds_only_in_the_stream_that_had_its_message() {
+    let mut harness = harness();
+    publish_at(&mut harness, FUTURE, b"");
+    publish_at(&mut harness, FUTURE + 1, b"");
+    rewind(&mut harness);
+    assert_eq!(first_to_forward(&mut harness, 1, FUTURE), 2);
+    assert_eq!(first_to_forward(&mut harness, 3, FUTURE + 2), 1, "repaired");
+    assert_eq!(
+        first_to_forward(&mut harness, 2, FUTURE - 1),
+        1,
+        "recreated while ahead"
+    );
+    let moved = &mut move_to_new_machine(harness, STREAM, 1);
+    assert_eq!(first_to_forward(moved, 2, FUTURE + 1), 3);
+}
+
+#[test]
+fn recreated_stream_that_grew_past_a_position_from_the_future_is_forwarded_whole() {
+    let harness = &mut harness();
+    publish_at(harness, NOW - 2, b"");
+    publish_at(harness, NOW - 1, b"");
+    assert_eq!(first_to_forward(harness, 1, FUTURE), 1);
+}
+
+#[test]
+fn id_and_outbox_row_of_a_removed_message_age_from_the_rewind() {
+    let mut harness = Harness::new();
+    let config = StreamConfig {
+        max_msgs: 1,
+        republish: Some(Republish {
+            transform: SubjectTransform::new("a", "b"),
+            headers_only: false,
+        }),
+        ..config(0, STREAM)
+    };
+    harness.command(&Command::CreateStream {
+        stream: STREAM,
+        account: "A".into(),
+        config,
+    });
+    publish_at(&mut harness, FUTURE, b"id");
+    publish_at(&mut harness, FUTURE, b"");
+    rewind(&mut harness);
+    assert_eq!(
+        publish_at(&mut harness, NOW + 10, b"id"),
+        Outcome::Duplicate { seq: 1 }
+    );
+    let check_outbox = |harness: &Harness| {
+        let rows = harness.machine.with(|view| view.outbox(STREAM, 0)).unwrap();
+        assert_eq!(OutboxRow::decode(&rows[0].1).unwrap().timestamp_ns, NOW - 1);
+    };
+    check_outbox(&harness);
+    assert_eq!(
+        publish_at(&mut harness, NOW + 50, b"id"),
+        Outcome::Stored { seq: 3 }
+    );
+    let moved = &mut move_to_new_machine(harness, STREAM, 1);
+    check_outbox(moved);
+    assert_eq!(publish_at(moved, NOW + 60, b"id"), Outcome::Duplicate { seq: 3 });
 }
