@@ -60,6 +60,9 @@ enum RefillPlan {
     Scan,
     /// There are too many subjects to choose. Scans a few messages at a time, for as long as they contain a match.
     Probe,
+    /// A selection showed that matches are dense. If it is evicted, scanning messages across a gap is cheaper than finding it
+    /// again.
+    Dense,
 }
 
 /// Precomputed matches, by stream and filter set.
@@ -355,6 +358,10 @@ impl MatchBuffer {
             self.seqs
                 .extend(selected.iter_from(from).take(MATCHES_PER_REFILL));
             self.through = self.seqs.back().copied().unwrap_or(stream.last_seq);
+            let scanning = (MATCHES_PER_REFILL as u64).saturating_mul(stream.msgs) / selected.len().max(1);
+            let is_dense = scanning <= MAX_SCAN_SEQS.min(stream.num_subjects.saturating_mul(SUBJECT_COST));
+            self.plan = RefillPlan::Dense;
+            self.refills_left = if is_dense { REFILLS_PER_PLAN } else { 0 };
             return Ok(());
         }
         if stream.last_seq - from < LINEAR_SCAN_DISTANCE {
@@ -373,6 +380,13 @@ impl MatchBuffer {
             RefillPlan::Merge => self.merge(cx, stream, filters, from),
             RefillPlan::Scan => self.scan(cx, stream, filters, from),
             RefillPlan::Probe => self.probe(cx, stream, filters, from),
+            RefillPlan::Dense => {
+                self.scan(cx, stream, filters, from)?;
+                if self.seqs.is_empty() {
+                    self.refills_left = 0;
+                }
+                Ok(())
+            }
         }
     }
 

@@ -47,6 +47,17 @@ pub struct SelectionKey {
     rule: Rule,
 }
 
+#[cfg(test)]
+impl SelectionKey {
+    pub(super) fn all(stream: StreamId, filters: &Filters) -> Self {
+        Self {
+            stream,
+            filters: filters.iter().map(<[u8]>::to_vec).collect(),
+            rule: Rule::All,
+        }
+    }
+}
+
 #[derive(Debug)]
 enum State {
     Scanning {
@@ -66,11 +77,17 @@ struct Selection {
     rule: Rule,
     state: State,
     unread_changes: u32,
+    was_read: bool,
 }
 
 impl Selection {
     fn is_scanning(&self) -> bool {
         matches!(self.state, State::Scanning { .. })
+    }
+
+    /// Whether its consumer has copied it, and so will hardly need it again.
+    fn is_spent(&self) -> bool {
+        self.was_read && self.rule != Rule::All
     }
 
     fn word_count(&self) -> usize {
@@ -120,7 +137,10 @@ impl Selections {
         let selection = self.0.last_mut()?;
         selection.unread_changes = 0;
         match &mut selection.state {
-            State::Ready(seqs) => Some(seqs),
+            State::Ready(seqs) => {
+                selection.was_read = true;
+                Some(seqs)
+            }
             State::Scanning { .. } | State::TooLarge => None,
         }
     }
@@ -135,14 +155,17 @@ impl Selections {
         self.position(filters, rule).map(|at| &self.0[at].state)
     }
 
-    /// Drops the unused selections, and then the least recently read ones until the limits hold.
+    /// Drops the unused selections, and then the spent and the least recently read ones until the limits hold. Running scans
+    /// do not count, or they could displace a result before its first read.
     pub(super) fn evict(&mut self) {
         self.0
             .retain(|selection| selection.is_scanning() || selection.unread_changes < MAX_UNREAD_CHANGES);
-        while self.0.len() > MAX_SELECTIONS
+        while self.0.iter().filter(|selection| !selection.is_scanning()).count() > MAX_SELECTIONS
             || self.0.iter().map(Selection::word_count).sum::<usize>() > MAX_WORDS
         {
-            let Some(at) = self.0.iter().position(|selection| !selection.is_scanning()) else {
+            let spent = self.0.iter().position(Selection::is_spent);
+            let Some(at) = spent.or_else(|| self.0.iter().position(|selection| !selection.is_scanning()))
+            else {
                 break;
             };
             self.0.remove(at);
@@ -238,6 +261,7 @@ impl View {
                 removed: SeqSet::default(),
             },
             unread_changes: 0,
+            was_read: false,
         });
         Begun::Scan(stream.snapshot(&cx.rows, filters).map(Box::new))
     }

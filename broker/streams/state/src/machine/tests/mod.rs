@@ -5,6 +5,7 @@ mod marks;
 mod model;
 mod moving;
 mod scans;
+mod selections;
 mod store;
 mod time;
 mod writers;
@@ -551,7 +552,8 @@ fn step() -> impl Strategy<Value = Step> {
     (kind, any::<u16>(), any::<u16>(), any::<u8>())
 }
 
-fn run(steps: &[Step], is_stepped: bool) {
+/// A harness with six streams, whose limits the first step selects.
+fn start(steps: &[Step], is_stepped: bool) -> Harness {
     let mut harness = Harness::new();
     harness.is_stepped = is_stepped;
     for stream in 0..6 {
@@ -562,23 +564,32 @@ fn run(steps: &[Step], is_stepped: bool) {
             config: config(steps.first().map_or(0, |step| step.1) >> stream, id),
         });
     }
-    for (number, step) in steps.iter().enumerate() {
-        match step.0 {
-            // The model finishes a rollup before the entry's next publish.
-            20 if is_stepped => {
-                for step in steps[number..].iter().take(1 + usize::from(step.3 % 6)) {
-                    harness.publish((20, steps[number].1, step.2, step.3), &[*step]);
-                }
+    harness
+}
+
+/// Takes the first of `steps`. A publish takes its messages from the following ones.
+fn take_step(harness: &mut Harness, steps: &[Step]) {
+    let first = steps[0];
+    let messages = &steps[..steps.len().min(1 + usize::from(first.3 % 6))];
+    match first.0 {
+        // The model finishes a rollup before the entry's next publish.
+        20 if harness.is_stepped => {
+            for step in messages {
+                harness.publish((20, first.1, step.2, step.3), &[*step]);
             }
-            20 => harness.publish(
-                *step,
-                &steps[number..steps.len().min(number + 1 + usize::from(step.3 % 6))],
-            ),
-            30 => harness.checkpoint(),
-            31 => harness.reopen(),
-            32 => harness.clean(),
-            _ => harness.step(*step),
         }
+        20 => harness.publish(first, messages),
+        30 => harness.checkpoint(),
+        31 => harness.reopen(),
+        32 => harness.clean(),
+        _ => harness.step(first),
+    }
+}
+
+fn run(steps: &[Step], is_stepped: bool) {
+    let mut harness = start(steps, is_stepped);
+    for (number, step) in steps.iter().enumerate() {
+        take_step(&mut harness, &steps[number..]);
         harness.check(step.2);
     }
     harness.reopen();

@@ -7,6 +7,7 @@ use mainstem_storage::StorageError;
 
 use super::{Harness, with_stream};
 use crate::command::{Command, Conditions, ConsumerId, Publish, StreamId};
+use crate::machine::selections::Selections;
 use crate::machine::{CacheMiss, Scan, SelectionKey, View};
 use crate::matching::Filters;
 
@@ -230,4 +231,45 @@ fn the_last_match_under_the_lock_is_the_same_if_the_log_lacks_old_messages() {
     assert_eq!(last(&Filters::new(["a.*.y"])), None);
     harness.log.remove(found.index);
     assert_eq!(last(&filters), Some(found));
+}
+
+#[test]
+fn the_initial_sequences_of_many_consumers_do_not_evict_a_shared_selection() {
+    let (harness, filters) = sparse();
+    let count = |view: &mut View| view.count_from(STREAM, &filters, 1);
+    let key = missed_selection(&harness, count);
+    harness.machine.fetch_selection(&key).unwrap();
+    for consumer in (1..=20).map(ConsumerId) {
+        let initial = |view: &mut View| view.initial_seqs((STREAM, consumer), &filters, 1, 12);
+        let key = missed_selection(&harness, initial);
+        harness.machine.fetch_selection(&key).unwrap();
+        assert_eq!(cached(&harness, initial), [8, 9]);
+    }
+    assert_eq!(cached(&harness, count), 3);
+}
+
+#[test]
+fn a_reader_of_dense_matches_crosses_a_gap_without_its_evicted_selection() {
+    let mut harness = stored();
+    publish(&mut harness, &["a.1.x"; 8]);
+    publish(&mut harness, &["b"; 6]);
+    publish(&mut harness, &["a.2.x"; 12]);
+    harness.checkpoint();
+    let filters = Filters::new(["a.*.x"]);
+    let matches = |view: &mut View, from: u64| -> Result<Vec<u64>, StorageError> {
+        let mut found = Vec::new();
+        view.next_matches(STREAM, &filters, from, 8, &mut found)?;
+        Ok(found.iter().map(|position| position.seq).collect())
+    };
+    let key = missed_selection(&harness, |view| matches(view, 1));
+    harness.machine.fetch_selection(&key).unwrap();
+    assert_eq!(cached(&harness, |view| matches(view, 1)), Vec::from_iter(7..=14));
+    harness.machine.with(|view| {
+        let (stream, _) = view.stream_and_context(STREAM).unwrap();
+        stream.subjects.selections = Selections::default();
+    });
+    assert_eq!(
+        cached(&harness, |view| matches(view, 15)),
+        Vec::from_iter(21..=28)
+    );
 }
