@@ -55,6 +55,8 @@ pub(super) struct StreamLoader {
     archived_config: Option<Arc<StreamConfig>>,
     batch: Commands,
     batch_gap: u64,
+    /// Whether the batch starts with the step that creates the stream.
+    is_first_batch: bool,
     last_seq: u64,
     last_ns: u64,
     /// The time that the first timestamp from the future became.
@@ -84,6 +86,7 @@ impl StreamLoader {
             archived_config,
             batch: Commands::default(),
             batch_gap: 0,
+            is_first_batch: true,
             last_seq: 0,
             last_ns: 0,
             rewound_ns: None,
@@ -449,6 +452,17 @@ impl StreamLoader {
     async fn propose(&mut self) -> Result<Vec<Outcome>, BackupError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_gap = 0;
+        let is_first = std::mem::take(&mut self.is_first_batch);
+        loop {
+            let outcomes = self.submit(&batch).await?;
+            // Until the group has released what an earlier restore left, it creates no stream, and refuses the rest of the batch.
+            if !(is_first && matches!(outcomes.first(), Some(Outcome::Partial { .. }))) {
+                return Ok(outcomes);
+            }
+        }
+    }
+
+    async fn submit(&self, batch: &Commands) -> Result<Vec<Outcome>, BackupError> {
         retry(|| async {
             let ingress = self
                 .streams
