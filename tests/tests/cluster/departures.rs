@@ -68,6 +68,8 @@ async fn removed_node_has_no_clients_and_is_not_missed() -> Result<()> {
         let received = until_closed()?;
         ensure!(!received.contains("-ERR"), "{received}");
         check_out_of_service(cluster, 2)?;
+        let stale = status(cluster, 2)?;
+        ensure!(stale["removed_node"] == "n2", "{stale}");
         until("the removal is recorded", async || {
             Ok(data_dir(cluster, 2).join("removed").exists().then_some(()))
         })

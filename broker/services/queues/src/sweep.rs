@@ -127,9 +127,14 @@ impl Sweep {
             if orphan.since.elapsed() < grace {
                 continue;
             }
-            tracing::info!("deleting {queue:?}, whose clients were lost with their node");
+            let label = format!(
+                "queue {:?} of account {:?}",
+                names::name_of(queue),
+                queue.account()
+            );
+            tracing::info!("deleting {label}, whose clients were lost with their node");
             if let Err(error) = store.queues.expire_unless_declared(queue, kept_since_us).await {
-                tracing::warn!("failed to delete {queue:?}; will retry: {error}");
+                tracing::warn!("failed to delete {label}; will retry: {error}");
             }
         }
     }
