@@ -25,6 +25,9 @@ use crate::options::Options;
 use crate::staging::Staging;
 use crate::state::{Batch, Op, Rows, StateStore, delete_existing};
 
+/// After each write of a range deletion, the next read sorts all those in the memtable, with quadratic cost if they overlap.
+const MAX_MEMTABLE_RANGE_DELETIONS: u64 = 1_000;
+
 /// The state database.
 pub struct RocksState {
     db: DB,
@@ -46,7 +49,7 @@ impl RocksState {
         lock: Option<Arc<DirLock>>,
     ) -> Result<RocksState, StorageError> {
         manifest::check(dir)?;
-        let base = db_options(access, options);
+        let base = db_options(access, options).map_err(|error| storage_error(dir, &error))?;
         let opened = match access {
             Access::Read | Access::Salvage => DB::open_for_read_only(&base, dir, false),
             Access::Create | Access::Write => DB::open(&base, dir),
@@ -151,8 +154,10 @@ impl RocksState {
     }
 }
 
-fn db_options(access: Access, options: &Options) -> rocksdb::Options {
-    let mut base = base_options(access, options);
+fn db_options(access: Access, options: &Options) -> Result<rocksdb::Options, rocksdb::Error> {
+    // This option has no setter.
+    let range_deletions = format!("memtable_max_range_deletions={MAX_MEMTABLE_RANGE_DELETIONS}");
+    let mut base = base_options(access, options).get_options_from_string(range_deletions)?;
     let cache = Cache::new_lru_cache(options.state_cache_bytes);
     let mut table = BlockBasedOptions::default();
     // Use small blocks, because reads are random and each one decompresses a block.
@@ -175,7 +180,7 @@ fn db_options(access: Access, options: &Options) -> rocksdb::Options {
     base.set_memtable_whole_key_filtering(true);
     base.set_memtable_prefix_bloom_ratio(0.02);
     base.set_target_file_size_base(32 << 20);
-    base
+    Ok(base)
 }
 
 impl StateStore for RocksState {
@@ -320,5 +325,25 @@ impl Rows for RocksRows<'_> {
             self.rows.prev();
         }
         self.status()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE;
+
+    use super::*;
+
+    #[test]
+    fn range_deletions_do_not_accumulate_in_the_memtable() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = RocksState::open(dir.path(), Access::Create, &Options::default(), None).unwrap();
+        for number in 0..=MAX_MEMTABLE_RANGE_DELETIONS {
+            let mut batch = Batch::default();
+            batch.delete_range(number.to_be_bytes(), u64::MAX.to_be_bytes());
+            state.write(batch).unwrap();
+        }
+        let entries = state.db.property_int_value(NUM_ENTRIES_ACTIVE_MEM_TABLE);
+        assert_eq!(entries.unwrap(), Some(1));
     }
 }
