@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use async_nats::RequestErrorKind;
 use serde_json::{Value, json};
 
 use super::{Server, print};
@@ -21,6 +22,9 @@ const OBSTACLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Fewer bytes than this take no time to speak of, and copying them says nothing about the rate.
 const SIGNIFICANT_BYTES: u64 = 16 << 20;
+
+/// A request is lost if the metadata leader has just failed. Every node command can be repeated.
+const MAX_ATTEMPTS: u32 = 3;
 
 /// The error code for a node that is not a member of the cluster.
 const NOT_A_MEMBER: u64 = 10044;
@@ -272,14 +276,30 @@ impl Server {
     }
 
     pub(super) async fn node_request(&self, verb: &str, body: &Value) -> Result<Value> {
+        // The callers of `LIST` poll, or do without it.
+        let attempts = if verb == "LIST" { 1 } else { MAX_ATTEMPTS };
+        for _ in 0..attempts {
+            if let Some(response) = self.try_node_request(verb, body).await? {
+                return Ok(response);
+            }
+        }
+        bail!(
+            "request timed out after {:?} (--timeout): the metadata leader did not respond, or this is not a \
+             system account user (--user, --password)",
+            self.timeout
+        )
+    }
+
+    /// Returns `None` on a timeout.
+    async fn try_node_request(&self, verb: &str, body: &Value) -> Result<Option<Value>> {
         let subject = format!("$JS.API.NODE.{verb}");
         let pending = self.client.request(subject, body.to_string().into());
         let response = match tokio::time::timeout(self.timeout, pending).await {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => {
+            Ok(Err(error)) if error.kind() != RequestErrorKind::TimedOut => {
                 bail!("{error}: this command requires a system account user (--user, --password)")
             }
-            Err(_) => bail!("request timed out after {:?} (--timeout)", self.timeout),
+            Ok(Err(_)) | Err(_) => return Ok(None),
         };
         let response: Value = serde_json::from_slice(&response.payload)?;
         match response["error"]["description"].as_str() {
@@ -287,7 +307,7 @@ impl Server {
                 code: response["error"]["err_code"].as_u64().unwrap_or_default(),
                 description: description.to_owned(),
             }),
-            None => Ok(response),
+            None => Ok(Some(response)),
         }
     }
 }
