@@ -12,8 +12,8 @@ use mainstem_tests::server::{Server, Signal};
 use crate::upgrade::UPGRADE_STEPS;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Log line that shows format 4 is active: an MQTT connection activates format 5, which includes format 4.
-const ACTIVATION_LOG_LINE: &str = "format version 5 is now in use";
+/// Log line that shows format 4 is active: the end of the upgrade activates format 6, which includes format 4.
+const ACTIVATION_LOG_LINE: &str = "format version 6 is now in use";
 
 /// Returns an endpoint whose addresses are valid only for MQTT and Kafka.
 fn endpoint(node: &Server) -> Result<Endpoint> {
@@ -72,8 +72,7 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
                 "mainstem.from was accepted in a mixed cluster"
             );
         }
-        assert!(ensure_logged(&nodes, "format version 4 is now in use").is_err());
-        assert!(ensure_logged(&nodes, ACTIVATION_LOG_LINE).is_err());
+        assert!(ensure_logged(&nodes, "is now in use").is_err());
         nodes[upgraded].set_program(if is_upgrade { &new } else { &previous });
         nodes[upgraded].restart(Signal::TERM)?;
     }
@@ -98,6 +97,6 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     nodes[2].set_program(&previous);
     nodes[2].start_again()?;
     retry(TIMEOUT, || {
-        ensure_logged(&nodes, "uses format version 5: upgrade it")
+        ensure_logged(&nodes, "uses format version 6: upgrade it")
     })
 }

@@ -336,7 +336,7 @@ async fn run_controller(streams: Weak<Streams>, groups_per_node: usize) {
         let next = Instant::now() + CONTROL_INTERVAL;
         while Instant::now() < next {
             let Some(service) = streams.upgrade() else { return };
-            service.activate_if_founder().await;
+            service.activate_newest_format().await;
             service.controller.balance_leaders(&mut not_before).await;
             // Promote the nodes of a new cluster quickly: until all vote, losing one can cost the quorum.
             if service.controller.started_recently() && service.meta_route.leader() == Leader::Local {

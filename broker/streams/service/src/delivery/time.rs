@@ -39,12 +39,20 @@ impl ExpiryGate {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ChangeError {
+    #[error("not all nodes support format version 6: upgrade or remove those that are older or offline")]
+    OlderNode,
+    #[error("{0}")]
+    Failed(String),
+}
+
 enum State {
     Idle,
     /// Consumers wait for a change that `blocks`.
     Changing {
         change: TimeChange,
-        outcome: BoxFuture<'static, Result<(), String>>,
+        outcome: BoxFuture<'static, Result<(), ChangeError>>,
         blocks: bool,
     },
     Retrying(BoxFuture<'static, ()>),
@@ -134,6 +142,12 @@ impl GroupTime {
             late_ns: NOTHING_LATE,
         });
         accepted.or(self.advance).or(undo)
+    }
+
+    /// Drops a correction that has to wait for an upgrade, since the group's timers would wait with it for an unlimited time.
+    /// Returns whether `change` was one. The other corrections arise only once format 6 is active.
+    fn abandon(&mut self, change: TimeChange, error: &ChangeError) -> bool {
+        *error == ChangeError::OlderNode && self.advance.take_if(|own| *own == change).is_some()
     }
 
     /// The outstanding change that expiry need not wait for.
@@ -268,7 +282,7 @@ impl ConsumerEngine {
         }
     }
 
-    fn propose_time_change(&self, change: TimeChange) -> BoxFuture<'static, Result<(), String>> {
+    fn propose_time_change(&self, change: TimeChange) -> BoxFuture<'static, Result<(), ChangeError>> {
         let streams = self.parts.streams.upgrade();
         let proposals = Arc::clone(&self.parts.proposals);
         let machine = Arc::clone(&self.parts.machine);
@@ -305,20 +319,26 @@ impl ConsumerEngine {
         Box::pin(async move {
             match tokio::time::timeout(CHANGE_TIMEOUT, proposal).await {
                 Ok(Ok(true)) => Ok(()),
-                Ok(Ok(false)) => Err("not all nodes support format version 6".to_owned()),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(elapsed) => Err(elapsed.to_string()),
+                Ok(Ok(false)) => Err(ChangeError::OlderNode),
+                Ok(Err(error)) => Err(ChangeError::Failed(error.to_string())),
+                Err(elapsed) => Err(ChangeError::Failed(elapsed.to_string())),
             }
         })
     }
 
-    fn on_time_changed(&mut self, change: TimeChange, outcome: Result<(), String>) {
+    fn on_time_changed(&mut self, change: TimeChange, outcome: Result<(), ChangeError>) {
         let had_failed = std::mem::replace(&mut self.time.has_failed, outcome.is_err());
         if let Err(error) = outcome {
-            if !had_failed {
+            if self.time.abandon(change, &error) {
                 tracing::warn!(
                     group = self.parts.group,
-                    error,
+                    %error,
+                    "messages that were stored since the clock stepped keep the earlier time, and may expire early"
+                );
+            } else if !had_failed {
+                tracing::warn!(
+                    group = self.parts.group,
+                    %error,
                     "cannot bring stored timestamps in line with the clock yet"
                 );
             }
@@ -443,6 +463,18 @@ mod tests {
         assert_eq!(time.upkeep(&reading(DOUBT.late_ns.1, Some(DOUBT))), withdrawal);
         time.has_doubted = true;
         assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), withdrawal);
+    }
+
+    #[test]
+    fn expiry_waits_for_a_failed_correction_but_not_for_an_upgrade() {
+        let mut time = GroupTime::new();
+        let reading = reading(1000, None);
+        time.record_change(1, JUMP, 100);
+        assert!(!time.abandon(ADVANCE, &ChangeError::Failed("no quorum".to_owned())));
+        assert!(!time.abandon(TimeChange::Doubt(Some(DOUBT)), &ChangeError::OlderNode));
+        assert_eq!(time.correction(&reading), Some(ADVANCE));
+        assert!(time.abandon(ADVANCE, &ChangeError::OlderNode));
+        assert_eq!(time.correction(&reading), None);
     }
 
     #[test]

@@ -64,7 +64,6 @@ impl Streams {
         let mut founders = others;
         founders.insert(self.node_id(), self.own_address.to_string());
         self.meta_group.initialize(founders).await?;
-        self.format_state.is_founder.store(true, Ordering::Relaxed);
         Ok(())
     }
 

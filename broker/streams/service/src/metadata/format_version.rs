@@ -1,10 +1,10 @@
 //! Format versions: which one all nodes support, and which one is active.
 //!
-//! The active version is stored in the metadata group. It is raised when a feature first needs it and every node has announced
-//! support; until then a downgrade works, and afterwards older nodes are rejected. A new cluster starts with the newest version.
+//! The active version is stored in the metadata group. A cluster raises it once every node has announced support, and a
+//! standalone node when a feature first needs it. Until then a downgrade works, and afterwards older nodes are rejected.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::Streams;
@@ -23,8 +23,6 @@ pub(crate) struct FormatState {
     active: AtomicU32,
     /// Bit `N` is set while a background task tries to activate version `N`.
     activating: AtomicU32,
-    /// This process bootstrapped the cluster.
-    pub(crate) is_founder: AtomicBool,
 }
 
 impl Streams {
@@ -120,14 +118,15 @@ impl Streams {
         Ok(true)
     }
 
-    /// Activates the newest version in a cluster that this process bootstrapped. A new cluster has no release to go back to, and
-    /// a later activation would have to wait for any node that is down.
-    pub(crate) async fn activate_if_founder(&self) {
-        if self.format_state.is_founder.load(Ordering::Relaxed)
+    /// Activates the newest version once all members support it. By the time a feature needs it, a node may be down, and its
+    /// version unknown to those that have restarted since.
+    pub(crate) async fn activate_newest_format(&self) {
+        if self.load_format_version() < FORMAT_VERSION
             && self.is_member()
-            && self.activate_format(FORMAT_VERSION).await == Ok(true)
+            && self.supported_format_version() >= FORMAT_VERSION
+            && let Err(error) = self.activate_format(FORMAT_VERSION).await
         {
-            self.format_state.is_founder.store(false, Ordering::Relaxed);
+            tracing::debug!(%error, "cannot activate format version {FORMAT_VERSION}");
         }
     }
 

@@ -35,6 +35,8 @@ fn free_listener() -> TcpListener {
 pub struct ClusterLayout {
     addresses: BTreeMap<u64, String>,
     first: u64,
+    /// The format version that nodes announce from their next start.
+    pub format_version: u32,
 }
 
 impl ClusterLayout {
@@ -47,6 +49,7 @@ impl ClusterLayout {
         let plan = Self {
             addresses: addresses.collect(),
             first: 1,
+            format_version: mainstem_streams::FORMAT_VERSION,
         };
         (plan, listeners)
     }
@@ -54,7 +57,7 @@ impl ClusterLayout {
     pub fn transport(&self, id: u64) -> Arc<Transport> {
         Transport::new(mainstem_transport::Options {
             node_id: id,
-            format_version: mainstem_streams::FORMAT_VERSION,
+            format_version: self.format_version,
             cluster: "test".into(),
             name: format!("n{id}"),
             ..mainstem_transport::Options::default()
