@@ -300,7 +300,7 @@ impl StreamState {
         }
         let mut removed = 0;
         let mut seq = first;
-        while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= last) {
+        while let Some(live) = self.first_live_in(&cx.rows, seq, last)? {
             seq = live + 1;
             if self.config.retention == Retention::Interest || self.hold_count > 0 {
                 removed += u64::from(self.remove_if_unwanted(cx, live)?);

@@ -199,8 +199,19 @@ impl Deleted {
     }
 
     /// The first sequence at or after `seq` that is not deleted.
-    pub(crate) fn next_live(&self, rows: &Rows, stream: StreamId, mut seq: u64) -> Result<u64, StorageError> {
-        loop {
+    pub(crate) fn next_live(&self, rows: &Rows, stream: StreamId, seq: u64) -> Result<u64, StorageError> {
+        self.next_live_through(rows, stream, seq, u64::MAX)
+    }
+
+    /// Like [`next_live`](Self::next_live), but reads no block after that of `last`. A result above `last` may be deleted.
+    pub(crate) fn next_live_through(
+        &self,
+        rows: &Rows,
+        stream: StreamId,
+        mut seq: u64,
+        last: u64,
+    ) -> Result<u64, StorageError> {
+        while seq <= last {
             let offset = self.with_block(rows, stream, seq / SEQS_PER_ROW, |bits| match bits {
                 Some(bits) => bits.next_clear(seq % SEQS_PER_ROW),
                 None => Some(seq % SEQS_PER_ROW),
@@ -210,6 +221,7 @@ impl Deleted {
                 None => seq = (seq / SEQS_PER_ROW + 1) * SEQS_PER_ROW,
             }
         }
+        Ok(seq)
     }
 
     /// Counts the deleted sequences in `from..=to`.

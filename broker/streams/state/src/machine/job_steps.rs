@@ -74,7 +74,7 @@ impl StreamState {
         budget: &mut Budget,
         visit: impl Fn(&mut Self, &mut Context, u64) -> Result<bool, StorageError>,
     ) -> Result<bool, StorageError> {
-        while let Some(seq) = self.next_live(&cx.rows, *from)?.filter(|seq| *seq <= to) {
+        while let Some(seq) = self.first_live_in(&cx.rows, *from, to)? {
             if !budget.spend() {
                 return Ok(false);
             }

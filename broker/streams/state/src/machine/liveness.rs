@@ -141,9 +141,7 @@ impl View {
         let Some(stream) = self.streams.get(&id) else {
             return Ok(false);
         };
-        Ok(stream
-            .next_live(&self.cx.rows, first)?
-            .is_some_and(|seq| seq <= last))
+        Ok(stream.first_live_in(&self.cx.rows, first, last)?.is_some())
     }
 
     /// The first sequence of the record at a log position; `None` if it is no longer indexed or was never stored.

@@ -80,8 +80,9 @@ impl StreamState {
     ) -> Result<Removal, StorageError> {
         let mut budget = super::remove::MAX_MESSAGES_PER_COMMAND;
         let before = first_seq.checked_sub(1).map(|last| (0, last));
-        for (first, last) in before.iter().chain(ranges) {
-            while let Some(seq) = self.next_live(&cx.rows, *first)?.filter(|seq| seq <= last) {
+        for &(mut from, last) in before.iter().chain(ranges) {
+            while let Some(seq) = self.first_live_in(&cx.rows, from, last)? {
+                from = seq + 1;
                 if budget == 0 {
                     return Ok(Removal {
                         removed: super::remove::MAX_MESSAGES_PER_COMMAND,

@@ -316,15 +316,21 @@ impl StreamState {
 
     /// The first live sequence at or after `seq`.
     pub(super) fn next_live(&self, rows: &Rows, seq: u64) -> Result<Option<u64>, StorageError> {
-        let mut seq = seq.max(self.first_seq);
-        if seq <= self.last_seq && self.msgs < self.span() {
-            seq = self.deleted.next_live(rows, self.id, seq)?;
+        self.first_live_in(rows, seq, self.last_seq)
+    }
+
+    /// The first message in `from..=to`. The cost does not depend on how many of the following messages are deleted.
+    pub(super) fn first_live_in(&self, rows: &Rows, from: u64, to: u64) -> Result<Option<u64>, StorageError> {
+        let to = to.min(self.last_seq);
+        let mut seq = from.max(self.first_seq);
+        if seq <= to && self.msgs < self.span() {
+            seq = self.deleted.next_live_through(rows, self.id, seq, to)?;
         }
-        Ok((seq <= self.last_seq && self.msgs > 0).then_some(seq))
+        Ok((seq <= to && self.msgs > 0).then_some(seq))
     }
 
     pub(super) fn is_live(&self, rows: &Rows, seq: u64) -> Result<bool, StorageError> {
-        Ok(self.next_live(rows, seq)? == Some(seq))
+        Ok(self.first_live_in(rows, seq, seq)?.is_some())
     }
 
     /// The position of a message; `None` if it does not exist.

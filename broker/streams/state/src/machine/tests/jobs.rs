@@ -557,3 +557,29 @@ fn a_returning_stream_waits_while_steps_release_its_earlier_copy() {
     harness.fill(MESSAGES);
     harness.assert_same_as(&Harness::filled(Retention::Limits, false), "after the return");
 }
+
+#[test]
+fn lookup_of_a_deleted_message_does_not_walk_the_gap_behind_it() {
+    let mut harness = Harness::filled(Retention::Limits, true);
+    let kept = Record::Native(Native {
+        subject: b"kept",
+        ..Native::default()
+    });
+    let kept = publish(kept, Rollup::None);
+    harness.apply_one(&kept);
+    harness.fill(10 * MESSAGES);
+    harness.apply_one(&kept);
+    harness.apply_one(&purge("*.*", 0, 0));
+    while harness.needs_step() {
+        harness.advance();
+    }
+    assert_eq!(harness.seqs(), [MESSAGES + 1, 11 * MESSAGES + 2]);
+    harness.checkpoint();
+    harness.reopen();
+    harness.machine.with(|view| {
+        let stream = view.stream(STREAM).unwrap();
+        harness.state.take_lookups();
+        assert!(!stream.is_live(&view.cx.rows, MESSAGES + 2).unwrap());
+        assert_eq!(harness.state.take_lookups(), 1);
+    });
+}

@@ -130,9 +130,18 @@ impl LogStore for Log {
 }
 
 #[derive(Default)]
-pub(super) struct State(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>, pub(super) MissInjector);
+pub(super) struct State(
+    Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
+    pub(super) MissInjector,
+    AtomicU32,
+);
 
 impl State {
+    /// The number of point lookups since the last call.
+    pub(super) fn take_lookups(&self) -> u32 {
+        self.2.swap(0, Ordering::Relaxed)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.lock().len()
     }
@@ -140,6 +149,7 @@ impl State {
 
 impl StateStore for State {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.2.fetch_add(1, Ordering::Relaxed);
         Ok(self.0.lock().get(key).map(|value| Bytes::copy_from_slice(value)))
     }
 
@@ -190,7 +200,11 @@ impl StateStore for State {
 
     fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
         let rows = self.0.lock().clone();
-        Ok(Arc::new(Self(Mutex::new(rows), MissInjector::default())))
+        Ok(Arc::new(Self(
+            Mutex::new(rows),
+            MissInjector::default(),
+            AtomicU32::new(0),
+        )))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
