@@ -229,6 +229,21 @@ async fn removal_of_a_node_that_dies_names_its_streams_and_ends_without_them() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_command_outlasts_a_metadata_leader_that_stops_responding() -> Result<()> {
+    run(3, async |cluster| {
+        let leader = until("the metadata group has a leader", async || {
+            let status = status(cluster, 0)?;
+            Ok((0..3).find(|number| status["leader"] == format!("n{number}")))
+        })
+        .await?;
+        let follower = (leader + 1) % 3;
+        cluster.pause(leader)?;
+        run_command(cluster, follower, &["add", &format!("n{follower}")])
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_five_nodes_is_drained_while_mqtt_sessions_are_on_all() -> Result<()> {
     let cluster = Cluster::start_with(5, &format!("{CONFIG}mqtt {{ listen: \"127.0.0.1:-1\" }}")).await?;
     let tested = drain_one_of_five(&cluster).await;
