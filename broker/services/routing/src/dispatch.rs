@@ -53,7 +53,7 @@ impl Routes {
         message: &Message<'_>,
         waiter: Waiter<'w>,
         client: Option<LocalClient>,
-        chains: Option<&mut Chains>,
+        mut chains: Option<&mut Chains>,
     ) -> Option<Waiter<'w>> {
         let committed = match message.copies.map(Copies::committed).unwrap_or_default() {
             Committed::Streams(streams) => streams,
@@ -73,7 +73,12 @@ impl Routes {
                 return None;
             }
             // The message will not be retried, so the other destinations still get it.
-            self.refuse(message, Waiter::None, error);
+            if !chains.as_ref().is_some_and(|chains| chains.is_repeating()) {
+                self.refuse(message, Waiter::None, error);
+            }
+        }
+        if let Some(chains) = &mut chains {
+            targets.retain(|target| chains.admit(message, &target.stream));
         }
         if targets.is_empty() {
             return Some(waiter);

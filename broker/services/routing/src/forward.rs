@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
+use futures_util::{StreamExt as _, stream};
 use mainstem_core::auth::Principal;
 use mainstem_core::subject::collide;
 use mainstem_core::{BackpressureGate, Injection};
@@ -12,13 +13,17 @@ use mainstem_record::Origin;
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, SourceSeq, StreamId};
 use mainstem_streams::{Error, Format4, Format6, StreamRef, Streams};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::dispatch::flush;
 use crate::outcomes::{Outcome, Waiter};
-use crate::{Message, Routes, is_permanent, sources};
+use crate::{Marks, Message, Routes, is_permanent, sources};
 
 /// The pause before a batch when live subscribers are behind. It is bounded, as for any publisher.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(10);
+
+/// Maximum destinations whose marks a forwarder reads at once.
+const MAX_CONCURRENT_CHECKS: usize = 64;
 
 /// A message of the source stream.
 #[derive(Clone, Debug)]
@@ -55,8 +60,15 @@ pub enum ForwardError {
 }
 
 /// Links each copy to the previous one for the same destination. A destination refuses a copy whose predecessor it lacks.
-#[derive(Default)]
 pub(crate) struct Chains {
+    marks: Arc<Marks>,
+    /// The destinations that got no copies of the current batch, because their marks are not verified, each with the entry that
+    /// it had in `last` before.
+    withheld: HashMap<StreamId, (StreamRef, SourceSeq)>,
+    /// The destinations whose marks could not be checked since the last reset.
+    unchecked: HashSet<StreamId>,
+    /// Set while a batch is repeated for these destinations alone.
+    only: Option<HashSet<StreamId>>,
     /// The last sequence that was submitted to each destination.
     last: HashMap<StreamId, SourceSeq>,
     /// Set for `republish`, whose copies are JetStream publishes to the stream that captures them.
@@ -66,6 +78,26 @@ pub(crate) struct Chains {
 }
 
 impl Chains {
+    pub(crate) fn is_repeating(&self) -> bool {
+        self.only.is_some()
+    }
+
+    /// Whether a destination gets its copy now.
+    pub(crate) fn admit(&mut self, message: &Message<'_>, destination: &StreamRef) -> bool {
+        let id = destination.id();
+        if let Some(only) = &self.only {
+            return only.contains(&id);
+        }
+        let is_verified = !self.withheld.contains_key(&id) && self.marks.is_verified(id);
+        // The link makes the destination refuse later copies, should it never get this one.
+        if !is_verified && let Some(link) = self.link(message, destination) {
+            self.withheld
+                .entry(id)
+                .or_insert_with(|| (destination.clone(), link.previous));
+        }
+        is_verified
+    }
+
     fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<ForwardingLink> {
         let (source, seq) = message.forwarded?;
         let previous = self.last.insert(destination.id(), seq).unwrap_or_default();
@@ -118,6 +150,8 @@ impl Chains {
 pub(crate) struct Submitted {
     outcomes: Vec<oneshot::Receiver<Outcome>>,
     skips_refusals: bool,
+    /// The reason why a destination got no copies.
+    withheld: Option<Error>,
 }
 
 impl Submitted {
@@ -134,7 +168,7 @@ impl Submitted {
                 return Err(error);
             }
         }
-        Ok(())
+        self.withheld.map_or(Ok(()), Err)
     }
 }
 
@@ -146,18 +180,35 @@ pub struct Forwarder {
     /// Set when a message could not be submitted. Later messages are then refused, since they could advance a destination's last
     /// forwarded sequence past it.
     has_gap: bool,
+    mark_timeout: Duration,
     gate: Arc<BackpressureGate>,
 }
 
 impl Forwarder {
-    pub fn new(routes: Arc<Routes>, source: StreamId, _: Format4) -> Self {
+    pub fn new(routes: Arc<Routes>, marks: &Arc<Marks>, _: Format4) -> Self {
         Self {
             routes,
-            source,
-            chains: Chains::default(),
+            source: marks.origin(),
+            chains: Chains {
+                marks: Arc::clone(marks),
+                withheld: HashMap::default(),
+                unchecked: HashSet::default(),
+                only: None,
+                last: HashMap::default(),
+                republishing: None,
+                cycle: None,
+            },
             has_gap: false,
+            mark_timeout: Duration::MAX,
             gate: BackpressureGate::new(),
         }
+    }
+
+    /// Limits how long a batch waits for the marks of new destinations. Those that take longer miss it.
+    #[must_use]
+    pub(crate) fn with_mark_timeout(mut self, mark_timeout: Duration) -> Self {
+        self.mark_timeout = mark_timeout;
+        self
     }
 
     /// Applies `Nats-Msg-Id` and `Nats-Rollup` in the capturing stream, and skips a destination that
@@ -195,6 +246,7 @@ impl Forwarder {
     /// Declares that all destinations have the messages before the next batch.
     pub fn reset(&mut self) {
         self.chains.last.clear();
+        self.chains.unchecked.clear();
         self.has_gap = false;
     }
 
@@ -207,6 +259,7 @@ impl Forwarder {
         let mut submitted = Submitted {
             outcomes: Vec::new(),
             skips_refusals: self.chains.republishing.is_some(),
+            withheld: None,
         };
         if messages.is_empty() {
             return Ok(submitted);
@@ -215,6 +268,56 @@ impl Forwarder {
             return Err(Error::NotAvailable);
         }
         self.routes.ready_with_streams().await?;
+        self.chains.withheld.clear();
+        self.dispatch(messages, &mut submitted)?;
+        if !self.chains.withheld.is_empty() {
+            let checked = self.check_marks(messages, &mut submitted).await;
+            self.chains.only = Some(checked);
+            let result = self.dispatch(messages, &mut submitted);
+            self.chains.only = None;
+            result?;
+        }
+        self.has_gap = false;
+        Ok(submitted)
+    }
+
+    /// Checks the marks of the destinations that a batch was withheld from. Returns those that may have it.
+    async fn check_marks(
+        &mut self,
+        messages: &[ForwardedMessage],
+        submitted: &mut Submitted,
+    ) -> HashSet<StreamId> {
+        let chains = &mut self.chains;
+        let count = chains.withheld.len();
+        let marks = &*chains.marks;
+        let mut checks = Vec::new();
+        for (id, (destination, previous)) in chains.withheld.drain() {
+            if chains.unchecked.insert(id) {
+                checks.push(async move { (id, previous, marks.check(&destination, messages).await) });
+            }
+        }
+        let mut results = stream::iter(checks).buffer_unordered(MAX_CONCURRENT_CHECKS);
+        let mut checked = HashSet::default();
+        let mut failure = Error::NotAvailable;
+        let check_all = async {
+            while let Some((id, previous, result)) = results.next().await {
+                match result {
+                    Ok(()) => {
+                        chains.unchecked.remove(&id);
+                        chains.last.insert(id, previous);
+                        checked.insert(id);
+                    }
+                    Err(error) => failure = error,
+                }
+            }
+        };
+        // After a timeout, the remaining destinations stay unchecked.
+        let _ = timeout(self.mark_timeout, check_all).await;
+        submitted.withheld = (checked.len() < count).then_some(failure);
+        checked
+    }
+
+    fn dispatch(&mut self, messages: &[ForwardedMessage], submitted: &mut Submitted) -> Result<(), Error> {
         for forwarded in messages {
             let (task, mut outcome) = oneshot::channel();
             let message = forwarded.message(&self.source);
@@ -230,8 +333,7 @@ impl Forwarder {
             }
         }
         flush();
-        self.has_gap = false;
-        Ok(submitted)
+        Ok(())
     }
 
     /// Publishes a batch to live subscribers. The caller checks permissions.

@@ -6,6 +6,7 @@
 
 mod backlog;
 mod capture;
+mod checkpoint;
 mod copies;
 mod destination;
 mod dispatch;
@@ -13,6 +14,7 @@ mod failures;
 mod forward;
 mod ingest;
 mod lease;
+mod marks;
 mod message;
 mod outcomes;
 pub mod permissions;
@@ -30,11 +32,13 @@ mod undeliverable;
 use async_recursion::async_recursion as boxed;
 
 pub use capture::Admission;
+pub use checkpoint::Checkpoint;
 pub use copies::{Committed, Copies};
 pub use destination::{BoxFuture, Destination, Overflow, RouteSource, Sessions, Target};
 pub use failures::{is_permanent, is_transient};
 pub use forward::{ForwardError, ForwardedMessage, Forwarder};
 pub use ingest::{HeldMessage, Ingest, OnRefusal, Receipt};
+pub use marks::Marks;
 pub use message::Message;
 pub use publish::{Ack, AuthorizedPublish, Publication, Sender, inject, publish, publish_live};
 pub use republish::Republisher;

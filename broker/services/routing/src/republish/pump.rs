@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
-use mainstem_streams::machine::is_forwarded;
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Republisher, refusal_reason, with_republish_headers};
-use crate::{ForwardedMessage, Forwarder};
+use crate::{ForwardedMessage, Forwarder, Marks};
 
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -23,6 +22,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum time that live subscribers wait for the durable destinations to store a batch.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The part of `STORE_TIMEOUT` that the first pass waits for the marks of new destinations.
+const MARK_TIMEOUT: Duration = Duration::from_millis(750);
 /// Replaces `STORE_TIMEOUT` while a destination lacks an earlier batch.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -90,6 +91,7 @@ pub(super) struct Pump {
     republisher: Arc<Republisher>,
     streams: Arc<Streams>,
     stream: StreamRef,
+    marks: Arc<Marks>,
     progress: watch::Sender<Progress>,
 }
 
@@ -98,6 +100,7 @@ impl Pump {
         Self {
             republisher: Arc::clone(republisher),
             streams: Arc::clone(streams),
+            marks: Marks::new(streams, &stream),
             stream,
             progress: watch::Sender::default(),
         }
@@ -122,7 +125,7 @@ impl Pump {
     /// The first pass: submits each outbox batch to the durable destinations once, then publishes it to live subscribers. Runs
     /// until an error.
     async fn offer(&self, retry: &mut Retry) -> Result<Infallible, Error> {
-        let mut forwarder = self.forwarder().await?;
+        let mut forwarder = self.forwarder().await?.with_mark_timeout(MARK_TIMEOUT);
         let saved = self
             .streams
             .source_position(&self.stream, Some(LIVE_MARK))
@@ -143,8 +146,7 @@ impl Pump {
                 Ok(Ok(submitted)) => matches!(timeout(wait, submitted.wait_until_stored()).await, Ok(Ok(()))),
                 _ => false,
             };
-            let now_ns = self.streams.wall_ns();
-            let is_new = |seq: SourceSeq| seq.seq > progress.offered && !is_forwarded(saved, seq, now_ns);
+            let is_new = |seq: SourceSeq| seq.seq > progress.offered.max(saved.seq);
             let mut messages = batch.messages;
             messages.retain(|message| is_new(message.seq));
             forwarder.publish_live(&messages).await;
@@ -210,7 +212,7 @@ impl Pump {
             .await?
             .ok_or(Error::NotAvailable)?;
         let routes = self.republisher.router.routes(self.stream.account());
-        Ok(Forwarder::new(routes, self.stream.id(), format).republishing(&self.streams))
+        Ok(Forwarder::new(routes, &self.marks, format).republishing(&self.streams))
     }
 
     /// Waits for outbox messages after a sequence. Each is authorized separately, so that a denied one does not block the

@@ -10,12 +10,14 @@ use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
+use mainstem_streams::machine::Trace;
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use super::{Service, rules};
+use super::{Service, position, rules};
+use crate::{Checkpoint, marks};
 
 /// Batches start small, because a nearly full destination refuses most of a large one after logging it.
 const MIN_BATCH: usize = 4;
@@ -77,28 +79,31 @@ struct CopyAttempt {
 impl Feed {
     pub(super) async fn run(self: Arc<Self>, service: Arc<Service>) {
         let mut reloads = service.sources.access.reloads();
+        let source = rules::source_id(&self.source);
         loop {
+            let checkpoint = Checkpoint::of_source(&service.streams, &self.origin, &self.destination, source);
             tokio::select! {
                 biased;
                 _ = reloads.changed() => {}
                 () = self.restart.notified() => {}
-                () = self.copy_with_retries(&service) => {}
+                () = checkpoint.run(), if self.config.mirror.is_none() => {}
+                () = self.copy_with_retries(&service, &checkpoint) => {}
             }
         }
     }
 
-    async fn copy_with_retries(&self, service: &Service) {
+    async fn copy_with_retries(&self, service: &Service, checkpoint: &Checkpoint) {
         let mut backoff = MIN_BACKOFF;
         let mut logged = None::<Instant>;
-        let mut position = None;
+        let mut next_seq = None;
         loop {
-            let Err(fault) = self.copy(service).await;
+            let Err(fault) = self.copy(service, checkpoint).await;
             self.state.send_modify(|state| {
-                let before = std::mem::replace(&mut position, state.backlog.as_ref().map(|(_, seq)| *seq));
+                let before = std::mem::replace(&mut next_seq, state.backlog.as_ref().map(|(_, seq)| *seq));
                 let since = state
                     .fault
                     .take()
-                    .filter(|_| before == position)
+                    .filter(|_| before == next_seq)
                     .map(|(_, since)| since);
                 backoff = since.map_or(MIN_BACKOFF, |_| MAX_BACKOFF.min(2 * backoff));
                 state.fault = Some((fault.clone(), since.unwrap_or_else(Instant::now)));
@@ -120,10 +125,10 @@ impl Feed {
         }
     }
 
-    async fn copy(&self, service: &Service) -> Result<Infallible, FeedError> {
+    async fn copy(&self, service: &Service, checkpoint: &Checkpoint) -> Result<Infallible, FeedError> {
         let streams = &*service.streams;
         let origin = &self.origin;
-        let mut session = self.start_session(service).await?;
+        let mut session = self.start_session(service, checkpoint).await?;
         let mut tail = streams
             .tail(origin.account(), origin.name(), session.start_seq)?
             .matching(Arc::clone(&session.filters));
@@ -151,26 +156,44 @@ impl Feed {
             };
             tokio::select! {
                 biased;
-                Some((refusals, last_seq, _)) = in_flight.next() => {
-                    self.complete_batch(service, &session, refusals, last_seq).await?;
+                Some((refusals, last, _)) = in_flight.next() => {
+                    self.complete_batch(service, &session, refusals, last).await?;
+                    checkpoint.advance(last);
                     batch_size = MAX_BATCH.min(4 * batch_size);
                 }
                 permit = readable, if has_capacity => {
                     let permit = permit?;
                     let messages = tail.try_next(batch_size).await?;
                     self.check_current(streams)?;
+                    self.clear_obsolete_mark(streams, &mut session, &messages).await?;
                     let mut batch = StoreBatch::new(&self.destination);
                     let before = session.previous;
                     stop = self.encode(&mut session, &messages, &mut batch).err();
                     if session.previous != before {
                         let stored = batch.store(session.format);
-                        let last_seq = session.previous.seq;
-                        in_flight.push_back(async move { (stored.await, last_seq, permit) });
+                        let last = session.previous;
+                        in_flight.push_back(async move { (stored.await, last, permit) });
                     }
                     tokio::task::yield_now().await;
                 }
             }
         }
+    }
+
+    /// Clears the destination's mark if it would drop one of `messages`. The feed starts below a mark only if it does not hold.
+    async fn clear_obsolete_mark(
+        &self,
+        streams: &Streams,
+        session: &mut CopyAttempt,
+        messages: &[StoredMessage],
+    ) -> Result<(), Error> {
+        let mark = session.previous;
+        let mut reused = messages.iter().take_while(|message| message.seq <= mark.seq);
+        if reused.any(|message| message.timestamp_ns <= mark.stored_ns) {
+            let source = rules::source_id(&self.source);
+            session.previous = marks::clear(streams, &self.origin, &self.destination, source, mark).await?;
+        }
+        Ok(())
     }
 
     /// Checks that neither stream has changed. The supervisor replaces the feed only after a short delay.
@@ -202,7 +225,11 @@ impl Feed {
             .ok_or(FeedError::Forbidden)
     }
 
-    async fn start_session(&self, service: &Service) -> Result<CopyAttempt, FeedError> {
+    async fn start_session(
+        &self,
+        service: &Service,
+        checkpoint: &Checkpoint,
+    ) -> Result<CopyAttempt, FeedError> {
         let streams = &*service.streams;
         let origin = &self.origin;
         if self.config.sealed {
@@ -218,9 +245,9 @@ impl Feed {
             .mirror
             .is_none()
             .then(|| rules::source_id(&self.source));
-        let previous = service.position(&self.destination, source).await?;
+        let previous = position(streams, &self.destination, source).await?;
         streams.catch_up(origin.account(), origin.name()).await?;
-        let mut start_seq = self.start_seq(streams, previous).await?;
+        let mut start_seq = self.start_seq(streams, checkpoint, previous).await?;
         let mut consumer = None;
         let mut filters = Filters::new(rules::filters(&self.source));
         self.check_current(streams)?;
@@ -297,14 +324,22 @@ impl Feed {
     /// Whether a recreated origin has uncopied messages at sequences that the mirror has already passed. A cumulative
     /// acknowledgement would delete them.
     async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
-        let account = self.origin.account();
-        let name = self.origin.name();
-        let newer = streams.seq_newer_than(account, name, previous).await?;
-        let first = newer.max(floor + 1).max(streams.bounds(account, name)?.start_seq);
-        Ok(previous.stored_ns > 0 && first <= previous.seq)
+        let origin = &self.origin;
+        let first = (floor + 1).max(streams.bounds(origin.account(), origin.name())?.start_seq);
+        Ok(previous.stored_ns > 0
+            && first <= previous.seq
+            && !matches!(
+                streams.trace(origin, previous).await?,
+                Trace::Found | Trace::Earlier
+            ))
     }
 
-    async fn start_seq(&self, streams: &Streams, previous: SourceSeq) -> Result<u64, Error> {
+    async fn start_seq(
+        &self,
+        streams: &Streams,
+        checkpoint: &Checkpoint,
+        previous: SourceSeq,
+    ) -> Result<u64, Error> {
         let account = self.origin.account();
         let name = self.origin.name();
         let at = |ns: u64| streams.seq_at(account, name, ns);
@@ -312,11 +347,15 @@ impl Feed {
             _ if previous.seq == 0 && self.source.opt_start_seq > 0 => self.source.opt_start_seq,
             Some(ns) if previous.seq == 0 => at(ns.max(0).unsigned_abs()).await?,
             _ if previous.seq == 0 || self.config.mirror.is_some() => previous.seq + 1,
-            // An origin that was recreated or repaired has newer messages at lower sequences.
-            _ => streams
-                .seq_newer_than(account, name, previous)
-                .await?
-                .min(previous.seq.saturating_add(1)),
+            // This feed has verified or replaced the mark in an earlier attempt.
+            _ if checkpoint.has_advanced() && previous.stored_ns > 0 => previous.seq.saturating_add(1),
+            _ => {
+                let start_seq = checkpoint.resume(previous).await?;
+                if start_seq > previous.seq {
+                    checkpoint.advance(previous);
+                }
+                start_seq
+            }
         };
         Ok(start_seq.max(streams.bounds(account, name)?.start_seq).max(1))
     }
@@ -419,7 +458,7 @@ impl Feed {
         service: &Service,
         session: &CopyAttempt,
         refusals: Result<Vec<Error>, Error>,
-        last_seq: u64,
+        last: SourceSeq,
     ) -> Result<(), Error> {
         for refusal in refusals? {
             if !refusal.is_skipped_when_forwarding() {
@@ -431,14 +470,14 @@ impl Feed {
                 .record(self.destination.account(), Some(&self.config.name), &refusal);
         }
         self.state.send_replace(FeedState {
-            backlog: Some((Arc::clone(&session.filters), last_seq + 1)),
+            backlog: Some((Arc::clone(&session.filters), last.seq + 1)),
             fault: None,
         });
         match &session.consumer {
             Some(consumer) => {
                 service
                     .streams
-                    .ack_up_to(&self.origin, consumer, &session.filters, last_seq)
+                    .ack_up_to(&self.origin, consumer, &session.filters, last.seq)
                     .await
             }
             None => Ok(()),

@@ -1,6 +1,6 @@
 //! Mirrors and sources. As with `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each
-//! linked to its predecessor. The destination's own mark or last sequence is the only stored position, so it is harmless if two
-//! nodes forward at once.
+//! linked to its predecessor. The position is the destination's own mark or last sequence, so it is harmless if two nodes
+//! forward at once.
 
 mod feed;
 mod rewind;
@@ -25,8 +25,9 @@ use tokio::task::AbortHandle;
 
 use self::feed::Feed;
 pub use self::rewind::rewind_added_sources;
-pub(crate) use self::rules::conditions;
+pub(crate) use self::rules::{conditions, pseudo_source};
 pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
+pub(crate) use self::status::position;
 use crate::failures::Failures;
 
 /// Maximum batches in flight per node, of about 512 KiB each.

@@ -24,8 +24,12 @@ pub fn filters(source: &StreamSource) -> Vec<&str> {
 /// survives a backup and a migration.
 pub fn source_id(source: &StreamSource) -> StreamId {
     let consumer = source.consumer.as_ref().map_or("", |consumer| &*consumer.name);
-    // No stream has an ID this high.
-    StreamId(hash(&[&source.name, &format_selection(source), consumer]) | (1 << 63))
+    pseudo_source(&[&source.name, &format_selection(source), consumer])
+}
+
+/// A key for a forwarding mark. No stream has an ID this high, nor a name with a dot.
+pub(crate) fn pseudo_source(parts: &[&str]) -> StreamId {
+    StreamId(hash(parts) | (1 << 63))
 }
 
 /// The name of the holding consumer, which keeps the origin's messages until they are copied.

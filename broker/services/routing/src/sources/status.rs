@@ -8,7 +8,7 @@ use mainstem_rpc::Call;
 use mainstem_rpc::sources::{PositionRequest, PositionResponse, Problem, Status, StatusRequest};
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};
-use mainstem_streams::{Error, LeaderLocation, StreamRef};
+use mainstem_streams::{Error, LeaderLocation, StreamRef, Streams};
 use tokio::time::timeout;
 
 use super::feed::{Feed, FeedError};
@@ -87,45 +87,42 @@ fn error_status(fault: &FeedError) -> Status {
     }
 }
 
+/// Sends a request to the stream's leader. Returns `None` if that is this node.
+async fn call_leader<C: Call>(
+    streams: &Streams,
+    stream: &StreamRef,
+    request: &C,
+) -> Result<Option<C::Response>, Error> {
+    match streams.await_leader_location(stream).await {
+        LeaderLocation::Local => Ok(None),
+        LeaderLocation::Unknown => Err(Error::NotAvailable),
+        LeaderLocation::Remote(node) => {
+            let format = streams.require_format_4().await?.ok_or(Error::NotAvailable)?;
+            let response = streams.call(format, node, request).await;
+            response
+                .map(Some)
+                .inspect_err(|_| streams.forget_leader(stream.account(), stream.name(), node))
+        }
+    }
+}
+
+/// Like [`Streams::source_position`], from any node.
+pub(crate) async fn position(
+    streams: &Streams,
+    destination: &StreamRef,
+    source: Option<StreamId>,
+) -> Result<SourceSeq, Error> {
+    let request = PositionRequest {
+        destination: destination.id().0,
+        source: source.map(|id| id.0),
+    };
+    match call_leader(streams, destination, &request).await? {
+        Some(PositionResponse { seq, stored_ns }) => Ok(SourceSeq { seq, stored_ns }),
+        None => streams.source_position(destination, source).await,
+    }
+}
+
 impl Service {
-    /// Sends a request to the stream's leader. Returns `None` if that is this node.
-    async fn call_leader<C: Call>(
-        &self,
-        stream: &StreamRef,
-        request: &C,
-    ) -> Result<Option<C::Response>, Error> {
-        match self.streams.await_leader_location(stream).await {
-            LeaderLocation::Local => Ok(None),
-            LeaderLocation::Unknown => Err(Error::NotAvailable),
-            LeaderLocation::Remote(node) => {
-                let format = self
-                    .streams
-                    .require_format_4()
-                    .await?
-                    .ok_or(Error::NotAvailable)?;
-                let response = self.streams.call(format, node, request).await;
-                response
-                    .map(Some)
-                    .inspect_err(|_| self.streams.forget_leader(stream.account(), stream.name(), node))
-            }
-        }
-    }
-
-    pub(super) async fn position(
-        &self,
-        destination: &StreamRef,
-        source: Option<StreamId>,
-    ) -> Result<SourceSeq, Error> {
-        let request = PositionRequest {
-            destination: destination.id().0,
-            source: source.map(|id| id.0),
-        };
-        match self.call_leader(destination, &request).await? {
-            Some(PositionResponse { seq, stored_ns }) => Ok(SourceSeq { seq, stored_ns }),
-            None => self.streams.source_position(destination, source).await,
-        }
-    }
-
     pub(super) async fn handle_position_request(
         self: Arc<Self>,
         request: PositionRequest,
@@ -151,7 +148,7 @@ impl Service {
             source: source_id(source).0,
             restart,
         };
-        match self.call_leader(&origin, &request).await? {
+        match call_leader(&self.streams, &origin, &request).await? {
             Some(status) => Ok(status),
             None => Arc::clone(self)
                 .handle_status_request(request)

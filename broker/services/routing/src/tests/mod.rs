@@ -2,6 +2,7 @@
 
 mod destinations;
 mod fixture;
+mod forwarding;
 mod outcomes;
 mod permissions;
 mod publish;

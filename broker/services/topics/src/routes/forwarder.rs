@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::HashMap;
-use mainstem_routing::{ForwardError, Forwarder};
+use mainstem_routing::{Checkpoint, ForwardError, Forwarder, Marks};
 use mainstem_rpc::topics::Position;
+use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, Format4, LeaderLocation, StreamRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -51,6 +52,8 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
                             PartitionForwarder {
                                 store: Arc::clone(&store),
                                 topic: route.topic.clone(),
+                                marks: Marks::new(&store.streams, &stream),
+                                checkpoint: Checkpoint::of_partition(&store.streams, &stream),
                                 stream,
                                 position: watch::Sender::default(),
                             }
@@ -76,6 +79,8 @@ struct PartitionForwarder {
     store: Arc<Topics>,
     topic: Topic,
     stream: StreamRef,
+    marks: Arc<Marks>,
+    checkpoint: Checkpoint,
     /// The forwarding position, whose offset equals the last forwarded sequence; `None` until it is loaded.
     position: watch::Sender<Option<Position>>,
 }
@@ -89,12 +94,20 @@ struct AttemptState {
     forwarder: Option<Forwarder>,
 }
 
+fn source_seq(position: Position) -> SourceSeq {
+    SourceSeq {
+        seq: position.offset,
+        stored_ns: position.stored_ns,
+    }
+}
+
 impl PartitionForwarder {
     async fn run(self, stopped: oneshot::Receiver<()>) {
         let mut committed = None;
         tokio::select! {
             _ = stopped => {}
             () = self.forward() => {}
+            () = self.checkpoint.run() => {}
             () = self.commit_loop(&mut committed) => {}
         }
         // If this fails, the next forwarder resends a little more.
@@ -176,7 +189,7 @@ impl PartitionForwarder {
         let mut forwarder = state
             .forwarder
             .take()
-            .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), format));
+            .unwrap_or_else(|| Forwarder::new(table, &self.marks, format));
         let forwarded = chunk.messages.len();
         forwarder.forward(&outbound.owner, &chunk.messages).await?;
         state.forwarder = Some(forwarder);
@@ -191,15 +204,20 @@ impl PartitionForwarder {
                 .stats
                 .record_skipped(account, name, seq - 1, reason, records);
         }
-        self.position.send_replace(Some(Position {
+        self.advance(Position {
             offset: chunk.last_seq,
             // A time from the future must not outlive the correction of the partition's timestamps.
             stored_ns: match chunk.stored_ns {
                 0 => stored_ns.min(ends.last_ns),
                 latest_ns => latest_ns,
             },
-        }));
+        });
         Ok(())
+    }
+
+    fn advance(&self, position: Position) {
+        self.checkpoint.advance(source_seq(position));
+        self.position.send_replace(Some(position));
     }
 
     async fn require_format_4(&self) -> Result<Format4, Error> {
@@ -235,18 +253,10 @@ impl PartitionForwarder {
         // After a repair, records that are newer than the position can have lower offsets.
         let newer_seq = match position.stored_ns {
             0 => ends.last_seq + 1,
-            stored_ns => {
-                let last = mainstem_streams::command::SourceSeq {
-                    seq: position.offset,
-                    stored_ns,
-                };
-                streams
-                    .seq_newer_than(stream.account(), stream.name(), last)
-                    .await?
-            }
+            _ => self.checkpoint.resume(source_seq(position)).await?,
         };
         position.offset = position.offset.min(newer_seq.saturating_sub(1).max(earliest));
-        self.position.send_replace(Some(position));
+        self.advance(position);
         Ok(position)
     }
 

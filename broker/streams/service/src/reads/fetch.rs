@@ -6,7 +6,6 @@ use tokio::sync::watch;
 
 use super::messages::LOOKUP_ATTEMPTS;
 use super::watermarks::HighWatermark;
-use crate::command::SourceSeq;
 use crate::error::Error;
 use crate::machine::{RecordSpan, View, is_ahead};
 use crate::replica_manager::replica::ReadEntry;
@@ -154,32 +153,8 @@ impl Streams {
             .await
     }
 
-    /// Returns the first sequence that may be newer than the message at `position`. It is lower than that message's if the
-    /// stream was repaired or recreated since.
-    ///
-    /// # Errors
-    /// As [`fetch`](Streams::fetch).
-    pub async fn seq_newer_than(
-        &self,
-        account: &str,
-        stream: &str,
-        position: SourceSeq,
-    ) -> Result<u64, Error> {
-        if is_ahead(position.stored_ns, self.wall_ns()) {
-            self.check_rewound(account, stream).await?;
-        }
-        let (record, replica) = self.locate_complete(account, stream)?;
-        let now_ns = self.wall_ns();
-        replica
-            .lookup(|view| {
-                view.first_seq_to_forward(record.id, position, now_ns)
-                    .map_err(from_storage)
-            })
-            .await
-    }
-
-    /// Fails while the stream's group is about to set its time back. Until then, new messages get a time from the future, and
-    /// could pass for ones that have been forwarded.
+    /// Fails while the stream's group is about to set its time back. Until then, new messages share a time from the future,
+    /// which does not identify them.
     pub(crate) async fn check_rewound(&self, account: &str, stream: &str) -> Result<(), Error> {
         let group_ns = {
             let (_, replica) = self.locate_complete(account, stream)?;

@@ -6,4 +6,5 @@ pub(crate) mod messages;
 pub(crate) mod peek;
 mod surplus;
 pub(crate) mod tail;
+mod trace;
 pub(crate) mod watermarks;

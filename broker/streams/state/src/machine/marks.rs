@@ -1,8 +1,8 @@
 //! Exactly-once forwarding between streams. A stream keeps a mark per source: the last source sequence that it stored. It
 //! ignores messages up to the mark, and refuses one whose predecessor is missing.
 //!
-//! A source that lost messages reuses their sequences, which shows in the later timestamps. A mark that a wrong clock left in the
-//! future hides that, so it covers no message of the present. A copy that is resent across the correction is then stored twice.
+//! A source that lost messages reuses their sequences, and a mark can then cover messages that were never forwarded. Only the
+//! source can tell, so a forwarder [traces](View::trace) a mark before it relies on it, and clears one that is obsolete.
 
 use std::ops::ControlFlow;
 
@@ -19,24 +19,13 @@ use crate::command::{Command, ForwardingLink, MoveStep, Outcome, Publish, Source
 use crate::error::Error;
 use crate::keys::{Kind, mark, stream_prefix};
 
-/// Pseudo source under which a stream stores how far its timestamps were corrected: the last sequence, and the latest time that
-/// any of those messages has had. Unlike the corrections, it survives a move and a backup. No stream has an ID this high.
-const CORRECTED: StreamId = StreamId(u64::MAX);
+/// Set in the ID of a stream's configured source, whose forwarder reads the mark and so resends nothing.
+const CONFIGURED_SOURCE: u64 = 1 << 63;
 
 /// Whether a clock that was ahead issued the timestamp.
 #[inline]
 pub fn is_ahead(timestamp_ns: u64, now_ns: u64) -> bool {
     timestamp_ns.saturating_sub(now_ns) > MAX_LEAD_NS
-}
-
-/// Whether `mark` is from the future and `message` is not, so that their timestamps say nothing about their order.
-fn is_outdated(mark: SourceSeq, message: SourceSeq, now_ns: u64) -> bool {
-    is_ahead(mark.stored_ns, now_ns) && message.seq > 0 && !is_ahead(message.stored_ns, now_ns)
-}
-
-/// Whether `mark` proves that `message` has been forwarded.
-pub fn is_forwarded(mark: SourceSeq, message: SourceSeq, now_ns: u64) -> bool {
-    mark.covers(message) && !is_outdated(mark, message, now_ns)
 }
 
 impl StreamState {
@@ -47,29 +36,15 @@ impl StreamState {
         mut publish: Publish<'_>,
         link: ForwardingLink,
     ) -> Result<Outcome, StorageError> {
-        // Before format 6, whose entries are stepped, no mark counts as being from the future.
-        let now_ns = if cx.jobs.is_stepped {
-            cx.proposed_ns
-        } else {
-            u64::MAX
-        };
-        let mut last = self.mark_of(&cx.rows, link.source)?;
-        if is_forwarded(last, link.seq, now_ns) {
+        let last = self.mark_of(&cx.rows, link.source)?;
+        if last.covers(link.seq) {
             return Ok(Outcome::Duplicate { seq: self.last_seq });
         }
         if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
-        if !is_forwarded(last, link.previous, now_ns) {
+        if !last.covers(link.previous) {
             return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
-        }
-        if is_outdated(last, link.seq, now_ns) {
-            // Replaced even if the message is refused: the mark's time may have come before a retry succeeds.
-            last = SourceSeq {
-                seq: link.seq.seq - 1,
-                ..link.seq
-            };
-            self.set_mark(cx, link.source, last);
         }
         publish.conditions.link = None;
         let size = RecordInfo::from_record(&publish.record).map_or(0, |message| self.size_of(&message));
@@ -80,7 +55,15 @@ impl StreamState {
         };
         // A message that can never fit must not block those behind it.
         if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_when_forwarding()) {
-            let stored_ns = link.seq.stored_ns.max(last.stored_ns);
+            // The later time keeps resent messages covered, but only the message's own can be traced. Format 6, whose entries are
+            // stepped, keeps the latter where the former is useless.
+            let is_exact = cx.jobs.is_stepped
+                && (link.source.0 & CONFIGURED_SOURCE != 0 || is_ahead(last.stored_ns, cx.proposed_ns));
+            let stored_ns = if is_exact {
+                link.seq.stored_ns
+            } else {
+                link.seq.stored_ns.max(last.stored_ns)
+            };
             self.set_mark(
                 cx,
                 link.source,
@@ -106,61 +89,9 @@ impl StreamState {
         cx.rows
             .put(mark::key(cx.rows.group(), self.id, source), mark::encode(seq));
     }
-
-    /// Records that the messages up to `seq` have, or had before a correction, timestamps up to `stored_ns`.
-    pub(super) fn record_corrected(
-        &self,
-        cx: &mut Context,
-        seq: u64,
-        stored_ns: u64,
-    ) -> Result<(), StorageError> {
-        let before = self.mark_of(&cx.rows, CORRECTED)?;
-        let corrected = SourceSeq {
-            seq: seq.max(before.seq),
-            stored_ns: stored_ns.max(before.stored_ns),
-        };
-        self.set_mark(cx, CORRECTED, corrected);
-        Ok(())
-    }
-
-    /// Whether the message at `position` was newer than that before its last correction, and so is another one.
-    fn is_replaced(&mut self, rows: &Rows, position: SourceSeq) -> Result<bool, StorageError> {
-        // A position behind a transaction's marker or aborted records has the time of an earlier message.
-        if self.txn_state.is_some() {
-            return Ok(false);
-        }
-        let earlier_ns = self.runs.uncorrected_ns(rows, self.id, position.seq)?;
-        Ok(earlier_ns.is_some_and(|earlier_ns| earlier_ns > position.stored_ns))
-    }
 }
 
 impl View {
-    /// The first sequence that may be newer than the message at `position`. It is lower than that message's if the stream was
-    /// repaired or recreated since. A corrected timestamp does not make a message new.
-    pub fn first_seq_to_forward(
-        &mut self,
-        id: StreamId,
-        position: SourceSeq,
-        now_ns: u64,
-    ) -> Result<u64, StorageError> {
-        let Some((stream, cx)) = self.stream_and_context(id) else {
-            return Ok(1);
-        };
-        let is_future = is_ahead(position.stored_ns, now_ns) && !is_ahead(stream.last_ns, now_ns);
-        let corrected = stream.mark_of(&cx.rows, CORRECTED)?;
-        if corrected.seq > 0
-            && corrected.covers(position)
-            && !(is_future && stream.is_replaced(&cx.rows, position)?)
-        {
-            return Ok(position.seq + 1);
-        }
-        if is_future {
-            // The stream has lost that message, and no timestamp tells which of the others are new.
-            return Ok(1);
-        }
-        self.seq_at_time(id, position.stored_ns.saturating_add(1))
-    }
-
     /// Returns the last sequence that the stream has received from `source`, or without one its own last sequence. `None` if the
     /// stream does not exist.
     pub fn source_position(

@@ -14,7 +14,7 @@ use super::move_out::OutgoingMove;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Cycle, MoveStep, Outcome, StreamId};
+use crate::command::{Command, Cycle, MoveStep, Outcome, SourceSeq, StreamId};
 use crate::error::Error;
 use crate::keys::outbox::{OutboxRow, OutboxTotals, key, seq_of};
 use crate::keys::{Kind, stream_prefix};
@@ -185,6 +185,21 @@ impl StreamState {
         }
         cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());
         Ok(NOTHING_REMOVED)
+    }
+
+    /// Whether the outbox has the message with this sequence and timestamp.
+    pub(super) fn is_in_outbox(&self, rows: &Rows, message: SourceSeq) -> Result<bool, StorageError> {
+        if self.config.republish.is_none() || message.seq > self.last_seq {
+            return Ok(false);
+        }
+        let found = read_rows(rows, self.id, message.seq..=self.last_seq, 0)?;
+        Ok(found.first().is_some_and(|(last_seq, value)| {
+            OutboxRow::decode(value).is_ok_and(|row| {
+                let corrected_ns = self.runs.removable_timestamp_ns(*last_seq, row.timestamp_ns);
+                last_seq - message.seq < u64::from(row.record.messages().max(1))
+                    && [row.timestamp_ns, corrected_ns].contains(&message.stored_ns)
+            })
+        }))
     }
 
     pub(super) fn clear_outbox(&self, cx: &mut Context) {

@@ -94,21 +94,12 @@ impl Runs {
             })
     }
 
-    /// The earliest timestamp that a message had before the stream's last correction; `None` if no run contains it.
-    pub(super) fn uncorrected_ns(
-        &mut self,
-        rows: &Rows,
-        stream: StreamId,
-        seq: u64,
-    ) -> Result<Option<u64>, StorageError> {
-        let run = self.stored_run_from(rows, stream, seq)?;
-        Ok(run.filter(|run| run.first_seq <= seq).map(|run| {
-            let earlier = self.corrections.iter().rev().skip(1);
-            earlier
-                .filter(|correction| (correction.first_seq..=correction.last_seq).contains(&seq))
-                .map(|correction| correction.timestamp_ns)
-                .fold(run.timestamp_ns, u64::min)
-        }))
+    /// Whether a message that was stored with `stored_ns` has, or once had, the timestamp `at_ns`.
+    pub(super) fn had_timestamp(&self, seq: u64, stored_ns: u64, at_ns: u64) -> bool {
+        let is_match = |correction: &Correction| {
+            correction.timestamp_ns == at_ns && (correction.first_seq..=correction.last_seq).contains(&seq)
+        };
+        stored_ns == at_ns || self.corrections.iter().any(is_match)
     }
 
     #[inline]
@@ -181,7 +172,8 @@ impl Runs {
         }))
     }
 
-    fn stored_run_from(
+    /// Like [`run_from`](Self::run_from), without corrections.
+    pub(super) fn stored_run_from(
         &mut self,
         rows: &Rows,
         stream: StreamId,

@@ -227,7 +227,6 @@ impl StreamState {
         if self.last_ns <= to_ns {
             return Ok(());
         }
-        self.record_corrected(cx, self.last_seq, self.last_ns.max(to_ns + lead_ns + 1))?;
         self.last_ns = to_ns;
         if let Some(state) = &mut self.txn_state {
             state.rewind(to_ns);
@@ -248,7 +247,6 @@ impl StreamState {
         correction: Correction,
         changed_seq: u64,
     ) -> Result<(), StorageError> {
-        self.record_corrected(cx, correction.last_seq, correction.timestamp_ns)?;
         let corrections = &mut self.runs.corrections;
         corrections.retain(|kept| kept.last_seq >= self.first_seq);
         corrections.push(correction);

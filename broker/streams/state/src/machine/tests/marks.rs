@@ -6,6 +6,7 @@ use crate::command::{Cycle, ForwardingLink, Share, SourceSeq, TimeChange};
 use crate::config::{Discard, Republish, SubjectTransform};
 use crate::error::{Error, StoreRefusal};
 use crate::keys::outbox::OutboxRow;
+use crate::machine::Trace;
 
 const STREAM: StreamId = StreamId(0);
 
@@ -224,77 +225,91 @@ fn publish_at(harness: &mut Harness, at_ns: u64, msg_id: &[u8]) -> Outcome {
     harness.apply(entry(harness, conditions, b"")).remove(0)
 }
 
-fn first_to_forward(harness: &mut Harness, seq: u64, stored_ns: u64) -> u64 {
+fn trace(harness: &mut Harness, seq: u64, stored_ns: u64) -> Trace {
     let position = SourceSeq { seq, stored_ns };
-    let first = |view: &mut View| view.first_seq_to_forward(STREAM, position, NOW);
-    harness.machine.with(first).unwrap()
+    let trace = |view: &mut View| view.trace(STREAM, position, true);
+    harness.machine.with(trace).unwrap()
 }
 
 #[test]
-fn mark_from_the_future_covers_no_message_of_the_present() {
+fn mark_drops_a_time_from_the_future_only_in_format_6() {
+    for (is_stepped, stored_ns) in [(false, FUTURE), (true, NOW)] {
+        let harness = &mut harness();
+        harness.is_stepped = is_stepped;
+        harness.now_ns = NOW;
+        forward_at(harness, FUTURE, [0, 8], b"");
+        assert_eq!(forward_at(harness, NOW, [8, 9], b""), Outcome::Stored { seq: 2 });
+        let mark = |view: &mut View| view.source_position(STREAM, Some(StreamId(9)));
+        let expected = SourceSeq { seq: 9, stored_ns };
+        assert_eq!(harness.machine.with(mark).unwrap(), Some(expected));
+    }
+}
+
+#[test]
+fn position_holds_only_in_the_stream_that_stored_its_message() {
     let harness = &mut harness();
-    harness.now_ns = FUTURE;
-    forward_at(harness, FUTURE, [0, 9], b"");
-    harness.now_ns = NOW;
-    let duplicate = Outcome::Duplicate { seq: 1 };
-    assert_eq!(
-        forward_at(harness, NOW, [0, 1], b""),
-        duplicate,
-        "before format 6"
-    );
-    harness.is_stepped = true;
-    assert_eq!(forward_at(harness, FUTURE, [0, 9], b""), duplicate);
-    assert_eq!(
-        forward_at(harness, NOW, [1, 2], b""),
-        Outcome::Refused(Error::WrongLastSequence { last: 9 })
-    );
-    assert_eq!(forward_at(harness, NOW, [0, 1], b""), Outcome::Stored { seq: 2 });
-    assert_eq!(
-        forward_at(harness, NOW, [0, 1], b""),
-        Outcome::Duplicate { seq: 2 }
-    );
+    publish_at(harness, NOW, b"");
+    publish_at(harness, NOW + 10, b"");
+    assert_eq!(trace(harness, 2, NOW + 10), Trace::Found);
+    assert_eq!(trace(harness, 1, NOW + 10), Trace::Found, "lowered");
+    assert_eq!(trace(harness, 2, NOW), Trace::Earlier);
+    for (seq, stored_ns) in [(2, NOW + 9), (2, NOW + 11), (1, FUTURE), (3, NOW + 11), (2, 0)] {
+        assert_eq!(trace(harness, seq, stored_ns), Trace::Lost, "{seq} {stored_ns}");
+    }
 }
 
 #[test]
-fn refused_message_is_still_new_when_the_time_of_the_mark_has_come() {
-    let harness = &mut harness();
-    harness.is_stepped = true;
-    harness.now_ns = NOW;
-    forward_at(harness, FUTURE, [0, 8], b"");
-    forward_at(harness, FUTURE, [8, 9], b"");
-    let full = Outcome::Refused(Error::StoreFailed(StoreRefusal::MaxMsgs));
-    assert_eq!(forward_at(harness, NOW, [0, 1], b""), full);
-    harness.now_ns = FUTURE;
-    assert_eq!(forward_at(harness, NOW, [0, 1], b""), full);
-}
-
-#[test]
-fn position_from_the_future_holds_only_in_the_stream_that_had_its_message() {
+fn correction_neither_hides_a_recreation_nor_feigns_one() {
     let mut harness = harness();
     publish_at(&mut harness, FUTURE, b"");
-    publish_at(&mut harness, FUTURE + 1, b"");
+    publish_at(&mut harness, FUTURE + 2, b"");
     rewind(&mut harness);
-    assert_eq!(first_to_forward(&mut harness, 1, FUTURE), 2);
-    assert_eq!(first_to_forward(&mut harness, 3, FUTURE + 2), 1, "repaired");
-    assert_eq!(
-        first_to_forward(&mut harness, 2, FUTURE - 1),
-        1,
-        "recreated while ahead"
-    );
+    assert_eq!(trace(&mut harness, 1, FUTURE), Trace::Found);
+    assert_eq!(trace(&mut harness, 2, NOW - 1), Trace::Found);
+    for stored_ns in [FUTURE - 1, FUTURE + 1, FUTURE + 3] {
+        assert_eq!(trace(&mut harness, 2, stored_ns), Trace::Lost);
+    }
     let moved = &mut move_to_new_machine(harness, STREAM, 1);
-    assert_eq!(first_to_forward(moved, 2, FUTURE + 1), 3);
+    let position = SourceSeq {
+        seq: 2,
+        stored_ns: NOW - 1,
+    };
+    let found = moved.machine.with(|view| view.trace(STREAM, position, false));
+    assert_eq!(found.unwrap(), Trace::Found);
 }
 
 #[test]
-fn recreated_stream_that_grew_past_a_position_from_the_future_is_forwarded_whole() {
+fn timestamp_that_several_entries_share_proves_nothing_if_the_tail_can_be_lost() {
     let harness = &mut harness();
-    publish_at(harness, NOW - 2, b"");
-    publish_at(harness, NOW - 1, b"");
-    assert_eq!(first_to_forward(harness, 1, FUTURE), 1);
+    publish_at(harness, FUTURE, b"");
+    publish_at(harness, NOW, b"");
+    assert_eq!(trace(harness, 1, FUTURE), Trace::Found);
+    assert_eq!(trace(harness, 2, FUTURE), Trace::Lost);
+    assert_eq!(trace(harness, 3, FUTURE), Trace::Lost);
 }
 
 #[test]
-fn id_and_outbox_row_of_a_removed_message_age_from_the_rewind() {
+fn removed_message_is_found_while_it_is_in_the_outbox() {
+    let mut harness = republishing_harness();
+    publish_at(&mut harness, NOW, b"");
+    publish_at(&mut harness, NOW + 10, b"");
+    let moved = &mut move_to_new_machine(harness, STREAM, 1);
+    publish_at(moved, NOW + 20, b"");
+    assert_eq!(trace(moved, 1, NOW), Trace::Found);
+    assert_eq!(trace(moved, 1, NOW + 1), Trace::Removed);
+}
+
+#[test]
+fn removed_message_proves_nothing_while_its_timestamp_is_shared() {
+    let harness = &mut republishing_harness();
+    for at_ns in [FUTURE, NOW, NOW + 1] {
+        publish_at(harness, at_ns, b"");
+    }
+    assert_eq!(trace(harness, 2, FUTURE), Trace::Lost);
+}
+
+/// Creates a stream that keeps one message, and republishes all.
+fn republishing_harness() -> Harness {
     let mut harness = Harness::new();
     let config = StreamConfig {
         max_msgs: 1,
@@ -309,6 +324,12 @@ fn id_and_outbox_row_of_a_removed_message_age_from_the_rewind() {
         account: "A".into(),
         config,
     });
+    harness
+}
+
+#[test]
+fn id_and_outbox_row_of_a_removed_message_age_from_the_rewind() {
+    let mut harness = republishing_harness();
     publish_at(&mut harness, FUTURE, b"id");
     publish_at(&mut harness, FUTURE, b"");
     rewind(&mut harness);

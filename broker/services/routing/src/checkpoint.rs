@@ -1,0 +1,170 @@
+//! Decides where a source or `mainstem.to` continues, given a position that is stored outside its origin.
+//!
+//! The position holds if the origin still has its message. Otherwise the origin may have reused sequences, and forwarding
+//! continues at the *checkpoint*: a recent position that is stored in the origin itself, and so is never ahead of it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::machine::{Trace, is_ahead};
+use mainstem_streams::{Error, StreamRef, Streams};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::sources;
+
+/// Minimum time between two writes of a checkpoint.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// One reader's checkpoint in an origin. It is stored only once format 6 is active.
+pub struct Checkpoint {
+    streams: Arc<Streams>,
+    origin: StreamRef,
+    /// The pseudo source under which the origin stores the checkpoint.
+    key: StreamId,
+    /// A source's destination, and the pseudo source under which it stores the ID of the origin that has the checkpoint.
+    destination: Option<(StreamRef, StreamId)>,
+    position: watch::Sender<SourceSeq>,
+    has_warned: AtomicBool,
+}
+
+impl Checkpoint {
+    /// The checkpoint of a partition's `mainstem.to`.
+    pub fn of_partition(streams: &Arc<Streams>, origin: &StreamRef) -> Self {
+        Self {
+            streams: Arc::clone(streams),
+            origin: origin.clone(),
+            key: sources::pseudo_source(&["mainstem.to"]),
+            destination: None,
+            position: watch::Sender::default(),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn of_source(
+        streams: &Arc<Streams>,
+        origin: &StreamRef,
+        destination: &StreamRef,
+        source: StreamId,
+    ) -> Self {
+        let source = &*source.0.to_string();
+        Self {
+            key: sources::pseudo_source(&["checkpoint.", &**destination.name(), source]),
+            destination: Some((destination.clone(), sources::pseudo_source(&["origin.", source]))),
+            ..Self::of_partition(streams, origin)
+        }
+    }
+
+    /// Declares that the origin's messages up to `position` need no forwarding.
+    pub fn advance(&self, position: SourceSeq) {
+        self.position
+            .send_if_modified(|current| std::mem::replace(current, position) != position);
+    }
+
+    pub(crate) fn has_advanced(&self) -> bool {
+        self.position.borrow().seq > 0
+    }
+
+    /// Stores the checkpoint as it advances, until the future is dropped.
+    pub async fn run(&self) {
+        let mut changes = self.position.subscribe();
+        let mut stored = SourceSeq::default();
+        while changes.wait_for(|position| *position != stored).await.is_ok() {
+            let position = *changes.borrow();
+            if self.streams.load_format_version() < 6 {
+                // The sender is in `self`, so this does not fail.
+                let _ = changes.changed().await;
+            } else if self.store(position, stored.seq == 0).await.is_ok() {
+                stored = position;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn store(&self, position: SourceSeq, is_first: bool) -> Result<(), Error> {
+        let streams = &*self.streams;
+        let format = streams.require_format_6().await?.ok_or(Error::NotAvailable)?;
+        streams
+            .set_source_position(format, &self.origin, self.key, position)
+            .await?;
+        if let Some((destination, key)) = self.destination.as_ref().filter(|_| is_first) {
+            let origin = SourceSeq {
+                seq: self.origin.id().0,
+                stored_ns: 1,
+            };
+            streams
+                .set_source_position(format, destination, *key, origin)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first sequence to forward after `position`. It is at most the position's own if the origin may have lost
+    /// messages. This node's replica must have caught up since the position was read.
+    ///
+    /// # Errors
+    /// The origin or the destination is unavailable.
+    #[crate::boxed]
+    pub async fn resume(&self, position: SourceSeq) -> Result<u64, Error> {
+        let streams = &*self.streams;
+        let origin = &self.origin;
+        let next_seq = position.seq.saturating_add(1);
+        let start_seq = streams.bounds(origin.account(), origin.name())?.start_seq;
+        if next_seq <= start_seq {
+            return Ok(next_seq);
+        }
+        let trace = streams.trace(origin, position).await?;
+        if trace == Trace::Found {
+            return Ok(next_seq);
+        }
+        let later_seq = streams
+            .seq_at(
+                origin.account(),
+                origin.name(),
+                position.stored_ns.saturating_add(1),
+            )
+            .await?
+            .min(next_seq);
+        if trace == Trace::Earlier {
+            return Ok(later_seq);
+        }
+        let checkpoint = streams.source_position(origin, Some(self.key)).await?;
+        if let Some((destination, key)) = self.destination.as_ref().filter(|_| trace != Trace::Lost) {
+            let known = sources::position(streams, destination, Some(*key)).await?;
+            let has_checkpoint = checkpoint.seq > 0;
+            if has_checkpoint && known.seq == origin.id().0 && !streams.may_lose_tail(origin) {
+                return Ok(next_seq);
+            }
+            // A position from a migration, or from before format 6. Copying a whole origin again would be the rule for those.
+            if !has_checkpoint && known.stored_ns == 0 && !is_ahead(position.stored_ns, streams.wall_ns()) {
+                if later_seq > start_seq.max(1) {
+                    self.warn(later_seq, "assuming that earlier messages were forwarded");
+                }
+                return Ok(later_seq);
+            }
+        }
+        // A position behind the checkpoint was set back, and may then be one from before the origin's loss.
+        let is_behind = position.stored_ns > 0 && !position.covers(checkpoint);
+        let first_seq = checkpoint
+            .seq
+            .saturating_add(1)
+            .min(if is_behind { later_seq } else { next_seq });
+        if first_seq < next_seq {
+            self.warn(first_seq, "messages may be stored twice");
+        }
+        Ok(first_seq)
+    }
+
+    fn warn(&self, seq: u64, effect: &str) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            let destination = self.destination.as_ref().map(|(stream, _)| &**stream.name());
+            tracing::warn!(
+                origin = ?self.origin,
+                destination,
+                "the last forwarded message is not in its origin; continuing at sequence {seq}: {effect}"
+            );
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Checks a destination's forwarding mark before a forwarder relies on it.
+//!
+//! A mark outlives the messages that its origin loses, and would then drop the new ones that reuse their sequences. An origin
+//! loses messages only together with its leader, so one check for each destination and leadership suffices.
+
+use std::sync::Arc;
+
+use foldhash::HashSet;
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::machine::Trace;
+use mainstem_streams::{Error, StreamRef, Streams};
+use parking_lot::Mutex;
+
+use crate::{ForwardedMessage, sources};
+
+/// The marks that destinations keep for one origin. It must not outlast this node's leadership of the origin.
+pub struct Marks {
+    streams: Arc<Streams>,
+    origin: StreamRef,
+    /// The destinations whose marks cover only messages that they have received.
+    verified: Mutex<HashSet<StreamId>>,
+}
+
+impl Marks {
+    pub fn new(streams: &Arc<Streams>, origin: &StreamRef) -> Arc<Self> {
+        Arc::new(Self {
+            streams: Arc::clone(streams),
+            origin: origin.clone(),
+            verified: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn origin(&self) -> StreamId {
+        self.origin.id()
+    }
+
+    pub(crate) fn is_verified(&self, destination: StreamId) -> bool {
+        self.verified.lock().contains(&destination)
+    }
+
+    /// Ensures that the destination's mark drops none of `messages` that it lacks.
+    pub(crate) async fn check(
+        &self,
+        destination: &StreamRef,
+        messages: &[ForwardedMessage],
+    ) -> Result<(), Error> {
+        let streams = &*self.streams;
+        let origin = &self.origin;
+        let mark = sources::position(streams, destination, Some(origin.id())).await?;
+        if messages.iter().any(|message| mark.covers(message.seq)) {
+            streams.catch_up(origin.account(), origin.name()).await?;
+            if streams.trace(origin, mark).await? != Trace::Found {
+                clear(streams, origin, destination, origin.id(), mark).await?;
+            }
+        } else if messages.first().is_some_and(|first| first.seq.seq <= mark.seq) {
+            // The first copy that is stored replaces the mark. Until then, a corrected timestamp could fall under it.
+            return Ok(());
+        }
+        let mut verified = self.verified.lock();
+        if verified.insert(destination.id()) && verified.len() == verified.capacity() {
+            verified.retain(|id| streams.by_id(*id).is_some());
+            let kept = verified.len();
+            verified.reserve(kept);
+        }
+        Ok(())
+    }
+}
+
+/// Makes a destination's `mark` for `source` cover no message. It keeps its sequence, so that a source does not count as new.
+///
+/// # Errors
+/// The destination is unavailable, or a node does not support format 6.
+pub(crate) async fn clear(
+    streams: &Streams,
+    origin: &StreamRef,
+    destination: &StreamRef,
+    source: StreamId,
+    mark: SourceSeq,
+) -> Result<SourceSeq, Error> {
+    let reason = "forwarding reused sequences needs data format 6: upgrade all nodes first";
+    let format = streams
+        .require_format_6()
+        .await?
+        .ok_or(Error::InvalidStream(reason.into()))?;
+    let cleared = SourceSeq { stored_ns: 0, ..mark };
+    streams
+        .set_source_position(format, destination, source, cleared)
+        .await?;
+    tracing::warn!(
+        ?origin,
+        ?destination,
+        seq = mark.seq,
+        "cleared a forwarding mark whose message is not in its origin: messages up to it may be stored twice"
+    );
+    Ok(cleared)
+}

@@ -1,0 +1,107 @@
+//! Looks for a forwarded message in its origin.
+//!
+//! A stream reuses sequences when it is recreated, repaired or restored, or loses messages that were not synced. The order of
+//! timestamps cannot reveal that, since the clock may have been set back. Their equality does: a timestamp names one log entry.
+
+use std::cmp::Ordering;
+
+use mainstem_record::EntryReader;
+use mainstem_storage::StorageError;
+
+use super::context::Context;
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{SourceSeq, StreamId};
+
+/// What a stream knows of the message that a forwarding position names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trace {
+    /// The stream stored it, so the position holds.
+    Found,
+    /// The timestamp is that of an earlier message, as behind a transaction's marker. The position holds up to that message.
+    Earlier,
+    /// The message at that sequence was removed, along with its timestamp.
+    Removed,
+    /// The timestamps differ, but the message was first stored elsewhere. A migration imports only approximate positions.
+    Imported,
+    /// The stream has another message there, or none yet, or cannot prove that it is the same.
+    Lost,
+}
+
+impl View {
+    /// Looks for the message at `position`. `may_lose_tail`: the stream's group can continue from an earlier log entry.
+    pub fn trace(
+        &mut self,
+        id: StreamId,
+        position: SourceSeq,
+        may_lose_tail: bool,
+    ) -> Result<Trace, StorageError> {
+        match self.stream_and_context(id) {
+            Some((stream, cx)) if position.stored_ns > 0 => stream.trace(cx, position, may_lose_tail),
+            _ => Ok(Trace::Lost),
+        }
+    }
+}
+
+impl StreamState {
+    fn trace(
+        &mut self,
+        cx: &mut Context,
+        position: SourceSeq,
+        may_lose_tail: bool,
+    ) -> Result<Trace, StorageError> {
+        let SourceSeq { seq, stored_ns } = position;
+        let original_ns = self.original_ns(&cx.rows, seq)?;
+        let is_match = original_ns.is_some_and(|ns| self.runs.had_timestamp(seq, ns, stored_ns));
+        let found = if is_match || self.is_in_outbox(&cx.rows, position)? {
+            Some(seq)
+        } else {
+            self.last_stamped(&cx.rows, stored_ns)?.map(|last| last.min(seq))
+        };
+        Ok(match found {
+            Some(last) if may_lose_tail && self.shares_time(cx, last, stored_ns)? => Trace::Lost,
+            Some(last) if last == seq => Trace::Found,
+            Some(_) => Trace::Earlier,
+            None if original_ns.is_none() && seq <= self.last_seq => Trace::Removed,
+            None if original_ns.unwrap_or(self.last_ns) < self.created_ns => Trace::Imported,
+            None if self.compare_to_entry(cx, seq)? == Some(Ordering::Less) => Trace::Imported,
+            None => Trace::Lost,
+        })
+    }
+
+    /// The timestamp that a message was stored with; `None` if no run contains it.
+    fn original_ns(&mut self, rows: &Rows, seq: u64) -> Result<Option<u64>, StorageError> {
+        let run = self.runs.stored_run_from(rows, self.id, seq)?;
+        Ok(run.filter(|run| run.first_seq <= seq).map(|run| run.timestamp_ns))
+    }
+
+    /// The last sequence with exactly this timestamp.
+    fn last_stamped(&mut self, rows: &Rows, at_ns: u64) -> Result<Option<u64>, StorageError> {
+        let last = self
+            .first_stamped_from(rows, at_ns.saturating_add(1))?
+            .saturating_sub(1);
+        let run = self.runs.run_from(rows, self.id, last)?;
+        Ok(run.filter(|run| run.timestamp_ns == at_ns).map(|_| last))
+    }
+
+    /// Whether a message was stored while its group's time was ahead of the clock. Such entries share one timestamp, which a lost
+    /// message may have had too. A removed message has no entry to tell, so the latest one stands in.
+    fn shares_time(&mut self, cx: &mut Context, seq: u64, stored_ns: u64) -> Result<bool, StorageError> {
+        let is_still_ahead = (1..stored_ns).contains(&cx.proposed_ns);
+        Ok(self
+            .compare_to_entry(cx, seq)?
+            .map_or(is_still_ahead, Ordering::is_gt))
+    }
+
+    /// Compares a message's original timestamp to the clock that proposed its log entry. `None` if it does not exist.
+    fn compare_to_entry(&mut self, cx: &mut Context, seq: u64) -> Result<Option<Ordering>, StorageError> {
+        let Some(position) = self.position(&cx.rows, seq)? else {
+            return Ok(None);
+        };
+        let entry = cx.entry(position.index)?;
+        let entry = EntryReader::new(&entry).map_err(|error| cx.bad_entry_error(position.index, &error))?;
+        let original_ns = self.original_ns(&cx.rows, seq)?;
+        Ok(original_ns.map(|ns| ns.cmp(&entry.timestamp_ns())))
+    }
+}
