@@ -319,6 +319,14 @@ impl Error {
         text: Cow::Borrowed("the copy is dropped: it is in a cycle"),
     };
 
+    /// The refusal for a publish that expects the last sequence of a wildcard, if one log entry cannot afford to find it. The
+    /// publisher's node proposes it again.
+    pub const UNDECIDED: Self = Self::Api {
+        status: 503,
+        code: 10008,
+        text: Cow::Borrowed("the last sequence of the wildcard is not known yet"),
+    };
+
     /// Whether a forwarded message with this refusal can never be stored, so that the destination's forwarding mark advances
     /// past it.
     pub fn is_skipped_when_forwarding(&self) -> bool {

@@ -166,10 +166,10 @@ impl Readers {
     ) -> Result<R, Error> {
         let mut misses = MissHistory::default();
         loop {
-            let (found, missed) = machine.read_cached(&mut query);
+            let (found, missed) = machine.read_with_misses(!misses.needs_disk(), &mut query);
             let Some(missed) = missed else { return found };
             let Some(ahead_bytes) = misses.record(&missed) else {
-                return machine.with(query);
+                return Err(Error::TooManyRequests);
             };
             let machine = Arc::clone(machine);
             let is_long_scan = missed.is_long_scan();

@@ -10,6 +10,7 @@ use crate::error::Error;
 mod cycle;
 mod group;
 mod import;
+mod last_match;
 mod moving;
 mod progress;
 mod publish;
@@ -21,6 +22,7 @@ mod write;
 pub use cycle::Cycle;
 pub use group::PublishGroup;
 pub use import::Import;
+pub use last_match::{LastMatch, expected_wildcard};
 pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
@@ -96,6 +98,8 @@ pub enum Command {
         consumer: ConsumerId,
     },
     Progress(Progress),
+    /// Changes nothing. Requires format version 6.
+    LastMatch(LastMatch),
     /// Corrects the time of the whole group. Requires format version 6.
     SetTime(TimeChange),
     /// Discards a consumer's delivery state and restarts it at `start_seq`. Requires format version 5.
@@ -168,6 +172,9 @@ pub enum Outcome {
     Done { removed: u64 },
     /// Removed this many messages, but more remain: the command must be proposed again.
     Partial { removed: u64 },
+    /// The entry itself, which follows the outcomes of its commands if one is [undecided](Error::UNDECIDED). The proposer may have
+    /// kept no copy. Never leaves the node.
+    Entry(Box<[u8]>),
 }
 
 /// Error from decoding a command.
@@ -213,6 +220,7 @@ const TIMED: u8 = 70;
 const SET_TIME: u8 = 71;
 const ADVANCE_JOBS: u8 = 80;
 const CHECK_JOBS: u8 = 81;
+const LAST_MATCH: u8 = 90;
 
 /// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -376,6 +384,7 @@ impl Command {
                 out.put_varint(consumer.0);
             }
             Self::Progress(progress) => progress.encode(out),
+            Self::LastMatch(hint) => hint.encode(out),
             Self::SetTime(change) => {
                 put_header(out, SET_TIME, StreamId::default());
                 change.encode(out);
@@ -504,6 +513,7 @@ impl Command {
             },
             ADVANCE_JOBS => Self::AdvanceJobs { stream },
             CHECK_JOBS => Self::CheckJobs { stream },
+            LAST_MATCH => Self::LastMatch(LastMatch::decode(stream, reader)?),
             MOVING => Self::Moving {
                 stream,
                 number: reader.varint()?,

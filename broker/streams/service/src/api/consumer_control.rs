@@ -1,6 +1,9 @@
 //! Pausing, resetting and unpinning consumers, on the stream's leader.
 
+use tokio::sync::SemaphorePermit;
+
 use super::consumer_queries::query_engine;
+use super::consumers::has_many_subjects;
 use crate::command::{Command, StreamId};
 use crate::config::{ConsumerConfig, DeliverPolicy, MAX_SEQ, check_group_name};
 use crate::delivery::ConsumerKey;
@@ -88,22 +91,27 @@ impl Streams {
         if let Some(seq) = seq {
             check_reset(&replica, record.id, &config, seq).await?;
         }
-        let reset = self.reset_at(&replica, (record.id, id), seq).await?;
-        drop(guard);
+        let reset = self.reset_at(&replica, (record.id, id), seq, guard).await?;
         self.finish_consumer_jobs(account, stream).await?;
         Ok(reset)
     }
 
+    /// Resets a consumer, and releases the stream's lock, which `guard` holds.
     pub(super) async fn reset_at(
         &self,
         replica: &Replica,
         key: ConsumerKey,
         seq: Option<u64>,
+        guard: Option<SemaphorePermit<'_>>,
     ) -> Result<(u64, ConsumerInfo), Error> {
         self.require_consumer_features().await?;
         let (start_seq, info) = query_engine(replica, move |engine| engine.reset(key, seq))
             .await?
             .ok_or(Error::NotAvailable)?;
+        // Counting the pending messages may take a long scan.
+        if has_many_subjects(replica, key.0) {
+            drop(guard);
+        }
         // An automatic retry could rewind the consumer a second time.
         let info = info
             .await

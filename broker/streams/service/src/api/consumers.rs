@@ -99,7 +99,7 @@ impl Streams {
                     self.announce_pause(record.id, &name, before.pause_until_ns);
                 }
                 if before.sourcing {
-                    return Ok(self.reset_at(&replica, (record.id, id), None).await?.1);
+                    return Ok(self.reset_at(&replica, (record.id, id), None, guard).await?.1);
                 }
                 (record.id, id)
             }
@@ -376,7 +376,7 @@ impl Streams {
     }
 }
 
-fn has_many_subjects(replica: &Replica, id: StreamId) -> bool {
+pub(super) fn has_many_subjects(replica: &Replica, id: StreamId) -> bool {
     replica
         .machine
         .with(|view| view.stream(id).is_some_and(StreamState::has_many_subjects))

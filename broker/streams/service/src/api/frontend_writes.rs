@@ -135,7 +135,9 @@ fn outcome_to_stored(outcome: Outcome) -> Result<Stored, Error> {
         Outcome::Stored { seq } | Outcome::Counted { seq, .. } | Outcome::RollingUp { seq } => (seq, false),
         Outcome::Duplicate { seq } => (seq, true),
         Outcome::Refused(error) => return Err(error),
-        Outcome::Done { .. } | Outcome::Partial { .. } => return Err(Error::OutcomeUnknown),
+        Outcome::Done { .. } | Outcome::Partial { .. } | Outcome::Entry(_) => {
+            return Err(Error::OutcomeUnknown);
+        }
     };
     Ok(Stored { seq, duplicate })
 }

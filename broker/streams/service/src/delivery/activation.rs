@@ -1,6 +1,6 @@
 //! Activates consumers by building their runtime state from the replicated state.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mainstem_storage::StorageError;
@@ -18,7 +18,7 @@ use crate::command::StreamId;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
 use crate::events::{StreamEvents, Target};
 use crate::handle::{ConsumerRef, StreamRef};
-use crate::machine::{ConsumerState, MAX_LEAD_NS, StreamState, View};
+use crate::machine::{ConsumerState, MAX_LEAD_NS, SeqSet, StreamState, View};
 use crate::matching::Filters;
 
 /// Interval at which a new leader activates its queues, to spread the load.
@@ -256,7 +256,7 @@ fn consumer_from_state(
             0
         },
         cached_count: None,
-        last_per_subject: VecDeque::new(),
+        last_per_subject: SeqSet::default(),
         unlisted_up_to: None,
         pending: PendingAcks::default(),
         owners: Owners::from_config(&state.config),
@@ -349,7 +349,7 @@ fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<
         consumer.pace.original_up_to = Some(since - 1);
     }
     if wants_last {
-        consumer.last_per_subject.clear();
+        consumer.last_per_subject = SeqSet::default();
         consumer.unlisted_up_to = Some(since - 1);
         consumer.next_seq = since;
         if !view.is_long_scan(stream, &consumer.filters)? {
@@ -363,9 +363,7 @@ fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<
 pub(super) fn list_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
     if let Some(up_to) = consumer.unlisted_up_to {
         let from = consumer.delivered.stream + 1;
-        consumer.last_per_subject = view
-            .initial_seqs(consumer.key, &consumer.filters, from, up_to)?
-            .into();
+        consumer.last_per_subject = view.initial_seqs(consumer.key, &consumer.filters, from, up_to)?;
         consumer.unlisted_up_to = None;
     }
     Ok(())

@@ -178,13 +178,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        while consumer
-            .last_per_subject
-            .front()
-            .is_some_and(|&seq| seq < first_seq)
-        {
-            consumer.last_per_subject.pop_front();
-        }
+        consumer.last_per_subject.remove_below(first_seq);
         if consumer.exhausted.first().is_some_and(|&seq| seq < first_seq) {
             consumer.exhausted = consumer.exhausted.split_off(&first_seq);
         }
@@ -263,9 +257,7 @@ impl ConsumerEngine {
         };
         for seq in deleted {
             consumer.exhausted.remove(seq);
-            if let Ok(at) = consumer.last_per_subject.binary_search(seq) {
-                consumer.last_per_subject.remove(at);
-            }
+            consumer.last_per_subject.remove(*seq);
         }
         let is_pending = |seq: &&u64| consumer.pending.get(**seq).is_some();
         let deleted: Vec<u64> = deleted.iter().filter(is_pending).copied().collect();

@@ -1,6 +1,6 @@
 //! The runtime state of an active consumer, and its uncommitted progress.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use super::waiting;
 use crate::command::{self, SeqPair};
 use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
 use crate::handle::ConsumerRef;
-use crate::machine::{Activity, MissHistory};
+use crate::machine::{Activity, MissHistory, SeqSet};
 use crate::matching::Filters;
 use crate::types::{Ack, AckKind, ConsumerInfo};
 
@@ -48,7 +48,7 @@ pub(super) struct Consumer {
     /// Cached number of undelivered messages, which can be expensive to count.
     pub(super) cached_count: Option<CachedCount>,
     /// Undelivered initial messages of a last-per-subject consumer. They precede all others.
-    pub(super) last_per_subject: VecDeque<u64>,
+    pub(super) last_per_subject: SeqSet,
     /// Set until a long scan has filled `last_per_subject`: the last sequence that predates the consumer.
     pub(super) unlisted_up_to: Option<u64>,
     pub(super) pending: PendingAcks,
@@ -352,7 +352,7 @@ impl Consumer {
                 // The remaining last-per-subject messages are undelivered, so the floor stays below them.
                 let next_seq = match self.unlisted_up_to {
                     Some(_) => self.delivered.stream.max(self.ack_floor.stream) + 1,
-                    None => self.last_per_subject.front().copied().unwrap_or(self.next_seq),
+                    None => self.last_per_subject.first().unwrap_or(self.next_seq),
                 };
                 self.ack_floor = SeqPair {
                     consumer: self.delivered.consumer,

@@ -31,7 +31,6 @@ enum Purpose {
 enum Reads {
     Cache,
     Disk,
-    LongScans,
 }
 
 impl ConsumerEngine {
@@ -66,15 +65,13 @@ impl ConsumerEngine {
         {
             return true;
         }
-        let (mut info, missed) = self.build_info(key, Reads::Disk);
+        let (info, missed) = self.build_info(key, Reads::Disk);
         if let Some(missed) = missed
             && let Some(consumer) = self.consumers.get_mut(&key)
+            && let Some(ahead_bytes) = consumer.misses.get_or_insert_default().record(&missed)
         {
-            if let Some(ahead_bytes) = consumer.misses.get_or_insert_default().record(&missed) {
-                self.read_for(key, DiskRead::State(missed, ahead_bytes));
-                return false;
-            }
-            info = self.build_info(key, Reads::LongScans).0;
+            self.read_for(key, DiskRead::State(missed, ahead_bytes));
+            return false;
         }
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.initial_info = info.map(Box::new);
@@ -121,18 +118,20 @@ impl ConsumerEngine {
         {
             return self.respond_with_info(key, Some(*info), reply);
         }
-        let reads = match purpose {
-            Purpose::Creation { .. } | Purpose::Request => Reads::Cache,
-            Purpose::Monitoring => Reads::Disk,
+        let reads = if purpose == Purpose::Monitoring || misses.needs_disk() {
+            Reads::Disk
+        } else {
+            Reads::Cache
         };
-        let (mut info, missed) = self.build_info(key, reads);
+        let (info, missed) = self.build_info(key, reads);
         if let Some(missed) = missed {
+            // If fetching makes no progress, dropping `reply` fails the request.
             if let Some(ahead_bytes) = misses.record(&missed) {
-                return self.read_then((missed, ahead_bytes), move |engine| {
+                self.read_then((missed, ahead_bytes), move |engine| {
                     engine.describe_for(purpose, key, reply, misses);
                 });
             }
-            info = self.build_info(key, Reads::LongScans).0;
+            return;
         }
         if matches!(purpose, Purpose::Creation { .. })
             && let Some(consumer) = self.consumers.get_mut(&key)
@@ -189,7 +188,6 @@ impl ConsumerEngine {
         let with_view = |with_view: &mut dyn FnMut(&mut View) -> Option<ConsumerInfo>| match reads {
             Reads::Cache => machine.read_cached(with_view),
             Reads::Disk => machine.read_without_long_scans(with_view),
-            Reads::LongScans => (machine.with(with_view), None),
         };
         let stream = Arc::clone(handle.name());
         self.expire_requests(key);

@@ -74,20 +74,22 @@ impl ConsumerEngine {
         let (_, missed) = self
             .parts
             .machine
-            .read_cached(|view| count_undelivered(view, consumer));
+            .read_with_misses(!consumer.needs_disk(), |view| count_undelivered(view, consumer));
+        if missed.is_none() && !consumer.is_reading {
+            consumer.misses = None;
+        }
         let missed = missed?;
         let ahead_bytes = consumer.misses.get_or_insert_default().record(&missed)?;
         Some((missed, ahead_bytes))
     }
 
-    /// Number of messages ready for the consumer, including redeliveries.
-    pub(super) fn ready_count(&mut self, key: ConsumerKey) -> u64 {
-        let Some(consumer) = self.consumers.get_mut(&key) else {
-            return 0;
-        };
+    /// Number of messages ready for the consumer, including redeliveries. `None` if counting them takes a long scan.
+    pub(super) fn ready_count(&mut self, key: ConsumerKey) -> Option<u64> {
+        let consumer = self.consumers.get_mut(&key)?;
         let queued = consumer.pending.queued() as u64;
-        let pending = self.parts.machine.with(|view| count_undelivered(view, consumer));
-        pending.unwrap_or(0) + queued
+        let machine = &self.parts.machine;
+        let (pending, missed) = machine.read_without_long_scans(|view| count_undelivered(view, consumer));
+        missed.is_none().then(|| pending.unwrap_or(0) + queued)
     }
 }
 
@@ -198,7 +200,7 @@ fn pick_new_messages(
     };
     let mut capacity = consumer.ack_capacity();
     let stable_seq = view.stable_seq(consumer.key.0);
-    while let Some(&seq) = consumer.last_per_subject.get(cursor.last_per_subject_taken) {
+    for seq in consumer.last_per_subject.iter_from(0) {
         if picks.is_full(limit, *bytes) {
             return Ok(cursor);
         }
@@ -313,7 +315,7 @@ fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) 
     let listed = consumer
         .last_per_subject
         .len()
-        .saturating_sub(cursor.last_per_subject_taken) as u64;
+        .saturating_sub(cursor.last_per_subject_taken as u64);
     let id = consumer.key.0;
     let next_seq = cursor.next_seq;
     let Some(stream) = view.stream(id) else {
@@ -387,6 +389,11 @@ pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Res
 }
 
 impl Consumer {
+    /// Whether its lookups have missed the cache so often that they read the disk.
+    pub(super) fn needs_disk(&self) -> bool {
+        self.misses.as_ref().is_some_and(|misses| misses.needs_disk())
+    }
+
     /// Returns the sequence to reserve up to, if a new reservation is due. `needed` is the sequence that a delivery is waiting
     /// for.
     pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {

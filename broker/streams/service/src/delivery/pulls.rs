@@ -105,8 +105,10 @@ impl ConsumerEngine {
         if consumer.waiting.len() >= max_waiting {
             self.drop_stale_requests(key);
         }
-        if request.no_wait && !self.consumers.get(&key)?.awaits_claims() {
-            let ready = self.ready_count(key);
+        if request.no_wait
+            && !self.consumers.get(&key)?.awaits_claims()
+            && let Some(ready) = self.ready_count(key)
+        {
             let consumer = self.consumers.get(&key)?;
             if ready == 0 && request.expires_ns == 0 {
                 return Some(Status::NoMessages);

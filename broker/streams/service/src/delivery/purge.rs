@@ -34,7 +34,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return drop(reply.send(None));
         };
-        let mut purge = |view: &mut View| {
+        let purge = |view: &mut View| {
             while count > 0
                 && let Some(pick) = first_ready(view, consumer)?
             {
@@ -43,14 +43,11 @@ impl ConsumerEngine {
             }
             Ok(())
         };
-        let (mut purged, missed) = machine.read_cached(&mut purge);
+        let (purged, missed) = machine.read_with_misses(!misses.needs_disk(), purge);
         let retry = missed.filter(|_| purged.is_err()).map(|missed| {
             let ahead_bytes = misses.record(&missed);
             (missed, ahead_bytes)
         });
-        if let Some((_, None)) = retry {
-            purged = machine.with(purge);
-        }
         self.dirty.insert(key);
         match (purged, retry) {
             (_, Some((missed, Some(ahead_bytes)))) => self.read_then((missed, ahead_bytes), move |engine| {

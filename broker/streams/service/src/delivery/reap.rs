@@ -174,14 +174,15 @@ impl ConsumerEngine {
             .get_mut(&key)
             .filter(|consumer| !consumer.is_reading)?;
         let machine = Arc::clone(&self.parts.machine);
-        let (mut found, missed): (_, Option<CacheMiss>) = machine.read_cached(|view| lookup(view, consumer));
+        let (found, missed): (_, Option<CacheMiss>) =
+            machine.read_with_misses(!consumer.needs_disk(), |view| lookup(view, consumer));
         if let Some(missed) = missed.filter(|_| found.is_err()) {
             match consumer.misses.get_or_insert_default().record(&missed) {
                 Some(ahead_bytes) => {
                     self.read_for(key, DiskRead::State(missed, ahead_bytes));
                     return None;
                 }
-                None => found = machine.with(|view| lookup(view, consumer)),
+                None => consumer.misses = None,
             }
         }
         found.inspect_err(|error| self.on_read_error(key, error)).ok()

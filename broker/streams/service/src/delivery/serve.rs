@@ -252,9 +252,7 @@ impl Consumer {
     /// Advances the consumer's stream position past `seq`.
     pub(super) fn advance_past(&mut self, seq: u64) {
         self.delivered.stream = self.delivered.stream.max(seq);
-        while self.last_per_subject.front().is_some_and(|&listed| listed <= seq) {
-            self.last_per_subject.pop_front();
-        }
+        self.last_per_subject.remove_below(seq + 1);
         self.next_seq = self.next_seq.max(seq + 1);
     }
 

@@ -402,7 +402,7 @@ impl<'a> Slice<'a> {
         consumer.decline(pick);
         if pick.is_new {
             consumer.next_seq = consumer.next_seq.max(seq + 1);
-            consumer.last_per_subject.retain(|&listed| listed != seq);
+            consumer.last_per_subject.remove(seq);
         } else if consumer.pending.remove(seq).is_some() {
             consumer.delta.mark_abandoned(seq);
         }

@@ -16,7 +16,7 @@ use crate::readers::Readers;
 /// Number of retries without progress after which one stream's increments stay refused, so that the other streams can continue.
 const MAX_STALLS: usize = 3;
 
-/// Reads a replica's current counter totals, to resolve increments before they are proposed.
+/// Reads a replica's current counter totals, to resolve increments before they are proposed. Wildcard searches use it too.
 pub(crate) struct Counters {
     pub(crate) machine: Arc<GroupMachine>,
     pub(crate) readers: Readers,

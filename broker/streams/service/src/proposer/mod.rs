@@ -20,10 +20,12 @@ mod responses;
 mod rollups;
 mod route;
 mod run;
+mod searches;
 mod stepping;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod undecided;
 
 pub use batch::{PublishBatch, Sharing, StreamPublisher};
 pub(crate) use chunk::ChunkResult;

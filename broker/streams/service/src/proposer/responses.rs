@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::chunk::Waiters;
 use super::tickets::Publishers;
+use super::undecided::is_undecided;
 use crate::command::Outcome;
 use crate::error::Error;
 use crate::events::{FrontId, Published, Stored, StreamEvents};
@@ -81,10 +82,18 @@ impl PublishOutcomes {
     fn published(&self) -> impl Iterator<Item = Published<'_>> {
         let wants_unknown = self.publishers.front().wants_all_outcomes();
         let tickets = self.publishers.tickets().enumerate();
-        // An unfinished rollup is acknowledged separately, when it finishes.
-        let is_rolling_up = move |number: usize| matches!(&self.outcomes, Ok(outcomes) if matches!(outcomes.get(number), Some(Outcome::RollingUp { .. })));
+        // An unfinished rollup and an undecided publish get their responses separately, when they finish.
+        let is_unfinished = move |number: usize| {
+            let outcome = self
+                .outcomes
+                .as_ref()
+                .ok()
+                .and_then(|outcomes| outcomes.get(number));
+            outcome
+                .is_some_and(|outcome| matches!(outcome, Outcome::RollingUp { .. }) || is_undecided(outcome))
+        };
         tickets
-            .filter(move |(number, (_, ticket))| !ticket.is_empty() && !is_rolling_up(*number))
+            .filter(move |(number, (_, ticket))| !ticket.is_empty() && !is_unfinished(*number))
             .map(|(number, (stream, ticket))| Published {
                 ticket,
                 stream,

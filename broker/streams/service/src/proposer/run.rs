@@ -22,6 +22,8 @@ use super::proposal_queue::ProposalQueue;
 use super::redirect::is_moving;
 use super::responses::Responses;
 use super::route::{self, Leader, LeaderRoute, ProposalFailure, ProposalResult, SentCommands};
+use super::searches::Searches;
+use super::undecided::WaitingPublishes;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::events::StreamEvents;
@@ -83,6 +85,8 @@ pub(crate) struct Proposer {
     counter_proposal: u64,
     /// Dropped to let the proposal with counter increments start, once all earlier ones have completed.
     counter_gate: Option<oneshot::Sender<()>>,
+    pub(super) searches: Searches,
+    pub(super) undecided: WaitingPublishes,
 }
 
 impl Proposer {
@@ -113,6 +117,8 @@ impl Proposer {
             last_timestamp_ns: 0,
             counter_proposal: 0,
             counter_gate: None,
+            searches: Searches::default(),
+            undecided: WaitingPublishes::default(),
         }
     }
 
@@ -306,6 +312,7 @@ impl Proposer {
     }
 
     fn propose_entry(&mut self, entry: Bytes, term: u64) -> (route::ProposalFuture, SentCommands) {
+        let entry = self.searches.add_hints(&self.route, entry);
         let counters = self.route.counters.load_full();
         let Some(counters) = counters
             .filter(|counters| !crate::counter::counter_streams_in(&counters.machine, &entry).is_empty())
@@ -445,6 +452,7 @@ impl Proposer {
         }
         if let Ok(outcomes) = &completed.outcome {
             self.acknowledge_rollups_later(&completed.waiters, outcomes);
+            self.retry_undecided(&completed.waiters, outcomes, &completed.sent);
         }
         match completed.outcome {
             Ok(outcomes) if outcomes.iter().any(is_moving) => {

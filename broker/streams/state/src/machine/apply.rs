@@ -50,6 +50,7 @@ impl View {
         self.pass_time(index, entry.timestamp_ns())?;
         self.cx.proposed_ns = entry.timestamp_ns();
         self.cx.jobs.begin_entry(entry.is_stepped());
+        self.cx.searches.begin_entry(&entry);
         self.prefetch(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
         while outcomes.len() < entry.count() {
@@ -91,6 +92,9 @@ impl View {
             };
             outcomes.push(outcome);
         }
+        if self.cx.searches.has_undecided {
+            outcomes.push(Outcome::Entry(data[..].into()));
+        }
         self.commands_since_sweep += entry.count();
         if self.commands_since_sweep > COMMANDS_PER_SWEEP {
             self.sweep();
@@ -128,6 +132,7 @@ impl View {
             Command::DeleteStream { stream } => self.delete_stream(stream),
             Command::AdvanceJobs { stream } => self.advance_jobs(stream),
             Command::CheckJobs { stream } => Ok(self.check_jobs(stream)),
+            Command::LastMatch(_) => Ok(NOTHING_REMOVED),
             Command::SetTime(change) => self.set_time(index, change).map(|()| NOTHING_REMOVED),
             Command::Purge {
                 stream,
@@ -254,6 +259,7 @@ impl View {
         self.streams.remove(&id);
         self.matcher.remove_stream(id);
         self.search_hints.remove(&id);
+        self.cx.searches.remove_stream(id);
         self.delete_rows(id);
         Ok(Outcome::Done { removed })
     }

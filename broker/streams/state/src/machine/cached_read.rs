@@ -12,8 +12,9 @@ use mainstem_storage::StorageError;
 use super::{GroupMachine, SelectionKey, View};
 use crate::keys;
 
-/// Number of misses on already fetched data after which a query reads the disk under the lock.
-const MAX_REPEATED_MISSES: u32 = 16;
+/// Number of misses on already fetched data after which a query reads the disk under the lock. It still scans no long range of
+/// subjects there, and fails if it misses their selection as many times again.
+pub(super) const MAX_REPEATED_MISSES: u32 = 16;
 
 /// Maximum fetched items that are tracked to detect repeated misses.
 const MAX_TRACKED_FETCHES: usize = 1024;
@@ -97,7 +98,13 @@ impl MissHistory {
             (_, count) => (BASE_READ_AHEAD_BYTES << count.min(16)).min(MAX_READ_AHEAD_BYTES),
         };
         self.count += 1;
-        (self.repeats < MAX_REPEATED_MISSES).then_some(ahead_bytes)
+        (self.repeats < 2 * MAX_REPEATED_MISSES).then_some(ahead_bytes)
+    }
+
+    /// Whether the cache loses fetched data so soon that the query must read the disk under the lock.
+    #[must_use]
+    pub fn needs_disk(&self) -> bool {
+        self.repeats >= MAX_REPEATED_MISSES
     }
 }
 
@@ -113,7 +120,8 @@ impl GroupMachine {
         self.read_with_misses(false, query)
     }
 
-    fn read_with_misses<R>(
+    /// The first of these if `is_cache_only`, and otherwise the second.
+    pub fn read_with_misses<R>(
         &self,
         is_cache_only: bool,
         query: impl FnOnce(&mut View) -> R,
@@ -134,11 +142,11 @@ impl GroupMachine {
     ) -> Result<R, StorageError> {
         let mut misses = MissHistory::default();
         loop {
-            let (found, missed) = self.read_cached(&mut query);
+            let (found, missed) = self.read_with_misses(!misses.needs_disk(), &mut query);
             let Some(missed) = missed else { return found };
             match misses.record(&missed) {
                 Some(ahead_bytes) => self.fetch(&missed, ahead_bytes)?,
-                None => return self.with(query),
+                None => return Err(StorageError::NotCached),
             }
         }
     }

@@ -13,6 +13,7 @@ use super::jobs::Jobs;
 use super::live_bytes::LiveBytes;
 use super::rows::Rows;
 use super::usage::UsageTracker;
+use super::wildcard_condition::Searches;
 use crate::command::{ConsumerId, StreamId, record_at};
 
 /// The group's rows, log and change tracking.
@@ -21,6 +22,7 @@ pub(crate) struct Context {
     pub(crate) live: LiveBytes,
     pub(crate) usage: UsageTracker,
     pub(super) jobs: Jobs,
+    pub(super) searches: Searches,
     pub(crate) changed: Changed,
     /// Estimated checkpoint size of the changes to streams and subjects.
     pub(crate) changed_bytes: usize,
@@ -67,6 +69,7 @@ impl Context {
         Ok(Self {
             jobs: Jobs::load(&rows)?,
             rows,
+            searches: Searches::default(),
             live: LiveBytes::default(),
             usage: UsageTracker::default(),
             changed: Changed::new(),

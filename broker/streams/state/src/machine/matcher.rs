@@ -217,7 +217,8 @@ impl StreamState {
     }
 
     /// The last match before the newest few messages. Visits the subjects and, backwards, the messages in turns, until either
-    /// search ends. Both have the same result, so it does not matter which one does on a replica.
+    /// search ends. Both have the same result, so it does not matter which one does on a replica. The work has no bound, so
+    /// this is only for entries that are not stepped.
     fn last_earlier_match(
         &mut self,
         cx: &mut Context,
@@ -253,7 +254,7 @@ impl StreamState {
         }
     }
 
-    fn first_recent_seq(&self) -> u64 {
+    pub(super) fn first_recent_seq(&self) -> u64 {
         self.first_seq
             .max((self.last_seq + 1).saturating_sub(LINEAR_SCAN_DISTANCE))
     }
@@ -296,7 +297,7 @@ impl StreamState {
         scanned_to: &mut u64,
     ) -> Result<(), StorageError> {
         let mut seq = from;
-        while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= end) {
+        while let Some(live) = self.first_live_in(&cx.rows, seq, end)? {
             seq = live + 1;
             let Some(position) = self.runs.position(&cx.rows, self.id, live)? else {
                 return Err(cx.missing_from_index(self.id, live));

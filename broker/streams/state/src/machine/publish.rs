@@ -233,7 +233,9 @@ impl StreamState {
             _ if self.config.allow_msg_counter => {}
             Some(expected) => {
                 let subject = conditions.expected_subject.unwrap_or(message.subject);
-                let last = self.last_matching_seq(cx, subject)?;
+                let Some(last) = self.last_matching_seq(cx, subject)? else {
+                    return refused(Error::UNDECIDED);
+                };
                 if last != expected {
                     return refused(Error::WrongLastSequence { last });
                 }
@@ -277,14 +279,13 @@ impl StreamState {
         Ok(None)
     }
 
-    /// The last sequence that matches a subject or filter; 0 if there is none.
-    fn last_matching_seq(&mut self, cx: &mut Context, subject: &[u8]) -> Result<u64, StorageError> {
+    /// The last sequence that matches a subject or filter; 0 if there is none. `None` if this entry cannot find it.
+    fn last_matching_seq(&mut self, cx: &mut Context, subject: &[u8]) -> Result<Option<u64>, StorageError> {
         if is_literal(subject) {
             let summary = self.subjects.summary(&cx.rows, self.id, subject)?;
-            return Ok(summary.map_or(0, |(_, _, last)| last.seq));
+            return Ok(Some(summary.map_or(0, |(_, _, last)| last.seq)));
         }
-        let last = self.last_match(cx, &Filters::new([subject]))?;
-        Ok(last.map_or(0, |last| last.seq))
+        self.last_wildcard_seq(cx, subject)
     }
 
     pub(super) fn duplicate_window_ns(&self) -> u64 {

@@ -23,7 +23,13 @@ use crate::matching::Filters;
 const MAX_SELECTIONS: usize = 16;
 
 /// Maximum bitmap words of a stream's selections, which take about 30 bytes each.
-const MAX_WORDS: usize = 1 << 21;
+const MAX_TOTAL_WORDS: usize = 1 << 21;
+
+/// Selections that stay although they exceed that together. One query needs at most this many.
+const MIN_KEPT_SELECTIONS: usize = 2;
+
+/// Maximum bitmap words of one selection.
+const MAX_WORDS: usize = 12 << 20;
 
 /// A selection is dropped if it is not read during this many changes of its stream.
 const MAX_UNREAD_CHANGES: u32 = 1 << 20;
@@ -158,11 +164,11 @@ impl Selections {
     /// Drops the unused selections, and then the spent and the least recently read ones until the limits hold. Running scans
     /// do not count, or they could displace a result before its first read.
     pub(super) fn evict(&mut self) {
-        self.0
-            .retain(|selection| selection.is_scanning() || selection.unread_changes < MAX_UNREAD_CHANGES);
-        while self.0.iter().filter(|selection| !selection.is_scanning()).count() > MAX_SELECTIONS
-            || self.0.iter().map(Selection::word_count).sum::<usize>() > MAX_WORDS
-        {
+        self.0.retain(|selection| {
+            selection.is_scanning()
+                || (selection.unread_changes < MAX_UNREAD_CHANGES && selection.word_count() <= MAX_WORDS)
+        });
+        while self.exceeds_limits() {
             let spent = self.0.iter().position(Selection::is_spent);
             let Some(at) = spent.or_else(|| self.0.iter().position(|selection| !selection.is_scanning()))
             else {
@@ -170,6 +176,12 @@ impl Selections {
             };
             self.0.remove(at);
         }
+    }
+
+    fn exceeds_limits(&self) -> bool {
+        let count = self.0.iter().filter(|selection| !selection.is_scanning()).count();
+        let words: usize = self.0.iter().map(Selection::word_count).sum();
+        count > MAX_SELECTIONS || (count > MIN_KEPT_SELECTIONS && words > MAX_TOTAL_WORDS)
     }
 
     /// Takes the selection whose scan holds `lock`. There is none if the stream was emptied or replaced meanwhile.
@@ -219,17 +231,20 @@ impl View {
         filters: &Filters,
         from: u64,
         up_to: u64,
-    ) -> Result<Vec<u64>, StorageError> {
+    ) -> Result<SeqSet, StorageError> {
         let rule = Rule::Last { consumer, up_to };
         if let Some((stream, cx)) = self.stream_and_context(id) {
             if let Some(seqs) = stream.subjects.selections.get(filters, rule) {
-                return Ok(seqs.iter_from(from).collect());
+                return Ok(seqs.copy_from(from));
             }
             stream.defer_long_scan(&cx.rows, filters, rule)?;
         }
         let last = self.last_per_subject(id, filters, up_to)?;
-        let seqs = last.iter().map(|position| position.seq);
-        Ok(seqs.filter(|seq| *seq >= from).collect())
+        let mut seqs = SeqSet::default();
+        for position in last.iter().filter(|position| position.seq >= from) {
+            seqs.insert(position.seq);
+        }
+        Ok(seqs)
     }
 
     /// Drops what is kept for a consumer's [`initial_seqs`](View::initial_seqs).

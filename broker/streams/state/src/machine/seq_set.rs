@@ -9,8 +9,9 @@ const SEQS_PER_WORD: u64 = u64::BITS as u64;
 /// A count that starts this close to the last sequence leaves the mark where it is. Small in tests.
 const SHORT_COUNT_SEQS: u64 = if cfg!(test) { 4 } else { 65_536 };
 
+/// A set of sequences. It takes about 30 bytes for each word of 64 in which it has any.
 #[derive(Debug, Default)]
-pub(super) struct SeqSet {
+pub struct SeqSet {
     /// The nonzero words, by their first sequence.
     words: BTreeMap<u64, u64>,
     len: u64,
@@ -37,8 +38,28 @@ fn bits_below(start: u64, seq: u64) -> u64 {
 }
 
 impl SeqSet {
-    pub(super) fn len(&self) -> u64 {
+    #[inline]
+    pub fn len(&self) -> u64 {
         self.len
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Copies the sequences at or after `from`, a word at a time.
+    pub(super) fn copy_from(&self, from: u64) -> Self {
+        let words = self.words.range(word_start(from)..);
+        let words: BTreeMap<u64, u64> = words
+            .map(|(&start, &word)| (start, word & !bits_below(start, from)))
+            .filter(|(_, word)| *word != 0)
+            .collect();
+        Self {
+            len: words.values().map(|word| u64::from(word.count_ones())).sum(),
+            words,
+            ..Self::default()
+        }
     }
 
     pub(super) fn word_count(&self) -> usize {
@@ -54,7 +75,7 @@ impl SeqSet {
         }
     }
 
-    pub(super) fn remove(&mut self, seq: u64) {
+    pub fn remove(&mut self, seq: u64) {
         if let Entry::Occupied(mut word) = self.words.entry(word_start(seq))
             && *word.get() & bit(seq) != 0
         {
@@ -67,13 +88,42 @@ impl SeqSet {
         }
     }
 
+    /// Removes the sequences below `seq`.
+    #[inline]
+    pub fn remove_below(&mut self, seq: u64) {
+        while let Some(mut word) = self.words.first_entry() {
+            let removed = *word.get() & bits_below(*word.key(), seq);
+            self.len -= u64::from(removed.count_ones());
+            self.below_mark -= u64::from((removed & bits_below(*word.key(), self.mark)).count_ones());
+            *word.get_mut() &= !removed;
+            if *word.get() != 0 {
+                return;
+            }
+            word.remove();
+        }
+    }
+
+    #[inline]
+    pub fn first(&self) -> Option<u64> {
+        let (start, word) = self.words.first_key_value()?;
+        Some(start + u64::from(word.trailing_zeros()))
+    }
+
+    /// The last sequence at or below `seq`.
+    pub(super) fn last_to(&self, seq: u64) -> Option<u64> {
+        self.words.range(..=seq).rev().find_map(|(&start, &word)| {
+            let offset = (word & bits_below(start, seq.saturating_add(1))).checked_ilog2()?;
+            Some(start + u64::from(offset))
+        })
+    }
+
     pub(super) fn last(&self) -> Option<u64> {
         let (start, word) = self.words.last_key_value()?;
         Some(start + u64::from(word.ilog2()))
     }
 
     /// The sequences at or after `from`, in order.
-    pub(super) fn iter_from(&self, from: u64) -> impl Iterator<Item = u64> {
+    pub fn iter_from(&self, from: u64) -> impl Iterator<Item = u64> {
         self.words
             .range(word_start(from)..)
             .flat_map(move |(&start, &word)| {
@@ -132,6 +182,15 @@ mod tests {
             assert!(set.iter_from(from).eq(expected.range(from..).copied()));
             assert_eq!(set.count_from(from), expected.range(from..).count() as u64);
             assert_eq!(set.last(), expected.last().copied());
+            assert_eq!(set.first(), expected.first().copied());
+            assert_eq!(set.last_to(from), expected.range(..=from).next_back().copied());
+            let copy = set.copy_from(from);
+            assert!(copy.iter_from(0).eq(set.iter_from(from)));
+            assert_eq!(copy.len(), set.count_from(from));
+            if step % 97 == 0 {
+                set.remove_below(step % 340);
+                expected.retain(|seq| *seq >= step % 340);
+            }
         }
     }
 }

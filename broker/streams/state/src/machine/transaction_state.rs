@@ -6,6 +6,7 @@ use mainstem_storage::StorageError;
 
 use super::context::Context;
 use super::remove::{MAX_MESSAGES_PER_COMMAND, Removal};
+use super::selections::Rule;
 use super::stream::StreamState;
 use super::{Position, View};
 use crate::command::{Outcome, StreamId};
@@ -72,7 +73,7 @@ impl StreamState {
         let start_seq = self.start_seq();
         let mut removed = 0;
         while let Some((first, last)) = ranges.front_mut() {
-            match self.next_live(&cx.rows, *first)?.filter(|seq| seq <= last) {
+            match self.first_live_in(&cx.rows, *first, *last)? {
                 None => drop(ranges.pop_front()),
                 Some(_) if removed == MAX_MESSAGES_PER_COMMAND => break,
                 Some(seq) => {
@@ -158,6 +159,13 @@ impl View {
         match (self.last_match(id, filters)?, self.stable_seq(id)) {
             (_, 0) => Ok(None),
             (Some(last), stable) if last.seq > stable => {
+                if let Some((stream, cx)) = self.stream_and_context(id) {
+                    if let Some(seqs) = stream.subjects.selections.get(filters, Rule::All) {
+                        let last = seqs.last_to(stable);
+                        return last.map_or(Ok(None), |seq| stream.position(&cx.rows, seq));
+                    }
+                    stream.defer_long_scan(&cx.rows, filters, Rule::All)?;
+                }
                 Ok(self.last_per_subject(id, filters, stable)?.pop())
             }
             (last, _) => Ok(last),

@@ -75,6 +75,8 @@ impl ResponseBody for Vec<Outcome> {
                 Outcome::Done { removed } => (2, *removed),
                 Outcome::Partial { removed } => (3, *removed),
                 Outcome::RollingUp { seq } => (10, *seq),
+                // It belongs to no command, so no peer waits for it.
+                Outcome::Entry(_) => (2, 0),
                 Outcome::Counted { seq, total } => {
                     out.put_u8(9);
                     out.put_varint(*seq);

@@ -8,6 +8,7 @@ mod scans;
 mod selections;
 mod store;
 mod time;
+mod wildcard_conditions;
 mod writers;
 
 use std::collections::BTreeMap;

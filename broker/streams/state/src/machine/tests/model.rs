@@ -422,6 +422,7 @@ impl Model {
             | Command::SetTime(_)
             | Command::AdvanceJobs { .. }
             | Command::CheckJobs { .. }
+            | Command::LastMatch(_)
             | Command::ImportConsumer { .. }
             | Command::Compact { .. } => None,
         }

@@ -7,13 +7,14 @@ use mainstem_storage::StorageError;
 
 use super::{Harness, with_stream};
 use crate::command::{Command, Conditions, ConsumerId, Publish, StreamId};
+use crate::machine::cached_read::MAX_REPEATED_MISSES;
 use crate::machine::selections::Selections;
 use crate::machine::{CacheMiss, Scan, SelectionKey, View};
 use crate::matching::Filters;
 
 const STREAM: StreamId = StreamId(0);
 
-fn publish(harness: &mut Harness, subjects: &[&str]) {
+pub(super) fn publish(harness: &mut Harness, subjects: &[&str]) {
     let mut entry = EntryBuilder::new(harness.now_ns);
     for subject in subjects {
         let record = Record::Native(Native {
@@ -26,7 +27,7 @@ fn publish(harness: &mut Harness, subjects: &[&str]) {
     harness.apply(entry);
 }
 
-fn purge(harness: &mut Harness, filter: &str) {
+pub(super) fn purge(harness: &mut Harness, filter: &str) {
     let command = Command::Purge {
         stream: STREAM,
         filter: filter.into(),
@@ -171,6 +172,26 @@ fn a_selection_answers_sparse_queries_and_follows_changes_during_and_after_its_s
 }
 
 #[test]
+fn a_lookup_that_keeps_losing_its_selection_fails_instead_of_scanning_under_the_lock() {
+    let (harness, filters) = sparse();
+    let lookup = |mut losses: u32| {
+        let mut misses = 0;
+        let found = harness.machine.lookup(|view| {
+            if losses > 0 {
+                losses -= 1;
+                let (stream, _) = view.stream_and_context(STREAM).unwrap();
+                stream.subjects.selections = Selections::default();
+            }
+            view.count_from(STREAM, &filters, 1).inspect_err(|_| misses += 1)
+        });
+        (found.ok(), misses)
+    };
+    let losses = MAX_REPEATED_MISSES + 4;
+    assert_eq!(lookup(losses), (Some(3), losses));
+    assert_eq!(lookup(u32::MAX), (None, 2 * MAX_REPEATED_MISSES + 1));
+}
+
+#[test]
 fn a_selection_is_discarded_if_the_stream_is_emptied_during_its_scan() {
     let (mut harness, filters) = sparse();
     let count = |view: &mut View| view.count_from(STREAM, &filters, 1);
@@ -197,7 +218,8 @@ fn initial_sequences_omit_later_messages_and_those_removed_during_the_scan() {
         purge(&mut harness, "a.5");
     };
     machine.fetch_selection_with(&key, change).unwrap();
-    assert_eq!(cached(&harness, initial), [3, 4, 6, 8, 9, 12]);
+    let seqs: Vec<u64> = cached(&harness, initial).iter_from(0).collect();
+    assert_eq!(seqs, [3, 4, 6, 8, 9, 12]);
     machine.with(|view| view.release_initial_seqs(consumer));
     assert_eq!(missed_selection(&harness, initial), key);
 }
@@ -243,7 +265,7 @@ fn the_initial_sequences_of_many_consumers_do_not_evict_a_shared_selection() {
         let initial = |view: &mut View| view.initial_seqs((STREAM, consumer), &filters, 1, 12);
         let key = missed_selection(&harness, initial);
         harness.machine.fetch_selection(&key).unwrap();
-        assert_eq!(cached(&harness, initial), [8, 9]);
+        assert!(cached(&harness, initial).iter_from(0).eq([8, 9]));
     }
     assert_eq!(cached(&harness, count), 3);
 }

@@ -101,6 +101,23 @@ fn records_are_stored_once_and_in_order() {
 }
 
 #[test]
+fn the_last_stable_match_among_many_subjects_comes_from_a_selection() {
+    let mut harness = Harness::with_streams(1);
+    super::scans::publish(&mut harness, &["a", "b", "c", "d.x"]);
+    harness.apply_marker(WRITER, 1, MarkerKind::Begin);
+    assert_eq!(
+        harness.store(&write(WRITER, (0, 1), true)),
+        Outcome::Stored { seq: 5 }
+    );
+    harness.checkpoint();
+    let filters = Filters::new(["*"]);
+    let last = |view: &mut View| view.last_stable(STREAM, &filters);
+    let missed = harness.machine.read_cached(last).1;
+    assert!(missed.is_some_and(|missed| missed.is_long_scan()));
+    assert_eq!(harness.machine.lookup(last).unwrap().unwrap().seq, 3);
+}
+
+#[test]
 fn record_stored_before_format_2_is_deduplicated() {
     let mut harness = Harness::with_streams(1);
     let write = write(WRITER, (0, 2), false);

@@ -1,0 +1,114 @@
+//! The leader's part in deciding a publish that expects the last sequence of a wildcard: it finds the match without the state
+//! lock, and adds it to later entries as a [hint](LastMatch).
+
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
+use mainstem_record::{EntryBuilder, EntryReader};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::route::LeaderRoute;
+use super::undecided::{DECISION_TIMEOUT, is_undecided};
+use crate::command::{LastMatch, Outcome, StreamId, expected_wildcard, publish_target};
+use crate::from_storage;
+use crate::machine::View;
+
+/// The streams that recently had an undecided publish. While there are none, no entry is inspected.
+#[derive(Default)]
+pub(super) struct Searches(HashMap<StreamId, Search>);
+
+struct Search {
+    task: JoinHandle<()>,
+    /// When a publish was last undecided, or got a hint.
+    needed_at: Instant,
+}
+
+impl Searches {
+    /// Searches for the wildcards of an entry's undecided publishes. A stream has one task at a time; what it leaves out is
+    /// undecided again.
+    pub(super) fn start(&mut self, route: &LeaderRoute, entry: &EntryReader<'_>, outcomes: &[Outcome]) {
+        let Some(replica) = route.counters.load_full() else {
+            return;
+        };
+        let mut wanted: HashMap<StreamId, Vec<Box<[u8]>>> = HashMap::new();
+        for ordinal in (0..outcomes.len()).filter(|ordinal| is_undecided(&outcomes[*ordinal])) {
+            if let Some(stream) = entry.command(ordinal).and_then(publish_target)
+                && let Some(filter) = expected_wildcard(entry, ordinal)
+            {
+                wanted.entry(stream).or_default().push(filter.into());
+            }
+        }
+        let now = Instant::now();
+        for (stream, mut filters) in wanted {
+            if let Some(search) = self.0.get_mut(&stream)
+                && !search.task.is_finished()
+            {
+                search.needed_at = now;
+                continue;
+            }
+            filters.dedup();
+            let machine = replica.machine.clone();
+            let readers = replica.readers.clone();
+            let task = tokio::spawn(async move {
+                for filter in filters {
+                    let prepare = |view: &mut View| {
+                        view.prepare_last_match_hint(stream, &filter)
+                            .map_err(from_storage)
+                    };
+                    if let Err(error) = readers.lookup(&machine, prepare).await {
+                        tracing::warn!(stream = stream.0, %error, "cannot find the last match of a wildcard");
+                        return;
+                    }
+                    if now.elapsed() > DECISION_TIMEOUT {
+                        return;
+                    }
+                    tokio::task::yield_now().await;
+                }
+            });
+            self.0.insert(stream, Search { task, needed_at: now });
+        }
+    }
+
+    /// Appends the hints that are known for the entry's publishes.
+    pub(super) fn add_hints(&mut self, route: &LeaderRoute, data: Bytes) -> Bytes {
+        if self.0.is_empty() {
+            return data;
+        }
+        self.0
+            .retain(|_, search| search.needed_at.elapsed() < DECISION_TIMEOUT);
+        self.with_hints(route, &data).unwrap_or(data)
+    }
+
+    fn with_hints(&mut self, route: &LeaderRoute, data: &[u8]) -> Option<Bytes> {
+        let entry = EntryReader::new(data).ok().filter(EntryReader::is_stepped)?;
+        let wanted: BTreeSet<(StreamId, &[u8])> = (0..entry.count())
+            .filter_map(|ordinal| {
+                let stream = publish_target(entry.command(ordinal)?)?;
+                self.0.get(&stream)?;
+                Some((stream, expected_wildcard(&entry, ordinal)?))
+            })
+            .collect();
+        if wanted.is_empty() {
+            return None;
+        }
+        let hints: Vec<LastMatch> = route.counters.load_full()?.machine.with(|view| {
+            let wanted = wanted.into_iter();
+            wanted
+                .filter_map(|(stream, filter)| view.last_match_hint(stream, filter))
+                .collect()
+        });
+        if hints.is_empty() {
+            return None;
+        }
+        let mut out = EntryBuilder::with_capacity(entry.timestamp_ns(), data.len()).stepped(true);
+        for ordinal in 0..entry.count() {
+            out.push(entry.command(ordinal)?);
+        }
+        for hint in hints {
+            out.push_with(|out| hint.encode(out));
+            self.0.get_mut(&hint.stream)?.needed_at = Instant::now();
+        }
+        Some(out.finish())
+    }
+}

@@ -1,0 +1,220 @@
+//! Proposes [undecided](Error::UNDECIDED) publishes again, until the leader has a [hint](super::searches) for them.
+//!
+//! They wait on the publisher's node and outside the proposal queue, so that they delay no other publish and survive a change of
+//! leader. Those of a stream take turns, which keeps their order and limits the attempts.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::limits::Limit;
+use mainstem_record::EntryReader;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::chunk::Waiters;
+use super::redirect::is_moving;
+use super::responses::Responses;
+use super::route::SentCommands;
+use super::run::Proposer;
+use super::tickets::Publishers;
+use crate::api::jobs::await_jobs;
+use crate::command::share::unshared;
+use crate::command::{Outcome, PublishGroup, Storable, StreamId};
+use crate::error::Error;
+use crate::events::StreamEvents;
+use crate::handle::StreamRef;
+
+/// Time after which a publish that is still undecided is refused.
+pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The delay between two attempts doubles from the first of these to the second.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Maximum size of a stream's waiting publishes, unless one atomic batch is larger.
+const MAX_WAITING_BYTES: usize = 8 << 20;
+/// Memory charged for a waiting publish or group, besides its commands.
+const OVERHEAD_BYTES: usize = 1 << 10;
+
+pub(super) fn is_undecided(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Refused(error) if *error == Error::UNDECIDED)
+}
+
+/// The undecided publishes, by stream.
+#[derive(Default)]
+pub(super) struct WaitingPublishes(HashMap<StreamId, Line>);
+
+struct Line {
+    /// The task of the newest publish. Each task waits for its predecessor.
+    last: Option<JoinHandle<()>>,
+    free_bytes: Arc<Semaphore>,
+}
+
+/// An undecided publish, with the rest of its group.
+struct Undecided {
+    group: Option<PublishGroup>,
+    commands: Vec<Vec<u8>>,
+    publishers: Publishers,
+    events: Arc<dyn StreamEvents>,
+}
+
+impl Proposer {
+    /// Takes over the response to an entry's undecided publishes. The leader also starts to search for their wildcards.
+    pub(super) fn retry_undecided(&mut self, waiters: &[Waiters], outcomes: &[Outcome], sent: &SentCommands) {
+        if !outcomes.iter().any(is_undecided) {
+            return;
+        }
+        let entry = match outcomes.last() {
+            Some(Outcome::Entry(entry)) => EntryReader::new(entry).ok(),
+            _ => None,
+        };
+        if let Some(entry) = &entry {
+            self.searches.start(&self.route, entry, outcomes);
+        }
+        self.undecided
+            .0
+            .retain(|_, line| line.last.as_ref().is_some_and(|last| !last.is_finished()));
+        let command = |at: usize| match &entry {
+            Some(entry) => entry.command(at),
+            None => sent.command(at),
+        };
+        let mut at = 0;
+        for waiters in waiters {
+            let Waiters::Publishers(publishers) = waiters else {
+                at += waiters.len();
+                continue;
+            };
+            let mut rest = publishers.clone();
+            // The last group, and the ordinal after its members.
+            let mut last_group = None;
+            while rest.len() > 0 {
+                if let Some((_, group)) = command(at).and_then(PublishGroup::from_command) {
+                    last_group = Some((group, at + 1 + group.count as usize));
+                }
+                if !outcomes.get(at).is_some_and(is_undecided) {
+                    rest.take(1);
+                    at += 1;
+                    continue;
+                }
+                let group = last_group.filter(|(_, end)| at < *end);
+                let publishers = rest.take(group.map_or(1, |(_, end)| end - at));
+                let ordinals = at..at + publishers.len();
+                at = ordinals.end;
+                let commands: Option<Vec<Vec<u8>>> = ordinals
+                    .map(|ordinal| unshared(ordinal, command).map(Cow::into_owned))
+                    .collect();
+                self.enqueue_undecided(Undecided {
+                    group: group.map(|(group, _)| group),
+                    commands: commands.unwrap_or_default(),
+                    publishers,
+                    events: Arc::clone(&self.proposals.events),
+                });
+            }
+        }
+    }
+
+    fn enqueue_undecided(&mut self, mut publish: Undecided) {
+        let id = publish.publishers.streams().next();
+        let stream = id.and_then(|id| self.proposals.stream(id));
+        let Some(stream) = stream.filter(|_| !publish.commands.is_empty()) else {
+            return publish.refuse(&Error::NotAvailable);
+        };
+        let line = self.undecided.0.entry(stream.id()).or_insert_with(|| Line {
+            last: None,
+            free_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
+        });
+        let bytes = OVERHEAD_BYTES + publish.commands.iter().map(Vec::len).sum::<usize>();
+        let bytes = bytes.min(MAX_WAITING_BYTES) as u32;
+        let Ok(permit) = Arc::clone(&line.free_bytes).try_acquire_many_owned(bytes) else {
+            Limit::PendingWrites
+                .report("refused publishes, because too many wait for the last match of a wildcard");
+            return publish.refuse(&Error::TooManyRequests);
+        };
+        let deadline = Instant::now() + DECISION_TIMEOUT;
+        let previous = line.last.take();
+        line.last = Some(tokio::spawn(async move {
+            let _permit = permit;
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            if let Err(error) = publish.decide(&stream, deadline).await {
+                publish.refuse(&error);
+            }
+        }));
+    }
+}
+
+impl Undecided {
+    /// Proposes the commands until all are decided, and responds to those that are. An error is for the rest.
+    async fn decide(&mut self, stream: &StreamRef, deadline: Instant) -> Result<(), Error> {
+        let mut delay = FIRST_RETRY_DELAY;
+        while Instant::now() < deadline {
+            let (commands, ends) = self.encode(stream.id());
+            let (reply, is_closed) = stream.with_proposals(|proposals| {
+                let reply = proposals.submit_as_publishes(commands, ends);
+                (reply, proposals.queue.is_closed())
+            });
+            let outcomes = match reply.await.map_err(|_| Error::OutcomeUnknown)? {
+                // Without a leader, the commands had no effect.
+                Err(Error::NotAvailable) if !is_closed => Vec::new(),
+                outcomes => outcomes?,
+            };
+            let mut decided: Vec<Outcome> = outcomes
+                .into_iter()
+                .skip(usize::from(self.group.is_some()))
+                .take(self.commands.len())
+                .take_while(|outcome| !is_undecided(outcome) && !is_moving(outcome))
+                .collect();
+            for outcome in &mut decided {
+                if let Outcome::RollingUp { seq } = *outcome {
+                    await_jobs(stream).await?;
+                    *outcome = Outcome::Stored { seq };
+                }
+            }
+            self.complete(decided);
+            if self.commands.is_empty() {
+                return Ok(());
+            }
+            sleep(delay).await;
+            delay = MAX_RETRY_DELAY.min(2 * delay);
+        }
+        Err(Error::NotAvailable)
+    }
+
+    /// The remaining commands, behind their group's header, and their end offsets.
+    fn encode(&self, stream: StreamId) -> (Vec<u8>, Vec<u32>) {
+        let mut bytes = Vec::new();
+        let mut ends = Vec::new();
+        if let Some(group) = self.group {
+            let count = self.commands.len() as u32;
+            PublishGroup { count, ..group }.encode_for(stream, &mut bytes);
+            ends.push(bytes.len() as u32);
+        }
+        for command in &self.commands {
+            bytes.extend_from_slice(command);
+            ends.push(bytes.len() as u32);
+        }
+        (bytes, ends)
+    }
+
+    /// Responds to the first publishes.
+    fn complete(&mut self, outcomes: Vec<Outcome>) {
+        if outcomes.is_empty() {
+            return;
+        }
+        self.commands.drain(..outcomes.len());
+        let publishers = self.publishers.take(outcomes.len());
+        let mut responses = Responses::new(&*self.events);
+        responses.complete(Waiters::Publishers(publishers), outcomes.into_iter());
+        responses.send();
+    }
+
+    fn refuse(self, error: &Error) {
+        let mut responses = Responses::new(&*self.events);
+        responses.refuse(Waiters::Publishers(self.publishers), error);
+        responses.send();
+    }
+}
