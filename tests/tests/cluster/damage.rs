@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream::consumer::pull;
@@ -288,36 +289,23 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
         };
         let consumer = stream.create_consumer(config).await?;
         let mut seen = BTreeSet::new();
-        let mut is_disk_healthy = false;
-        until(
-            "the consumer has had all, and the folder is set aside",
-            async || {
-                if !is_disk_healthy && cluster.node(leader).log().contains("quarantined as") {
-                    // Stop injecting read errors: on a real disk, the new data directory would occupy other sectors.
-                    errors.clear()?;
-                    is_disk_healthy = true;
-                }
-                let mut messages = consumer.fetch().max_messages(100).messages().await?;
-                while let Some(message) = messages.next().await {
-                    let message = message.map_err(anyhow::Error::from_boxed)?;
-                    seen.insert(message.info().map_err(anyhow::Error::from_boxed)?.stream_sequence);
-                    message.ack().await.map_err(anyhow::Error::from_boxed)?;
-                }
-                Ok((seen.len() as u64 >= MESSAGE_COUNT + 20).then_some(()))
-            },
-        )
-        .await?;
-        until("the folder is set aside", async || {
-            Ok(cluster
-                .node(leader)
-                .log()
-                .contains("quarantined as")
-                .then_some(()))
-        })
-        .await?;
-        if !is_disk_healthy {
-            errors.clear()?;
-        }
+        let consuming = until("the consumer has received all messages", async || {
+            // A request to a leader that stops gets no response, so it needs a timeout.
+            let fetch = consumer.fetch().max_messages(100).expires(Duration::from_secs(1));
+            let mut messages = fetch.messages().await?;
+            while let Some(message) = messages.next().await {
+                let message = message.map_err(anyhow::Error::from_boxed)?;
+                seen.insert(message.info().map_err(anyhow::Error::from_boxed)?.stream_sequence);
+                message.ack().await.map_err(anyhow::Error::from_boxed)?;
+            }
+            Ok((seen.len() as u64 >= MESSAGE_COUNT + 20).then_some(()))
+        });
+        let healing = until("the data directory is quarantined", async || {
+            let is_quarantined = cluster.node(leader).log().contains("quarantined as");
+            // On a real disk, the new data directory would occupy other sectors.
+            is_quarantined.then(|| errors.clear()).transpose()
+        });
+        tokio::try_join!(consuming, healing)?;
         until_rejoined(cluster, leader).await?;
         until_replicas_on(cluster, other, &["n0", "n1", "n2"]).await?;
         check_stored(cluster, leader, &acknowledged).await
