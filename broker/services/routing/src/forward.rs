@@ -211,6 +211,11 @@ impl Forwarder {
         self
     }
 
+    /// The destinations that have missed copies since the last reset, because their marks could not be checked.
+    pub(crate) fn unchecked(&self) -> &HashSet<StreamId> {
+        &self.chains.unchecked
+    }
+
     /// Applies `Nats-Msg-Id` and `Nats-Rollup` in the capturing stream, and skips a destination that
     /// [will never take](is_permanent) a message, such as a sealed stream.
     #[must_use]

@@ -8,13 +8,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::HashSet;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Republisher, refusal_reason, with_republish_headers};
-use crate::{ForwardedMessage, Forwarder, Marks};
+use crate::{ForwardedMessage, Forwarder, Marks, sources};
 
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -133,8 +136,25 @@ impl Pump {
         // Start before the first unconfirmed message, so that the new forwarder links every copy that a destination may lack to
         // its predecessor.
         let mut after = self.progress().completed();
+        let mut missed = HashSet::default();
+        let mut returns = FuturesUnordered::new();
         loop {
-            let batch = self.read(after, retry).await?;
+            for &destination in forwarder.unchecked() {
+                if missed.insert(destination) {
+                    returns.push(self.await_reachable(destination));
+                }
+            }
+            let batch = tokio::select! {
+                batch = self.read(after, retry) => batch?,
+                // Start again, since another destination may hold the second pass back.
+                Some(()) = returns.next() => {
+                    missed.clear();
+                    returns.clear();
+                    forwarder.reset();
+                    after = self.progress().completed();
+                    continue;
+                }
+            };
             let progress = self.progress();
             let wait = if progress.stored >= after {
                 forwarder.reset();
@@ -163,6 +183,16 @@ impl Pump {
             after = batch.through;
             retry.error = None;
             tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until a destination responds, or is deleted.
+    async fn await_reachable(&self, destination: StreamId) {
+        while let Some(destination) = self.streams.by_id(destination) {
+            sleep(MAX_BACKOFF).await;
+            if sources::position(&self.streams, &destination, None).await.is_ok() {
+                return;
+            }
         }
     }
 
