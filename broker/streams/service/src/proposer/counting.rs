@@ -110,7 +110,7 @@ pub(super) fn timestamps_to_reserve(entry: &[u8]) -> u64 {
 /// Builds an entry of the commands at the ordinals `open`, with the counts in their `Group` headers adjusted. Also returns each
 /// command's original ordinal.
 fn build_retry_entry(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
-    let mut out = EntryBuilder::new(timestamp_ns);
+    let mut out = EntryBuilder::new(timestamp_ns).stepped(entry.is_stepped());
     let mut ordinals = Vec::new();
     for ordinal in 0..entry.count() {
         if let Some((stream, group)) = entry.command(ordinal).and_then(PublishGroup::from_command) {
@@ -128,4 +128,20 @@ fn build_retry_entry(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64)
         }
     }
     (out.finish(), ordinals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_is_stepped_like_its_original() {
+        for is_stepped in [false, true] {
+            let mut original = EntryBuilder::new(1).stepped(is_stepped);
+            original.push(b"command");
+            let original = original.finish();
+            let (retry, _) = build_retry_entry(&EntryReader::new(&original).unwrap(), &[0], 2);
+            assert_eq!(EntryReader::new(&retry).unwrap().is_stepped(), is_stepped);
+        }
+    }
 }
