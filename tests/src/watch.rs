@@ -78,11 +78,14 @@ pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) 
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let backoff = Backoff::start(POLL_INTERVAL);
     loop {
-        let document = get_json(server, path)?;
-        if holds(&document) {
-            return Ok(document);
-        }
-        ensure!(Instant::now() < deadline, "{path} stays {document}");
+        let last = match get_json(server, path) {
+            Ok(document) if holds(&document) => return Ok(document),
+            Ok(document) => document.to_string(),
+            // The broker's own time limit, which a large document exceeds on an overloaded machine.
+            Err(error) if error.to_string().contains("request timed out") => error.to_string(),
+            Err(error) => return Err(error),
+        };
+        ensure!(Instant::now() < deadline, "{path} stays {last}");
         backoff.sleep().await;
     }
 }

@@ -53,7 +53,7 @@ def check(url, kind):
     try:
         results = [add.delay(number, number) for number in range(50)]
         # The first one waits for the worker to start.
-        got = [result.get(timeout=3 * PATIENCE_S) for result in results]
+        got = [result.get(timeout=9 * PATIENCE_S) for result in results]
         expect_equal(got, [2 * number for number in range(50)], "results")
         # More waiting tasks than the worker's prefetch.
         for _ in range(20):

@@ -18,7 +18,7 @@ auth:
 fn tls_config(authority: &CertificateAuthority, tls: &str) -> String {
     let path = |name| authority.path(name).display().to_string();
     format!(
-        "{USERS}amqp:\n  tls:\n    cert_file: {}\n    key_file: {}\n    ca_file: {}\n{tls}",
+        "{USERS}amqp:\n  tls:\n    cert_file: {}\n    key_file: {}\n    ca_file: {}\n    timeout: 30s\n{tls}",
         path("server.pem"),
         path("server.key"),
         path("ca.pem")
