@@ -150,6 +150,20 @@ impl Deleted {
         Ok(())
     }
 
+    /// Caches the block of `seq`, for a caller that will look up its neighbors next.
+    pub(crate) fn load_nearby(
+        &mut self,
+        rows: &Rows,
+        stream: StreamId,
+        seq: u64,
+    ) -> Result<(), StorageError> {
+        if !self.cached.contains_key(&(seq / SEQS_PER_ROW)) {
+            self.evict();
+            self.load(rows, stream, seq / SEQS_PER_ROW)?;
+        }
+        Ok(())
+    }
+
     /// Adds the dirty blocks to a checkpoint batch.
     pub(crate) fn save(&self, batch: &mut Batch, group: u32, stream: StreamId) {
         for (block, (bits, _)) in self.cached.iter().filter(|(_, (_, is_changed))| *is_changed) {

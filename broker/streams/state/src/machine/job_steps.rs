@@ -78,6 +78,7 @@ impl StreamState {
             if !budget.spend() {
                 return Ok(false);
             }
+            self.load_deletions_near(&cx.rows, seq)?;
             visit(self, cx, seq)?;
             *from = seq + 1;
         }

@@ -138,9 +138,10 @@ impl View {
             return Ok(false);
         };
         let last = first + u64::from(record.messages()) - 1;
-        let Some(stream) = self.streams.get(&id) else {
+        let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(false);
         };
+        stream.load_deletions_near(&self.cx.rows, first)?;
         Ok(stream.first_live_in(&self.cx.rows, first, last)?.is_some())
     }
 

@@ -125,8 +125,13 @@ impl StreamState {
         let first_seq = self.first_seq;
         self.runs
             .drop_if_dead(&mut cx.rows, id, seq, |rows, first, last| {
-                let first = first.max(first_seq);
-                Ok(deleted.count(rows, id, first, last)? == (last + 1).saturating_sub(first))
+                // Removals usually ascend, so the next live message tends to follow `seq` directly.
+                let is_deleted = |from, to| {
+                    deleted
+                        .next_live_through(rows, id, from, to)
+                        .map(|live| live > to)
+                };
+                Ok(is_deleted(seq, last)? && is_deleted(first.max(first_seq), seq)?)
             })
     }
 
@@ -194,6 +199,7 @@ impl StreamState {
 
     /// Removes the first message.
     pub(super) fn remove_first(&mut self, cx: &mut Context) -> Result<(), StorageError> {
+        self.load_deletions_near(&cx.rows, self.first_seq)?;
         if self.remove(cx, self.first_seq)? {
             Ok(())
         } else {

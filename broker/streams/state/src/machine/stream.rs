@@ -329,6 +329,14 @@ impl StreamState {
         Ok((seq <= to && self.msgs > 0).then_some(seq))
     }
 
+    /// Caches the deletions around `seq`, so that a pass over consecutive messages does not read their row for each.
+    pub(super) fn load_deletions_near(&mut self, rows: &Rows, seq: u64) -> Result<(), StorageError> {
+        if self.msgs < self.span() && (self.first_seq..=self.last_seq).contains(&seq) {
+            self.deleted.load_nearby(rows, self.id, seq)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn is_live(&self, rows: &Rows, seq: u64) -> Result<bool, StorageError> {
         Ok(self.first_live_in(rows, seq, seq)?.is_some())
     }
