@@ -22,14 +22,11 @@ use crate::matching::Filters;
 /// Maximum selections per stream. Each costs a comparison of subjects for every message that is stored or removed.
 const MAX_SELECTIONS: usize = 16;
 
-/// Maximum bitmap words of a stream's selections, which take about 30 bytes each.
-const MAX_TOTAL_WORDS: usize = 1 << 21;
+/// Maximum memory of a stream's selections.
+const MAX_TOTAL_BYTES: u64 = 64 << 20;
 
 /// Selections that stay although they exceed that together. One query needs at most this many.
 const MIN_KEPT_SELECTIONS: usize = 2;
-
-/// Maximum bitmap words of one selection.
-const MAX_WORDS: usize = 12 << 20;
 
 /// A selection is dropped if it is not read during this many changes of its stream.
 const MAX_UNREAD_CHANGES: u32 = 1 << 20;
@@ -73,8 +70,6 @@ enum State {
         removed: SeqSet,
     },
     Ready(SeqSet),
-    /// It exceeds [`MAX_WORDS`], so queries visit the subjects.
-    TooLarge,
 }
 
 #[derive(Debug)]
@@ -96,10 +91,10 @@ impl Selection {
         self.was_read && self.rule != Rule::All
     }
 
-    fn word_count(&self) -> usize {
+    fn bytes(&self) -> u64 {
         match &self.state {
-            State::Ready(seqs) => seqs.word_count(),
-            State::Scanning { .. } | State::TooLarge => 0,
+            State::Ready(seqs) => seqs.bytes(),
+            State::Scanning { .. } => 0,
         }
     }
 }
@@ -130,24 +125,23 @@ impl Selections {
                 match &mut selection.state {
                     State::Scanning { removed, .. } => removed.insert(seq),
                     State::Ready(seqs) => seqs.remove(seq),
-                    State::TooLarge => {}
                 }
             }
         }
     }
 
     /// The selected sequences, if they are known.
-    pub(super) fn get(&mut self, filters: &Filters, rule: Rule) -> Option<&mut SeqSet> {
+    pub(super) fn get(&mut self, filters: &Filters, rule: Rule) -> Option<&SeqSet> {
         let at = self.position(filters, rule)?;
         self.0[at..].rotate_left(1);
         let selection = self.0.last_mut()?;
         selection.unread_changes = 0;
-        match &mut selection.state {
+        match &selection.state {
             State::Ready(seqs) => {
                 selection.was_read = true;
                 Some(seqs)
             }
-            State::Scanning { .. } | State::TooLarge => None,
+            State::Scanning { .. } => None,
         }
     }
 
@@ -164,10 +158,8 @@ impl Selections {
     /// Drops the unused selections, and then the spent and the least recently read ones until the limits hold. Running scans
     /// do not count, or they could displace a result before its first read.
     pub(super) fn evict(&mut self) {
-        self.0.retain(|selection| {
-            selection.is_scanning()
-                || (selection.unread_changes < MAX_UNREAD_CHANGES && selection.word_count() <= MAX_WORDS)
-        });
+        self.0
+            .retain(|selection| selection.is_scanning() || selection.unread_changes < MAX_UNREAD_CHANGES);
         while self.exceeds_limits() {
             let spent = self.0.iter().position(Selection::is_spent);
             let Some(at) = spent.or_else(|| self.0.iter().position(|selection| !selection.is_scanning()))
@@ -180,8 +172,8 @@ impl Selections {
 
     fn exceeds_limits(&self) -> bool {
         let count = self.0.iter().filter(|selection| !selection.is_scanning()).count();
-        let words: usize = self.0.iter().map(Selection::word_count).sum();
-        count > MAX_SELECTIONS || (count > MIN_KEPT_SELECTIONS && words > MAX_TOTAL_WORDS)
+        let bytes = || self.0.iter().map(Selection::bytes).sum::<u64>();
+        count > MAX_SELECTIONS || (count > MIN_KEPT_SELECTIONS && bytes() > MAX_TOTAL_BYTES)
     }
 
     /// Takes the selection whose scan holds `lock`. There is none if the stream was emptied or replaced meanwhile.
@@ -204,11 +196,7 @@ impl StreamState {
         if !rows.read_mode.defers_scans() {
             return Ok(());
         }
-        let defers = match self.subjects.selections.state(filters, rule) {
-            Some(state) => !matches!(state, State::TooLarge),
-            None => self.is_long_scan(rows, filters)?,
-        };
-        if !defers {
+        if self.subjects.selections.state(filters, rule).is_none() && !self.is_long_scan(rows, filters)? {
             return Ok(());
         }
         let error = StorageError::NotCached;
@@ -264,7 +252,7 @@ impl View {
         };
         match stream.subjects.selections.state(filters, key.rule) {
             Some(State::Scanning { running, .. }) => return Begun::Earlier(Arc::clone(running)),
-            Some(State::Ready(_) | State::TooLarge) => return Begun::Nothing,
+            Some(State::Ready(_)) => return Begun::Nothing,
             None => {}
         }
         stream.subjects.selections.0.push(Selection {
@@ -281,12 +269,12 @@ impl View {
         Begun::Scan(stream.snapshot(&cx.rows, filters).map(Box::new))
     }
 
-    /// Completes a selection with the result of its scan, which is `None` if it is too large.
+    /// Completes a selection with the result of its scan.
     fn end_selection(
         &mut self,
         id: StreamId,
         lock: &Arc<Mutex<()>>,
-        scanned: Result<Option<SeqSet>, StorageError>,
+        scanned: Result<SeqSet, StorageError>,
     ) -> Result<(), StorageError> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(());
@@ -294,16 +282,15 @@ impl View {
         let Some(mut selection) = stream.subjects.selections.take_scanned(lock) else {
             return Ok(());
         };
-        let mut scanned = scanned?;
-        if let (Some(seqs), State::Scanning { stored, removed, .. }) = (&mut scanned, &selection.state) {
+        let mut seqs = scanned?;
+        if let State::Scanning { stored, removed, .. } = &selection.state {
             stored.iter_from(0).for_each(|seq| seqs.insert(seq));
             removed.iter_from(0).for_each(|seq| seqs.remove(seq));
             if seqs.len() == stream.msgs && !stream.is_covered(&selection.filters) {
                 stream.record_covering(&selection.filters);
             }
         }
-        let fitting = scanned.filter(|seqs| seqs.word_count() <= MAX_WORDS);
-        selection.state = fitting.map_or(State::TooLarge, State::Ready);
+        selection.state = State::Ready(seqs);
         selection.unread_changes = 0;
         stream.subjects.selections.0.push(selection);
         stream.subjects.selections.evict();
@@ -348,34 +335,27 @@ impl GroupMachine {
             Some(snapshot) => select(&snapshot.0, &snapshot.1, key, &filters),
             None => self.with(|view| match view.stream(key.stream) {
                 Some(stream) => select(&view.cx.rows, &stream.subjects, key, &filters),
-                None => Ok(None),
+                None => Ok(SeqSet::default()),
             }),
         };
         self.with(|view| view.end_selection(key.stream, &lock, scanned))
     }
 }
 
-/// Scans for the selected sequences. `None` if they exceed [`MAX_WORDS`].
+/// Scans for the selected sequences.
 fn select(
     rows: &Rows,
     subjects: &Subjects,
     key: &SelectionKey,
     filters: &Filters,
-) -> Result<Option<SeqSet>, StorageError> {
+) -> Result<SeqSet, StorageError> {
     let mut seqs = SeqSet::default();
-    let flow = |seqs: &SeqSet| {
-        if seqs.word_count() > MAX_WORDS {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
     subjects.scan(rows, key.stream, filters, |subject, row| {
         let prefix = || block_prefix(rows, key.stream, subject);
         match key.rule {
             Rule::All => scan_postings(rows, &prefix(), row, 0, |seq| {
                 seqs.insert(seq);
-                flow(&seqs)
+                ControlFlow::Continue(())
             })?,
             Rule::Last { up_to, .. } if row.last.seq <= up_to => seqs.insert(row.last.seq),
             Rule::Last { up_to, .. } if row.first <= up_to => {
@@ -385,7 +365,7 @@ fn select(
             }
             Rule::Last { .. } => {}
         }
-        Ok(flow(&seqs))
+        Ok(ControlFlow::Continue(()))
     })?;
-    Ok(flow(&seqs).is_continue().then_some(seqs))
+    Ok(seqs)
 }
