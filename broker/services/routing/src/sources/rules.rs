@@ -27,9 +27,9 @@ pub fn source_id(source: &StreamSource) -> StreamId {
     pseudo_source(&[&source.name, &format_selection(source), consumer])
 }
 
-/// A key for a forwarding mark. No stream has an ID this high, nor a name with a dot.
+/// A key for a forwarding mark. No stream has such an ID, nor a name with a dot.
 pub(crate) fn pseudo_source(parts: &[&str]) -> StreamId {
-    StreamId(hash(parts) | (1 << 63))
+    StreamId(hash(parts) | StreamId::PSEUDO_SOURCE)
 }
 
 /// The name of the holding consumer, which keeps the origin's messages until they are copied.

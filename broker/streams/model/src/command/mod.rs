@@ -46,6 +46,11 @@ pub trait Storable {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
+impl StreamId {
+    /// Set in the key of a forwarding mark that does not stand for a stream. No stream has an ID this high.
+    pub const PSEUDO_SOURCE: u64 = 1 << 63;
+}
+
 /// Identifies a consumer within its stream. IDs are never reused in that stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);

@@ -47,7 +47,7 @@ impl View {
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
         // Keep time monotonic within the group, even across leaders.
-        self.pass_time(index, entry.timestamp_ns())?;
+        self.pass_time_of(index, &entry)?;
         self.cx.proposed_ns = entry.timestamp_ns();
         self.cx.jobs.begin_entry(entry.is_stepped());
         self.cx.searches.begin_entry(&entry);

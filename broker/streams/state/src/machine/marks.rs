@@ -19,9 +19,6 @@ use crate::command::{Command, ForwardingLink, MoveStep, Outcome, Publish, Source
 use crate::error::Error;
 use crate::keys::{Kind, mark, stream_prefix};
 
-/// Set in the ID of a stream's configured source, whose forwarder reads the mark and so resends nothing.
-const CONFIGURED_SOURCE: u64 = 1 << 63;
-
 /// Whether a clock that was ahead issued the timestamp.
 #[inline]
 pub fn is_ahead(timestamp_ns: u64, now_ns: u64) -> bool {
@@ -56,9 +53,9 @@ impl StreamState {
         // A message that can never fit must not block those behind it.
         if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_when_forwarding()) {
             // The later time keeps resent messages covered, but only the message's own can be traced. Format 6, whose entries are
-            // stepped, keeps the latter where the former is useless.
+            // stepped, keeps the latter where the former is useless: a configured source reads its mark, and so resends nothing.
             let is_exact = cx.jobs.is_stepped
-                && (link.source.0 & CONFIGURED_SOURCE != 0 || is_ahead(last.stored_ns, cx.proposed_ns));
+                && (link.source.0 & StreamId::PSEUDO_SOURCE != 0 || is_ahead(last.stored_ns, cx.proposed_ns));
             let stored_ns = if is_exact {
                 link.seq.stored_ns
             } else {

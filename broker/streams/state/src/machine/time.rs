@@ -6,6 +6,7 @@
 //! A clock that is behind looks the same, and once it is right again everything would be too old. So a rewind is undone if the
 //! time jumps back to where it was, rather than passing it gradually.
 
+use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
 
 use super::MoveState;
@@ -26,6 +27,14 @@ const MAX_REWINDS: usize = 8;
 
 /// Maximum corrections per stream. Beyond it the two oldest are merged, which only makes messages younger.
 const MAX_CORRECTIONS: usize = 32;
+
+/// The low bits, about a millisecond's worth, that are all set in a timestamp that several entries share.
+const SHARED_BITS: u64 = (1 << 20) - 1;
+
+/// Whether stepped entries may have shared this timestamp, because their group's time was ahead of the clock.
+pub(super) fn may_be_shared(timestamp_ns: u64) -> bool {
+    timestamp_ns & SHARED_BITS == SHARED_BITS
+}
 
 impl Rewind {
     fn span_ns(&self) -> u64 {
@@ -72,9 +81,22 @@ impl View {
             .map_or(0, |correction| correction.index)
     }
 
+    /// Advances the time for an entry. One that is behind the group shares its time, which is rounded up to be
+    /// [recognizable](may_be_shared) after the entry is gone.
+    #[inline]
+    pub(super) fn pass_time_of(&mut self, index: u64, entry: &EntryReader<'_>) -> Result<(), StorageError> {
+        let is_shared = entry.is_stepped() && entry.timestamp_ns() < self.last_ns;
+        let now_ns = if is_shared {
+            self.last_ns | SHARED_BITS
+        } else {
+            entry.timestamp_ns()
+        };
+        self.pass_time(index, now_ns)
+    }
+
     /// Advances the time to `now_ns`, unless it is later already.
     #[inline]
-    pub(super) fn pass_time(&mut self, index: u64, now_ns: u64) -> Result<(), StorageError> {
+    fn pass_time(&mut self, index: u64, now_ns: u64) -> Result<(), StorageError> {
         let jump_ns = now_ns.saturating_sub(self.last_ns);
         self.last_ns += jump_ns;
         while self.ends_rewind(self.last_ns) {

@@ -11,6 +11,7 @@ use mainstem_storage::StorageError;
 use super::context::Context;
 use super::rows::Rows;
 use super::stream::StreamState;
+use super::time::may_be_shared;
 use super::view::View;
 use crate::command::{SourceSeq, StreamId};
 
@@ -86,12 +87,12 @@ impl StreamState {
     }
 
     /// Whether a message was stored while its group's time was ahead of the clock. Such entries share one timestamp, which a lost
-    /// message may have had too. A removed message has no entry to tell, so the latest one stands in.
+    /// message may have had too. A removed message has no entry to tell. Its timestamp does, or before format 6 the latest entry.
     fn shares_time(&mut self, cx: &mut Context, seq: u64, stored_ns: u64) -> Result<bool, StorageError> {
-        let is_still_ahead = (1..stored_ns).contains(&cx.proposed_ns);
+        let is_suspect = may_be_shared(stored_ns) || (1..stored_ns).contains(&cx.proposed_ns);
         Ok(self
             .compare_to_entry(cx, seq)?
-            .map_or(is_still_ahead, Ordering::is_gt))
+            .map_or(is_suspect, Ordering::is_gt))
     }
 
     /// Compares a message's original timestamp to the clock that proposed its log entry. `None` if it does not exist.

@@ -308,6 +308,22 @@ fn removed_message_proves_nothing_while_its_timestamp_is_shared() {
     assert_eq!(trace(harness, 2, FUTURE), Trace::Lost);
 }
 
+#[test]
+fn shared_timestamp_of_a_removed_message_proves_nothing_after_the_clock_has_reached_it() {
+    let mut harness = republishing_harness();
+    harness.is_stepped = true;
+    for at_ns in [FUTURE, NOW, FUTURE + (1 << 30)] {
+        publish_at(&mut harness, at_ns, b"");
+    }
+    let rows = harness.machine.with(|view| view.outbox(STREAM, 0)).unwrap();
+    let shared_ns = OutboxRow::decode(&rows[1].1).unwrap().timestamp_ns;
+    assert!(shared_ns - FUTURE < 1 << 20, "{shared_ns}");
+    assert_eq!(trace(&mut harness, 2, shared_ns), Trace::Lost);
+    let moved = &mut move_to_new_machine(harness, STREAM, 1);
+    assert_eq!(trace(moved, 2, shared_ns), Trace::Lost);
+    assert_eq!(trace(moved, 1, FUTURE), Trace::Found);
+}
+
 /// Creates a stream that keeps one message, and republishes all.
 fn republishing_harness() -> Harness {
     let mut harness = Harness::new();
