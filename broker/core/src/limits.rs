@@ -105,6 +105,7 @@ limits! {
     PasswordChecks = "password_checks",
     QueueGroups = "queue_groups",
     PendingWrites = "pending_writes",
+    PendingReads = "pending_reads",
     ApiRequests = "jetstream_api_requests",
     BatchMemory = "atomic_batch_memory",
     KafkaGroupMemory = "kafka_group_memory",

@@ -7,6 +7,7 @@ use std::thread;
 
 use arc_swap::ArcSwapOption;
 use crossbeam::channel::{Sender, bounded};
+use mainstem_core::limits::Limit;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -104,9 +105,11 @@ impl Readers {
             then(found);
         };
         let reads = self.0.reads.load();
-        reads
-            .as_ref()
-            .is_some_and(|reads| reads.try_send(Box::new(job)).is_ok())
+        let Some(reads) = reads.as_ref() else { return false };
+        let queued = reads.try_send(Box::new(job));
+        queued
+            .inspect_err(|_| Limit::PendingReads.report("refused a read, because too many wait for the disk"))
+            .is_ok()
     }
 
     /// Runs a read on the pool and waits for its result.

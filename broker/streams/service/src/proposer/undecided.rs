@@ -181,6 +181,8 @@ impl Undecided {
             sleep(delay).await;
             delay = MAX_RETRY_DELAY.min(2 * delay);
         }
+        Limit::PendingWrites
+            .report("refused publishes, because the last match of a wildcard was not found in time");
         Err(Error::NotAvailable)
     }
 

@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use mainstem_core::limits::Limit;
 use mainstem_storage::StorageError;
 
 use super::{GroupMachine, SelectionKey, View};
@@ -98,7 +99,12 @@ impl MissHistory {
             (_, count) => (BASE_READ_AHEAD_BYTES << count.min(16)).min(MAX_READ_AHEAD_BYTES),
         };
         self.count += 1;
-        (self.repeats < 2 * MAX_REPEATED_MISSES).then_some(ahead_bytes)
+        if self.repeats < 2 * MAX_REPEATED_MISSES {
+            return Some(ahead_bytes);
+        }
+        Limit::PendingReads
+            .report("refused a read, because other reads keep displacing the data that it needs");
+        None
     }
 
     /// Whether the cache loses fetched data so soon that the query must read the disk under the lock.
