@@ -194,7 +194,6 @@ async fn message_stored_in_doubt_is_corrected_after_a_restart() -> Result<()> {
     api.publish_stored("kept", "before").await?;
     clock.set_offset(2 * 3600)?;
     api.publish_stored("kept", "in doubt").await?;
-    server.await_log("get the new time if the clock's step is accepted")?;
     server.restart(Signal::KILL)?;
 
     let mut api = Api::open(&server).await?;

@@ -12,7 +12,7 @@ use crate::command::{Command, Doubt, TimeChange};
 use crate::error::Error;
 use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
-use crate::trusted_time::{self, Change, MAX_SKEW_NS, PERSIST_NS};
+use crate::trusted_time::{self, Change, MAX_SKEW_NS};
 
 /// The most by which a stream's last message may lead the clock without a rewind. A migration accepts a lead of one minute.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
@@ -20,8 +20,6 @@ const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A recorded doubt covers at most this much of the past and of the future. A busy group renews it halfway.
-const DOUBT_REACH_NS: u64 = 2 * PERSIST_NS;
 /// The range of an `Advance` that only lets time pass.
 const NOTHING_LATE: (u64, u64) = (u64::MAX, u64::MAX);
 
@@ -63,7 +61,7 @@ enum State {
 struct Reading {
     wall_ns: u64,
     /// See [`trusted_time::doubted_step`].
-    doubted_step: Option<(u64, u64)>,
+    is_in_doubt: bool,
     group_ns: u64,
     recorded: Option<Doubt>,
     ends_rewind: bool,
@@ -164,30 +162,9 @@ impl GroupTime {
                 late_ns: NOTHING_LATE,
             });
         }
-        let Some((since_ns, step_ns)) = reading.doubted_step else {
-            // A predecessor's doubt stays for as long as the other nodes may accept its step.
-            let is_over = |doubt: Doubt| self.has_doubted || doubt.late_ns.1 <= to_ns;
-            return reading
-                .recorded
-                .is_some_and(is_over)
-                .then_some(TimeChange::Doubt(None));
-        };
-        let is_covered = reading.recorded.is_some_and(|doubt| {
-            reading.group_ns.saturating_add(DOUBT_REACH_NS / 2) < doubt.late_ns.1
-                && doubt.step_ns.abs_diff(step_ns) <= MAX_SKEW_NS
-        });
-        // This node may have noticed the step later than its predecessor.
-        let first_ns = reading
-            .recorded
-            .map_or(since_ns, |doubt| since_ns.min(doubt.late_ns.0));
-        let first_ns = first_ns
-            .max(self.continuous_since_ns)
-            .max(to_ns.saturating_sub(DOUBT_REACH_NS));
-        let doubt = Doubt {
-            late_ns: (first_ns, to_ns + DOUBT_REACH_NS),
-            step_ns,
-        };
-        (since_ns <= reading.group_ns && !is_covered).then_some(TimeChange::Doubt(Some(doubt)))
+        // The proposer records a doubt. A predecessor's stays for as long as the other nodes may accept its step.
+        let is_over = |doubt: Doubt| self.has_doubted || doubt.late_ns.1 <= to_ns;
+        (!reading.is_in_doubt && reading.recorded.is_some_and(is_over)).then_some(TimeChange::Doubt(None))
     }
 }
 
@@ -242,16 +219,25 @@ impl ConsumerEngine {
     fn read_time(&mut self) -> Reading {
         // A jump is counted before it shows in the time or ends the doubt, so the count must be read after them.
         let wall_ns = self.parts.clock.wall_ns();
-        let doubted_step = trusted_time::doubted_step();
+        let is_in_doubt = trusted_time::doubted_step().is_some();
         let reading = self.parts.machine.with(|view| Reading {
             wall_ns,
-            doubted_step,
+            is_in_doubt,
             group_ns: view.last_timestamp_ns(),
             recorded: view.doubt(),
             ends_rewind: view.ends_rewind(wall_ns),
             tick_ns: view.next_tick_ns(),
         });
-        self.time.has_doubted |= doubted_step.is_some();
+        self.time.has_doubted |= is_in_doubt;
+        if is_in_doubt
+            && reading.recorded.is_some()
+            && !std::mem::replace(&mut self.time.has_logged_doubt, true)
+        {
+            tracing::info!(
+                group = self.parts.group,
+                "messages that are stored now get the new time if the clock's step is accepted"
+            );
+        }
         let change_count = trusted_time::change_count();
         if self.time.change_count != Some(change_count)
             && self
@@ -352,12 +338,6 @@ impl ConsumerEngine {
                 self.restart_timers();
             }
             TimeChange::Advance { .. } => self.time.advance = self.time.advance.filter(|own| *own != change),
-            TimeChange::Doubt(Some(_)) if !std::mem::replace(&mut self.time.has_logged_doubt, true) => {
-                tracing::info!(
-                    group = self.parts.group,
-                    "messages that are stored now get the new time if the clock's step is accepted"
-                );
-            }
             TimeChange::Doubt(_) => {}
         }
     }
@@ -378,7 +358,9 @@ impl ConsumerEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::trusted_time::PERSIST_NS;
 
+    const DOUBT_REACH_NS: u64 = 2 * PERSIST_NS;
     const JUMP: Change = Change {
         to_ns: 1000,
         late_ns: Some((100, 130)),
@@ -433,29 +415,6 @@ mod tests {
     }
 
     #[test]
-    fn doubt_is_recorded_and_renewed_only_while_the_group_stores_something() {
-        let time = GroupTime::new();
-        let renewed = Doubt {
-            late_ns: (NOW, NOW + PERSIST_NS + DOUBT_REACH_NS),
-            ..DOUBT
-        };
-        for (wall_ns, group_ns, recorded, expected) in [
-            (NOW, NOW - 1, None, None),
-            (NOW, NOW, None, Some(DOUBT)),
-            (NOW + STEP, NOW + 1, Some(DOUBT), None),
-            (NOW + PERSIST_NS, NOW + PERSIST_NS, Some(DOUBT), Some(renewed)),
-        ] {
-            let reading = Reading {
-                group_ns,
-                doubted_step: Some((NOW, STEP)),
-                ..reading(wall_ns, recorded)
-            };
-            let expected = expected.map(|doubt| TimeChange::Doubt(Some(doubt)));
-            assert_eq!(time.upkeep(&reading), expected, "{group_ns}");
-        }
-    }
-
-    #[test]
     fn own_doubt_is_withdrawn_at_once_and_that_of_a_predecessor_at_its_end() {
         let mut time = GroupTime::new();
         let withdrawal = Some(TimeChange::Doubt(None));
@@ -463,6 +422,11 @@ mod tests {
         assert_eq!(time.upkeep(&reading(DOUBT.late_ns.1, Some(DOUBT))), withdrawal);
         time.has_doubted = true;
         assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), withdrawal);
+        let in_doubt = Reading {
+            is_in_doubt: true,
+            ..reading(NOW + 1, Some(DOUBT))
+        };
+        assert_eq!(time.upkeep(&in_doubt), None);
     }
 
     #[test]

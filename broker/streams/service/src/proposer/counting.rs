@@ -5,26 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_record::{EntryBuilder, EntryReader};
 
-use super::route::{LeaderRoute, ProposalFailure, ProposalResult};
+use super::route::{LeaderRoute, LocalState, ProposalFailure, ProposalResult};
 use crate::command::share::unshared;
 use crate::command::{Outcome, PublishGroup, Storable, publish_target};
 use crate::counter::{self, STALE_TOTAL_ERROR};
 use crate::error::Error;
-use crate::machine::GroupMachine;
-use crate::readers::Readers;
 
 /// Number of retries without progress after which one stream's increments stay refused, so that the other streams can continue.
 const MAX_STALLS: usize = 3;
 
-/// Reads a replica's current counter totals, to resolve increments before they are proposed. Wildcard searches use it too.
-pub(crate) struct Counters {
-    pub(crate) machine: Arc<GroupMachine>,
-    pub(crate) readers: Readers,
-}
-
-impl Counters {
+impl LocalState {
     /// Proposes the entry, and then retries the increments that were refused because they were computed from an outdated total.
-    pub(super) async fn propose(
+    pub(super) async fn propose_increments(
         self: Arc<Self>,
         route: Arc<LeaderRoute>,
         term: u64,

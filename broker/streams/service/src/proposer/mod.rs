@@ -10,6 +10,7 @@ mod batch;
 mod buffered;
 mod chunk;
 mod counting;
+mod doubt;
 mod in_flight;
 mod leader_tracker;
 mod linger;
@@ -29,10 +30,9 @@ mod undecided;
 
 pub use batch::{PublishBatch, Sharing, StreamPublisher};
 pub(crate) use chunk::ChunkResult;
-pub(crate) use counting::Counters;
 pub use pipeline::Pipeline;
 pub(crate) use proposal_queue::ProposalQueue;
-pub(crate) use route::{Leader, LeaderRoute, refusal};
+pub(crate) use route::{Leader, LeaderRoute, LocalState, refusal};
 pub(crate) use stepping::Stepping;
 
 /// Maximum size of a log entry, unless a single message is larger.

@@ -16,7 +16,9 @@ use crate::command::Outcome;
 use crate::command::share::nth;
 use crate::error::Error;
 use crate::from_storage;
+use crate::machine::GroupMachine;
 use crate::peers::{PeerRequest, PeerResponse, Peers};
+use crate::readers::Readers;
 
 /// The outcomes of proposed commands, or the reason why there are none.
 pub(super) type ProposalResult = Result<Vec<Outcome>, ProposalFailure>;
@@ -82,6 +84,12 @@ pub(crate) enum Leader {
     Unknown,
 }
 
+/// The state of this node's replica, which a leader reads to prepare an entry.
+pub(crate) struct LocalState {
+    pub(crate) machine: Arc<GroupMachine>,
+    pub(crate) readers: Readers,
+}
+
 /// The route to a group's current leader.
 #[derive(SendSync)]
 pub(crate) struct LeaderRoute {
@@ -89,7 +97,7 @@ pub(crate) struct LeaderRoute {
     /// This node's replica. It can be added or removed while commands are queued.
     replica: ArcSwapOption<Group>,
     /// Set together with the replica.
-    pub(crate) counters: ArcSwapOption<super::Counters>,
+    pub(crate) state: ArcSwapOption<LocalState>,
     /// Set when the replica starts.
     pub(crate) stepping: ArcSwapOption<super::Stepping>,
     /// `None` on a standalone node.
@@ -105,7 +113,7 @@ impl LeaderRoute {
         Arc::new(Self {
             group_number,
             replica: ArcSwapOption::new(replica),
-            counters: ArcSwapOption::empty(),
+            state: ArcSwapOption::empty(),
             stepping: ArcSwapOption::empty(),
             peers,
         })

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::ENTRY_BYTES;
 use super::buffered::BufferedPublishes;
 use super::chunk::{Chunk, Waiters};
+use super::doubt::{self, ClockFormat};
 use super::in_flight::NextEntry;
 use super::leader_tracker::LeaderTracker;
 use super::linger::Linger;
@@ -80,6 +81,7 @@ pub(crate) struct Proposer {
     pub(super) completed_count: u64,
     /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
     leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    clock_format: ClockFormat,
     last_timestamp_ns: u64,
     /// The value of `started_count` for the last proposal with counter increments. Nothing else is proposed until it completes.
     counter_proposal: u64,
@@ -114,6 +116,7 @@ impl Proposer {
             started_count: 0,
             completed_count: 0,
             leader_wait: None,
+            clock_format: ClockFormat::default(),
             last_timestamp_ns: 0,
             counter_proposal: 0,
             counter_gate: None,
@@ -215,7 +218,7 @@ impl Proposer {
             .is_none_or(|(chunk, _)| chunk.may_be_forwarded());
         if leader != Leader::Unknown || self.queue.is_closed() || !may_wait {
             self.leader_wait = None;
-            return self.poll_may_send(leader);
+            return self.poll_may_send(leader, cx);
         }
         let leader_wait = self.leader_wait.get_or_insert_with(|| {
             let route = Arc::clone(&self.route);
@@ -229,11 +232,14 @@ impl Proposer {
         });
         std::task::ready!(leader_wait.as_mut().poll(cx));
         self.leader_wait = None;
-        self.poll_may_send(self.route.leader())
+        self.poll_may_send(self.route.leader(), cx)
     }
 
-    /// Returns `Pending` while the next entry must wait for those in flight.
-    fn poll_may_send(&mut self, leader: Leader) -> Poll<Leader> {
+    /// Returns `Pending` while the next entry must wait for those in flight, or for format 6.
+    fn poll_may_send(&mut self, leader: Leader, cx: &mut Context<'_>) -> Poll<Leader> {
+        if !self.route.has_peers() {
+            std::task::ready!(self.clock_format.poll(&self.route, &*self.clock, cx));
+        }
         let has_in_flight = !self.in_flight.is_empty();
         if leader == Leader::Unknown
             || self
@@ -266,7 +272,7 @@ impl Proposer {
     /// Packs queued commands into one entry and proposes it.
     fn propose(&mut self) {
         // Timestamps must be unique: they determine which messages predate a consumer.
-        let wall_ns = self.clock.wall_ns();
+        let (wall_ns, doubted_step) = doubt::read_clock(&*self.clock);
         // After a step back, the group's time is rewound too.
         if self.last_timestamp_ns.saturating_sub(wall_ns) > crate::machine::MAX_LEAD_NS {
             self.last_timestamp_ns = 0;
@@ -305,7 +311,13 @@ impl Proposer {
         if !contents.waiters.is_empty() {
             let (pending, sent) = match contents.bytes {
                 0 => route::empty_proposal(),
-                bytes => self.propose_entry(entry.stepped(self.route.is_stepped(bytes)).finish(), term),
+                bytes => {
+                    let is_stepped = self.route.is_stepped(bytes);
+                    if let Some(step) = doubted_step.filter(|_| is_stepped) {
+                        doubt::record(&self.route, &mut entry, step, self.last_timestamp_ns);
+                    }
+                    self.propose_entry(entry.stepped(is_stepped).finish(), term)
+                }
             };
             self.track(contents, pending, sent);
         }
@@ -313,9 +325,9 @@ impl Proposer {
 
     fn propose_entry(&mut self, entry: Bytes, term: u64) -> (route::ProposalFuture, SentCommands) {
         let entry = self.searches.add_hints(&self.route, entry);
-        let counters = self.route.counters.load_full();
-        let Some(counters) = counters
-            .filter(|counters| !crate::counter::counter_streams_in(&counters.machine, &entry).is_empty())
+        let state = self.route.state.load_full();
+        let Some(state) =
+            state.filter(|state| !crate::counter::counter_streams_in(&state.machine, &entry).is_empty())
         else {
             return self.route.propose(entry);
         };
@@ -323,7 +335,7 @@ impl Proposer {
         self.counter_gate = (!self.in_flight.is_empty()).then_some(gate);
         self.counter_proposal = self.started_count + 1;
         self.last_timestamp_ns += super::counting::timestamps_to_reserve(&entry);
-        let proposal = counters.propose(Arc::clone(&self.route), term, entry.clone());
+        let proposal = state.propose_increments(Arc::clone(&self.route), term, entry.clone());
         let pending = async move {
             let _ = opened.await;
             proposal.await

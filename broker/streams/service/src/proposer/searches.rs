@@ -28,7 +28,7 @@ impl Searches {
     /// Searches for the wildcards of an entry's undecided publishes. A stream has one task at a time; what it leaves out is
     /// undecided again.
     pub(super) fn start(&mut self, route: &LeaderRoute, entry: &EntryReader<'_>, outcomes: &[Outcome]) {
-        let Some(replica) = route.counters.load_full() else {
+        let Some(replica) = route.state.load_full() else {
             return;
         };
         let mut wanted: HashMap<StreamId, Vec<Box<[u8]>>> = HashMap::new();
@@ -92,7 +92,7 @@ impl Searches {
         if wanted.is_empty() {
             return None;
         }
-        let hints: Vec<LastMatch> = route.counters.load_full()?.machine.with(|view| {
+        let hints: Vec<LastMatch> = route.state.load_full()?.machine.with(|view| {
             let wanted = wanted.into_iter();
             wanted
                 .filter_map(|(stream, filter)| view.last_match_hint(stream, filter))

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::Streams;
 use crate::machine::{GroupMachine, StreamState, View};
@@ -27,10 +30,32 @@ impl Stepping {
         }
     }
 
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn group_time_ns(&self) -> u64 {
+        let machine = self.machine.upgrade();
+        machine.map_or(0, |machine| machine.with(|view| view.last_timestamp_ns()))
+    }
+
+    /// Activates the format for the sake of timestamps, and logs a failure.
+    pub(super) fn activate(&self, limit: Duration) -> impl Future<Output = ()> + Send + use<> {
+        let streams = self.streams.upgrade();
+        async move {
+            let Some(streams) = streams else { return };
+            if !matches!(timeout(limit, streams.require_format_6()).await, Ok(Ok(Some(_)))) {
+                tracing::warn!(
+                    "cannot activate format version 6, which protects timestamps from a wrong clock"
+                );
+            }
+        }
+    }
+
     /// Whether the next entry, of about this size, is stepped. Starts to activate the format once the group has a large stream,
     /// because a rollup or an inactivity timer cannot wait for that.
     pub(super) fn is_stepped(&self, entry_bytes: usize) -> bool {
-        if self.is_active.load(Ordering::Relaxed) {
+        if self.is_active() {
             return true;
         }
         let (Some(streams), Some(machine)) = (self.streams.upgrade(), self.machine.upgrade()) else {

@@ -85,7 +85,7 @@ impl Replicas {
         replica.watermarks.close();
         join_tasks(&self.engines, Some(replica.number())).await;
         replica.route.set_replica(None);
-        replica.route.counters.store(None);
+        replica.route.state.store(None);
         self.local
             .rcu(|replicas| with_entry(replicas, replica.number(), None));
     }

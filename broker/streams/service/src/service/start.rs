@@ -362,11 +362,11 @@ impl Streams {
         };
         machine.with(|view| self.registry.record_usage(view));
         crate::trusted_time::record_stored(machine.with(|view| view.last_timestamp_ns()));
-        let counters = crate::proposer::Counters {
+        let state = crate::proposer::LocalState {
             machine: Arc::clone(&machine),
             readers: self.readers.clone(),
         };
-        ingress.route.counters.store(Some(Arc::new(counters)));
+        ingress.route.state.store(Some(Arc::new(state)));
         ingress.route.set_replica(Some(Arc::clone(&group)));
         ingress.inbox.reopen();
         Ok(Arc::new(Replica {
