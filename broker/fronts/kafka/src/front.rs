@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::admin::brokers::Brokers;
 use crate::config::KafkaConfig;
+use crate::consume::fetch_session::FetchSessions;
 use crate::listener::Listener;
 
 /// Shared state of the Kafka frontend.
@@ -32,6 +33,7 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub connections: Arc<Registry>,
     pub(crate) brokers: Brokers,
+    pub(crate) fetch_sessions: Arc<FetchSessions>,
     /// The node's zone, advertised as the broker's rack.
     pub(crate) rack: Option<String>,
     topics: ArcSwapOption<Topics>,
@@ -65,6 +67,7 @@ impl Front {
             counts: Counts::default(),
             connections: Arc::default(),
             brokers: Brokers::default(),
+            fetch_sessions: Arc::default(),
             rack,
             topics: ArcSwapOption::empty(),
             tasks: Mutex::default(),

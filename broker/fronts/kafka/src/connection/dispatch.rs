@@ -71,10 +71,10 @@ impl<'a> Context<'a> {
         };
         let (response, remainder, reserved) = match *reply.api {
             Api::FETCH => {
-                let (topics, remainder) = fetch::respond(self, body.read()?, received).await;
+                let (response, remainder) = fetch::respond(self, body.read()?, received).await;
                 let config = self.client.front.config.load();
                 (
-                    encode_fetch_response(reply.version, reply.correlation_id, &topics),
+                    encode_fetch_response(reply.version, reply.correlation_id, &response),
                     remainder,
                     config.max_fetch_bytes + config.max_batch_bytes,
                 )

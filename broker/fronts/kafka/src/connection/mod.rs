@@ -25,6 +25,7 @@ use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, disconnects, linger};
 use mainstem_topics::count;
 use mainstem_topics::records::{ProducerSequences, ReadAhead};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
@@ -34,6 +35,7 @@ use self::dispatch::ResponseHeader;
 use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
+use crate::consume::fetch_session::FetchSession;
 use crate::error::CloseReason;
 use crate::front::Front;
 use crate::listener::Listener;
@@ -54,6 +56,7 @@ pub(crate) struct Client {
     pub(crate) listener: Listener,
     pub(crate) tls: Option<TlsInfo>,
     pub(crate) sequences: ProducerSequences,
+    pub(crate) fetch_session: Mutex<Option<FetchSession>>,
     pub(crate) memory: ConnectionMemory,
     pub(crate) registration: Registration,
 }
@@ -87,6 +90,7 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
             .register(&front.node, peer, accepted.tls.is_some()),
         tls: accepted.tls.take(),
         sequences: ProducerSequences::default(),
+        fetch_session: Mutex::default(),
         memory: ConnectionMemory::new(front.node.budget.charge()),
     };
     match Socket::new(accepted, front.node.budget.charge()) {

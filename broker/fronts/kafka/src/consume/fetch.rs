@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use futures_util::future::select_all;
-use mainstem_streams::{GrowthWatch, StreamRef};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use mainstem_streams::{StreamRef, Streams};
 use mainstem_topics::count;
 use mainstem_topics::records::{Fetch, Isolation, ReadAhead};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use wire_kafka::messages::{FetchRequest, FetchedPartition, FetchedTopic};
+use wire_kafka::messages::{FetchRequest, FetchResponse, FetchedPartition};
 
-use crate::connection::{Context, dedup};
+use super::fetch_session::{self, Wanted};
+use crate::connection::Context;
 
 const MAX_WAIT_MS: i32 = 300_000;
 /// Response size limit when the request budget cannot cover a full-size response.
@@ -25,28 +27,70 @@ pub(crate) fn isolation(level: i8) -> Isolation {
     }
 }
 
-/// Handles Fetch: waits until there is enough data, an error, or the request's deadline.
+/// The last read of a partition.
+#[derive(Default)]
+struct Slot {
+    /// Its records are dropped while the request waits.
+    result: FetchedPartition,
+    bytes: usize,
+    /// The partition's stream and last sequence, unless the read failed.
+    end: Option<(StreamRef, u64)>,
+    is_watched: bool,
+}
+
+/// Handles Fetch. It can be cancelled and run again.
 pub(crate) async fn respond(
     context: &Context<'_>,
-    mut request: FetchRequest,
+    request: FetchRequest,
     received: Instant,
-) -> (Vec<FetchedTopic>, Option<ReadAhead>) {
-    dedup::retain_unique_partitions(
-        request
+) -> (FetchResponse, Option<ReadAhead>) {
+    let client = context.client;
+    let wanted = fetch_session::wanted(client.fetch_session.lock().as_ref(), &request);
+    let partitions = match wanted {
+        Ok(partitions) => partitions,
+        Err(error) => {
+            let response = FetchResponse {
+                error,
+                ..FetchResponse::default()
+            };
+            return (response, None);
+        }
+    };
+    let (results, fetch) = long_poll(context, &request, &partitions, received).await;
+    count(&client.front.counts.bytes_out, fetch.bytes as u64);
+    for (topic, records) in &fetch.consumed {
+        context
+            .principal()
+            .account()
             .topics
-            .iter_mut()
-            .map(|topic| (&topic.name, &mut topic.partitions)),
-        |entry| entry.partition,
-    );
+            .count_consumed(topic, *records);
+        client
+            .registration
+            .count_traffic(|traffic| traffic.out_msgs += records);
+    }
+    let session = &mut client.fetch_session.lock();
+    let response = client
+        .front
+        .fetch_sessions
+        .respond(session, &request, partitions, results);
+    (response, fetch.read_ahead)
+}
+
+/// Waits until there is enough data, an error, or the request's deadline. After the first pass, it reads only the partitions
+/// that have grown. Returns each partition's result, and the pass that read all their records.
+async fn long_poll(
+    context: &Context<'_>,
+    request: &FetchRequest,
+    partitions: &[Wanted],
+    received: Instant,
+) -> (Vec<FetchedPartition>, Fetch) {
     let client = context.client;
     let deadline = received + Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
-    let max_bytes = client
-        .front
-        .config
-        .load()
-        .max_fetch_bytes
-        .min(request.max_bytes.max(0) as usize);
-    let mut watches: Vec<GrowthWatch> = Vec::new();
+    let max_bytes = client.front.config.load().max_fetch_bytes;
+    let max_bytes = max_bytes.min(request.max_bytes.max(0) as usize);
+    let mut slots: Vec<Slot> = partitions.iter().map(|_| Slot::default()).collect();
+    let mut due: Vec<usize> = (0..slots.len()).collect();
+    let mut watches = FuturesUnordered::new();
     loop {
         // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
         let reserved = [max_bytes.max(LOW_MEMORY_FETCH_BYTES), LOW_MEMORY_FETCH_BYTES]
@@ -56,91 +100,99 @@ pub(crate) async fn respond(
             reserved.map(|bytes| bytes.min(max_bytes)),
             isolation(request.isolation_level),
         );
-        let topics = read(context, &request, &mut fetch).await;
-        let has_error = topics
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .any(|entry| !entry.error.is_none());
-        let is_full = fetch.bytes > 0 && (fetch.is_full || fetch.bytes >= max_bytes);
-        if fetch.bytes as i64 >= i64::from(request.min_bytes)
+        read(context, partitions, &due, &mut fetch, &mut slots).await;
+        let bytes: usize = slots.iter().map(|slot| slot.bytes).sum();
+        let is_full = fetch.bytes > 0 && (fetch.is_full || bytes >= max_bytes);
+        let has_error = slots.iter().any(|slot| !slot.result.error.is_none());
+        let is_ready = bytes as i64 >= i64::from(request.min_bytes)
             || is_full
             || has_error
-            || Instant::now() >= deadline
-        {
-            count(&client.front.counts.bytes_out, fetch.bytes as u64);
-            for (topic, records) in &fetch.consumed {
-                context
-                    .principal()
-                    .account()
-                    .topics
-                    .count_consumed(topic, *records);
-                client
-                    .registration
-                    .count_traffic(|traffic| traffic.out_msgs += records);
-            }
-            return (topics, fetch.read_ahead);
+            || Instant::now() >= deadline;
+        if is_ready && bytes == fetch.bytes {
+            return (slots.into_iter().map(|slot| slot.result).collect(), fetch);
         }
-        drop(topics);
+        due.iter().for_each(|at| slots[*at].result.records = Vec::new());
+        if is_ready {
+            // Earlier passes found some of the records.
+            due = (0..slots.len()).filter(|at| slots[*at].bytes > 0).collect();
+            continue;
+        }
         client.memory.reserve(0);
         if reserved.is_none() {
             sleep_until(deadline.min(Instant::now() + BACKOFF)).await;
-        } else if fetch.ends.is_empty() {
-            sleep_until(deadline).await;
-        } else if watches.is_empty() {
-            let watch_stream = |(stream, _): &(StreamRef, u64)| {
-                context
-                    .streams
-                    .watch_growth(context.account(), stream.name())
-                    .ok()
-            };
-            watches = fetch.ends.iter().filter_map(watch_stream).collect();
-            if watches.len() < fetch.ends.len() {
-                // A partition was deleted or moved in the meantime. The next read reports it.
-                watches.clear();
-            }
-            // Read again without waiting, to catch records that arrived before the watches were set up.
-        } else {
-            let grown = watches.iter_mut().zip(&fetch.ends);
-            let grown = grown.map(|(watch, (_, end))| Box::pin(watch.wait_for_seq(end + 1)));
-            // Read again after either new data or the timeout.
-            let _ = timeout_at(deadline, select_all(grown)).await;
+            continue;
         }
+        for at in due.drain(..) {
+            let slot = &mut slots[at];
+            if let Some((stream, last_seq)) = slot.end.take().filter(|_| !slot.is_watched) {
+                slot.is_watched = true;
+                watches.push(wait_for_growth(context.streams, stream, last_seq).map(move |()| at));
+            }
+        }
+        match timeout_at(deadline, watches.next()).await {
+            Ok(Some(at)) => due.push(at),
+            Ok(None) => sleep_until(deadline).await,
+            Err(_) => {}
+        }
+        due.extend(std::iter::from_fn(|| watches.next().now_or_never().flatten()));
+        due.sort_unstable();
+        due.iter().for_each(|at| slots[*at].is_watched = false);
     }
 }
 
-async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) -> Vec<FetchedTopic> {
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for requested in &request.topics {
-        let topic = context.topic(&requested.name);
-        let mut partitions = Vec::with_capacity(requested.partitions.len());
-        for entry in &requested.partitions {
+/// Waits until a stream has grown beyond `last_seq`, or is no longer here, which the next read reports.
+async fn wait_for_growth(streams: &Streams, stream: StreamRef, last_seq: u64) {
+    let (account, name) = (stream.account(), stream.name());
+    if let Ok(mut watch) = streams.watch_growth(account, name)
+        && streams
+            .bounds(account, name)
+            .is_ok_and(|bounds| bounds.last_seq == last_seq)
+    {
+        watch.wait_for_seq(last_seq + 1).await;
+    }
+}
+
+/// Reads the `due` partitions into their slots.
+async fn read(
+    context: &Context<'_>,
+    partitions: &[Wanted],
+    due: &[usize],
+    fetch: &mut Fetch,
+    slots: &mut [Slot],
+) {
+    let mut rest = due;
+    while let Some(first) = rest.first() {
+        let name = &partitions[*first].topic;
+        let (of_topic, others) = rest.split_at(
+            rest.iter()
+                .take_while(|at| partitions[**at].topic == *name)
+                .count(),
+        );
+        rest = others;
+        let topic = context.topic(name);
+        for &at in of_topic {
+            let entry = &partitions[at].request;
+            let before = fetch.bytes;
             let found = match context.check_epoch(topic.as_ref(), entry.partition, entry.leader_epoch) {
                 Ok(()) => {
+                    let max_bytes = entry.max_bytes.max(0) as usize;
                     fetch
-                        .read_partition(
-                            context,
-                            topic.as_ref(),
-                            entry.partition,
-                            entry.offset,
-                            entry.max_bytes.max(0) as usize,
-                        )
+                        .read_partition(context, topic.as_ref(), entry.partition, entry.offset, max_bytes)
                         .await
                 }
                 Err(error) => Err(error),
             };
-            partitions.push(found.unwrap_or_else(|error| FetchedPartition {
+            let slot = &mut slots[at];
+            slot.bytes = fetch.bytes - before;
+            slot.end = fetch.end.take();
+            slot.result = found.unwrap_or_else(|error| FetchedPartition {
                 partition: entry.partition,
                 error,
                 high_watermark: -1,
                 last_stable: -1,
                 log_start: -1,
                 records: Vec::new(),
-            }));
+            });
         }
-        topics.push(FetchedTopic {
-            name: requested.name.clone(),
-            partitions,
-        });
     }
-    topics
 }

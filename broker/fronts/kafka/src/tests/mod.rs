@@ -5,5 +5,6 @@ mod addresses;
 mod admin;
 mod client;
 mod connection;
+mod fetch_sessions;
 mod fixture;
 mod records;

@@ -27,12 +27,12 @@ fn batch(value_bytes: usize, timestamp_ms: i64) -> Vec<u8> {
 }
 
 /// A Produce request for one partition.
-struct Produce {
-    version: i16,
-    acks: i16,
-    topic: &'static str,
-    partition: i32,
-    records: Vec<u8>,
+pub(super) struct Produce {
+    pub(super) version: i16,
+    pub(super) acks: i16,
+    pub(super) topic: &'static str,
+    pub(super) partition: i32,
+    pub(super) records: Vec<u8>,
 }
 
 impl Default for Produce {
@@ -70,7 +70,7 @@ impl Produce {
     }
 
     /// Returns the error code and the offset.
-    async fn call(&self, client: &mut Client) -> (i16, i64) {
+    pub(super) async fn call(&self, client: &mut Client) -> (i16, i64) {
         self.send(client).await;
         let response: ProduceResponse = client.receive(Api::PRODUCE, self.version).await;
         let partition = &response.topics[0].partitions[0];

@@ -31,8 +31,8 @@ pub struct Fetch {
     pub bytes: usize,
     /// Some partition has more records than were returned.
     pub is_full: bool,
-    /// The streams that were read, and the last sequence of each.
-    pub ends: Vec<(StreamRef, u64)>,
+    /// The stream that was read last, and its last sequence.
+    pub end: Option<(StreamRef, u64)>,
     pub read_ahead: Option<ReadAhead>,
     /// The number of records read, by topic. The caller counts them if it sends them.
     pub consumed: Vec<(String, u64)>,
@@ -74,7 +74,7 @@ impl Fetch {
             isolation,
             bytes: 0,
             is_full: false,
-            ends: Vec::new(),
+            end: None,
             read_ahead: None,
             consumed: Vec::new(),
         }
@@ -135,7 +135,7 @@ impl Fetch {
                 .filter(|_| records.count > 0)
                 .map(|topic| (topic.name.clone(), records.count)),
         );
-        self.ends.push((stream, ends.last_seq));
+        self.end = Some((stream, ends.last_seq));
         Ok(FetchedPartition {
             partition,
             error: ErrorCode::NONE,

@@ -44,6 +44,15 @@ messages! {
     }
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FetchResponse {
+    /// An error of the fetch session.
+    pub error: ErrorCode,
+    /// 0 without a session.
+    pub session_id: i32,
+    pub topics: Vec<FetchedTopic>,
+}
+
 /// Fetch result for one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedTopic {
@@ -67,17 +76,17 @@ pub struct FetchedPartition {
 
 /// Encodes a Fetch response as buffers to send in order. It lists no aborted transactions, because their records have been
 /// removed.
-pub fn encode_fetch_response(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
+pub fn encode_fetch_response(version: i16, correlation_id: i32, response: &FetchResponse) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     let mut out = Vec::new();
     let writer = &mut frame::begin_response(&mut out, (&Api::FETCH, version), correlation_id);
-    // No throttling, no error and no fetch session.
+    // No throttling.
     0_i32.write(writer);
     if version >= 7 {
-        ErrorCode::NONE.write(writer);
-        0_i32.write(writer);
+        response.error.write(writer);
+        response.session_id.write(writer);
     }
-    writer.list(Some(topics), |writer, topic| {
+    writer.list(Some(&response.topics), |writer, topic| {
         writer.string(Some(&topic.name));
         writer.list(Some(&topic.partitions), |writer, partition| {
             write_partition(writer, partition, &mut pieces);

@@ -192,7 +192,12 @@ fn fetch_response() {
     });
     for version in Api::FETCH.min_version..=Api::FETCH.max_version {
         for count in 0..=topics.len() {
-            let pieces = crate::messages::encode_fetch_response(version, 99, &topics[..count]);
+            let response = ours::FetchResponse {
+                error: ErrorCode::INVALID_FETCH_SESSION_EPOCH,
+                session_id: 5,
+                topics: topics[..count].to_vec(),
+            };
+            let pieces = ours::encode_fetch_response(version, 99, &response);
             let mut response = Bytes::from(pieces.concat());
             assert_eq!(response.get_i32() as usize, response.remaining());
             let header = if Api::FETCH.is_flexible(version) { 1 } else { 0 };
@@ -200,6 +205,8 @@ fn fetch_response() {
             assert_eq!(header.correlation_id, 99);
             let read = theirs::FetchResponse::decode(&mut response, version).unwrap();
             assert!(!response.has_remaining());
+            let session = if version >= 7 { (71, 5) } else { (0, 0) };
+            assert_eq!((read.error_code, read.session_id), session);
             assert_eq!(read.responses.len(), count);
             for (topic, expected) in read.responses.iter().zip(&topics) {
                 assert_eq!(&*topic.topic.0, expected.name);
