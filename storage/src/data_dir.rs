@@ -11,6 +11,8 @@ use crate::log::StorageError;
 
 /// Contents of the `FORMAT` file.
 const FORMAT: &str = "mainstem data, format 1\n";
+/// Its contents once there may be blobs. Older builds would take the pointers for corruption, and a repair would discard them.
+const FORMAT_WITH_BLOBS: &str = "mainstem data, format 6\n";
 
 /// The path of a data directory.
 #[derive(Clone, Debug)]
@@ -59,6 +61,10 @@ impl DataDir {
         self.0.join("log")
     }
 
+    pub fn blobs(&self) -> PathBuf {
+        self.0.join("blobs")
+    }
+
     pub fn cold(&self) -> PathBuf {
         self.0.join("cold")
     }
@@ -96,7 +102,7 @@ impl DataDir {
     pub fn is_new(&self) -> Result<bool, StorageError> {
         let path = self.0.join("FORMAT");
         match fs::read_to_string(&path) {
-            Ok(format) if format == FORMAT => Ok(false),
+            Ok(format) if format == FORMAT || format == FORMAT_WITH_BLOBS => Ok(false),
             Ok(format) => Err(damaged_error(&path, format!("unknown format: {format:?}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.has_data() {
@@ -117,15 +123,8 @@ impl DataDir {
 
     /// Writes the `FORMAT` file, which marks initialization as complete, and syncs it and the directory.
     pub fn mark_initialized(&self) -> Result<(), StorageError> {
-        let path = self.0.join("FORMAT");
         let written = || -> io::Result<()> {
-            let new = self.0.join("FORMAT.new");
-            let mut file = File::create(&new)?;
-            file.write_all(FORMAT.as_bytes())?;
-            file.sync_all()?;
-            File::open(&self.0)?.sync_all()?;
-            fs::rename(&new, &path)?;
-            File::open(&self.0)?.sync_all()?;
+            self.write_format(FORMAT)?;
             // Parent directories may be new too. Any that cannot be opened must have existed before.
             let parents = self
                 .0
@@ -137,17 +136,32 @@ impl DataDir {
             }
             Ok(())
         };
-        written().map_err(|error| io_error(&path, &error))
+        written().map_err(|error| io_error(&self.0.join("FORMAT"), &error))
     }
 
-    /// Whether a database has table files, which an interrupted first start never leaves.
+    /// Keeps builds that do not know blobs from opening the store, and syncs the directory.
+    pub fn mark_blobs(&self) -> io::Result<()> {
+        self.write_format(FORMAT_WITH_BLOBS)
+    }
+
+    fn write_format(&self, format: &str) -> io::Result<()> {
+        let new = self.0.join("FORMAT.new");
+        let mut file = File::create(&new)?;
+        file.write_all(format.as_bytes())?;
+        file.sync_all()?;
+        File::open(&self.0)?.sync_all()?;
+        fs::rename(&new, self.0.join("FORMAT"))?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    /// Whether there are blobs or table files, which an interrupted first start never leaves.
     fn has_data(&self) -> bool {
         let files = self
             .databases()
             .into_iter()
             .filter_map(|database| fs::read_dir(database).ok());
         let mut names = files.flatten().flatten().map(|file| file.file_name());
-        names.any(|name| name.to_string_lossy().ends_with(".sst"))
+        self.blobs().exists() || names.any(|name| name.to_string_lossy().ends_with(".sst"))
     }
 }
 

@@ -11,10 +11,14 @@ const NON_TABLE_FILES: u64 = 13;
 /// Minimum and maximum open tables per database.
 const OPEN_TABLES: std::ops::RangeInclusive<u64> = 20..=512;
 
+/// Blobs get one descriptor for this many tables of a database. One of them is the writer's, and the rest are for reads.
+const TABLES_PER_BLOB: u64 = 4;
+
 /// Returns the store's share of the process's descriptor `limit`: a quarter, within fixed bounds. Other users, such as
 /// connections, must leave this many free.
 pub const fn open_files(limit: u64) -> u64 {
-    (tables_per_database(limit) + NON_TABLE_FILES) * DATABASES
+    let tables = tables_per_database(limit);
+    (tables + NON_TABLE_FILES) * DATABASES + tables / TABLES_PER_BLOB
 }
 
 /// Maximum open tables per database, given this process's limit.
@@ -23,8 +27,14 @@ pub(crate) fn open_tables() -> i32 {
     i32::try_from(tables_per_database(limit)).unwrap_or(i32::MAX)
 }
 
+/// Maximum blobs that are open for reading.
+pub(crate) fn concurrent_blob_reads() -> usize {
+    open_tables() as usize / TABLES_PER_BLOB as usize - 1
+}
+
 const fn tables_per_database(limit: u64) -> u64 {
-    let share = (limit / 4 / DATABASES).saturating_sub(NON_TABLE_FILES);
+    let spare = (limit / 4).saturating_sub(NON_TABLE_FILES * DATABASES);
+    let share = spare * TABLES_PER_BLOB / (DATABASES * TABLES_PER_BLOB + 1);
     let min = *OPEN_TABLES.start();
     let max = *OPEN_TABLES.end();
     if share < min {
@@ -42,7 +52,7 @@ mod tests {
 
     #[test]
     fn store_uses_a_quarter_of_the_descriptor_limit_within_bounds() {
-        for (limit, files) in [(0, 99), (256, 99), (1024, 255), (4096, 1023), (u64::MAX, 1575)] {
+        for (limit, files) in [(0, 104), (256, 104), (1024, 253), (4096, 1023), (u64::MAX, 1703)] {
             assert_eq!(open_files(limit), files, "{limit}");
         }
     }

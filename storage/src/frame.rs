@@ -1,4 +1,4 @@
-//! Frames: entries of one group that were written together, stored as one RocksDB value.
+//! Frames: entries of one group that were written together, stored as one RocksDB value or in a [blob](crate::blob).
 //!
 //! ```text
 //! key    segment u64 BE, group u32 BE, first index u64 BE
@@ -51,27 +51,67 @@ fn checksum(group: GroupId, first: u64, body: &[u8]) -> u32 {
 
 /// Encodes a frame into `out`, replacing its contents. The entries must total less than 2 GiB.
 pub fn encode(group: GroupId, first: u64, entries: &[Option<Bytes>], out: &mut Vec<u8>) {
-    out.clear();
-    let data: usize = entries.iter().flatten().map(Bytes::len).sum();
-    out.reserve(HEADER_BYTES + entries.len() * ENTRY_OVERHEAD + data + CHECKSUM_BYTES);
-    out.extend_from_slice(&[VERSION, 0, 0, 0]);
-    out.extend_from_slice(&(entries.len() as u32).to_le_bytes());
-    let mut end = 0u32;
-    for entry in entries {
-        let end_offset = match entry {
-            Some(data) => {
-                end += data.len() as u32;
-                end
-            }
-            None => end | ABSENT_FLAG,
-        };
-        out.extend_from_slice(&end_offset.to_le_bytes());
+    Parts::new(group, first, entries.to_vec()).copy_to(out);
+}
+
+/// An encoded frame whose entries are still in their own buffers.
+pub struct Parts {
+    head: Vec<u8>,
+    entries: Vec<Option<Bytes>>,
+    checksum: [u8; CHECKSUM_BYTES],
+    size: usize,
+}
+
+impl Parts {
+    /// The entries must total less than 2 GiB.
+    pub fn new(group: GroupId, first: u64, entries: Vec<Option<Bytes>>) -> Parts {
+        let mut head = Vec::with_capacity(HEADER_BYTES + entries.len() * ENTRY_OVERHEAD);
+        head.extend_from_slice(&[VERSION, 0, 0, 0]);
+        head.extend_from_slice(&(entries.len() as u32).to_le_bytes());
+        let mut end = 0u32;
+        for entry in &entries {
+            let end_offset = match entry {
+                Some(data) => {
+                    end += data.len() as u32;
+                    end
+                }
+                None => end | ABSENT_FLAG,
+            };
+            head.extend_from_slice(&end_offset.to_le_bytes());
+        }
+        let sum = entries
+            .iter()
+            .flatten()
+            .fold(checksum(group, first, &head), |sum, data| {
+                crc32c::crc32c_append(sum, data)
+            });
+        Parts {
+            size: head.len() + end as usize + CHECKSUM_BYTES,
+            head,
+            entries,
+            checksum: sum.to_le_bytes(),
+        }
     }
-    for data in entries.iter().flatten() {
-        out.extend_from_slice(data);
+
+    /// The length of the encoding.
+    pub fn size(&self) -> usize {
+        self.size
     }
-    let checksum = checksum(group, first, out);
-    out.extend_from_slice(&checksum.to_le_bytes());
+
+    /// The encoding, in order.
+    pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
+        let entries = self.entries.iter().flatten().map(|data| &data[..]);
+        std::iter::once(&self.head[..])
+            .chain(entries)
+            .chain([&self.checksum[..]])
+    }
+
+    /// Replaces the contents of `out` with the encoding.
+    pub fn copy_to(&self, out: &mut Vec<u8>) {
+        out.clear();
+        out.reserve(self.size);
+        self.slices().for_each(|slice| out.extend_from_slice(slice));
+    }
 }
 
 /// A frame with a verified checksum.

@@ -1,10 +1,11 @@
 //! A node's log and state on RocksDB.
 //!
-//! This crate owns the data directory: the log of all groups (`log`, `cold`), the rows derived from it (`state`), the watermark
+//! This crate owns the data directory: the log of all groups (`log`, `blobs`, `cold`), the rows derived from it (`state`), the watermark
 //! that detects a truncated log, the lock that excludes other processes, and the cleaner that reclaims space. It is the only
 //! crate that uses rocksdb. It must not depend on Raft, streams, subjects or any protocol: entries, notes and rows are opaque
 //! bytes.
 
+mod blob;
 mod cache;
 mod data_dir;
 pub mod doctor;

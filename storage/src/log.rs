@@ -203,6 +203,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// from a frame that is read from disk and cached.
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError>;
 
+    /// Like [`get`](LogStore::get), for a caller that goes on to read the entries up to `last`. Read-ahead ends there.
+    fn get_until(&self, group: GroupId, index: u64, _last: u64) -> Result<Bytes, StorageError> {
+        self.get(group, index)
+    }
+
     /// Like [`get`](LogStore::get), but fails with [`StorageError::NotCached`] instead of reading the disk. Recently read
     /// entries are usually cached. The default suits stores that are entirely in memory.
     fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
@@ -273,6 +278,9 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Whether segments that close from now on are compressed. Both kinds are always readable. It does not block.
     fn set_compression(&self, _is_enabled: bool) {}
+
+    /// Lets large commits go to blob files from now on. Builds before format 6 cannot open a store that has had one.
+    fn allow_blobs(&self) {}
 
     /// Frees dead segments, and copies the live remainder of mostly dead ones forward. Blocks; a dedicated thread calls it
     /// periodically. `checkpoint` must make the current state durable. It is called after dead data is identified and before it

@@ -74,6 +74,7 @@ pub struct Metrics {
     pub tail_hits: AtomicU64,
     pub cache_hits: AtomicU64,
     pub disk_reads: AtomicU64,
+    pub blob_bytes: AtomicU64,
     pub cold_bytes: AtomicU64,
     pub watermark_bytes: AtomicU64,
     pub segments_freed: AtomicU64,
@@ -106,6 +107,7 @@ pub struct Snapshot {
 /// Bytes written to disk, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WrittenBytes {
+    pub blob: u64,
     pub wal: u64,
     pub flush: u64,
     pub compaction: u64,
@@ -118,7 +120,13 @@ pub struct WrittenBytes {
 
 impl WrittenBytes {
     pub fn total(&self) -> u64 {
-        self.wal + self.flush + self.compaction + self.watermark + self.state_flush + self.state_compaction
+        self.blob
+            + self.wal
+            + self.flush
+            + self.compaction
+            + self.watermark
+            + self.state_flush
+            + self.state_compaction
     }
 }
 

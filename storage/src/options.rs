@@ -17,6 +17,8 @@ pub struct Options {
     pub frame_bytes: usize,
     /// Approximate maximum size of one synced write.
     pub batch_bytes: usize,
+    /// Size from which a write goes to a blob instead of the WAL, once blobs are [allowed](crate::LogStore::allow_blobs).
+    pub blob_bytes: usize,
     /// Memory for recent entries, over all groups. Unwritten entries are kept in addition.
     pub tail_bytes: usize,
     /// Size of the cache of frames read from disk.
@@ -104,6 +106,7 @@ impl Default for Options {
             small_segment_bytes: 16 << 20,
             frame_bytes: 64 << 10,
             batch_bytes: 4 << 20,
+            blob_bytes: 128 << 10,
             tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,

@@ -20,6 +20,7 @@ use crate::rocks::error::storage_error;
 use crate::rocks::log::{LogParts, RocksLog};
 use crate::rocks::meta;
 use crate::rocks::recover::{Recovered, recover_skipping_damage};
+use crate::rocks::reindex::store_unindexed;
 use crate::rocks::salvage::{LostRows, remove_quarantined, salvage};
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{VerifyScope, verify};
@@ -148,6 +149,7 @@ impl Storage {
             batch_ops: metrics.batch_ops.read(),
             appended_bytes: read(&metrics.appended_bytes),
             written: WrittenBytes {
+                blob: read(&metrics.blob_bytes),
                 wal: shared.db.ticker(Ticker::WalFileBytes),
                 flush: shared.db.ticker(Ticker::FlushWriteBytes),
                 compaction: shared.db.ticker(Ticker::CompactWriteBytes),
@@ -210,8 +212,20 @@ impl OpenedFiles {
         }
         let (watermark, marks) = open_watermark(dir, access, options)?;
         let mut recovered = recovered.clone();
-        if !access.is_read() {
+        if access.is_read() {
+            db.include_unindexed(&recovered.unindexed);
+        } else {
+            store_unindexed(&db, &recovered)?;
             recovered = start_new_segment(&db, discard_lost_entries(&db, recovered, &marks, options)?)?;
+            // Later blobs exist only if a repair has given up their segments, whose numbers will be used again.
+            if db.blobs.delete(|segment| segment >= recovered.active)? {
+                db.blobs.sync_names()?;
+                db.blobs.take_deleted();
+            }
+            recovered
+                .blob_lengths
+                .keys()
+                .for_each(|segment| db.blobs.insert(*segment));
             if options.accept_loss {
                 // A repair restarts the databases' sequence and manifest numbers.
                 *watermark.databases() = DatabaseMarks::default();
@@ -348,6 +362,14 @@ fn start_new_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, 
                 meta::encode_runs(&runs),
             );
         }
+    }
+    if db.blobs.contains(recovered.active) {
+        let length = db.blobs.size(recovered.active);
+        batch.put_cf(
+            meta,
+            meta::blob_length_key(recovered.active),
+            length.to_le_bytes(),
+        );
     }
     recovered.active += 1;
     batch.put_cf(meta, [meta::ACTIVE_SEGMENT_TAG], recovered.active.to_le_bytes());

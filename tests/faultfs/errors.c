@@ -96,6 +96,7 @@ int openat64(int folder, const char *path, int flags, ...) { MODE(flags) return 
 HIDE('r', ssize_t, read, (int fd, void *to, size_t length), (fd, to, length))
 HIDE('r', ssize_t, pread, (int fd, void *to, size_t length, off_t at), (fd, to, length, at))
 HIDE('r', ssize_t, pread64, (int fd, void *to, size_t length, off_t at), (fd, to, length, at))
+HIDE('r', ssize_t, readv, (int fd, const struct iovec *parts, int count), (fd, parts, count))
 HIDE('w', ssize_t, write, (int fd, const void *from, size_t length), (fd, from, length))
 HIDE('w', ssize_t, pwrite, (int fd, const void *from, size_t length, off_t at), (fd, from, length, at))
 HIDE('w', ssize_t, pwrite64, (int fd, const void *from, size_t length, off_t at), (fd, from, length, at))

@@ -22,6 +22,8 @@ use tempfile::TempDir;
 const STREAM: &str = "kept";
 /// Long enough for the watermark file to catch up with the durable log.
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
+/// A message of this size makes its commit go to a blob.
+const BLOB_MESSAGE_BYTES: usize = 140_000;
 const READS_IN_FLIGHT: usize = 250;
 
 /// An undamaged store and the messages that it acknowledged.
@@ -61,12 +63,13 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64) -> Result<()> {
     let mut random = Random::new(count);
     let mut waiting = Vec::new();
-    for _ in 0..count {
-        let payload = format!(
-            "{} {}",
-            random.number(),
-            "z".repeat(random.within(0..1500) as usize)
-        );
+    for number in 1..=count {
+        let filler = if number % 250 == 0 {
+            BLOB_MESSAGE_BYTES
+        } else {
+            random.within(0..1500) as usize
+        };
+        let payload = format!("{} {}", random.number(), "z".repeat(filler));
         let reply = api
             .send_request(
                 &format!("{STREAM}.{}", random.within(0..20)),
@@ -122,7 +125,10 @@ async fn build_store(is_log_purged: bool) -> Result<IntactStore> {
     let mut server = start(live.path())?;
     let mut messages = BTreeMap::new();
     Api::open(&server).await?.stream(STREAM, json!({})).await?;
-    for _ in 0..2 {
+    for round in 0..2 {
+        if round > 0 {
+            bulk::allow_blobs(&server).await?;
+        }
         publish(&mut Api::open(&server).await?, &mut messages, 1000).await?;
         if is_log_purged {
             publish_until_log_cleaning(&mut Api::open(&server).await?, &mut messages, live.path()).await?;
@@ -323,7 +329,7 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
     );
     // Damage to the files of purged log entries is found only when they are read, after a normal start has already changed the
     // store.
-    let is_segment = ["log/*.sst", "log/*.blob", "cold/*.sst", "cold/*.blob"].contains(&kind);
+    let is_segment = ["log/*.sst", "blobs/*.blob", "cold/*.sst"].contains(&kind);
     if starts_read_only || !(original.is_log_purged && is_segment) {
         check_unchanged(dir, &before).context(log)?;
     }
@@ -414,7 +420,7 @@ async fn check_corruptions(original: &IntactStore, part: &str, corruptions: &[Co
         .filter(|kind| kind.contains("MANIFEST"))
         .count();
     ensure!(
-        files_by_kind.len() >= 8 && manifests == 3,
+        files_by_kind.len() >= 8 && manifests == 3 && files_by_kind.contains_key("blobs/*.blob"),
         "kinds of files: {:?}",
         files_by_kind.keys()
     );

@@ -3,6 +3,7 @@
 mod abuse;
 mod amqp;
 mod apply_stall;
+mod blobs;
 mod bridges;
 mod certificates;
 mod clients;

@@ -9,6 +9,7 @@ use rocksdb::WriteBatch;
 use super::db;
 use super::meta;
 use super::op::Relocation;
+use super::recover::decode;
 use super::shared::Shared;
 use crate::frame;
 use crate::group::Group;
@@ -106,8 +107,7 @@ fn shorten_frame(
     if segment != active || id != group {
         return Ok(());
     }
-    let old = frame::Frame::decode(id, first, Bytes::copy_from_slice(value))
-        .map_err(|detail| super::recover::damaged_error(db, detail.into()))?;
+    let (_, _, old) = decode(&db.frames(false)?, key, value)?;
     if old.next() > from {
         let entries: Vec<Option<Bytes>> = (first..from).map(|index| old.get(index)).collect();
         let mut value = Vec::new();

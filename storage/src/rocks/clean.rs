@@ -104,7 +104,7 @@ impl Cleaner {
             self.shrinker = FileShrinker::default();
         }
         if !selected.is_empty() {
-            let freed = selected.keys().copied().collect();
+            let freed: BTreeSet<u64> = selected.keys().copied().collect();
             let estimates: Vec<u64> = selected
                 .values()
                 .flatten()
@@ -137,6 +137,8 @@ impl Cleaner {
                 .cold_bytes
                 .fetch_add(stats.bytes_copied, Ordering::Relaxed);
             if !is_full {
+                let blobs = freed.iter().map(|segment| shared.db.blobs.path(*segment));
+                self.shrinker.open(blobs);
                 self.shrinker.open(shared.db.frames(false)?.paths(&freed)?);
                 self.shrinker.open(shared.db.frames(true)?.paths(&freed)?);
             }
@@ -202,6 +204,8 @@ impl Cleaner {
         for group in shared.groups.load_full().values() {
             referenced.extend(group.lock().runs.iter().map(|run| run.segment));
         }
+        let is_dead = |segment| segment < active && !referenced.contains(&segment);
+        shared.db.blobs.delete(is_dead)?;
         for (is_cold, segments) in [(false, 0..active), (true, COLD_FLAG..self.next_cold)] {
             let frames = shared.db.frames(is_cold)?;
             let referenced = referenced.range(segments.clone()).copied();

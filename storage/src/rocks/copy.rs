@@ -11,9 +11,8 @@ use super::op::Relocation;
 use super::reader::Reader;
 use super::recover::FrameScanner;
 use super::shared::Shared;
-use crate::frame;
-use crate::log::{GroupId, Liveness, StorageError};
-use crate::segment_index::{COLD_FLAG, Run};
+use crate::log::{Liveness, StorageError};
+use crate::segment_index::Run;
 
 /// Writes cold segments.
 pub struct Copier<'a> {
@@ -51,7 +50,7 @@ impl<'a> Copier<'a> {
             self.next_segment()?;
         }
         let db = &self.shared.db;
-        let mut frames = FrameScanner::new(db, segment & COLD_FLAG != 0, segment, GroupId(0))?;
+        let mut frames = FrameScanner::new(db, segment)?;
         let target = |usage: &RunUsage| RunCopy {
             builder: FrameBuilder::new(usage.group.id),
             run: None,
@@ -63,8 +62,8 @@ impl<'a> Copier<'a> {
             .collect();
         let is_damaged = loop {
             let (id, frame) = match frames.next() {
-                Ok(Some((frame_segment, id, frame))) if frame_segment == segment => (id, frame),
-                Ok(_) => break false,
+                Ok(Some(found)) => found,
+                Ok(None) => break false,
                 Err(StorageError::Damaged { .. }) => break true,
                 Err(error) => return Err(error),
             };
@@ -110,7 +109,7 @@ impl<'a> Copier<'a> {
         } = &**self.shared;
         let reader = Reader { db, cache, metrics };
         for index in target.next..=usage.run.last {
-            let data = match reader.get(&usage.group, index) {
+            let data = match reader.get(&usage.group, index, None) {
                 Err(StorageError::Missing { .. }) => continue,
                 data => data?,
             };
@@ -154,11 +153,12 @@ impl<'a> Copier<'a> {
     }
 
     fn write_frame(&mut self, target: &mut RunCopy) -> Result<(), StorageError> {
-        let Some(frame) = target.builder.finish(self.segment, &mut self.value) else {
+        let Some(frame) = target.builder.finish(self.segment) else {
             return Ok(());
         };
-        let key = frame::key(self.segment, target.builder.group(), frame.first);
-        self.batch.put(key, &self.value);
+        frame.parts.copy_to(&mut self.value);
+        self.batch.put(frame.key(), &self.value);
+        let frame = frame.run;
         self.segment_bytes += frame.bytes;
         target.run = Some(match target.run {
             Some(run) => Run {

@@ -6,18 +6,21 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rocksdb::properties::{NUM_IMMUTABLE_MEM_TABLE, SIZE_ALL_MEM_TABLES};
 use rocksdb::statistics::Ticker;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRawIterator, DBRecoveryMode,
+    BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRecoveryMode,
     DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, LiveFile, LogLevel, ReadOptions, WriteBatch, WriteOptions,
 };
 
 use super::error::storage_error;
+use super::frame_rows::{FrameRows, Unindexed};
 use super::manifest;
 use super::pace::FlushPace;
+use crate::blob::Blobs;
 use crate::data_dir::DataDir;
 use crate::files::open_tables;
 use crate::frame::{key, parse_key};
@@ -61,6 +64,9 @@ impl Access {
 pub struct LogDb {
     db: DB,
     cold: DB,
+    pub blobs: Blobs,
+    /// Set only while the database is read-only.
+    unindexed: OnceLock<Unindexed>,
     options: rocksdb::Options,
     cold_options: rocksdb::Options,
     dir: PathBuf,
@@ -78,6 +84,7 @@ impl LogDb {
         let cold_path = dir.cold();
         manifest::check(&path)?;
         manifest::check(&cold_path)?;
+        let blobs = Blobs::open(dir)?;
         let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
         let base = db_options(access, options);
         // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
@@ -118,6 +125,8 @@ impl LogDb {
         Ok(LogDb {
             db,
             cold,
+            blobs,
+            unindexed: OnceLock::new(),
             options: base,
             cold_options,
             dir,
@@ -137,6 +146,11 @@ impl LogDb {
         &self.db
     }
 
+    /// Makes a read-only database serve the frames that it has no rows for. Only the first call has an effect.
+    pub fn include_unindexed(&self, unindexed: &Unindexed) {
+        self.unindexed.get_or_init(|| unindexed.clone());
+    }
+
     /// Returns the column family of the hot or the cold frames.
     pub fn frames(&self, is_cold: bool) -> Result<FrameFamily<'_>, StorageError> {
         let (db, name, dir) = if is_cold {
@@ -144,7 +158,10 @@ impl LogDb {
         } else {
             (&self.db, HOT_FAMILY, &self.dir)
         };
+        static NONE: Unindexed = Unindexed::new();
         Ok(FrameFamily {
+            blobs: &self.blobs,
+            unindexed: self.unindexed.get().filter(|_| !is_cold).unwrap_or(&NONE),
             db,
             name,
             family: find_family(db, name, dir)?,
@@ -159,6 +176,11 @@ impl LogDb {
     /// Writes and syncs a batch. Returns the raw error, so that the caller can distinguish a full disk from a failed one.
     pub fn write_synced(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
         self.db.write_opt(batch, &self.synced_write_options)
+    }
+
+    /// Writes a batch that becomes durable with the next synced write.
+    pub fn write_unsynced(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
+        self.db.write(batch)
     }
 
     /// Writes the cleaner's copies, which become durable with [`flush_cold`](LogDb::flush_cold).
@@ -189,10 +211,14 @@ impl LogDb {
         self.wants_compression.store(is_enabled, Ordering::Relaxed);
     }
 
+    pub fn wants_compression(&self) -> bool {
+        self.wants_compression.load(Ordering::Relaxed)
+    }
+
     /// Applies the requested compression setting to the hot or the cold database. Called before each flush, so a failure is
     /// retried.
     fn apply_compression(&self, is_cold: bool) {
-        let wanted = self.wants_compression.load(Ordering::Relaxed);
+        let wanted = self.wants_compression();
         let current = &self.is_compressed[usize::from(is_cold)];
         let (db, name) = if is_cold {
             (&self.cold, DEFAULT_COLUMN_FAMILY_NAME)
@@ -254,6 +280,8 @@ impl LogDb {
 
 /// The column family that holds the hot or the cold frames.
 pub struct FrameFamily<'a> {
+    pub blobs: &'a Blobs,
+    unindexed: &'a Unindexed,
     db: &'a DB,
     name: &'static str,
     family: &'a ColumnFamily,
@@ -262,15 +290,18 @@ pub struct FrameFamily<'a> {
 
 impl<'a> FrameFamily<'a> {
     /// Returns an iterator for scans. It bypasses the block cache, so that index blocks stay cached.
-    pub fn scan(&self) -> DBRawIterator<'a> {
+    pub fn scan(&self) -> FrameRows<'a> {
         let mut read_options = ReadOptions::default();
         read_options.fill_cache(false);
-        self.db.raw_iterator_cf_opt(self.family, read_options)
+        FrameRows::new(
+            self.db.raw_iterator_cf_opt(self.family, read_options),
+            self.unindexed,
+        )
     }
 
     /// Returns an iterator for point lookups. It fills the block cache, or each lookup would reread the file's index.
-    pub fn lookup(&self) -> DBRawIterator<'a> {
-        self.db.raw_iterator_cf_opt(self.family, ReadOptions::default())
+    pub fn lookup(&self) -> FrameRows<'a> {
+        FrameRows::new(self.db.raw_iterator_cf(self.family), self.unindexed)
     }
 
     /// Deletes the files that contain only these segments, except those still in level 0.

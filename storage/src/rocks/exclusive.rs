@@ -10,7 +10,7 @@ use super::alter;
 use super::error::WriteFailure;
 use super::op::{Op, Relocation};
 use super::retry::WriteRetry;
-use super::writer::{Writer, refuse};
+use super::writer::{Commit, Writer, refuse};
 use crate::group::Group;
 use crate::log::StorageError;
 
@@ -34,7 +34,7 @@ impl Writer {
 
     fn truncate(&mut self, group: &Arc<Group>, from: u64) -> Result<(), StorageError> {
         self.lower_watermark(group, from)?;
-        let runs = self.persist(|writer, batch| {
+        let runs = self.persist(Commit::Indexed, |writer, batch| {
             alter::truncate(&writer.shared, writer.active_segment, group, from, batch)
         })?;
         group.lock().end_truncation(runs);
@@ -43,7 +43,7 @@ impl Writer {
 
     fn reset(&mut self, group: &Arc<Group>, next: u64, note: &Bytes) -> Result<(), StorageError> {
         self.lower_watermark(group, next)?;
-        self.persist(|writer, batch| {
+        self.persist(Commit::Indexed, |writer, batch| {
             alter::reset(&writer.shared, writer.active_segment, group, next, note, batch)
         })?;
         group.lock().end_reset(next);
@@ -51,7 +51,9 @@ impl Writer {
     }
 
     fn relocate(&mut self, moved: &[Relocation]) -> Result<(), StorageError> {
-        let changed = self.persist(|writer, batch| alter::relocate(&writer.shared, moved, batch))?;
+        let changed = self.persist(Commit::Synced { bytes: 0 }, |writer, batch| {
+            alter::relocate(&writer.shared, moved, batch)
+        })?;
         for (group, runs) in changed {
             group.lock().runs = runs;
         }

@@ -2,12 +2,25 @@
 
 use bytes::Bytes;
 
-use crate::frame::{self, ENTRY_OVERHEAD, FRAME_OVERHEAD};
+use crate::frame::{self, ENTRY_OVERHEAD, FRAME_OVERHEAD, KEY_BYTES, Parts};
 use crate::log::GroupId;
 use crate::segment_index::Run;
 
 /// Maximum consecutive absent entries within a frame. A longer gap starts a new frame.
 const MAX_GAP: u64 = 16;
+
+/// A frame that is ready to be written.
+pub struct NewFrame {
+    pub group: GroupId,
+    pub run: Run,
+    pub parts: Parts,
+}
+
+impl NewFrame {
+    pub fn key(&self) -> [u8; KEY_BYTES] {
+        frame::key(self.run.segment, self.group, self.run.first)
+    }
+}
 
 /// A frame under construction.
 pub struct FrameBuilder {
@@ -25,10 +38,6 @@ impl FrameBuilder {
             entries: Vec::new(),
             bytes: 0,
         }
-    }
-
-    pub fn group(&self) -> GroupId {
-        self.group
     }
 
     /// The number of absent entries between the frame's end and `index`, or `None` if `index` is before the end.
@@ -58,21 +67,21 @@ impl FrameBuilder {
         self.entries.push(Some(data));
     }
 
-    /// Encodes the frame into `value`, resets the builder, and returns the frame as a run in `segment`. Returns `None` if it is
-    /// empty.
-    pub fn finish(&mut self, segment: u64, value: &mut Vec<u8>) -> Option<Run> {
-        if self.entries.is_empty() {
-            return None;
-        }
-        frame::encode(self.group, self.first, &self.entries, value);
+    /// Returns the frame for `segment` unless it is empty, and resets the builder.
+    pub fn finish(&mut self, segment: u64) -> Option<NewFrame> {
+        let last = self.first + (self.entries.len() as u64).checked_sub(1)?;
+        let parts = Parts::new(self.group, self.first, std::mem::take(&mut self.entries));
+        self.bytes = 0;
         let run = Run {
             first: self.first,
-            last: self.first + self.entries.len() as u64 - 1,
+            last,
             segment,
-            bytes: (value.len() + FRAME_OVERHEAD) as u64,
+            bytes: (parts.size() + FRAME_OVERHEAD) as u64,
         };
-        self.entries.clear();
-        self.bytes = 0;
-        Some(run)
+        Some(NewFrame {
+            group: self.group,
+            run,
+            parts,
+        })
     }
 }

@@ -73,7 +73,7 @@ impl Reader<'_> {
     fn read_one(&self, group: &Group, page: &mut Page) -> Result<(), StorageError> {
         let index = page.result.next;
         if index < page.end {
-            match self.get(group, index) {
+            match self.get(group, index, None) {
                 Err(StorageError::Missing { .. }) => {
                     self.check_gap(group, index..index + 1)?;
                     page.skip_to(index + 1);

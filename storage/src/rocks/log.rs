@@ -369,7 +369,12 @@ impl LogStore for RocksLog {
 
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let group = self.group(group)?;
-        self.checked_read(|| self.reader().get(&group, index))
+        self.checked_read(|| self.reader().get(&group, index, None))
+    }
+
+    fn get_until(&self, group: GroupId, index: u64, last: u64) -> Result<Bytes, StorageError> {
+        let group = self.group(group)?;
+        self.checked_read(|| self.reader().get(&group, index, Some(last)))
     }
 
     fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
@@ -429,6 +434,10 @@ impl LogStore for RocksLog {
 
     fn set_compression(&self, is_enabled: bool) {
         self.shared.db.set_compression(is_enabled);
+    }
+
+    fn allow_blobs(&self) {
+        self.shared.allows_blobs.store(true, Ordering::Relaxed);
     }
 
     fn set_liveness(&self, group: GroupId, liveness: Arc<dyn Liveness>) {

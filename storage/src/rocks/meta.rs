@@ -4,6 +4,7 @@
 //! 'n' group u32 BE, note u8          a note
 //! 'f' group u32 BE                   first index that is not purged, u64
 //! 'a'                                the active segment, u64
+//! 'b' segment u64 BE                 the length of the segment's blob up to which its pointers are durable, u64
 //! 'd' segment u64 BE, group u32 BE   version u8 = 1, then (first u64, last u64, bytes u64) for each run     (little-endian)
 //! ```
 
@@ -15,6 +16,7 @@ const VERSION: u8 = 1;
 pub const NOTE_TAG: u8 = b'n';
 pub const FIRST_INDEX_TAG: u8 = b'f';
 pub const ACTIVE_SEGMENT_TAG: u8 = b'a';
+pub const BLOB_LENGTH_TAG: u8 = b'b';
 pub const SEGMENT_INDEX_TAG: u8 = b'd';
 
 pub fn note_key(group: GroupId, note: Note) -> [u8; 6] {
@@ -25,6 +27,12 @@ pub fn note_key(group: GroupId, note: Note) -> [u8; 6] {
 pub fn first_key(group: GroupId) -> [u8; 5] {
     let [a, b, c, d] = group.0.to_be_bytes();
     [FIRST_INDEX_TAG, a, b, c, d]
+}
+
+pub fn blob_length_key(segment: u64) -> [u8; 9] {
+    let mut key = [BLOB_LENGTH_TAG; 9];
+    key[1..].copy_from_slice(&segment.to_be_bytes());
+    key
 }
 
 pub fn segment_index_key(segment: u64, group: GroupId) -> [u8; 13] {
@@ -71,6 +79,7 @@ pub enum MetaRow<'a> {
     Note(GroupId, u8, &'a [u8]),
     First(GroupId, u64),
     Active(u64),
+    BlobLength { segment: u64, length: u64 },
     SegmentIndex(GroupId, Vec<Run>),
 }
 
@@ -83,6 +92,10 @@ pub fn parse<'a>(key: &[u8], value: &'a [u8]) -> Option<MetaRow<'a>> {
         (NOTE_TAG, 5) => Some(MetaRow::Note(group(&key[..4])?, key[4], value)),
         (FIRST_INDEX_TAG, 4) => Some(MetaRow::First(group(key)?, number()?)),
         (ACTIVE_SEGMENT_TAG, 0) => Some(MetaRow::Active(number()?)),
+        (BLOB_LENGTH_TAG, 8) => Some(MetaRow::BlobLength {
+            segment: u64::from_be_bytes(key.try_into().ok()?),
+            length: number()?,
+        }),
         (SEGMENT_INDEX_TAG, 12) => {
             let segment = u64::from_be_bytes(key[..8].try_into().ok()?);
             Some(MetaRow::SegmentIndex(
@@ -124,6 +137,8 @@ mod tests {
             let bytes = index.to_le_bytes();
             prop_assert_eq!(parse(&first_key(group), &bytes), Some(MetaRow::First(group, index)));
             prop_assert_eq!(parse(&[ACTIVE_SEGMENT_TAG], &bytes), Some(MetaRow::Active(index)));
+            let row = MetaRow::BlobLength { segment: !index, length: index };
+            prop_assert_eq!(parse(&blob_length_key(!index), &bytes), Some(row));
         }
 
         #[test]

@@ -85,6 +85,11 @@ impl Op {
         matches!(self, Op::Note { done: None, .. })
     }
 
+    /// Whether the operation has a row that must be durable when it completes, other than frames.
+    pub fn needs_synced_rows(&self) -> bool {
+        !matches!(self, Op::Append { .. } | Op::Restore { .. } | Op::Sync { .. }) && !self.is_deferrable()
+    }
+
     /// Returns the operation's completion callback, if it has one.
     pub fn into_done(self) -> Option<Completion> {
         match self {

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use rocksdb::DBRawIterator;
 
 use super::db::{self, LogDb};
+use super::frame_rows::FrameRows;
 use super::recover::{damaged_error, decode};
+use crate::blob::{Listed, Pointer};
 use crate::cache::FrameCache;
 use crate::frame::{Frame, KEY_BYTES, key, parse_key};
 use crate::group::{Group, Location};
@@ -37,7 +38,8 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub fn get(&self, group: &Group, index: u64) -> Result<Bytes, StorageError> {
+    /// `last` is the last entry that the caller goes on to read, if it knows that.
+    pub fn get(&self, group: &Group, index: u64, last: Option<u64>) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
             group: group.id.0,
             index,
@@ -52,7 +54,7 @@ impl Reader<'_> {
                 Location::OnDisk(run, generation) => (run, generation),
                 Location::Absent => return Err(missing()),
             };
-            match self.find_frame(group, run, generation, index)? {
+            match self.find_frame((group, run, generation), index, last)? {
                 Some(frame) => return frame.get(index).ok_or_else(missing),
                 None if self.was_cleaned(group, run, index) => return Err(missing()),
                 None => (),
@@ -131,7 +133,7 @@ impl Reader<'_> {
                     });
                 }
                 Location::OnDisk(run, generation) => {
-                    let found = self.find_frame(group, run, generation, index)?;
+                    let found = self.find_frame((group, run, generation), index, None)?;
                     if found.is_none() && self.was_cleaned(group, run, index) {
                         return Err(StorageError::Missing {
                             group: group.id.0,
@@ -168,61 +170,106 @@ impl Reader<'_> {
     /// Returns the run's frame that covers `index`, if any.
     fn find_frame(
         &self,
-        group: &Group,
-        run: Run,
-        generation: u64,
+        run_ref @ (group, run, generation): RunRef<'_>,
         index: u64,
+        last: Option<u64>,
     ) -> Result<Option<Frame>, StorageError> {
         if let Some(frame) = self.cache.get(group.id, run.segment, generation, index) {
             self.metrics.cache_hits.fetch_add(1, Ordering::Relaxed);
             return Ok(Some(frame));
         }
         self.metrics.disk_reads.fetch_add(1, Ordering::Relaxed);
+        match self.read_frame(run_ref, index, last) {
+            // The cleaner has deleted the segment's blob meanwhile.
+            Err(StorageError::Damaged { .. }) if !self.is_still_in_segment(group, run, index) => Ok(None),
+            read => read,
+        }
+    }
+
+    fn read_frame(
+        &self,
+        run_ref @ (group, run, generation): RunRef<'_>,
+        index: u64,
+        last: Option<u64>,
+    ) -> Result<Option<Frame>, StorageError> {
         let source = self.db.frames(run.is_cold())?;
         let before = index.checked_sub(1);
         let before = before.and_then(|before| self.cache.get(group.id, run.segment, generation, before));
-        let (mut rows, read_ahead) = self.seek(&source, key(run.segment, group.id, index), before.is_some());
+        let (mut rows, is_sequential) =
+            self.seek(&source, key(run.segment, group.id, index), before.is_some());
         if rows.status().is_err() {
-            return self.find_near_damage(&source, (group, run, generation), index);
+            return self.find_near_damage(&source, run_ref, index);
         }
-        let Some(wanted) = self.load_frame(&source, &rows, (group, run, generation))? else {
+        let Some(wanted) = self.load_frame(&source, &rows, run_ref)? else {
             return rows.status().map(|()| None).map_err(|error| source.error(&error));
         };
-        // Read ahead into the cache, because the next request is usually for a neighboring frame.
-        let mut ahead = wanted.size();
-        while ahead < read_ahead {
-            rows.next();
-            // Ignore read-ahead errors. A reader of those entries will get them.
-            let Ok(Some(frame)) = self.load_frame(&source, &rows, (group, run, generation)) else {
-                break;
-            };
-            ahead += frame.size();
-        }
+        let last = last.unwrap_or(if is_sequential { u64::MAX } else { index });
+        self.read_ahead(&source, &mut rows, run_ref, &wanted, last);
         Ok(wanted.covers(index).then_some(wanted))
     }
 
-    /// Positions an iterator at an entry's frame, and returns it with the read-ahead size. `is_sequential` means that the
+    /// Caches the frames after `wanted`, because the next request is usually for one of them: a few, and more up to the entry
+    /// `last`. It ignores errors, which a reader of those entries will get.
+    fn read_ahead(
+        &self,
+        source: &db::FrameFamily<'_>,
+        rows: &mut FrameRows<'_>,
+        run_ref @ (group, run, generation): RunRef<'_>,
+        wanted: &Frame,
+        last: u64,
+    ) {
+        let cache_share = self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR;
+        let max_bytes = cache_share.clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES);
+        let (mut bytes, mut next) = (wanted.size(), wanted.next());
+        let mut in_blob = Vec::new();
+        while bytes < READ_AHEAD_BYTES || (bytes < max_bytes && next <= last) {
+            rows.next();
+            let Some((key, value)) = rows.item() else { break };
+            match parse_key(key).zip(Pointer::decode(value)) {
+                Some(((segment, id, first), pointer)) if (segment, id) == (run.segment, group.id) => {
+                    bytes += pointer.length as usize;
+                    next = first.saturating_add(pointer.entries.into());
+                    in_blob.push(Listed {
+                        group: id,
+                        first,
+                        pointer,
+                    });
+                }
+                _ => {
+                    let Ok(Some(frame)) = self.load_frame(source, rows, run_ref) else {
+                        break;
+                    };
+                    bytes += frame.size();
+                    next = frame.next();
+                }
+            }
+        }
+        for adjacent in in_blob.chunk_by(|one, other| one.pointer.end() == other.pointer.offset) {
+            let frames = source.blobs.frames(run.segment, adjacent).unwrap_or_default();
+            for frame in frames {
+                self.cache.put(group.id, run.segment, generation, frame);
+            }
+        }
+    }
+
+    /// Positions an iterator at an entry's frame, and returns whether the read is sequential. `follows_cached` means that the
     /// previous frame is cached, so the entry probably starts a frame, and seeking backward would reread the previous one.
     fn seek<'a>(
         &self,
         source: &db::FrameFamily<'a>,
         entry: [u8; KEY_BYTES],
-        is_sequential: bool,
-    ) -> (DBRawIterator<'a>, usize) {
-        if is_sequential {
+        follows_cached: bool,
+    ) -> (FrameRows<'a>, bool) {
+        if follows_cached {
             let mut rows = source.scan();
             rows.seek(entry);
             if rows.key() == Some(&entry) {
-                let cache_share = self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR;
-                return (
-                    rows,
-                    cache_share.clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES),
-                );
+                return (rows, true);
             }
         }
         let mut rows = source.lookup();
         rows.seek_for_prev(entry);
-        (rows, READ_AHEAD_BYTES)
+        (rows, false)
     }
 
     /// Finds the frame after a failed seek, by scanning forward from an earlier position. The corrupt block may be a neighbor
@@ -258,7 +305,7 @@ impl Reader<'_> {
     fn load_frame(
         &self,
         source: &db::FrameFamily<'_>,
-        rows: &DBRawIterator<'_>,
+        rows: &FrameRows<'_>,
         (group, run, generation): RunRef<'_>,
     ) -> Result<Option<Frame>, StorageError> {
         let Some((key, value)) = rows.item() else {

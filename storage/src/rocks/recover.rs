@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, IteratorMode};
+use rocksdb::IteratorMode;
 
 use super::db::{self, LogDb};
+use super::frame_rows::{FrameRows, Unindexed};
 use super::meta::{self, MetaRow};
+use super::reindex::find_unindexed;
+use crate::blob::{Listed, Pointer};
 use crate::frame::{FRAME_OVERHEAD, Frame, key, parse_key};
 use crate::group::RecoveredGroup;
 use crate::log::{GroupId, StorageError};
-use crate::segment_index::Run;
+use crate::segment_index::{COLD_FLAG, Run};
 
 /// The log's state as recovered from disk.
 #[derive(Clone, Debug, Default)]
@@ -18,13 +21,16 @@ pub struct Recovered {
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// The segment that was active last.
     pub active: u64,
-    /// Whether that segment contains any frames.
+    /// Whether that segment has any frames, or a blob.
     pub is_active_used: bool,
+    /// The indexed length of each segment's blob.
+    pub blob_lengths: BTreeMap<u64, u64>,
+    pub unindexed: Unindexed,
     /// The number of the next cold segment.
     pub next_cold: u64,
 }
 
-/// Reads the notes and the segment index, and scans the active segment.
+/// Reads the notes and the segment index, and scans the active segment. The database must be read-only.
 pub fn recover(db: &LogDb) -> Result<Recovered, StorageError> {
     recover_with(db, Err)
 }
@@ -43,10 +49,15 @@ fn recover_with(
 ) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered {
         active: 1,
-        next_cold: crate::segment_index::COLD_FLAG,
+        next_cold: COLD_FLAG,
         ..Recovered::default()
     };
     read_meta(db, &mut recovered).or_else(&on_damage)?;
+    match find_unindexed(db, &recovered) {
+        Ok(unindexed) => recovered.unindexed = unindexed,
+        Err(error) => on_damage(error)?,
+    }
+    db.include_unindexed(&recovered.unindexed);
     // After corruption in one group's frames, continue with the next group.
     let mut from = GroupId(0);
     while let Err((group, error)) = read_active_segment(db, &mut recovered, from) {
@@ -55,6 +66,7 @@ fn recover_with(
         from = GroupId(next);
     }
     let active = recovered.active;
+    recovered.is_active_used |= db.blobs.contains(active) || recovered.blob_lengths.contains_key(&active);
     for log in recovered.groups.values_mut() {
         log.runs.merge(active, log.first);
     }
@@ -78,6 +90,7 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
             }
             MetaRow::First(group, first) => recovered.groups.entry(group).or_default().first = first,
             MetaRow::Active(segment) => recovered.active = segment,
+            MetaRow::BlobLength { segment, length } => drop(recovered.blob_lengths.insert(segment, length)),
             MetaRow::SegmentIndex(group, runs) => {
                 let log = recovered.groups.entry(group).or_default();
                 runs.into_iter().for_each(|run| log.runs.insert(run));
@@ -94,58 +107,80 @@ fn read_active_segment(
     from: GroupId,
 ) -> Result<(), (GroupId, StorageError)> {
     let mut at = from;
-    let mut frames = FrameScanner::new(db, false, recovered.active, from).map_err(|error| (at, error))?;
-    while let Some((segment, group, frame)) = frames.next().map_err(|error| (at, error))? {
+    let source = db.frames(false).map_err(|error| (at, error))?;
+    let mut rows = source.scan();
+    rows.seek(key(recovered.active, from, 0));
+    while let Some((key, value)) = rows.item() {
+        let (group, run) = describe(&source, key, value).map_err(|error| (at, error))?;
         at = group;
         recovered.is_active_used = true;
-        recovered.active = segment;
-        let log = recovered.groups.entry(group).or_default();
-        log.runs.append(Run {
-            first: frame.first(),
-            last: frame.next() - 1,
-            segment,
-            bytes: (frame.size() + FRAME_OVERHEAD) as u64,
-        });
+        recovered.active = run.segment;
+        recovered.groups.entry(group).or_default().runs.append(run);
+        rows.next();
     }
-    Ok(())
+    rows.status().map_err(|error| (at, source.error(&error)))
 }
 
-/// Iterates over frames in key order, verifying each.
+/// Returns a frame's group and extent. A frame in a blob is not read, so its damage does not hide those behind it.
+fn describe(source: &db::FrameFamily<'_>, key: &[u8], value: &[u8]) -> Result<(GroupId, Run), StorageError> {
+    let (segment, group, first, next, bytes) = match parse_key(key).zip(Pointer::decode(value)) {
+        Some(((segment, group, first), Pointer { entries, length, .. })) => (
+            segment,
+            group,
+            first,
+            first.saturating_add(entries.into()),
+            length as usize,
+        ),
+        None => {
+            let (segment, group, frame) = decode(source, key, value)?;
+            (segment, group, frame.first(), frame.next(), frame.size())
+        }
+    };
+    let run = Run {
+        first,
+        last: next - 1,
+        segment,
+        bytes: (bytes + FRAME_OVERHEAD) as u64,
+    };
+    Ok((group, run))
+}
+
+/// Iterates over a segment's frames in key order, verifying each.
 pub struct FrameScanner<'a> {
     source: db::FrameFamily<'a>,
-    rows: DBRawIterator<'a>,
+    rows: FrameRows<'a>,
+    segment: u64,
 }
 
 impl<'a> FrameScanner<'a> {
-    /// Starts at the group's first frame in the segment.
-    pub fn new(
-        db: &'a LogDb,
-        is_cold: bool,
-        segment: u64,
-        group: GroupId,
-    ) -> Result<FrameScanner<'a>, StorageError> {
-        let source = db.frames(is_cold)?;
+    pub fn new(db: &'a LogDb, segment: u64) -> Result<FrameScanner<'a>, StorageError> {
+        let source = db.frames(segment & COLD_FLAG != 0)?;
         let mut rows = source.scan();
-        rows.seek(key(segment, group, 0));
-        Ok(FrameScanner { source, rows })
+        rows.seek(key(segment, GroupId(0), 0));
+        Ok(FrameScanner {
+            source,
+            rows,
+            segment,
+        })
     }
 
-    /// Returns the next frame with its segment and group, or `None` at the end.
-    pub fn next(&mut self) -> Result<Option<(u64, GroupId, Frame)>, StorageError> {
-        let Some((key, value)) = self.rows.item() else {
+    /// Returns the next frame with its group, or `None` at the end.
+    pub fn next(&mut self) -> Result<Option<(GroupId, Frame)>, StorageError> {
+        let is_inside = |key: &[u8]| parse_key(key).is_none_or(|(segment, ..)| segment == self.segment);
+        let Some((key, value)) = self.rows.item().filter(|(key, _)| is_inside(key)) else {
             return self
                 .rows
                 .status()
                 .map(|()| None)
                 .map_err(|error| self.source.error(&error));
         };
-        let decoded = decode(&self.source, key, value)?;
+        let (_, group, frame) = decode(&self.source, key, value)?;
         self.rows.next();
-        Ok(Some(decoded))
+        Ok(Some((group, frame)))
     }
 }
 
-/// Parses a frame's key and verifies its value.
+/// Parses a frame's key and verifies the frame, which is the value or in the blob that the value points into.
 pub fn decode(
     source: &db::FrameFamily<'_>,
     key: &[u8],
@@ -153,12 +188,22 @@ pub fn decode(
 ) -> Result<(u64, GroupId, Frame), StorageError> {
     let unreadable = || source.damaged("malformed log key".into());
     let (segment, group, first) = parse_key(key).ok_or_else(unreadable)?;
-    let frame = Frame::decode(group, first, Bytes::copy_from_slice(value)).map_err(|detail| {
-        source.damaged(format!(
-            "{detail}: segment {segment}, group {}, index {first}",
-            group.0
-        ))
-    })?;
+    let frame = match Pointer::decode(value) {
+        Some(pointer) => source.blobs.frame(
+            segment,
+            Listed {
+                group,
+                first,
+                pointer,
+            },
+        )?,
+        None => Frame::decode(group, first, Bytes::copy_from_slice(value)).map_err(|detail| {
+            source.damaged(format!(
+                "{detail}: segment {segment}, group {}, index {first}",
+                group.0
+            ))
+        })?,
+    };
     Ok((segment, group, frame))
 }
 

@@ -45,6 +45,7 @@ pub struct Shared {
     pub closed_segments: AtomicU64,
     /// The flush pacing of the most recently closed segment.
     pub pace: AtomicCell<FlushPace>,
+    pub allows_blobs: AtomicBool,
     dir: DataDir,
     watermark: Watermark,
     /// While a repair (`accept_loss`) is in progress, the watermark keeps these per-group durable indexes, so that an
@@ -83,6 +84,7 @@ impl Shared {
             active: AtomicU64::new(recovered.active),
             closed_segments: AtomicU64::new(0),
             pace: AtomicCell::default(),
+            allows_blobs: AtomicBool::new(false),
             dir,
             watermark,
             frozen_marks: ArcSwapOption::from_pointee(frozen_marks),
@@ -122,6 +124,11 @@ impl Shared {
     /// Records the sequence number of a synced write. Only the writer calls this, so no other write is in progress.
     pub fn record_synced(&self) {
         self.watermark.databases().sequence = self.db.raw().latest_sequence_number();
+    }
+
+    /// RocksDB's sequence number of the last synced write that is recorded.
+    pub fn synced_sequence(&self) -> u64 {
+        self.watermark.databases().sequence
     }
 
     /// Records how far the manifests have grown. RocksDB appends to them in the background.

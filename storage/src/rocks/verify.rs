@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
-use rocksdb::DBRawIterator;
-
 use super::db::{self, LogDb};
+use super::frame_rows::FrameRows;
 use super::recover::{Recovered, decode};
 use crate::frame::{Frame, key, parse_key};
 use crate::log::{GroupId, StorageError};
@@ -29,7 +28,7 @@ pub struct Verified {
 /// The scope of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VerifyScope {
-    /// Runs with unpurged entries. Fully purged runs are read only if no file covers them.
+    /// Runs with unpurged entries. Fully purged runs are read only if no table covers them, or their blob is too short.
     Unpurged,
     All,
 }
@@ -39,10 +38,15 @@ pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<
     let mut verified = Verified::default();
     let hot = db.frames(false)?.file_ranges()?;
     let cold = db.frames(true)?.file_ranges()?;
+    let mut short_blobs = recovered.blob_lengths.clone();
+    short_blobs.retain(|segment, length| db.blobs.size(*segment) < *length);
     for (group, log) in &recovered.groups {
         let is_wanted = |run: &&Run| {
             let files = if run.is_cold() { &cold } else { &hot };
-            extent == VerifyScope::All || run.last >= log.first || !files.may_hold(*group, run)
+            extent == VerifyScope::All
+                || run.last >= log.first
+                || !files.may_hold(*group, run)
+                || short_blobs.contains_key(&run.segment)
         };
         for run in log.runs.iter().filter(is_wanted) {
             let source = db.frames(run.is_cold())?;
@@ -64,7 +68,7 @@ pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<
 /// Verifies the frames of one run.
 struct RunVerifier<'a> {
     source: &'a db::FrameFamily<'a>,
-    rows: DBRawIterator<'a>,
+    rows: FrameRows<'a>,
     group: GroupId,
     run: Run,
     /// The group's first unpurged index. Earlier entries may have been cleaned away.

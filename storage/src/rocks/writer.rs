@@ -1,4 +1,5 @@
 //! The log writer thread. It implements group commit: all pending operations share one batch and one fsync, and then complete.
+//! The frames of a large batch go to a [blob](crate::blob), which gets that fsync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,25 +11,38 @@ use rocksdb::WriteBatch;
 
 use super::db;
 use super::error::WriteFailure;
-use super::frame_builder::FrameBuilder;
+use super::frame_builder::{FrameBuilder, NewFrame};
 use super::meta;
 use super::op::Op;
 use super::pace::Pacer;
 use super::retry::WriteRetry;
 use super::shared::Shared;
-use crate::frame;
+use crate::blob::{BlobWriter, Header};
 use crate::group::Group;
 use crate::log::{Entry, GroupId, Note, StorageError};
-use crate::segment_index::Run;
 
 /// Bytes written between free space checks. Checks are more frequent when space is low.
 const SPACE_CHECK_BYTES: u64 = 8 << 20;
+
+/// Room for the keys and notes of a batch.
+const BATCH_SPARE_BYTES: usize = 256;
 
 /// A written append whose entries are still in the in-memory tail.
 struct TailChunk {
     group: Arc<Group>,
     last: u64,
     bytes: usize,
+}
+
+/// How a batch is written.
+#[derive(Clone, Copy)]
+pub(super) enum Commit {
+    /// With an fsync. `bytes` is the batch's expected size.
+    Synced { bytes: usize },
+    /// With an fsync, and with the blob's [indexed length](super::reindex), for a batch that removes frames or closes the segment.
+    Indexed,
+    /// Without an fsync, because the batch only has pointers and deferred notes. The write of the blob began at `started_ns`.
+    Unsynced { started_ns: u64 },
 }
 
 /// The writer thread's state.
@@ -44,6 +58,7 @@ pub struct Writer {
     tail: VecDeque<TailChunk>,
     tail_bytes: usize,
     frame: Vec<u8>,
+    blob: BlobWriter,
     pacer: Pacer,
 }
 
@@ -60,6 +75,7 @@ impl Writer {
             tail: VecDeque::new(),
             tail_bytes: 0,
             frame: Vec::new(),
+            blob: BlobWriter::default(),
         }
     }
 
@@ -111,12 +127,18 @@ impl Writer {
     }
 
     fn write_batch(&mut self, ops: Vec<Op>, bytes: usize) -> Result<(), StorageError> {
-        let written = self.persist(|writer, batch| {
-            let mut appended = Vec::new();
-            writer.build_batch(&ops, batch, &mut appended)?;
-            Ok((appended, !batch.is_empty()))
+        let frames = self.build_frames(&ops);
+        let record = self.write_blob(&ops, &frames, bytes);
+        let commit = match record {
+            Some((_, started_ns)) => Commit::Unsynced { started_ns },
+            None => Commit::Synced { bytes },
+        };
+        let written = self.persist(commit, |writer, batch| {
+            writer.put_frames(&frames, record.as_ref().map(|(header, _)| header), batch)?;
+            writer.put_notes(&ops, batch)?;
+            Ok(!batch.is_empty())
         });
-        let (appended, wrote_anything) = match written {
+        let wrote_anything = match written {
             Ok(written) => written,
             Err(error) => {
                 ops.into_iter().for_each(|op| refuse(op, &error));
@@ -127,7 +149,7 @@ impl Writer {
             self.shared.metrics.batch_bytes.record(bytes as u64);
             self.shared.metrics.batch_ops.record(ops.len() as u64);
         }
-        self.record_runs(appended);
+        self.record_runs(frames);
         for op in ops {
             self.complete(op);
         }
@@ -142,15 +164,24 @@ impl Writer {
         }
     }
 
-    fn build_batch(
-        &mut self,
-        ops: &[Op],
-        batch: &mut WriteBatch,
-        appended: &mut Vec<(GroupId, Run)>,
-    ) -> Result<(), StorageError> {
-        let shared = self.shared.clone();
+    /// Packs the operations' entries into frames. Those of a group are adjacent, so that they can be read together.
+    fn build_frames(&mut self, ops: &[Op]) -> Vec<NewFrame> {
+        let segment = self.active_segment;
+        let frame_bytes = self.shared.options.frame_bytes;
         let mut builders: BTreeMap<GroupId, FrameBuilder> = BTreeMap::new();
-        let meta = shared.db.family(db::META_FAMILY)?;
+        let mut frames = Vec::new();
+        let mut add = |group: &Arc<Group>, index: u64, data: &Bytes| {
+            let builder = builders.entry(group.id).or_insert_with(|| {
+                self.active_groups
+                    .entry(group.id)
+                    .or_insert_with(|| group.clone());
+                FrameBuilder::new(group.id)
+            });
+            if !builder.fits(index, data.len(), frame_bytes) {
+                frames.extend(builder.finish(segment));
+            }
+            builder.push(index, data.clone());
+        };
         for op in ops {
             match op {
                 Op::Append {
@@ -158,18 +189,78 @@ impl Writer {
                     first,
                     entries,
                     ..
-                } => {
-                    let builders = self.builder_for(&mut builders, group);
-                    for (index, data) in (*first..).zip(entries) {
-                        self.add_entry(builders, index, data, batch, appended)?;
-                    }
-                }
+                } => (*first..)
+                    .zip(entries)
+                    .for_each(|(index, data)| add(group, index, data)),
                 Op::Restore { group, entries, .. } => {
-                    let builders = self.builder_for(&mut builders, group);
-                    for Entry { index, data } in entries {
-                        self.add_entry(builders, *index, data, batch, appended)?;
-                    }
+                    entries
+                        .iter()
+                        .for_each(|Entry { index, data }| add(group, *index, data));
                 }
+                _ => (),
+            }
+        }
+        frames.extend(
+            builders
+                .values_mut()
+                .filter_map(|builder| builder.finish(segment)),
+        );
+        frames.sort_by_key(|frame| frame.group);
+        frames
+    }
+
+    /// Makes the frames durable in the blob, if that pays. Returns their record, and the time at which the write began.
+    fn write_blob(&mut self, ops: &[Op], frames: &[NewFrame], bytes: usize) -> Option<(Header, u64)> {
+        let shared = &*self.shared;
+        // Compression happens when a segment is flushed. A recycled WAL needs no new space.
+        let is_suitable = bytes >= shared.options.blob_bytes
+            && !frames.is_empty()
+            && shared.allows_blobs.load(Ordering::Relaxed)
+            && !shared.db.wants_compression()
+            && shared.space.is_full().is_none()
+            && !ops.iter().any(Op::needs_synced_rows);
+        if !is_suitable {
+            return None;
+        }
+        let started_ns = shared.options.env.clock.now_ns();
+        let offset = self.blob.end().unwrap_or(0);
+        let header = self.blob.append(
+            &shared.db.blobs,
+            self.active_segment,
+            shared.synced_sequence(),
+            frames,
+        )?;
+        shared
+            .metrics
+            .blob_bytes
+            .fetch_add(header.end() - offset, Ordering::Relaxed);
+        Some((header, started_ns))
+    }
+
+    /// Adds a row for each frame: its pointer if it is in a record of the blob, or else the frame itself.
+    fn put_frames(
+        &mut self,
+        frames: &[NewFrame],
+        record: Option<&Header>,
+        batch: &mut WriteBatch,
+    ) -> Result<(), StorageError> {
+        let hot = self.shared.db.family(db::HOT_FAMILY)?;
+        for (at, frame) in frames.iter().enumerate() {
+            match record {
+                Some(record) => batch.put_cf(hot, frame.key(), record.frames[at].pointer.encode()),
+                None => {
+                    frame.parts.copy_to(&mut self.frame);
+                    batch.put_cf(hot, frame.key(), &self.frame);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn put_notes(&self, ops: &[Op], batch: &mut WriteBatch) -> Result<(), StorageError> {
+        let meta = self.shared.db.family(db::META_FAMILY)?;
+        for op in ops {
+            match op {
                 Op::Purge {
                     group, first, note, ..
                 } => {
@@ -185,58 +276,8 @@ impl Writer {
                         None => batch.delete_cf(meta, key),
                     }
                 }
-                Op::Sync { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Relocate { .. } => (),
+                _ => (),
             }
-        }
-        for mut builder in builders.into_values() {
-            self.finish_frame(&mut builder, batch, appended)?;
-        }
-        Ok(())
-    }
-
-    fn builder_for<'a>(
-        &mut self,
-        builders: &'a mut BTreeMap<GroupId, FrameBuilder>,
-        group: &Arc<Group>,
-    ) -> &'a mut FrameBuilder {
-        self.active_groups
-            .entry(group.id)
-            .or_insert_with(|| group.clone());
-        builders
-            .entry(group.id)
-            .or_insert_with(|| FrameBuilder::new(group.id))
-    }
-
-    fn add_entry(
-        &mut self,
-        builder: &mut FrameBuilder,
-        index: u64,
-        data: &Bytes,
-        batch: &mut WriteBatch,
-        appended: &mut Vec<(GroupId, Run)>,
-    ) -> Result<(), StorageError> {
-        if !builder.fits(index, data.len(), self.shared.options.frame_bytes) {
-            self.finish_frame(builder, batch, appended)?;
-        }
-        builder.push(index, data.clone());
-        Ok(())
-    }
-
-    fn finish_frame(
-        &mut self,
-        builder: &mut FrameBuilder,
-        batch: &mut WriteBatch,
-        appended: &mut Vec<(GroupId, Run)>,
-    ) -> Result<(), StorageError> {
-        let hot = self.shared.db.family(db::HOT_FAMILY)?;
-        if let Some(run) = builder.finish(self.active_segment, &mut self.frame) {
-            batch.put_cf(
-                hot,
-                frame::key(self.active_segment, builder.group(), run.first),
-                &self.frame,
-            );
-            self.active_bytes += run.bytes;
-            appended.push((builder.group(), run));
         }
         Ok(())
     }
@@ -247,15 +288,23 @@ impl Writer {
     /// No further write can succeed: data is corrupt, or the store is closing.
     pub(super) fn persist<T>(
         &mut self,
+        commit: Commit,
         mut build: impl FnMut(&mut Writer, &mut WriteBatch) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let shared = self.shared.clone();
         let mut retry = WriteRetry::new(&shared.space);
         loop {
-            let mut batch = WriteBatch::default();
-            let failure = match build(self, &mut batch) {
+            let mut batch = match commit {
+                Commit::Synced { bytes } => {
+                    WriteBatch::with_capacity_bytes(bytes + bytes / 8 + BATCH_SPARE_BYTES)
+                }
+                Commit::Indexed | Commit::Unsynced { .. } => WriteBatch::default(),
+            };
+            let built = build(self, &mut batch)
+                .and_then(|built| self.put_blob_length(commit, &mut batch).map(|()| built));
+            let failure = match built {
                 Ok(built) if batch.is_empty() => return Ok(built),
-                Ok(built) => match self.commit(batch) {
+                Ok(built) => match self.commit(batch, commit) {
                     Ok(()) => return Ok(built),
                     Err(error) => WriteFailure::classify(shared.db.dir(), &error),
                 },
@@ -268,18 +317,42 @@ impl Writer {
         }
     }
 
-    fn commit(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
+    fn put_blob_length(&self, commit: Commit, batch: &mut WriteBatch) -> Result<(), StorageError> {
+        if let (Commit::Indexed, Some(length)) = (commit, self.blob.end()) {
+            let meta = self.shared.db.family(db::META_FAMILY)?;
+            batch.put_cf(
+                meta,
+                meta::blob_length_key(self.active_segment),
+                length.to_le_bytes(),
+            );
+        }
+        Ok(())
+    }
+
+    fn commit(&self, batch: WriteBatch, commit: Commit) -> Result<(), rocksdb::Error> {
+        let db = &self.shared.db;
         let clock = &self.shared.options.env.clock;
-        let start = clock.now_ns();
-        self.shared.db.write_synced(batch)?;
-        self.shared.record_synced();
-        let elapsed = clock.now_ns().saturating_sub(start);
+        let started_ns = if let Commit::Unsynced { started_ns } = commit {
+            db.write_unsynced(batch)?;
+            started_ns
+        } else {
+            let started_ns = clock.now_ns();
+            // The pointers may be in an earlier WAL file, whose end a crash could lose while it keeps this batch.
+            if matches!(commit, Commit::Indexed) && self.blob.end().is_some() {
+                db.raw().flush_wal(true)?;
+            }
+            db.write_synced(batch)?;
+            self.shared.record_synced();
+            started_ns
+        };
+        let elapsed = clock.now_ns().saturating_sub(started_ns);
         self.shared.metrics.sync_ns.record(elapsed);
         Ok(())
     }
 
-    fn record_runs(&self, appended: Vec<(GroupId, Run)>) {
-        for (group, run) in appended {
+    fn record_runs(&mut self, frames: Vec<NewFrame>) {
+        for NewFrame { group, run, .. } in frames {
+            self.active_bytes += run.bytes;
             let Some(group) = self.active_groups.get(&group) else {
                 continue;
             };
@@ -353,7 +426,11 @@ impl Writer {
 
     /// Closes the active segment: writes its index rows, starts its flush, and begins the next segment.
     fn rotate(&mut self) -> Result<(), StorageError> {
-        self.persist(|writer, batch| writer.put_segment_index(batch))?;
+        let deleted = self.shared.db.blobs.take_deleted();
+        self.persist(Commit::Indexed, |writer, batch| {
+            writer.put_segment_index(&deleted, batch)
+        })?;
+        self.blob.close();
         WriteRetry::new(&self.shared.space).wait_for_descriptors()?;
         let db = &self.shared.db;
         let now_ns = self.shared.options.env.clock.now_ns();
@@ -375,8 +452,11 @@ impl Writer {
         Ok(())
     }
 
-    fn put_segment_index(&self, batch: &mut WriteBatch) -> Result<(), StorageError> {
+    fn put_segment_index(&self, deleted_blobs: &[u64], batch: &mut WriteBatch) -> Result<(), StorageError> {
         let meta = self.shared.db.family(db::META_FAMILY)?;
+        for segment in deleted_blobs {
+            batch.delete_cf(meta, meta::blob_length_key(*segment));
+        }
         for (id, group) in &self.active_groups {
             let runs = group.lock().runs.in_segment(self.active_segment);
             if !runs.is_empty() {

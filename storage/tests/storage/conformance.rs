@@ -7,12 +7,12 @@ use bytes::Bytes;
 use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{Durability, Note, Options, Storage};
 
-/// A RocksDB store in a temporary directory.
-struct RocksFactory(tempfile::TempDir);
+/// A RocksDB store in a temporary directory, and its blob threshold.
+struct RocksFactory(tempfile::TempDir, usize);
 
 impl RocksFactory {
-    fn factory() -> Box<dyn StoreFactory> {
-        Box::new(RocksFactory(tempfile::tempdir().unwrap()))
+    fn factory(blob_bytes: usize) -> Box<dyn StoreFactory> {
+        Box::new(RocksFactory(tempfile::tempdir().unwrap(), blob_bytes))
     }
 }
 
@@ -34,7 +34,7 @@ pub fn small_options() -> Options {
 impl StoreFactory for RocksFactory {
     fn open(&mut self) -> OpenStore {
         let gate = WriterGate::default();
-        let storage = open(self.0.path(), &gate);
+        let storage = open(self.0.path(), &gate, self.1);
         OpenStore {
             log: storage.log.clone(),
             state: storage.state.clone(),
@@ -44,13 +44,15 @@ impl StoreFactory for RocksFactory {
     }
 }
 
-fn open(dir: &Path, gate: &WriterGate) -> Storage {
+fn open(dir: &Path, gate: &WriterGate, blob_bytes: usize) -> Storage {
     let options = Options {
+        blob_bytes,
         env: gate.env(),
         ..small_options()
     };
     let storage = Storage::open(dir, options).unwrap();
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
+    storage.log.allow_blobs();
     storage
 }
 
@@ -83,7 +85,16 @@ macro_rules! conformance {
             $(
                 #[test]
                 fn $test() {
-                    suite::$test(RocksFactory::factory());
+                    suite::$test(RocksFactory::factory(usize::MAX));
+                }
+            )*
+        }
+        mod blobs {
+            use super::*;
+            $(
+                #[test]
+                fn $test() {
+                    suite::$test(RocksFactory::factory(0));
                 }
             )*
         }
@@ -143,7 +154,7 @@ conformance! {
 fn deferred_note_needs_no_fsync_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
-    let storage = open(dir.path(), &gate);
+    let storage = open(dir.path(), &gate, usize::MAX);
     storage.log.open_group(suite::A, Durability::Synced).unwrap();
     let syncs = || storage.metrics().sync_ns.count();
     let before = syncs();
@@ -158,6 +169,6 @@ fn deferred_note_needs_no_fsync_of_its_own() {
         .log
         .set_note_with_next(suite::A, Note::Committed, last.clone().unwrap());
     drop(storage);
-    let storage = open(dir.path(), &gate);
+    let storage = open(dir.path(), &gate, usize::MAX);
     assert_eq!(storage.log.note(suite::A, Note::Committed).unwrap(), last);
 }

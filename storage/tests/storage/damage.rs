@@ -9,8 +9,10 @@ use mainstem_storage::{Batch, Durability, Note, Options, Storage, StorageError, 
 use crate::suite::{A, B, append, check_entries, data, wait};
 use crate::suite::{LiveSet, check_live, clean};
 
-fn options() -> Options {
+/// Blobs are used only by tests that allow them.
+pub fn options() -> Options {
     Options {
+        blob_bytes: 1 << 10,
         segment_bytes: 64 << 10,
         frame_bytes: 4 << 10,
         tail_bytes: 0,
@@ -21,14 +23,14 @@ fn options() -> Options {
     }
 }
 
-fn open(dir: &Path) -> Result<Storage, StorageError> {
+pub fn open(dir: &Path) -> Result<Storage, StorageError> {
     let storage = Storage::open(dir, options())?;
     storage.log.open_group(A, Durability::Synced)?;
     storage.log.open_group(B, Durability::Synced)?;
     Ok(storage)
 }
 
-fn accept_loss(dir: &Path) -> Storage {
+pub fn accept_loss(dir: &Path) -> Storage {
     let options = Options {
         accept_loss: true,
         ..options()
@@ -42,9 +44,17 @@ fn accept_loss(dir: &Path) -> Storage {
 
 /// Creates and closes a store with many segments and some rows.
 fn filled_store() -> tempfile::TempDir {
+    filled_store_with(usize::MAX)
+}
+
+/// Like [`filled_store`], with blobs from this round of 20 on.
+pub fn filled_store_with(first_blob_round: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path()).unwrap();
-    for to in 1..=20 {
+    for (round, to) in (1..=20).enumerate() {
+        if round == first_blob_round {
+            storage.log.allow_blobs();
+        }
         append(&*storage.log, A, to * 100, 200);
         append(&*storage.log, B, to * 10, 200);
     }
@@ -55,7 +65,7 @@ fn filled_store() -> tempfile::TempDir {
     dir
 }
 
-fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+pub fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|file| file.unwrap().path())
@@ -65,7 +75,7 @@ fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     files
 }
 
-fn flip_bit(file: &Path, offset: u64) {
+pub fn flip_bit(file: &Path, offset: u64) {
     let file = fs::OpenOptions::new().read(true).write(true).open(file).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -73,7 +83,7 @@ fn flip_bit(file: &Path, offset: u64) {
 }
 
 /// Asserts that every readable entry is correct, and returns the number of unreadable ones.
-fn count_damaged_reads(storage: &Storage) -> usize {
+pub fn count_damaged_reads(storage: &Storage) -> usize {
     let mut damaged = 0;
     for (group, next) in [(A, 2000), (B, 200)] {
         for index in 0..next {
@@ -247,7 +257,7 @@ fn check_wal_corruption(offset: u64) {
     check_entries(&*storage.log, A, 0..next + 5, 200);
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let target = to.join(entry.file_name());
@@ -263,8 +273,8 @@ fn copy_dir(from: &Path, to: &Path) {
 /// Deletes, truncates and corrupts each file in turn. Either opening fails, or every read returns correct data or an error.
 #[test]
 fn damage_to_any_file_never_yields_wrong_data() {
-    let intact = filled_store();
-    let all: Vec<PathBuf> = ["log", "cold", "state"]
+    let intact = filled_store_with(10);
+    let all: Vec<PathBuf> = ["log", "blobs", "cold", "state"]
         .into_iter()
         .flat_map(|name| {
             files(&intact.path().join(name), |name| {

@@ -42,6 +42,7 @@ fn options(min_free_bytes: u64) -> Options {
         segment_bytes: 4 << 20,
         state_buffer_bytes: 4 << 20,
         batch_bytes: 1 << 20,
+        blob_bytes: 0,
         min_free_bytes,
         ballast_bytes: 4 << 20,
         ..Options::default()
@@ -120,8 +121,21 @@ fn store_is_full_below_min_free_and_resumes_automatically() {
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 fn store_survives_a_disk_filled_by_another_process() {
+    survive_a_full_disk(false);
+}
+
+#[test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+fn store_with_blobs_survives_a_disk_filled_by_another_process() {
+    survive_a_full_disk(true);
+}
+
+fn survive_a_full_disk(with_blobs: bool) {
     let disk = Tmpfs::mount(96);
     let storage = Storage::open(disk.path(), options(0)).unwrap();
+    if with_blobs {
+        storage.log.allow_blobs();
+    }
     storage.log.open_group(A, Durability::Synced).unwrap();
     wait_until("space is known", || storage.metrics().free_bytes > 0);
     let filler = disk.path().join("filler");

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "it is a test")]
 
 mod background_io;
+mod blobs;
 mod conformance;
 mod damage;
 mod full;

@@ -18,6 +18,7 @@ use crate::suite::{A, B, WriteGate, WriterGate, append, check_entries, wait};
 fn options(gate: &WriterGate) -> Options {
     Options {
         segment_bytes: 64 << 10,
+        blob_bytes: 8 << 10,
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,
         cache_bytes: 32 << 10,
@@ -51,7 +52,7 @@ fn list(dir: &Path, into: &mut Listing) {
 }
 
 /// Copies the data directory, retrying if RocksDB's background threads change it during the copy.
-fn copy_data_dir(dir: &Path) -> tempfile::TempDir {
+pub fn copy_data_dir(dir: &Path) -> tempfile::TempDir {
     loop {
         let to = tempfile::tempdir().unwrap();
         let mut before = Listing::new();
@@ -134,7 +135,7 @@ struct ExpectedLog {
     below: BTreeMap<u64, u64>,
 }
 
-fn content(writer: u64, index: u64) -> Bytes {
+pub fn content(writer: u64, index: u64) -> Bytes {
     format!("{writer}/{index} ").repeat(12).into()
 }
 
@@ -186,10 +187,10 @@ impl ExpectedLog {
 }
 
 /// A deterministic xorshift generator.
-struct Random(u64);
+pub struct Random(pub u64);
 
 impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
+    pub fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -210,12 +211,15 @@ impl Drop for SetOnDrop<'_> {
 }
 
 /// Runs random operations. Returns a disk image from before and after each write, and the expected log after each operation.
-fn run_random_operations(seed: u64) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
+fn run_random_operations(seed: u64, with_blobs: bool) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
     let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
     let storage = open(dir.path(), &gate);
     let log = &*storage.log;
     log.set_liveness(A, Arc::new(KeepAll));
+    if with_blobs {
+        log.allow_blobs();
+    }
     let submitted = Arc::new(AtomicUsize::new(0));
     let complete = Arc::new(AtomicUsize::new(0));
     let crash_points = Arc::new(Mutex::new(Vec::new()));
@@ -315,8 +319,17 @@ fn run_random_operations(seed: u64) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
 
 #[test]
 fn crash_keeps_a_prefix_of_the_operations() {
+    check_crashes(false);
+}
+
+#[test]
+fn crash_keeps_a_prefix_of_the_operations_with_blobs() {
+    check_crashes(true);
+}
+
+fn check_crashes(with_blobs: bool) {
     for seed in [3, 1234] {
-        let (crash_points, states) = run_random_operations(seed);
+        let (crash_points, states) = run_random_operations(seed, with_blobs);
         assert!(crash_points.len() > 20);
         for (at, CrashPoint(image, complete, submitted)) in crash_points.into_iter().enumerate() {
             let storage = open(image.path(), &WriterGate::default());

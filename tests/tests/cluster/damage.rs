@@ -279,7 +279,7 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
         let leader = leader_index(cluster).await?;
         let other = (leader + 1) % 3;
         let mut files = Vec::new();
-        collect_files(&data_dir(cluster, leader).join("log"), ".sst", &mut files)?;
+        collect_files(&data_dir(cluster, leader), ".blob", &mut files)?;
         let (_, largest) = files.iter().max().context("a file")?;
         errors.inject("r", Errno::IO, largest)?;
         let stream = connect_jetstream(cluster, other).await?.get_stream("s").await?;
@@ -319,10 +319,9 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
-        let dir = data_dir(cluster, 2).join("log");
         let mut files = Vec::new();
-        for suffix in [".log", ".sst", ".blob"] {
-            collect_files(&dir, suffix, &mut files)?;
+        for (dir, suffix) in [("log", ".log"), ("log", ".sst"), ("blobs", ".blob")] {
+            collect_files(&data_dir(cluster, 2).join(dir), suffix, &mut files)?;
         }
         for (_, file) in &files {
             corrupt_in_place(file)?;

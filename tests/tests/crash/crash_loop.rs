@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures_util::future;
-use mainstem_tests::binaries;
 use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
+use mainstem_tests::{binaries, bulk};
 
 use crate::crash::bucket::Bucket;
 use crate::crash::consumer::ConsumerWorkload;
@@ -18,6 +18,9 @@ use crate::crash::deletions::DeletionWorkload;
 use crate::crash::findings::{Findings, RunSummary, Violation};
 use crate::crash::producer::{Producer, StreamContents};
 use crate::crash::weak_durability::WeakDurabilityWorkload;
+
+/// The threshold is so low that commits go to both blobs and the WAL.
+const CONFIG: &str = "data_dir: store\nstreams: {blob_threshold: 4KiB}";
 
 /// Kind of crash to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +53,7 @@ pub struct CrashRun {
 impl CrashRun {
     /// Starts a broker. `with_power` enables simulated power failures, and `ignore_syncs` also makes fsync ineffective.
     pub async fn start(seed: u64, with_power: bool, ignore_syncs: bool) -> Result<CrashRun> {
-        let mut launch = Launch::jetstream(&binaries::broker()?, "")?;
+        let mut launch = Launch::serve(&binaries::broker()?, CONFIG)?;
         let mut power_simulator = None;
         if with_power {
             let failing = PowerFailureSimulator::new(&launch.dir().join("store"), launch.dir())?;
@@ -63,6 +66,7 @@ impl CrashRun {
             power_simulator = Some(failing);
         }
         let server = launch.start()?;
+        bulk::allow_blobs(&server).await?;
         let mut api = Api::open(&server).await?;
         Producer::create(&mut api).await?;
         Bucket::create(&mut api).await?;
@@ -210,6 +214,10 @@ impl CrashRun {
             self.verify(true).await?;
             let mut api = Api::open(&self.server).await?;
             self.consumer.drain(&mut api, self.contents.len()).await?;
+            ensure!(
+                self.server.dir().join("store/blobs").exists(),
+                "no blob was written"
+            );
         }
         Ok(RunSummary {
             kills: self.cycles + self.kills_at_start,

@@ -117,6 +117,8 @@ impl Nodes {
             }
             let launch = launch
                 .args(["--admin-port", "off", "--set", "nats.max_payload=8MiB"])
+                // Some commits of every workload go to blobs.
+                .env("MAINSTEM_STREAMS_BLOB_THRESHOLD", "2KiB")
                 .args(["--drain-timeout", "1s"])
                 .args(["--server-name", &format!("n{number}")])
                 .args(["--cluster-listen", &peers[number]])

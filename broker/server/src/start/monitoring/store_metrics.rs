@@ -137,6 +137,7 @@ fn store_metrics(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
         |name: &'static str, help: &'static str, value: u64| Family::counter(name, help).with(&[], value);
     let written = &store.written;
     let causes = [
+        ("blob", written.blob),
         ("wal", written.wal),
         ("flush", written.flush),
         ("compaction", written.compaction),

@@ -116,13 +116,13 @@ mod tests {
     #[test]
     fn client_limit_excludes_reserved_descriptors() {
         assert_eq!(clients(1 << 20, true, 65_536), 65_536);
-        // The limit minus 1,575 descriptors for the store, 256 reserved ones, and one in 16 of the rest.
-        assert_eq!(clients(65_536, true, 65_536), 59_724);
+        // The limit minus 1,703 descriptors for the store, 256 reserved ones, and one in 16 of the rest.
+        assert_eq!(clients(65_536, true, 65_536), 59_604);
         assert_eq!(clients(65_536, false, 65_536), 61_200);
         // 0 means no limit.
-        assert_eq!(clients(65_536, true, 0), 59_724);
+        assert_eq!(clients(65_536, true, 0), 59_604);
         assert_eq!(clients(65_536, true, 100), 100);
-        assert_eq!(clients(1024, true, 65_536), 601);
+        assert_eq!(clients(1024, true, 65_536), 603);
         // Clients get at least half of the descriptors.
         assert_eq!(clients(200, true, 65_536), 94);
         assert_eq!(clients(2, true, 65_536), 1);

@@ -493,6 +493,7 @@ pub(super) fn store_dir(options: &Options) -> PathBuf {
 fn open(options: &StreamsOptions, dir: &Path, background_jobs: usize) -> Result<Storage, StartError> {
     let defaults = mainstem_storage::Options::for_dir(dir);
     let store_options = mainstem_storage::Options {
+        blob_bytes: options.blob_threshold_bytes,
         tail_bytes: options.tail_bytes,
         cache_bytes: options.log_cache_bytes,
         state_cache_bytes: options.index_cache_bytes,

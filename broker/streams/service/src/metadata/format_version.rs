@@ -110,7 +110,7 @@ impl Streams {
             }
             self.change_metadata(&MetaCommand::ActivateFormat(version))
                 .await?;
-            self.format_state.active.fetch_max(version, Ordering::Relaxed);
+            self.note_format(version);
             tracing::info!(
                 "format version {version} is now in use: releases that do not support it can no longer join"
             );
@@ -132,11 +132,16 @@ impl Streams {
 
     /// Reads the active version from the local metadata.
     pub fn load_format_version(&self) -> u32 {
-        let version = self.meta.with_members(|members| members.format_version);
-        self.format_state
-            .active
-            .fetch_max(version, Ordering::Relaxed)
-            .max(version)
+        self.note_format(self.meta.with_members(|members| members.format_version))
+    }
+
+    /// Notes that a version is active, and returns the newest one that is.
+    fn note_format(&self, version: u32) -> u32 {
+        let before = self.format_state.active.fetch_max(version, Ordering::Relaxed);
+        if before < 6 && version >= 6 {
+            self.log.allow_blobs();
+        }
+        before.max(version)
     }
 
     /// Whether a connected peer does not support `version`. Includes client-only nodes, which are not members.

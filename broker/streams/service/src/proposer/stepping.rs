@@ -7,11 +7,14 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::Streams;
-use crate::machine::{GroupMachine, StreamState, View};
+use crate::machine::{GroupMachine, View};
 
 /// Proposed bytes between two searches for a large stream. An entry counts as at least `MIN_ENTRY_BYTES`.
 const SEARCH_INTERVAL_BYTES: usize = 1 << 20;
 const MIN_ENTRY_BYTES: usize = 1 << 10;
+
+/// A stream of this size activates the format for the sake of blob files, however few messages it has.
+const BULK_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Stepping {
     streams: Weak<Streams>,
@@ -66,7 +69,10 @@ impl Stepping {
         if !is_active && self.bytes_since_search.fetch_add(bytes, Ordering::Relaxed) >= SEARCH_INTERVAL_BYTES
         {
             self.bytes_since_search.store(0, Ordering::Relaxed);
-            let has_large = |view: &mut View| view.streams().any(StreamState::is_large);
+            let has_large = |view: &mut View| {
+                view.streams()
+                    .any(|stream| stream.is_large() || stream.bytes > BULK_BYTES)
+            };
             is_active = machine.with(has_large) && streams.try_format_6().is_some();
         }
         self.is_active.store(is_active, Ordering::Relaxed);

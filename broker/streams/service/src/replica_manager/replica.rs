@@ -122,7 +122,7 @@ impl Replica {
     pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
         match self.cached_entries(&indexes).map_err(from_storage)? {
-            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes).await,
+            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes, false).await,
             cached => Ok(cached),
         }
     }
@@ -143,7 +143,7 @@ impl Replica {
         let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
         let shares = rest.chunks(PARALLEL_READ_BYTES.div_ceil(entry_bytes.max(1)) as usize);
         let shares = shares.take(MAX_PARALLEL_READS).map(<[u64]>::to_vec);
-        let read = shares.map(async |share| (share.len(), self.disk_entries(share).await));
+        let read = shares.map(async |share| (share.len(), self.disk_entries(share, true).await));
         for (wanted, read) in join_all(read).await {
             match read {
                 Ok(read) => {
@@ -165,10 +165,18 @@ impl Replica {
         read_entries(indexes, |index| self.log.get_cached(self.group.id(), index))
     }
 
-    async fn disk_entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+    /// With `is_share`, other threads read what follows, so read-ahead ends with each range of consecutive entries.
+    async fn disk_entries(&self, indexes: Vec<u64>, is_share: bool) -> Result<Vec<ReadEntry>, Error> {
         let group = self.group.id();
         let log = Arc::clone(&self.log);
-        let read = move || read_entries(&indexes, |index| log.get(group, index));
+        let read = move || {
+            let ranges = indexes.chunk_by(|index, next| index + 1 == *next);
+            let mut lasts = ranges.flat_map(|range| range.iter().filter_map(|_| range.last()));
+            read_entries(&indexes, |index| match lasts.next().filter(|_| is_share) {
+                Some(last) => log.get_until(group, index, *last),
+                None => log.get(group, index),
+            })
+        };
         self.readers.run(read).await?.map_err(from_storage)
     }
 }
@@ -200,7 +208,7 @@ fn bytes_of(entries: &[ReadEntry]) -> usize {
 /// Reads entries until [`MAX_READ_BYTES`] is reached, or `get` reports one as only on disk.
 fn read_entries(
     indexes: &[u64],
-    get: impl Fn(u64) -> Result<Bytes, StorageError>,
+    mut get: impl FnMut(u64) -> Result<Bytes, StorageError>,
 ) -> Result<Vec<ReadEntry>, StorageError> {
     let mut entries = Vec::new();
     let mut bytes = 0;

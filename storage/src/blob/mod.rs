@@ -1,0 +1,210 @@
+//! Blobs: files that hold the frames of large commits, so that their bytes are written once.
+//!
+//! A segment has at most one blob. Each commit is one [record], which is durable after one fsync of the blob. RocksDB gets a
+//! [`Pointer`] under each frame's key, without an fsync of its own, so recovery [scans](Blobs::scan) the active segment's blob for
+//! frames whose pointers were lost. A blob is never changed or reused.
+
+mod record;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, IoSliceMut, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use parking_lot::Mutex;
+use rustix::io::Errno;
+
+pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
+pub use self::writer::BlobWriter;
+use crate::data_dir::{DataDir, io_error, is_unreadable};
+use crate::files::concurrent_blob_reads;
+use crate::frame::Frame;
+use crate::log::StorageError;
+
+const EXTENSION: &str = "blob";
+
+/// A store's blobs. A file is open only during a read, so any number of them needs few descriptors.
+pub struct Blobs {
+    dir: DataDir,
+    /// The segments that have a blob, or a row for one.
+    segments: Mutex<BTreeSet<u64>>,
+    /// Segments whose blob has been deleted, but not yet its row.
+    deleted: Mutex<Vec<u64>>,
+    /// A semaphore: each read in progress has a message in the channel.
+    reads: (Sender<()>, Receiver<()>),
+}
+
+impl Blobs {
+    /// Lists the blobs of a data directory.
+    pub fn open(dir: &DataDir) -> Result<Blobs, StorageError> {
+        let path = dir.blobs();
+        let names = match fs::read_dir(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            files => files.and_then(|files| files.map(|file| Ok(file?.path())).collect()),
+        };
+        let names = names.map_err(|error| classify(&path, 0, &error))?;
+        Ok(Blobs {
+            dir: dir.clone(),
+            segments: Mutex::new(names.iter().filter_map(|name| segment_of(name)).collect()),
+            deleted: Mutex::default(),
+            reads: bounded(concurrent_blob_reads()),
+        })
+    }
+
+    pub fn path(&self, segment: u64) -> PathBuf {
+        self.dir.blobs().join(format!("{segment:012}.{EXTENSION}"))
+    }
+
+    /// The size of a segment's blob; 0 if it has none.
+    pub fn size(&self, segment: u64) -> u64 {
+        fs::metadata(self.path(segment)).map_or(0, |file| file.len())
+    }
+
+    pub fn contains(&self, segment: u64) -> bool {
+        self.segments.lock().contains(&segment)
+    }
+
+    /// Notes that a segment has a blob or a row for one, which must be [deleted](Self::delete) with it.
+    pub fn insert(&self, segment: u64) {
+        self.segments.lock().insert(segment);
+    }
+
+    /// Reads and verifies frames that follow each other directly, with one system call.
+    pub fn frames(&self, segment: u64, adjacent: &[Listed]) -> Result<Vec<Frame>, StorageError> {
+        let path = self.path(segment);
+        let offset = adjacent.first().map_or(0, |frame| frame.pointer.offset);
+        let lengths = adjacent.iter().map(|frame| frame.pointer.length as usize);
+        // Both ends of the channel are held, so neither call can fail.
+        let _ = self.reads.0.send(());
+        let values = read_at(&path, offset, lengths);
+        let _ = self.reads.1.recv();
+        let values = values.map_err(|error| classify(&path, offset, &error))?;
+        let decode = |(frame, value): (&Listed, Bytes)| {
+            Frame::decode(frame.group, frame.first, value).map_err(|detail| StorageError::Damaged {
+                file: path.clone(),
+                offset: frame.pointer.offset,
+                detail: format!("{detail}: group {}, index {}", frame.group.0, frame.first),
+            })
+        };
+        adjacent.iter().zip(values).map(decode).collect()
+    }
+
+    /// Reads and verifies one frame.
+    pub fn frame(&self, segment: u64, frame: Listed) -> Result<Frame, StorageError> {
+        Ok(self.frames(segment, &[frame])?.swap_remove(0))
+    }
+
+    /// Returns the headers of the records from `offset` on, up to the first invalid or incomplete one. It reads no frame.
+    pub fn scan(&self, segment: u64, mut offset: u64) -> Result<Vec<Header>, StorageError> {
+        let path = self.path(segment);
+        let size = self.size(segment);
+        let read = |offset: u64, length: u64| {
+            if offset.saturating_add(length) > size {
+                return Ok(None);
+            }
+            let read = read_at(&path, offset, [length as usize]);
+            read.map(|mut bytes| bytes.pop())
+                .map_err(|error| classify(&path, offset, &error))
+        };
+        let mut headers = Vec::new();
+        while let Some(count) = read(offset, record::COUNT_BYTES as u64)?
+            && let Some(count) = count.first_chunk().copied().map(u32::from_le_bytes)
+            && let Some(bytes) = read(offset, Header::length(count))?
+            && let Some(header) =
+                Header::decode(segment, offset, &bytes).filter(|header| header.end() <= size)
+        {
+            offset = header.end();
+            headers.push(header);
+        }
+        Ok(headers)
+    }
+
+    /// Makes a blob durable. After a kill, its last record may be only in the page cache.
+    pub fn sync(&self, segment: u64) -> Result<(), StorageError> {
+        sync(&self.path(segment))?;
+        self.sync_names()
+    }
+
+    /// Makes the creation and deletion of blobs durable.
+    pub fn sync_names(&self) -> Result<(), StorageError> {
+        sync(&self.dir.blobs())
+    }
+
+    /// Deletes the blobs of the segments that `is_dead` selects. Returns whether there were any.
+    pub fn delete(&self, is_dead: impl Fn(u64) -> bool) -> Result<bool, StorageError> {
+        let dead: Vec<u64> = self
+            .segments
+            .lock()
+            .iter()
+            .copied()
+            .filter(|segment| is_dead(*segment))
+            .collect();
+        for &segment in &dead {
+            let path = self.path(segment);
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error(&path, &error)),
+                _ => self.segments.lock().remove(&segment),
+            };
+            self.deleted.lock().push(segment);
+        }
+        Ok(!dead.is_empty())
+    }
+
+    /// Returns the segments whose rows are obsolete. A row that stays is found again at the next start.
+    pub fn take_deleted(&self) -> Vec<u64> {
+        std::mem::take(&mut self.deleted.lock())
+    }
+}
+
+fn segment_of(path: &Path) -> Option<u64> {
+    path.extension().filter(|extension| *extension == EXTENSION)?;
+    path.file_stem()?.to_str()?.parse().ok()
+}
+
+/// Reads consecutive ranges. Each gets a buffer of its own, because the cache evicts them one by one.
+fn read_at(path: &Path, offset: u64, lengths: impl IntoIterator<Item = usize>) -> io::Result<Vec<Bytes>> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(offset))?;
+    let mut buffers: Vec<Vec<u8>> = lengths.into_iter().map(|length| vec![0; length]).collect();
+    let mut slices: Vec<IoSliceMut<'_>> = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        match file.read_vectored(rest) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(count) => IoSliceMut::advance_slices(&mut rest, count),
+            Err(error) if error.kind() == ErrorKind::Interrupted => (),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(buffers.into_iter().map(Bytes::from).collect())
+}
+
+fn sync(path: &Path) -> Result<(), StorageError> {
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    synced.map_err(|error| io_error(path, &error))
+}
+
+fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Converts the error of a read.
+fn classify(path: &Path, offset: u64, error: &io::Error) -> StorageError {
+    let detail = match error.kind() {
+        ErrorKind::NotFound => "the file is missing".to_owned(),
+        ErrorKind::UnexpectedEof => "the file is truncated".to_owned(),
+        _ if is_unreadable(error) => error.to_string(),
+        _ if is_out_of_descriptors(error) => {
+            return StorageError::TooManyOpenFiles(format!("{}: {error}", path.display()));
+        }
+        _ => return io_error(path, error),
+    };
+    StorageError::Damaged {
+        file: path.into(),
+        offset,
+        detail,
+    }
+}

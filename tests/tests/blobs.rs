@@ -1,0 +1,112 @@
+//! Large commits in blob files: what they cost, and what happens when their files fail.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::faultfs::ErrorInjector;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::server::{Launch, Server, Signal};
+use mainstem_tests::{binaries, bulk, watch};
+use rustix::io::Errno;
+use serde_json::json;
+
+const MESSAGE_BYTES: usize = 500_000;
+/// Enough messages to close a segment.
+const COUNT: u64 = 40;
+
+async fn start(errors: &ErrorInjector) -> Result<(Server, Api)> {
+    let config = "data_dir: store\nstreams: {tail: 1MiB, log_cache: 1MiB}";
+    let server = errors
+        .attach(Launch::serve(&binaries::broker()?, config)?)?
+        .start()?;
+    let mut api = Api::open(&server).await?;
+    api.stream("large", bulk::config(1, -1)).await?;
+    Ok((server, api))
+}
+
+fn written(server: &Server, cause: &str) -> Result<u64> {
+    let name = format!("mainstem_log_written_bytes_total{{cause=\"{cause}\"}} ");
+    let metrics = watch::get_text(server, "/metrics")?;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
+    Ok(value.context(name)?.parse()?)
+}
+
+#[tokio::test]
+async fn large_messages_are_written_once_from_format_6_on() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    let (mut server, mut api) = start(&errors).await?;
+    let before = bulk::store(&mut api, "large", 1, MESSAGE_BYTES).await?;
+    ensure!(!server.dir().join("store/blobs").exists());
+
+    bulk::allow_blobs(&server).await?;
+    let after = bulk::store(&mut api, "large", COUNT, MESSAGE_BYTES).await?;
+    let payload = COUNT * MESSAGE_BYTES as u64;
+    let blob = written(&server, "blob")?;
+    ensure!((payload..payload + payload / 100).contains(&blob), "{blob}");
+    let rest = written(&server, "wal")? + written(&server, "flush")?;
+    ensure!(rest < 3 * MESSAGE_BYTES as u64, "{rest}");
+
+    server.restart(Signal::KILL)?;
+    before.await_at(server.nats_address()?).await?;
+    after.await_at(server.nats_address()?).await
+}
+
+#[tokio::test]
+async fn commit_goes_to_the_wal_if_its_blob_gets_no_space_or_descriptor() -> Result<()> {
+    for (operations, error) in [
+        ("w", Errno::NOSPC),
+        ("s", Errno::NOSPC),
+        ("w", Errno::DQUOT),
+        ("m", Errno::MFILE),
+    ] {
+        let errors = ErrorInjector::new()?;
+        let (mut server, mut api) = start(&errors).await?;
+        bulk::allow_blobs(&server).await?;
+        errors.inject(operations, error, Path::new(".blob"))?;
+        let in_wal = bulk::store(&mut api, "large", 1, MESSAGE_BYTES).await?;
+        server.await_log("using the write-ahead log instead")?;
+        errors.clear()?;
+        let in_blob = bulk::store(&mut api, "large", COUNT, MESSAGE_BYTES).await?;
+        ensure!(written(&server, "blob")? > 0, "the next segment has no blob");
+
+        server.restart(Signal::KILL)?;
+        in_wal.await_at(server.nats_address()?).await?;
+        in_blob.await_at(server.nats_address()?).await?;
+        assert_eq!(
+            Api::open(&server).await?.state("large").await?["messages"],
+            COUNT + 1
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_fsync_of_a_blob_ends_the_process_without_an_acknowledgement() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    let (mut server, mut api) = start(&errors).await?;
+    bulk::allow_blobs(&server).await?;
+    errors.inject("s", Errno::IO, Path::new(".blob"))?;
+    let response = api.put("large.a", &[], &vec![0; MESSAGE_BYTES]).await;
+    ensure!(response.is_err(), "{response:?}");
+    ensure!(!server.await_exit()?.success());
+    ensure!(
+        server.log().contains("on-disk state is unknown"),
+        "{}",
+        server.log()
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn unreadable_blob_is_named_and_makes_the_store_read_only() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    let (server, mut api) = start(&errors).await?;
+    bulk::allow_blobs(&server).await?;
+    bulk::store(&mut api, "large", 10, MESSAGE_BYTES).await?;
+    errors.inject("r", Errno::IO, Path::new(".blob"))?;
+    let response = api.call("STREAM.MSG.GET.large", &json!({"seq": 1})).await?;
+    ensure!(response["error"].is_object(), "{}", response["message"]["seq"]);
+    let log = server.await_log("the store is now read-only")?;
+    ensure!(log.contains(".blob is damaged at offset"), "{log}");
+    Ok(())
+}
