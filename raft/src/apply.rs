@@ -146,7 +146,7 @@ impl Applier {
         }
         let reply = match entry.payload {
             EntryPayload::Blank => Box::new(()),
-            EntryPayload::Normal(Data(data)) => {
+            EntryPayload::Normal(Data { bytes: data, .. }) => {
                 self.bytes_since_snapshot += data.len() as u64;
                 self.machine.apply(entry.log_id.index, &data)?
             }

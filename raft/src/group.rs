@@ -18,6 +18,7 @@ use send_sync::SendSync;
 use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Applier, Export};
+use crate::codec;
 use crate::disk_full::CAUGHT_UP_BYTES;
 use crate::enqueue::{Enqueued, enqueue_now};
 use crate::error::ProposeError;
@@ -31,7 +32,7 @@ use crate::retention;
 use crate::role::{self, Role};
 use crate::shared::Shared;
 use crate::snapshot::SnapshotReceiver;
-use crate::types::{Data, NodeId, Raft, Types};
+use crate::types::{Data, LeaderId, NodeId, Raft, Types};
 
 /// Time to wait for a snapshot or purge before triggering it again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -234,6 +235,25 @@ impl Group {
     /// Unshared data with [`TRAILER_BYTES`](crate::TRAILER_BYTES) of spare capacity is not copied. Callers should batch, because
     /// the fixed cost per entry outweighs the cost per byte.
     pub fn propose(&self, data: Bytes) -> impl Future<Output = Result<Reply, ProposeError>> + Send + use<> {
+        self.propose_data(data.into())
+    }
+
+    /// Like [`propose`](Self::propose), and also returns the data, for a retry. A clone that the caller kept would cost a copy.
+    pub fn propose_and_keep(
+        &self,
+        data: Bytes,
+    ) -> (
+        impl Future<Output = Result<Reply, ProposeError>> + Send + use<>,
+        Bytes,
+    ) {
+        let Role { term, leader, .. } = *self.role.borrow();
+        let node_id = leader.unwrap_or_default();
+        let data = codec::with_trailer(data, LeaderId { term, node_id });
+        let kept = data.bytes.clone();
+        (self.propose_data(data), kept)
+    }
+
+    fn propose_data(&self, data: Data) -> impl Future<Output = Result<Reply, ProposeError>> + Send + use<> {
         let submitted = self.submit(data);
         let is_standalone = self.running.as_ref().is_none_or(|running| running.is_standalone);
         let role = (!is_standalone).then(|| self.role.clone());
@@ -256,7 +276,7 @@ impl Group {
         }
     }
 
-    fn submit(&self, data: Bytes) -> Result<(Submission, ReplyReceiver), ProposeError> {
+    fn submit(&self, data: Data) -> Result<(Submission, ReplyReceiver), ProposeError> {
         if let Some(reason @ StorageError::ReadOnly(_)) = self.log.is_full() {
             return Err(ProposeError::Refused(reason));
         }
@@ -265,7 +285,7 @@ impl Group {
             return Err(ProposeError::Stopped);
         }
         let (responder, reply) = ProgressResponder::complete_only();
-        let submission = enqueue_now(async move { raft.client_write_ff(Data(data), Some(responder)).await });
+        let submission = enqueue_now(async move { raft.client_write_ff(data, Some(responder)).await });
         if let Some(raft) = self.raft() {
             self.shared.quiescence.wake(raft);
         }

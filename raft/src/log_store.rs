@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt, stream};
 use mainstem_storage::log::Completion;
 use mainstem_storage::{Durability, Entry as StoredEntry, GroupId, LogStore, Note, StorageError};
+use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogIdOptionExt, LogState, RaftLogReader};
@@ -349,9 +350,16 @@ impl RaftLogStorage<Types> for GroupLog {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries = entries.into_iter().map(|entry| StoredEntry {
-            index: entry.index(),
-            data: codec::encode_entry(entry),
+        let is_in_memory = self.durability == Durability::Memory;
+        let entries = entries.into_iter().map(move |mut entry| {
+            // Such an entry stays for as long as its messages, and must not keep a whole received buffer alive.
+            if is_in_memory && let EntryPayload::Normal(data) = &mut entry.payload {
+                data.stored = None;
+            }
+            StoredEntry {
+                index: entry.index(),
+                data: codec::encode_entry(entry),
+            }
         });
         let shared = self.shared.clone();
         let done: Completion =

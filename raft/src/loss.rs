@@ -99,7 +99,7 @@ pub async fn is_complete(
         match entries.read_next() {
             Ok(None) => return Ok(true),
             Ok(Some(entry)) => match entry.payload {
-                EntryPayload::Normal(Data(data)) if !is_intact(&data) => return Ok(false),
+                EntryPayload::Normal(Data { bytes: data, .. }) if !is_intact(&data) => return Ok(false),
                 _ => {}
             },
             Err(StorageError::Missing { .. } | StorageError::Damaged { .. }) => return Ok(false),

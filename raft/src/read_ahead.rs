@@ -3,7 +3,6 @@
 //! Openraft reads a thousand entries or more ahead of the state machine, whatever their size. Beyond a byte limit it gets
 //! entries without their data, and the applier reads each of those again when its turn comes.
 
-use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 
@@ -19,12 +18,12 @@ pub struct ReadAhead(Mutex<usize>);
 impl ReadAhead {
     /// Counts an entry that starts to wait, or drops its data if the limit is reached.
     pub fn admit(&self, mut entry: Entry) -> Entry {
-        if let EntryPayload::Normal(Data(data)) = &mut entry.payload {
+        if let EntryPayload::Normal(data) = &mut entry.payload {
             let mut bytes = self.0.lock();
             if *bytes < MAX_BYTES {
-                *bytes += data.len();
+                *bytes += data.bytes.len();
             } else {
-                *data = Bytes::new();
+                *data = Data::default();
             }
         }
         entry
@@ -32,13 +31,13 @@ impl ReadAhead {
 
     /// Stops counting an entry. Returns `None` if it must be read again.
     pub fn release(&self, entry: Entry) -> Option<Entry> {
-        if let EntryPayload::Normal(Data(data)) = &entry.payload {
-            if data.is_empty() {
+        if let EntryPayload::Normal(data) = &entry.payload {
+            if data.bytes.is_empty() {
                 return None;
             }
             let mut bytes = self.0.lock();
             // The entries that are replayed at startup were never counted.
-            *bytes = bytes.saturating_sub(data.len());
+            *bytes = bytes.saturating_sub(data.bytes.len());
         }
         Some(entry)
     }
@@ -57,7 +56,9 @@ mod tests {
 
     #[test]
     fn entries_beyond_the_limit_wait_without_their_data() {
-        let large = entry(EntryPayload::Normal(Data(vec![7; MAX_BYTES / 2].into())));
+        let large = entry(EntryPayload::Normal(
+            bytes::Bytes::from(vec![7; MAX_BYTES / 2]).into(),
+        ));
         let read_ahead = ReadAhead::default();
         for _ in 0..2 {
             let waiting = [(); 3].map(|()| read_ahead.admit(large.clone()));

@@ -26,8 +26,26 @@ pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, ()>;
 pub type Raft = openraft::Raft<Types, crate::apply::Applier>;
 
 /// The opaque payload of a proposal.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Data(pub Bytes);
+#[derive(Clone, Default)]
+pub struct Data {
+    pub(crate) bytes: Bytes,
+    /// The same buffer, extended by an entry's trailer. If that is its own entry's, the log takes it without a copy.
+    pub(crate) stored: Option<Bytes>,
+}
+
+impl From<Bytes> for Data {
+    fn from(bytes: Bytes) -> Data {
+        Data { bytes, stored: None }
+    }
+}
+
+impl PartialEq for Data {
+    fn eq(&self, other: &Data) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for Data {}
 
 impl fmt::Debug for Data {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -37,6 +55,6 @@ impl fmt::Debug for Data {
 
 impl fmt::Display for Data {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.bytes.len())
     }
 }

@@ -53,6 +53,22 @@ impl EntryBuilder {
         }
     }
 
+    /// Starts an entry with the commands in the concatenation of `pieces`, where they end at the offsets `ends`. Finishing it
+    /// does not reallocate.
+    pub fn from_pieces(timestamp_ns: u64, pieces: &[Bytes], ends: &[u32]) -> Self {
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        let mut entry = Self::with_capacity(
+            timestamp_ns,
+            bytes + ends.len() * OFFSET_BYTES + SPARE_CAPACITY_BYTES,
+        );
+        pieces
+            .iter()
+            .for_each(|piece| entry.bytes.extend_from_slice(piece));
+        let starts = [0].iter().chain(ends).take(ends.len());
+        entry.offsets = starts.map(|start| HEADER_BYTES as u32 + start).collect();
+        entry
+    }
+
     /// Sets whether the entry is [stepped](EntryReader::is_stepped).
     #[must_use]
     pub fn stepped(mut self, is_stepped: bool) -> Self {
@@ -63,17 +79,6 @@ impl EntryBuilder {
     /// Adds a command that is already encoded.
     pub fn push(&mut self, command: &[u8]) {
         self.push_with(|out| out.extend_from_slice(command));
-    }
-
-    /// Adds concatenated commands. `ends` yields the end offset of each within `commands`.
-    pub fn push_all(&mut self, commands: &[u8], ends: impl IntoIterator<Item = u32>) {
-        let start = self.bytes.len() as u32;
-        let mut from = start;
-        for end in ends {
-            self.offsets.push(from);
-            from = start + end;
-        }
-        self.bytes.extend_from_slice(commands);
     }
 
     /// Adds a command that `encode` appends to the buffer.
@@ -227,16 +232,18 @@ mod tests {
         }
 
         #[test]
-        fn push_all_equals_repeated_push(commands: Vec<Vec<u8>>, cut in 0..20_usize) {
+        fn from_pieces_equals_repeated_push(commands: Vec<Vec<u8>>, cut in 0..20_usize) {
             let (first, rest) = commands.split_at(cut.min(commands.len()));
-            let mut builder = EntryBuilder::new(3);
-            first.iter().for_each(|command| builder.push(command));
-            let ends = rest.iter().scan(0, |end, command| {
+            let ends = commands.iter().scan(0, |end, command| {
                 *end += command.len() as u32;
                 Some(*end)
             });
-            builder.push_all(&rest.concat(), ends);
-            prop_assert_eq!(builder.finish(), build(&commands, 3));
+            let pieces = [first.concat().into(), rest.concat().into()];
+            let builder = EntryBuilder::from_pieces(3, &pieces, &ends.collect::<Vec<_>>());
+            let at = builder.bytes.as_ptr();
+            let entry = builder.finish();
+            prop_assert_eq!(entry.as_ptr(), at);
+            prop_assert_eq!(entry, build(&commands, 3));
         }
 
         #[test]

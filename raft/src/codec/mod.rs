@@ -33,6 +33,12 @@ enum Kind {
     Membership = 2,
 }
 
+/// Takes the place of the kind in an append, for a normal entry whose data is followed by its trailer. Needs format 6.
+const STORED_FORM: u8 = 3;
+
+/// Smaller entries are copied when they arrive, because they would keep a much larger buffer in memory.
+const MIN_STORED_FORM_BYTES: usize = 16 << 10;
+
 /// Returns the proposed data of a stored entry, without copying. Empty for blank and membership entries.
 pub fn payload(stored: &Bytes) -> Bytes {
     match split_trailer(stored) {
@@ -58,6 +64,7 @@ pub fn replace_payload(stored: &Bytes, data: &[u8]) -> Option<Bytes> {
 pub struct Trailer {
     leader: LeaderId,
     kind: Kind,
+    is_stored_form: bool,
 }
 
 /// Returns the length of a stored entry's data, and its trailer.
@@ -66,13 +73,18 @@ fn split_trailer(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
         .len()
         .checked_sub(TRAILER_BYTES)
         .ok_or(Malformed("truncated log entry"))?;
-    Ok((end, get_trailer(&mut &stored[end..])?))
+    match get_trailer(&mut &stored[end..])? {
+        trailer if trailer.is_stored_form => Err(UNKNOWN_KIND),
+        trailer => Ok((end, trailer)),
+    }
 }
 
-fn put_trailer(buffer: &mut BytesMut, leader: LeaderId, kind: Kind) {
+const UNKNOWN_KIND: Malformed = Malformed("unknown log entry type");
+
+fn put_trailer(buffer: &mut BytesMut, leader: LeaderId, kind: u8) {
     buffer.put_u64_le(leader.node_id);
     buffer.put_u64_le(leader.term);
-    buffer.put_u8(kind as u8);
+    buffer.put_u8(kind);
     buffer.put_u8(VERSION);
 }
 
@@ -87,43 +99,78 @@ fn get_trailer(input: &mut &[u8]) -> Result<Trailer, Malformed> {
     if version != VERSION {
         return Err(Malformed("unknown log entry version"));
     }
+    let is_stored_form = kind == STORED_FORM;
     let kind = match kind {
         0 => Kind::Blank,
-        1 => Kind::Normal,
+        1 | STORED_FORM => Kind::Normal,
         2 => Kind::Membership,
-        _ => return Err(Malformed("unknown log entry type")),
+        _ => return Err(UNKNOWN_KIND),
     };
     Ok(Trailer {
         leader: LeaderId { term, node_id },
         kind,
+        is_stored_form,
     })
+}
+
+/// Appends the trailer that `leader` will give the data, so that it can be shared with the proposer and still not be copied.
+pub fn with_trailer(data: Bytes, leader: LeaderId) -> Data {
+    let length = data.len();
+    let mut buffer = with_trailer_capacity(data);
+    put_trailer(&mut buffer, leader, Kind::Normal as u8);
+    let stored = buffer.freeze();
+    Data {
+        bytes: stored.slice(..length),
+        stored: Some(stored),
+    }
+}
+
+/// The entry's encoding for the log, if its data has that already.
+fn stored_form(entry: &Entry) -> Option<&Bytes> {
+    let EntryPayload::Normal(data) = &entry.payload else {
+        return None;
+    };
+    let is_own = |trailer: Trailer| (trailer.leader, trailer.kind) == (entry.log_id.leader_id, Kind::Normal);
+    let stored = data.stored.as_ref()?;
+    split_trailer(stored)
+        .is_ok_and(|(_, trailer)| is_own(trailer))
+        .then_some(stored)
 }
 
 /// Encodes an entry for the log. Reuses the data's buffer if it is unshared and has capacity for the trailer.
 pub fn encode_entry(entry: Entry) -> Bytes {
+    if let Some(stored) = stored_form(&entry) {
+        return stored.clone();
+    }
     let leader = entry.log_id.leader_id;
     let (kind, mut buffer) = match entry.payload {
         EntryPayload::Blank => (Kind::Blank, BytesMut::with_capacity(TRAILER_BYTES)),
-        EntryPayload::Normal(Data(data)) => (Kind::Normal, with_trailer_capacity(data)),
+        EntryPayload::Normal(data) => (Kind::Normal, with_trailer_capacity(data.bytes)),
         EntryPayload::Membership(membership) => {
             let mut buffer = BytesMut::new();
             put_membership(&mut buffer, &membership);
             (Kind::Membership, buffer)
         }
     };
-    put_trailer(&mut buffer, leader, kind);
+    put_trailer(&mut buffer, leader, kind as u8);
     buffer.freeze()
 }
 
-/// Writes an entry's data length and trailer to `buffer`, and returns the data without copying it.
-pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
+/// Writes an entry's data length and trailer to `buffer`, and returns the data without copying it. With
+/// `allows_stored_form`, a large entry is returned as the log stores it, so that the receiver need not copy it either.
+pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry, allows_stored_form: bool) -> Bytes {
     let (kind, data) = match &entry.payload {
-        EntryPayload::Blank => (Kind::Blank, Bytes::new()),
-        EntryPayload::Normal(Data(data)) => (Kind::Normal, data.clone()),
+        EntryPayload::Blank => (Kind::Blank as u8, Bytes::new()),
+        EntryPayload::Normal(data) => match stored_form(entry) {
+            Some(stored) if allows_stored_form && stored.len() >= MIN_STORED_FORM_BYTES => {
+                (STORED_FORM, stored.clone())
+            }
+            _ => (Kind::Normal as u8, data.bytes.clone()),
+        },
         EntryPayload::Membership(membership) => {
             let mut encoded = BytesMut::new();
             put_membership(&mut encoded, membership);
-            (Kind::Membership, encoded.freeze())
+            (Kind::Membership as u8, encoded.freeze())
         }
     };
     put_count(buffer, data.len());
@@ -134,7 +181,7 @@ pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
 /// Approximate encoded size of an entry.
 pub fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(Data(data)) => data.len() + TRAILER_BYTES,
+        EntryPayload::Normal(data) => data.bytes.len() + TRAILER_BYTES,
         EntryPayload::Blank | EntryPayload::Membership(_) => TRAILER_BYTES,
     }
 }
@@ -170,13 +217,20 @@ fn copy_with_trailer_capacity(data: &[u8]) -> BytesMut {
 /// Decodes a stored entry without copying its data.
 pub fn decode_entry(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
     let (end, trailer) = split_trailer(stored)?;
-    make_entry(index, stored.slice(..end), &trailer)
+    let mut entry = make_entry(index, stored.slice(..end), &trailer)?;
+    if let EntryPayload::Normal(data) = &mut entry.payload {
+        data.stored = Some(stored.clone());
+    }
+    Ok(entry)
 }
 
 pub fn make_entry(index: u64, data: Bytes, trailer: &Trailer) -> Result<Entry, Malformed> {
+    if trailer.is_stored_form {
+        return decode_entry(index, &data);
+    }
     let payload = match trailer.kind {
         Kind::Blank => EntryPayload::Blank,
-        Kind::Normal => EntryPayload::Normal(Data(data)),
+        Kind::Normal => EntryPayload::Normal(data.into()),
         Kind::Membership => {
             let mut bytes = &data[..];
             EntryPayload::Membership(expect_end(get_membership(&mut bytes)?, bytes)?)

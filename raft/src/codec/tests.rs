@@ -21,7 +21,8 @@ fn membership() -> impl Strategy<Value = Membership> {
 fn payloads() -> impl Strategy<Value = EntryPayload<Data, Membership>> {
     prop_oneof![
         Just(EntryPayload::Blank),
-        prop::collection::vec(any::<u8>(), 0..200).prop_map(|data| EntryPayload::Normal(Data(data.into()))),
+        prop::collection::vec(any::<u8>(), 0..200)
+            .prop_map(|data| EntryPayload::Normal(Bytes::from(data).into())),
         membership().prop_map(EntryPayload::Membership),
     ]
 }
@@ -33,7 +34,7 @@ fn encoded_entry_does_not_retain_an_oversized_buffer() {
         data.resize(len, 7);
         let entry = Entry::new(
             LogId::new(LeaderId { term: 1, node_id: 1 }, 1),
-            EntryPayload::Normal(Data(data.freeze())),
+            EntryPayload::Normal(data.freeze().into()),
         );
         let capacity = encode_entry(entry).try_into_mut().unwrap().capacity();
         assert!(capacity <= len * 5 / 4 + 200, "{capacity} for {len}");
@@ -48,7 +49,7 @@ proptest! {
         prop_assert_eq!(decode_entry(id.index, &stored).unwrap(), entry.clone());
         prop_assert_eq!(decode_entry_id(id.index, &stored).unwrap(), id);
         let data = match entry.payload {
-            EntryPayload::Normal(Data(data)) => data,
+            EntryPayload::Normal(data) => data.bytes,
             _ => Bytes::new(),
         };
         prop_assert_eq!(super::payload(&stored), data);
@@ -83,7 +84,7 @@ proptest! {
 
     #[test]
     fn replacing_the_payload_preserves_the_log_id(id in log_id(), old: Vec<u8>, new: Vec<u8>) {
-        let stored = encode_entry(Entry::new(id, EntryPayload::Normal(Data(old.into()))));
+        let stored = encode_entry(Entry::new(id, EntryPayload::Normal(Bytes::from(old).into())));
         let replaced = replace_payload(&stored, &new).unwrap();
         prop_assert_eq!(super::payload(&replaced), new);
         prop_assert_eq!(decode_entry_id(id.index, &replaced).unwrap(), id);
@@ -103,7 +104,7 @@ fn data_with_trailer_capacity_is_not_copied() {
     let data = data.freeze();
     let at = data.as_ptr();
     let id = LogId::new(LeaderId { term: 1, node_id: 1 }, 5);
-    let stored = encode_entry(Entry::new(id, EntryPayload::Normal(Data(data))));
+    let stored = encode_entry(Entry::new(id, EntryPayload::Normal(data.into())));
     assert_eq!(stored.as_ptr(), at);
     assert_eq!(payload(&stored).as_ptr(), at);
 }

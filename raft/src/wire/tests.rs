@@ -3,6 +3,7 @@ use openraft::{BasicNode, EntryPayload};
 use proptest::prelude::*;
 
 use super::*;
+use crate::codec::{decode_entry, encode_entry, with_trailer};
 use crate::rollback::LeaderReport;
 use crate::types::{Data, Entry, LeaderId, Membership};
 
@@ -22,7 +23,8 @@ fn payload() -> impl Strategy<Value = EntryPayload<Data, Membership>> {
     let nodes = prop::collection::btree_map(any::<u64>(), "[a-z0-9:.]{0,20}", 1..6);
     prop_oneof![
         Just(EntryPayload::Blank),
-        prop::collection::vec(any::<u8>(), 0..200).prop_map(|data| EntryPayload::Normal(Data(data.into()))),
+        prop::collection::vec(any::<u8>(), 0..200)
+            .prop_map(|data| EntryPayload::Normal(Bytes::from(data).into())),
         nodes.prop_map(|nodes| {
             let voters = nodes.keys().copied().take(3).collect();
             let nodes = nodes.into_iter().map(|(id, addr)| (id, BasicNode::new(addr)));
@@ -110,7 +112,7 @@ fn append_response() -> impl Strategy<Value = PeerResult<AppendResponse>> {
 proptest! {
     #[test]
     fn entries_round_trip(group: u32, append in append()) {
-        let message = Bytes::from(encode_append(GroupId(group), &append).concat());
+        let message = Bytes::from(encode_append(GroupId(group), &append, 6).concat());
         let (to, received) = decode_append(&message).unwrap();
         prop_assert_eq!(to.0, group);
         prop_assert_eq!(received.vote, append.vote);
@@ -165,16 +167,47 @@ fn data_is_not_copied_on_either_side() {
         },
         prev_log_id: None,
         leader_commit: None,
-        entries: vec![Entry::new(id, EntryPayload::Normal(Data(data)))],
+        entries: vec![Entry::new(id, EntryPayload::Normal(data.into()))],
     };
-    let parts = encode_append(GroupId(1), &append);
+    let parts = encode_append(GroupId(1), &append, 6);
     assert_eq!(parts[1].as_ptr(), at);
     let message = Bytes::from(parts.concat());
     let (_, received) = decode_append(&message).unwrap();
-    let EntryPayload::Normal(Data(data)) = &received.entries[0].payload else {
+    let EntryPayload::Normal(Data { bytes: data, .. }) = &received.entries[0].payload else {
         panic!("data");
     };
     assert!(message.as_ptr_range().contains(&data.as_ptr()));
+}
+
+#[test]
+fn large_entry_keeps_its_buffer_from_the_proposal_to_the_log_of_a_follower_with_format_6() {
+    let leader_id = LeaderId { term: 4, node_id: 2 };
+    let mut buffer = Vec::with_capacity(20_000 + crate::TRAILER_BYTES);
+    buffer.resize(20_000, 7);
+    let at = buffer.as_ptr();
+    let data = with_trailer(buffer.into(), leader_id);
+    let entry = |leader_id| Entry::new(LogId::new(leader_id, 0), EntryPayload::Normal(data.clone()));
+    let stored = encode_entry(entry(leader_id));
+    assert_eq!(stored.as_ptr(), at);
+
+    let successor = entry(LeaderId { term: 5, node_id: 2 });
+    assert_eq!(decode_entry(0, &encode_entry(successor.clone())), Ok(successor));
+
+    let append = AppendRequest {
+        vote: Vote {
+            leader_id,
+            committed: true,
+        },
+        prev_log_id: None,
+        leader_commit: None,
+        entries: vec![decode_entry(0, &stored).unwrap()],
+    };
+    for (format_version, is_shared) in [(5, false), (6, true)] {
+        let message = Bytes::from(encode_append(GroupId(1), &append, format_version).concat());
+        let received = encode_entry(decode_append(&message).unwrap().1.entries.remove(0));
+        assert_eq!(received, stored);
+        assert_eq!(message.as_ptr_range().contains(&received.as_ptr()), is_shared);
+    }
 }
 
 /// Nodes of different releases run in one cluster, so the bytes must not follow openraft's types.

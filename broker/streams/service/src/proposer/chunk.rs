@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::Pipeline;
@@ -22,7 +23,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// Concatenated encoded commands that were submitted together.
 pub(crate) struct Chunk {
-    commands: Vec<u8>,
+    commands: Bytes,
     /// End offset of each command.
     ends: Vec<u32>,
     /// Whether the chunk counts as client publishes, which a full disk refuses.
@@ -77,7 +78,7 @@ impl Chunk {
     ) -> Self {
         let count = ends.len();
         Self {
-            commands,
+            commands: commands.into(),
             ends,
             is_client_publish,
             scope: ProposalScope::Here,
@@ -90,7 +91,7 @@ impl Chunk {
     pub(super) fn from_publishers(commands: Vec<u8>, ends: Vec<u32>, publishers: Publishers) -> Self {
         debug_assert_eq!(ends.len(), publishers.len());
         Self {
-            commands,
+            commands: commands.into(),
             ends,
             is_client_publish: true,
             scope: ProposalScope::Anywhere,
@@ -149,7 +150,7 @@ impl Chunk {
         }
         let (commands, ends) = self.range(count, self.len() - count);
         Self {
-            commands: commands.to_vec(),
+            commands: Bytes::copy_from_slice(commands),
             ends: ends.collect(),
             ..self
         }
@@ -233,6 +234,12 @@ impl Chunk {
         let end = ends.last().map_or(start_offset, |end| *end as usize);
         let ends = ends.iter().map(move |end| end - start_offset as u32);
         (&self.commands[start_offset..end], ends)
+    }
+
+    /// Like [`range`](Self::range), with the bytes in a buffer that can outlive the chunk.
+    pub(super) fn shared_range(&self, from: usize, count: usize) -> (Bytes, impl Iterator<Item = u32>) {
+        let (commands, ends) = self.range(from, count);
+        (self.commands.slice_ref(commands), ends)
     }
 
     /// Takes the waiters of the next `count` commands. Each waiter is taken only once.

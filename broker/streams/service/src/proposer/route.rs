@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use futures_util::future::Either;
 use mainstem_raft::{Group, ProposeError};
 use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
@@ -251,20 +252,17 @@ impl LeaderRoute {
 
     /// Proposes an entry to the local replica, which must be the leader.
     pub(super) fn propose(&self, entry: Bytes) -> (ProposalFuture, SentCommands) {
-        // A standalone node never retries an entry. Keeping no reference lets the log take over the buffer.
-        let sent = match self.peers {
-            Some(_) => SentCommands::Entry(entry.clone()),
-            None => SentCommands::Nothing,
-        };
         let Some(replica) = self.replica() else {
-            return (
-                Box::pin(std::future::ready(Err(ProposalFailure::Refused(
-                    Error::NotAvailable,
-                )))),
-                sent,
-            );
+            let refused = Err(ProposalFailure::Refused(Error::NotAvailable));
+            return (Box::pin(std::future::ready(refused)), SentCommands::Nothing);
         };
-        let proposal = replica.propose(entry);
+        // A standalone node never retries an entry.
+        let (proposal, sent) = if self.has_peers() {
+            let (proposal, entry) = replica.propose_and_keep(entry);
+            (Either::Left(proposal), SentCommands::Entry(entry))
+        } else {
+            (Either::Right(replica.propose(entry)), SentCommands::Nothing)
+        };
         let future = Box::pin(async move {
             match proposal.await {
                 Ok(reply) => reply

@@ -46,10 +46,14 @@ struct CompletedProposal {
     outcome: ProposalResult,
 }
 
-/// The waiters and total size of the commands collected for one entry.
+/// The commands collected for one entry. They are copied only once their total size is known.
 #[derive(Default)]
 struct EntryContents {
     waiters: Vec<Waiters>,
+    /// The commands, in their chunks' buffers.
+    pieces: Vec<Bytes>,
+    /// The end offset of each command.
+    ends: Vec<u32>,
     bytes: usize,
 }
 
@@ -278,10 +282,6 @@ impl Proposer {
             self.last_timestamp_ns = 0;
         }
         self.last_timestamp_ns = wall_ns.max(self.last_timestamp_ns + 1);
-        let current_bytes = self.current.as_ref().map_or(0, |(chunk, _)| chunk.bytes());
-        let expected_bytes = current_bytes + self.queue.waiting_bytes();
-        let capacity = expected_bytes.min(ENTRY_BYTES + 4096);
-        let mut entry = EntryBuilder::with_capacity(self.last_timestamp_ns, capacity);
         let full = self.route.disk_full_error().filter(|_| self.on_disk);
         let term = self.route.term();
         let mut contents = EntryContents::default();
@@ -299,12 +299,7 @@ impl Proposer {
                 self.refuse(chunk, &from_storage(reason.clone()));
                 continue;
             }
-            let is_full = self.gather(&mut contents, chunk, from, |chunk, count| {
-                let (commands, ends) = chunk.range(from, count);
-                entry.push_all(commands, ends);
-                commands.len()
-            });
-            if is_full {
+            if self.gather(&mut contents, chunk, from) {
                 break;
             }
         }
@@ -312,6 +307,8 @@ impl Proposer {
             let (pending, sent) = match contents.bytes {
                 0 => route::empty_proposal(),
                 bytes => {
+                    let mut entry =
+                        EntryBuilder::from_pieces(self.last_timestamp_ns, &contents.pieces, &contents.ends);
                     let is_stepped = self.route.is_stepped(bytes);
                     if let Some(step) = doubted_step.filter(|_| is_stepped) {
                         doubt::record(&self.route, &mut entry, step, self.last_timestamp_ns);
@@ -345,8 +342,6 @@ impl Proposer {
 
     /// Forwards queued commands to the leader. One request never mixes client publishes with other commands.
     fn forward(&mut self, node: u64) {
-        let mut commands = Vec::new();
-        let mut ends = Vec::new();
         let mut contents = EntryContents::default();
         let mut published = false;
         while let Some((chunk, from)) = self.next_chunk() {
@@ -360,21 +355,19 @@ impl Proposer {
                 self.current = Some((chunk, from));
                 break;
             }
-            let is_full = self.gather(&mut contents, chunk, from, |chunk, count| {
-                let (more, more_ends) = chunk.range(from, count);
-                let start = commands.len() as u32;
-                commands.extend_from_slice(more);
-                ends.extend(more_ends.map(|end| start + end));
-                more.len()
-            });
-            if is_full {
+            if self.gather(&mut contents, chunk, from) {
                 break;
             }
         }
         if !contents.waiters.is_empty() {
             let (pending, sent) = match contents.bytes {
                 0 => route::empty_proposal(),
-                _ => self.route.forward(node, published, commands, ends),
+                _ => self.route.forward(
+                    node,
+                    published,
+                    contents.pieces.concat(),
+                    std::mem::take(&mut contents.ends),
+                ),
             };
             self.track(contents, pending, sent);
         }
@@ -411,15 +404,8 @@ impl Proposer {
         }
     }
 
-    /// Adds as much of a chunk as fits, and returns whether the entry is full. `push` appends the given number of commands and
-    /// returns their size.
-    fn gather(
-        &mut self,
-        contents: &mut EntryContents,
-        mut chunk: Chunk,
-        from: usize,
-        push: impl FnOnce(&Chunk, usize) -> usize,
-    ) -> bool {
+    /// Adds as much of a chunk as fits, and returns whether the entry is full.
+    fn gather(&mut self, contents: &mut EntryContents, mut chunk: Chunk, from: usize) -> bool {
         let capacity = ENTRY_BYTES.saturating_sub(contents.bytes);
         let rest = chunk.len() - from;
         let count = if chunk.may_be_split() {
@@ -427,7 +413,11 @@ impl Proposer {
         } else {
             rest
         };
-        contents.bytes += push(&chunk, count);
+        let (commands, ends) = chunk.shared_range(from, count);
+        let start = contents.bytes as u32;
+        contents.ends.extend(ends.map(|end| start + end));
+        contents.bytes += commands.len();
+        contents.pieces.push(commands);
         contents.waiters.push(chunk.take_waiters(count));
         if count < rest {
             self.current = Some((chunk, from + count));
