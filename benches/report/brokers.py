@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -9,8 +10,9 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from pathlib import Path
 
 BENCHES = Path(__file__).resolve().parent.parent
@@ -101,6 +103,19 @@ class Broker:
         fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids]
         return sum(int(of[11]) + int(of[12]) for of in fields) / os.sysconf("SC_CLK_TCK")
 
+    def log_bytes(self) -> tuple[float, float]:
+        """The bytes that Mainstem's nodes have written to disk, and those of the entries that they have appended."""
+        metrics = ""
+        for ports in self.ports:
+            with closing(HTTPConnection(HOST, ports["admin"], timeout=START_SECONDS)) as connection:
+                connection.request("GET", "/metrics")
+                metrics += connection.getresponse().read().decode()
+        written, appended = (
+            sum(map(float, re.findall(rf"^mainstem_log_{kind}_bytes_total\S* (\S+)", metrics, re.MULTILINE)))
+            for kind in ("written", "appended")
+        )
+        return written, appended
+
 
 Start = Callable[[Broker], None]
 
@@ -177,7 +192,7 @@ def rabbitmq(broker: Broker) -> None:
         broker.await_port(ports["amqp-tls"])
 
 
-def kafka(broker: Broker) -> None:
+def kafka(broker: Broker, is_synced: bool = False) -> None:
     voters = ",".join(f"{node}@{HOST}:{ports['cluster']}" for node, ports in enumerate(broker.ports))
     for node, ports in enumerate(broker.ports):
         keystore = broker.write(f"{node}/keystore.pem", broker.key.read_text(), broker.cert.read_text())
@@ -191,6 +206,7 @@ def kafka(broker: Broker) -> None:
             f"ssl.keystore.location={keystore}",
             f"default.replication.factor={broker.nodes}",
             "log.segment.delete.delay.ms=1000",
+            *(["log.flush.interval.messages=1"] if is_synced else []),
         ]
         broker.pids.append(
             broker.spawn(BENCHES / "kafka/start", broker.tools.kafka, ports["kafka"], keystore.parent, *settings)

@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import asdict, fields
 from functools import partial
 from pathlib import Path
@@ -14,11 +15,12 @@ from pathlib import Path
 import page
 import profiles
 from brokers import Broker, Tools, mainstem, running
+from disks import temporary_files_on
 from rows import PARTS, SCALING, Part, Row
 
 SECONDS = 2.0
 RUNS = 3
-LONG_SECONDS = 60
+LONG_SECONDS = 30
 MAX_WARM_UPS = 12
 
 
@@ -58,12 +60,17 @@ def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
 
 
 def compare(tools: Tools, part: Part, rows: list[Row], scale: float) -> Iterator[tuple[str, object]]:
-    disk = disk_rate(scale)
-    with running(tools, mainstem, part.nodes) as ours, running(tools, part.peer, part.nodes) as peer:
+    with ExitStack() as stack:
+        stack.enter_context(temporary_files_on(part.disk))
+        disk = disk_rate(scale)
+        ours, peer = (stack.enter_context(running(tools, start, part.nodes)) for start in (part.ours, part.peer))
         for row in rows:
-            if row.is_long:
+            if row.is_warmed:
                 warm_up(row, peer, scale)
-            yield row.title, alternate(row, {"mainstem": ours, "peer": peer}, scale) | {"disk": disk}
+            before = ours.log_bytes()
+            samples = alternate(row, {"mainstem": ours, "peer": peer}, scale)
+            written, appended = (now - then for now, then in zip(ours.log_bytes(), before, strict=True))
+            yield row.title, samples | {"disk": disk, "written": written / max(appended, 1)}
 
 
 def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tuple[str, object]]:
@@ -74,6 +81,8 @@ def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tu
         return
     part = PARTS[name]
     rows = [row for row in part.rows if options.rows in row.title]
+    if not rows:
+        return
     if not options.profile:
         yield from compare(tools, part, rows, options.scale)
         return

@@ -10,8 +10,7 @@ from brokers import BENCHES
 from rows import PARTS, SCALING
 
 DOCS = BENCHES.parent / "docs"
-PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka"}
-WRITE_AMPLIFICATION = 2
+PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka", "blobs": "WAL only"}
 Results = dict[str, Any]
 
 
@@ -52,14 +51,16 @@ def comparison(name: str, results: Results) -> str:
         result = results[row.title]
         both = result["mainstem"], result["peer"]
         ours, theirs = (median(samples, "rate") for samples in both)
-        ratios[row.title] = ours / theirs
+        if not row.has_fixed_rate:
+            ratios[row.title] = ours / theirs
         pairs = [" / ".join(rounded(median(of, key)) for of in both if median(of, key)) for key in ("p99_ms", "cpu_us")]
-        disk = ours * row.stored_kib * 1024 * WRITE_AMPLIFICATION / result["disk"]
-        rows.append(
-            [row.title, rounded(ours), rounded(theirs), f"{ours / theirs:.2f}", *pairs, f"{disk:.0%}" if disk else ""]
-        )
-    (DOCS / f"images/benchmark-{name}.svg").write_text(chart(PEERS[name], ratios))
-    header = ["Messages/s", "Mainstem", PEERS[name], "Ratio", "p99, ms", "CPU, us", "Disk"]
+        disk = ours * row.stored_kib * 1024 * result["written"] / result["disk"]
+        writes = [f"{result['written']:.2f}", f"{disk:.0%}"] if disk else ["", ""]
+        ratio = "" if row.has_fixed_rate else f"{ours / theirs:.2f}"
+        rows.append([row.title, rounded(ours), rounded(theirs), ratio, *pairs, *writes])
+    if name != "blobs":
+        (DOCS / f"images/benchmark-{name}.svg").write_text(chart(PEERS[name], ratios))
+    header = ["Messages/s", "Mainstem", PEERS[name], "Ratio", "p99, ms", "CPU, us", "Written", "Disk"]
     used = [column for column in range(len(header)) if any(cells[column] for cells in rows)]
     return table([header[column] for column in used], [[cells[column] for column in used] for cells in rows])
 

@@ -5,6 +5,7 @@ from functools import partial
 
 import brokers
 import loads
+from disks import Disk
 from loads import Load, bench
 
 
@@ -14,8 +15,12 @@ class Row:
     load: Load
     # How many replicas store each 1 KiB message, for the share of the disk's rate.
     stored_kib: int = 0
-    # Warm the peer up until its rate is steady, and then measure for a minute.
+    # Warm the peer up until its rate is steady.
+    is_warmed: bool = False
+    # Measure each broker for half a minute.
     is_long: bool = False
+    # Only the latency and the CPU time can differ.
+    has_fixed_rate: bool = False
 
 
 @dataclass
@@ -24,6 +29,8 @@ class Part:
     peer: brokers.Start
     nodes: int
     rows: list[Row]
+    disk: Disk | None = None
+    ours: brokers.Start = brokers.mainstem
 
 
 SMALL = "store --publishers 16"
@@ -31,6 +38,26 @@ LARGE = "store --publishers 16 --outstanding 100 --size 1KiB"
 SYNCHRONOUS = "store --publishers 100 --outstanding 1"
 QOS_1 = "mqtt pubsub --qos 1"
 QUEUES = "amqp queues --queue-type quorum"
+CAPPED = Disk("ext4", 125_000_000)
+
+
+def producer_performance(title: str, replicas: int = 1, tls: bool = False) -> Row:
+    return Row(title, partial(loads.producer_performance, tls=tls), replicas, is_warmed=True, is_long=True)
+
+
+def latency(rate: int, suffix: str = "") -> Row:
+    return Row(f"End to end at {rate:,}/s{suffix}", bench(f"kafka latency --rate {rate}"), has_fixed_rate=True)
+
+
+def blobs(name: str, disk: Disk | None) -> Part:
+    """Mainstem with every commit in a blob, against Mainstem with none. A producer of one batch at a time sets their size."""
+    rows = [
+        *(Row(f"{name}, commits of {kib} KiB", bench(f"kafka produce --window 1 --batch {kib}"), 1) for kib in (32, 128, 512)),
+        Row(f"{name}, 12 partitions", bench("kafka produce 12"), 1),
+    ]
+    always, never = (partial(brokers.mainstem, MAINSTEM_STREAMS_BLOB_THRESHOLD=size) for size in ("1KiB", "1GiB"))
+    return Part("blobs", never, 1, rows, disk, always)
+
 
 PARTS = {
     "nats": Part(
@@ -119,20 +146,43 @@ PARTS = {
         brokers.kafka,
         1,
         [
-            Row("`ProducerPerformance`", loads.producer_performance, 1, is_long=True),
+            producer_performance("`ProducerPerformance`"),
             Row("Produce to 12 partitions", bench("kafka produce 12"), 1),
             Row("Produce to 1 partition", bench("kafka produce"), 1),
-            Row("Consume 1 partition", bench("kafka consume --stored 300000")),
-            Row("`ProducerPerformance`, TLS", partial(loads.producer_performance, tls=True), 1, is_long=True),
+            Row("Consume 1 partition", bench("kafka consume --stored 300000"), is_warmed=True),
+            Row("Consume 12 partitions", bench("kafka consume 12 --stored 300000")),
+            latency(10_000),
+            latency(40_000),
+            producer_performance("`ProducerPerformance`, TLS", tls=True),
         ],
     ),
-    "kafka-3": Part(
+    "kafka-fsync": Part(
+        "kafka",
+        partial(brokers.kafka, is_synced=True),
+        1,
+        [
+            producer_performance("`ProducerPerformance`, peer fsyncs too"),
+            Row("Produce to 12 partitions, peer fsyncs too", bench("kafka produce 12"), 1),
+            latency(10_000, ", peer fsyncs too"),
+        ],
+    ),
+    "kafka-capped": Part(
         "kafka",
         brokers.kafka,
-        3,
-        [
-            Row("R3, `ProducerPerformance`", loads.producer_performance, 3, is_long=True),
-        ],
+        1,
+        [Row("Produce to 12 partitions, disk of 125 MB/s", bench("kafka produce 12"), 1, is_warmed=True)],
+        CAPPED,
+    ),
+    "kafka-3": Part("kafka", brokers.kafka, 3, [producer_performance("R3, `ProducerPerformance`", 3)]),
+    "blobs": blobs("Own disk", None),
+    "blobs-ext4": blobs("ext4", Disk("ext4")),
+    "blobs-xfs": blobs("XFS", Disk("xfs")),
+    "blobs-capped": Part(
+        "blobs",
+        partial(brokers.mainstem, MAINSTEM_STREAMS_BLOB_THRESHOLD="1GiB"),
+        1,
+        [Row("ext4 at 125 MB/s, 12 partitions", bench("kafka produce 12"), 1)],
+        CAPPED,
     ),
 }
 

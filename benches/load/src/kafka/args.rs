@@ -1,5 +1,7 @@
 //! The arguments of `mainstem bench kafka`, and their conversion to jobs.
 
+use std::time::Duration;
+
 use clap::Subcommand;
 
 use crate::Target;
@@ -7,7 +9,7 @@ use crate::address::{Address, UrlParser};
 use crate::args::Volume;
 use crate::job::Job;
 use crate::kafka::{DEFAULT_BATCH_RECORDS, DEFAULT_BATCHES_IN_FLIGHT, Flow, Work};
-use crate::units::parse_bytes;
+use crate::units::{parse_bytes, parse_duration};
 
 /// Work over Kafka's protocol.
 #[derive(Clone, Debug, Subcommand)]
@@ -30,6 +32,19 @@ pub(crate) enum Kafka {
         /// Number of records to preload and read
         #[arg(long, value_name = "count", default_value_t = 500_000)]
         stored: u64,
+        #[command(flatten)]
+        records: KafkaRecords,
+        #[command(flatten)]
+        broker: KafkaBroker,
+    },
+    /// Latency from a producer to a consumer of one partition, at a fixed rate (open loop)
+    Latency {
+        /// Records per second
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+        rate: u32,
+        /// How long to measure, after an equally long warm-up
+        #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
+        duration: Duration,
         #[command(flatten)]
         records: KafkaRecords,
         #[command(flatten)]
@@ -95,6 +110,12 @@ impl Kafka {
                 records,
                 broker,
             } => (partitions, records, broker, Work::Consume(stored)),
+            Self::Latency {
+                rate,
+                duration,
+                records,
+                broker,
+            } => (1, records, broker, Work::Latency(rate, duration)),
         };
         let flow = Flow {
             topic: broker.topic.clone(),
