@@ -125,20 +125,25 @@ pub struct Frame {
 impl Frame {
     /// Verifies a stored value's checksum and structure.
     pub fn decode(group: GroupId, first: u64, value: Bytes) -> Result<Frame, &'static str> {
-        let body_len = value.len().checked_sub(CHECKSUM_BYTES).ok_or("truncated frame")?;
-        let (body, sum) = value.split_at(body_len);
-        if body.len() < HEADER_BYTES {
-            return Err("truncated frame");
-        }
-        if sum != checksum(group, first, body).to_le_bytes() {
+        let (body, sum) = value.split_last_chunk().ok_or("truncated frame")?;
+        if *sum != checksum(group, first, body).to_le_bytes() {
             return Err("frame checksum mismatch");
         }
-        if body[0] != VERSION {
+        Frame::from_verified(first, value)
+    }
+
+    /// Verifies only the structure, of a value that another checksum has covered together with its key.
+    pub fn from_verified(first: u64, value: Bytes) -> Result<Frame, &'static str> {
+        let body_len = value.len().saturating_sub(CHECKSUM_BYTES);
+        if body_len < HEADER_BYTES {
+            return Err("truncated frame");
+        }
+        if value[0] != VERSION {
             return Err("unknown frame version");
         }
         let frame = Frame {
             first,
-            count: read_u32(body, 4),
+            count: read_u32(&value, 4),
             value,
         };
         let data = HEADER_BYTES + frame.count as usize * ENTRY_OVERHEAD;

@@ -15,10 +15,9 @@ const MESSAGE_BYTES: usize = 500_000;
 const COUNT: u64 = 40;
 
 async fn start(errors: &ErrorInjector) -> Result<(Server, Api)> {
-    let config = "data_dir: store\nstreams: {tail: 1MiB, log_cache: 1MiB}";
-    let server = errors
-        .attach(Launch::serve(&binaries::broker()?, config)?)?
-        .start()?;
+    let launch = Launch::serve(&binaries::broker()?, "streams: {tail: 1MiB, log_cache: 1MiB}")?;
+    let store = launch.dir().join("store");
+    let server = errors.attach(launch.arg("--data-dir").arg(store))?.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("large", bulk::config(1, -1)).await?;
     Ok((server, api))

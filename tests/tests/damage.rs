@@ -23,7 +23,7 @@ const STREAM: &str = "kept";
 /// Long enough for the watermark file to catch up with the durable log.
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
 /// A message of this size makes its commit go to a blob.
-const BLOB_MESSAGE_BYTES: usize = 140_000;
+const BLOB_MESSAGE_BYTES: usize = 270_000;
 const READS_IN_FLIGHT: usize = 250;
 
 /// An undamaged store and the messages that it acknowledged.

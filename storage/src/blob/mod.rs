@@ -168,7 +168,7 @@ fn segment_of(path: &Path) -> Option<u64> {
 fn read_at(path: &Path, offset: u64, lengths: impl IntoIterator<Item = usize>) -> io::Result<Vec<Bytes>> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(offset))?;
-    let mut buffers: Vec<Vec<u8>> = lengths.into_iter().map(|length| vec![0; length]).collect();
+    let mut buffers: Vec<Vec<u8>> = lengths.into_iter().map(buffer).collect();
     let mut slices: Vec<IoSliceMut<'_>> = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
     let mut rest = &mut slices[..];
     while !rest.is_empty() {
@@ -180,6 +180,13 @@ fn read_at(path: &Path, offset: u64, lengths: impl IntoIterator<Item = usize>) -
         }
     }
     Ok(buffers.into_iter().map(Bytes::from).collect())
+}
+
+/// Allocates a buffer, and zeroes it here: jemalloc would do so by unmapping its pages, which the read must then fault in again.
+fn buffer(length: usize) -> Vec<u8> {
+    let mut buffer = std::hint::black_box(Vec::with_capacity(length));
+    buffer.resize(length, 0);
+    buffer
 }
 
 fn sync(path: &Path) -> Result<(), StorageError> {

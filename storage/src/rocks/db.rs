@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use rocksdb::properties::{NUM_IMMUTABLE_MEM_TABLE, SIZE_ALL_MEM_TABLES};
 use rocksdb::statistics::Ticker;
 use rocksdb::{
@@ -20,6 +21,7 @@ use super::error::storage_error;
 use super::frame_rows::{FrameRows, Unindexed};
 use super::manifest;
 use super::pace::FlushPace;
+use super::pinned;
 use crate::blob::Blobs;
 use crate::data_dir::DataDir;
 use crate::files::open_tables;
@@ -36,8 +38,8 @@ const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT_FAMILY, META_FAMILY
 
 /// WAL files kept for reuse. Overwriting a block syncs faster than allocating a new one.
 const RECYCLED_WALS: usize = 4;
-/// Size of the log's RocksDB block cache, half of which is reserved for index blocks. Frames have their own cache.
-const INDEX_CACHE_BYTES: usize = 8 << 20;
+/// Size of the log's RocksDB block cache, for index blocks and [pinned] frames. Frames have their own cache.
+const BLOCK_CACHE_BYTES: usize = (8 << 20) + pinned::MAX_PINNED_BYTES;
 
 /// Memtable size of the column families with few rows.
 const SMALL_MEMTABLE_BYTES: usize = 4 << 20;
@@ -64,6 +66,7 @@ impl Access {
 pub struct LogDb {
     db: DB,
     cold: DB,
+    block_cache: Cache,
     pub blobs: Blobs,
     /// Set only while the database is read-only.
     unindexed: OnceLock<Unindexed>,
@@ -85,7 +88,7 @@ impl LogDb {
         manifest::check(&path)?;
         manifest::check(&cold_path)?;
         let blobs = Blobs::open(dir)?;
-        let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
+        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let base = db_options(access, options);
         // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
         let families = FAMILIES.map(|name| {
@@ -125,6 +128,7 @@ impl LogDb {
         Ok(LogDb {
             db,
             cold,
+            block_cache: cache,
             blobs,
             unindexed: OnceLock::new(),
             options: base,
@@ -160,6 +164,7 @@ impl LogDb {
         };
         static NONE: Unindexed = Unindexed::new();
         Ok(FrameFamily {
+            block_cache: &self.block_cache,
             blobs: &self.blobs,
             unindexed: self.unindexed.get().filter(|_| !is_cold).unwrap_or(&NONE),
             db,
@@ -280,6 +285,7 @@ impl LogDb {
 
 /// The column family that holds the hot or the cold frames.
 pub struct FrameFamily<'a> {
+    block_cache: &'a Cache,
     pub blobs: &'a Blobs,
     unindexed: &'a Unindexed,
     db: &'a DB,
@@ -302,6 +308,11 @@ impl<'a> FrameFamily<'a> {
     /// Returns an iterator for point lookups. It fills the block cache, or each lookup would reread the file's index.
     pub fn lookup(&self) -> FrameRows<'a> {
         FrameRows::new(self.db.raw_iterator_cf(self.family), self.unindexed)
+    }
+
+    /// Returns the value of a key if it is large, without a copy. RocksDB has verified the checksum of its block.
+    pub fn get_large(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        pinned::get_large(self.db, self.family, self.block_cache, key).map_err(|error| self.error(&error))
     }
 
     /// Deletes the files that contain only these segments, except those still in level 0.
@@ -394,7 +405,7 @@ pub fn repair_hot(path: &Path, options: &Options, is_manifest_intact: bool) -> R
     let reopen = |access| {
         let mut base = db_options(access, options);
         base.set_disable_auto_compactions(true);
-        let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
+        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let families = FAMILIES.map(|name| (name, family_options(&base, name, options, &cache)));
         DB::open_cf_with_opts(&base, path, families).map(drop)
     };

@@ -16,6 +16,7 @@ pub mod memory;
 pub mod meta;
 pub mod op;
 pub mod pace;
+pub mod pinned;
 pub mod reader;
 pub mod recover;
 pub mod reindex;

@@ -193,6 +193,14 @@ impl Reader<'_> {
         last: Option<u64>,
     ) -> Result<Option<Frame>, StorageError> {
         let source = self.db.frames(run.is_cold())?;
+        // A large entry starts a frame. The iterator below finds all other frames, and deals with any error.
+        if last.is_some()
+            && let Ok(Some(value)) = source.get_large(&key(run.segment, group.id, index))
+            && let Ok(frame) = Frame::from_verified(index, value)
+        {
+            self.cache.put(group.id, run.segment, generation, frame.clone());
+            return Ok(Some(frame));
+        }
         let before = index.checked_sub(1);
         let before = before.and_then(|before| self.cache.get(group.id, run.segment, generation, before));
         let (mut rows, is_sequential) =

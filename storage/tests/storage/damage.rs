@@ -405,3 +405,29 @@ fn a_repair_keeps_the_wal_of_a_column_family_whose_only_table_is_lost() {
         }
     }
 }
+
+#[test]
+fn bulk_read_of_large_frames_detects_corruption_and_outlives_the_store() {
+    const LEN: usize = 30_000;
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path()).unwrap();
+    (1..=30).for_each(|to| append(&*storage.log, A, to, LEN));
+    drop(storage);
+    let storage = open(dir.path()).unwrap();
+    let tables = files(&dir.path().join("log"), |name| name.ends_with(".sst"));
+    let table = tables
+        .iter()
+        .find(|file| fs::metadata(file).unwrap().len() > 50_000);
+    flip_bit(table.unwrap(), 40_000);
+    let read: Vec<_> = (0..30).map(|index| storage.log.get_until(A, index, 29)).collect();
+    drop(storage);
+    for (index, entry) in (0..).zip(read) {
+        match entry {
+            Err(error) => assert!(
+                index == 1 && matches!(error, StorageError::Damaged { .. }),
+                "{index}: {error}"
+            ),
+            Ok(entry) => assert!(index != 1 && entry == data(A, index, LEN), "{index}"),
+        }
+    }
+}

@@ -204,7 +204,7 @@ mod tests {
         let sessions = Arc::default();
         assert!(matches!(start(&sessions, 20_000), (0, None)));
         let started: Vec<_> = (0..25).map(|_| start(&sessions, 10_000)).collect();
-        assert!(matches!(started[..], [(1, Some(_)), .., (0, None)]));
+        assert!(matches!(started[..], [(1.., Some(_)), .., (0, None)]));
         drop(started);
         assert_eq!(sessions.bytes.load(Ordering::Relaxed), 0);
     }

@@ -9,8 +9,9 @@ const MAX_IN_FLIGHT: usize = 2;
 /// entries already in the log. With a lower limit, two or three of a client's five concurrent requests would miss it.
 const MAX_IN_FLIGHT_STANDALONE: usize = 4;
 
-/// Maximum log entries in flight while a full entry's worth of commands is queued.
-const MAX_IN_FLIGHT_FULL: usize = 8;
+/// Maximum log entries in flight while a full entry's worth of commands is queued. About half of them share an fsync, which must be
+/// enough for a blob to pay.
+const MAX_IN_FLIGHT_FULL: usize = 16;
 
 /// The commands available for the next entry.
 pub(super) struct NextEntry {
@@ -60,7 +61,7 @@ mod tests {
                 in_flight_limit((64 << 10) - 1, true, has_peers),
                 Some(partial_limit)
             );
-            assert_eq!(in_flight_limit(64 << 10, false, has_peers), Some(8));
+            assert_eq!(in_flight_limit(64 << 10, false, has_peers), Some(16));
         }
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::Streams;
-use crate::machine::{GroupMachine, View};
+use crate::machine::{GroupMachine, StreamState, View};
 
 /// Proposed bytes between two searches for a large stream. An entry counts as at least `MIN_ENTRY_BYTES`.
 const SEARCH_INTERVAL_BYTES: usize = 1 << 20;
 const MIN_ENTRY_BYTES: usize = 1 << 10;
 
-/// A stream of this size activates the format for the sake of blob files, however few messages it has.
+/// A group with this many bytes activates the format for the sake of blob files, however few messages each stream has.
 const BULK_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Stepping {
@@ -70,8 +70,8 @@ impl Stepping {
         {
             self.bytes_since_search.store(0, Ordering::Relaxed);
             let has_large = |view: &mut View| {
-                view.streams()
-                    .any(|stream| stream.is_large() || stream.bytes > BULK_BYTES)
+                view.streams().any(StreamState::is_large)
+                    || view.streams().map(|stream| stream.bytes).sum::<u64>() > BULK_BYTES
             };
             is_active = machine.with(has_large) && streams.try_format_6().is_some();
         }

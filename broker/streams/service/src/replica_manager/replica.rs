@@ -119,10 +119,18 @@ impl Replica {
     }
 
     /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
-    pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+    pub(super) async fn entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+        self.cached_or_disk_entries(indexes, false).await
+    }
+
+    async fn cached_or_disk_entries(
+        &self,
+        mut indexes: Vec<u64>,
+        is_bulk: bool,
+    ) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
         match self.cached_entries(&indexes).map_err(from_storage)? {
-            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes, false).await,
+            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes, is_bulk).await,
             cached => Ok(cached),
         }
     }
@@ -132,7 +140,7 @@ impl Replica {
     pub(crate) async fn entries_parallel(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
         // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
         if !self.readers.are_idle() {
-            return self.entries(indexes).await;
+            return self.cached_or_disk_entries(indexes, true).await;
         }
         indexes.dedup();
         let mut entries = self.cached_entries(&indexes).map_err(from_storage)?;
@@ -165,14 +173,14 @@ impl Replica {
         read_entries(indexes, |index| self.log.get_cached(self.group.id(), index))
     }
 
-    /// With `is_share`, other threads read what follows, so read-ahead ends with each range of consecutive entries.
-    async fn disk_entries(&self, indexes: Vec<u64>, is_share: bool) -> Result<Vec<ReadEntry>, Error> {
+    /// With `is_bulk`, other threads read what follows or nobody does, so read-ahead ends with each range of consecutive entries.
+    async fn disk_entries(&self, indexes: Vec<u64>, is_bulk: bool) -> Result<Vec<ReadEntry>, Error> {
         let group = self.group.id();
         let log = Arc::clone(&self.log);
         let read = move || {
             let ranges = indexes.chunk_by(|index, next| index + 1 == *next);
             let mut lasts = ranges.flat_map(|range| range.iter().filter_map(|_| range.last()));
-            read_entries(&indexes, |index| match lasts.next().filter(|_| is_share) {
+            read_entries(&indexes, |index| match lasts.next().filter(|_| is_bulk) {
                 Some(last) => log.get_until(group, index, *last),
                 None => log.get(group, index),
             })

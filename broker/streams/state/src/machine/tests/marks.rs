@@ -320,6 +320,7 @@ fn shared_timestamp_of_a_removed_message_proves_nothing_after_the_clock_has_reac
     assert!(shared_ns - FUTURE < 1 << 20, "{shared_ns}");
     assert_eq!(trace(&mut harness, 2, shared_ns), Trace::Lost);
     let moved = &mut move_to_new_machine(harness, STREAM, 1);
+    publish_at(moved, FUTURE + (1 << 31), b"");
     assert_eq!(trace(moved, 2, shared_ns), Trace::Lost);
     assert_eq!(trace(moved, 1, FUTURE), Trace::Found);
 }

@@ -1,0 +1,47 @@
+//! Reads large frames without copying them out of RocksDB's block cache.
+
+use bytes::Bytes;
+use rocksdb::{Cache, ColumnFamily, DB, DBPinnableSlice};
+
+/// Room in the block cache for pinned blocks, beyond which they would displace the index blocks.
+pub const MAX_PINNED_BYTES: usize = 16 << 20;
+
+/// A value of this size has its block almost to itself, so pinning it keeps little else in memory.
+const MIN_PINNED_BYTES: usize = 16 << 10;
+
+/// A value, and the cache that holds it. The fields are dropped in this order.
+struct Pinned {
+    value: DBPinnableSlice<'static>,
+    _cache: Cache,
+}
+
+impl AsRef<[u8]> for Pinned {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
+
+/// Returns the value of a key if it is large. `cache` must be the family's block cache.
+pub fn get_large(
+    db: &DB,
+    family: &ColumnFamily,
+    cache: &Cache,
+    key: &[u8],
+) -> Result<Option<Bytes>, rocksdb::Error> {
+    let Some(value) = db
+        .get_pinned_cf(family, key)?
+        .filter(|value| value.len() >= MIN_PINNED_BYTES)
+    else {
+        return Ok(None);
+    };
+    if cache.get_pinned_usage() > MAX_PINNED_BYTES {
+        return Ok(Some(Bytes::copy_from_slice(&value)));
+    }
+    // SAFETY: the slice owns either a copy of the value or a reference to a block of `cache`, which `Pinned` keeps alive. It does
+    // not point into the database, which maps no files. Borrowing that would keep it open for as long as a client holds a message.
+    let value = unsafe { std::mem::transmute::<DBPinnableSlice<'_>, DBPinnableSlice<'static>>(value) };
+    Ok(Some(Bytes::from_owner(Pinned {
+        value,
+        _cache: cache.clone(),
+    })))
+}
