@@ -193,7 +193,8 @@ pub trait LogStore: Send + Sync + 'static {
     /// One past the last index that has been synced to disk. For an in-memory group it equals `bounds().next`.
     fn durable(&self, group: GroupId) -> u64;
 
-    /// Calls `done` once all earlier operations of the group are on disk, even for an async group.
+    /// Calls `done` once all earlier operations of the group are on disk, even for an async group. That excludes
+    /// [deferred notes](LogStore::set_note_with_next).
     fn sync(&self, group: GroupId, done: Completion);
 
     /// Reads consecutive entries from `range.start`, up to about `max_bytes`. Returns at least one unless the range is empty.

@@ -106,7 +106,7 @@ impl Default for Options {
             small_segment_bytes: 16 << 20,
             frame_bytes: 64 << 10,
             batch_bytes: 4 << 20,
-            blob_bytes: 256 << 10,
+            blob_bytes: 384 << 10,
             tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,

@@ -363,14 +363,6 @@ fn start_new_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, 
             );
         }
     }
-    if db.blobs.contains(recovered.active) {
-        let length = db.blobs.size(recovered.active);
-        batch.put_cf(
-            meta,
-            meta::blob_length_key(recovered.active),
-            length.to_le_bytes(),
-        );
-    }
     recovered.active += 1;
     batch.put_cf(meta, [meta::ACTIVE_SEGMENT_TAG], recovered.active.to_le_bytes());
     db.write_synced(batch).map_err(|error| db.error(&error))?;

@@ -23,7 +23,7 @@ const STREAM: &str = "kept";
 /// Long enough for the watermark file to catch up with the durable log.
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
 /// A message of this size makes its commit go to a blob.
-const BLOB_MESSAGE_BYTES: usize = 270_000;
+const BLOB_MESSAGE_BYTES: usize = 400_000;
 const READS_IN_FLIGHT: usize = 250;
 
 /// An undamaged store and the messages that it acknowledged.
@@ -64,7 +64,7 @@ async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64
     let mut random = Random::new(count);
     let mut waiting = Vec::new();
     for number in 1..=count {
-        let filler = if number % 250 == 0 {
+        let filler = if number % 500 == 0 {
             BLOB_MESSAGE_BYTES
         } else {
             random.within(0..1500) as usize

@@ -109,6 +109,7 @@ limits! {
     ApiRequests = "jetstream_api_requests",
     BatchMemory = "atomic_batch_memory",
     KafkaGroupMemory = "kafka_group_memory",
+    KafkaFetchSessions = "kafka_fetch_sessions",
     KafkaTransactionalIds = "kafka_transactional_ids",
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use mainstem_storage::{Options, Storage, StorageError};
 
 use crate::exit::{Exit, Failure};
+use crate::start::data_dir::peer_file;
 
 /// Checks the store of a stopped broker for damage.
 #[derive(Clone, Debug, Args)]
@@ -37,17 +38,22 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
         return accept_loss(dir, options);
     }
     if report.is_intact() {
-        Ok(Exit::Ok)
-    } else {
-        Err(Failure::new(
-            Exit::General,
-            "the store is damaged: restore it from a backup, or discard the lost data with --accept-loss",
-        ))
+        return Ok(Exit::Ok);
     }
+    // A start does not verify old messages, so it would not always rebuild the node by itself.
+    let advice = if peer_file::has_any(dir) {
+        "move the data directory aside and start the node, which then copies its replicas from its peers"
+    } else {
+        "restore it from a backup, or discard the lost data with --accept-loss"
+    };
+    Err(Failure::new(
+        Exit::General,
+        format!("the store is damaged: {advice}"),
+    ))
 }
 
 fn accept_loss(dir: &Path, options: Options) -> Result<Exit, Failure> {
-    if crate::start::data_dir::peer_file::has_any(dir) {
+    if peer_file::has_any(dir) {
         return Err(Failure::new(
             Exit::General,
             "this node has peers, and a repair would make its replicas diverge from theirs: start it to recover from them, \

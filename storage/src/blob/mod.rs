@@ -58,9 +58,14 @@ impl Blobs {
         self.dir.blobs().join(format!("{segment:012}.{EXTENSION}"))
     }
 
-    /// The size of a segment's blob; 0 if it has none.
-    pub fn size(&self, segment: u64) -> u64 {
-        fs::metadata(self.path(segment)).map_or(0, |file| file.len())
+    /// The size of a segment's blob; 0 if it has none. It opens the file, so it fails if reads would.
+    pub fn size(&self, segment: u64) -> Result<u64, StorageError> {
+        let path = self.path(segment);
+        match File::open(&path).and_then(|file| file.metadata()) {
+            Ok(file) => Ok(file.len()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+            Err(error) => Err(classify(&path, 0, &error)),
+        }
     }
 
     pub fn contains(&self, segment: u64) -> bool {
@@ -100,7 +105,7 @@ impl Blobs {
     /// Returns the headers of the records from `offset` on, up to the first invalid or incomplete one. It reads no frame.
     pub fn scan(&self, segment: u64, mut offset: u64) -> Result<Vec<Header>, StorageError> {
         let path = self.path(segment);
-        let size = self.size(segment);
+        let size = self.size(segment)?;
         let read = |offset: u64, length: u64| {
             if offset.saturating_add(length) > size {
                 return Ok(None);

@@ -7,6 +7,7 @@ use rocksdb::WriteBatch;
 
 use super::db::{self, LogDb};
 use super::frame_rows::Unindexed;
+use super::meta::blob_length_key;
 use super::recover::Recovered;
 use crate::frame::{key, parse_key};
 use crate::log::StorageError;
@@ -44,16 +45,26 @@ pub fn find_unindexed(db: &LogDb, recovered: &Recovered) -> Result<Unindexed, St
     Ok(unindexed)
 }
 
-/// Durably stores the unindexed pointers in a database that is open for writing.
+/// Durably stores the unindexed pointers, and raises the indexed length to the blob's end. This must be the first write after
+/// opening: any other raises the sequence number, and a repeated scan would then accept more records.
 pub fn store_unindexed(db: &LogDb, recovered: &Recovered) -> Result<(), StorageError> {
-    let Some((segment, ..)) = recovered.unindexed.keys().next().and_then(|key| parse_key(key)) else {
-        return Ok(());
-    };
-    db.blobs.sync(segment)?;
-    let hot = db.family(db::HOT_FAMILY)?;
     let mut batch = WriteBatch::default();
+    if let Some((segment, ..)) = recovered.unindexed.keys().next().and_then(|key| parse_key(key)) {
+        db.blobs.sync(segment)?;
+    }
     for (key, pointer) in &recovered.unindexed {
-        batch.put_cf(hot, key, pointer);
+        batch.put_cf(db.family(db::HOT_FAMILY)?, key, pointer);
+    }
+    if db.blobs.contains(recovered.active) {
+        let length = db.blobs.size(recovered.active)?.to_le_bytes();
+        batch.put_cf(
+            db.family(db::META_FAMILY)?,
+            blob_length_key(recovered.active),
+            length,
+        );
+    }
+    if batch.is_empty() {
+        return Ok(());
     }
     db.write_synced(batch).map_err(|error| db.error(&error))
 }

@@ -1,5 +1,6 @@
 //! Verifies the log's frames.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::db::{self, LogDb};
@@ -38,15 +39,22 @@ pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<
     let mut verified = Verified::default();
     let hot = db.frames(false)?.file_ranges()?;
     let cold = db.frames(true)?.file_ranges()?;
-    let mut short_blobs = recovered.blob_lengths.clone();
-    short_blobs.retain(|segment, length| db.blobs.size(*segment) < *length);
+    let mut short_blobs = BTreeSet::new();
+    for (&segment, &length) in &recovered.blob_lengths {
+        match db.blobs.size(segment) {
+            Ok(size) if size >= length => (),
+            Ok(_) | Err(StorageError::Damaged { .. }) => drop(short_blobs.insert(segment)),
+            // A file that this process may not open is not lost, and a repair must not give it up.
+            Err(error) => return Err(error),
+        }
+    }
     for (group, log) in &recovered.groups {
         let is_wanted = |run: &&Run| {
             let files = if run.is_cold() { &cold } else { &hot };
             extent == VerifyScope::All
                 || run.last >= log.first
                 || !files.may_hold(*group, run)
-                || short_blobs.contains_key(&run.segment)
+                || short_blobs.contains(&run.segment)
         };
         for run in log.runs.iter().filter(is_wanted) {
             let source = db.frames(run.is_cold())?;

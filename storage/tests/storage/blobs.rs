@@ -333,3 +333,23 @@ fn vote_in_a_large_commit_is_synced_and_compression_keeps_to_the_wal() {
     append(log, A, 3, 5000);
     assert!(storage.metrics().written.blob > 5000);
 }
+
+#[test]
+fn repair_does_not_give_up_a_blob_that_it_cannot_open() {
+    let dir = filled_store_with(0);
+    let file = blobs(dir.path()).swap_remove(1);
+    let aside = dir.path().join("aside");
+    fs::rename(&file, &aside).unwrap();
+    // Permissions do not stop root, but a link to itself does.
+    std::os::unix::fs::symlink(&file, &file).unwrap();
+    let repairing = Options {
+        accept_loss: true,
+        ..damage::options()
+    };
+    assert!(matches!(
+        Storage::open(dir.path(), repairing),
+        Err(StorageError::Io(_))
+    ));
+    fs::rename(&aside, &file).unwrap();
+    assert_eq!(count_damaged_reads(&damage::open(dir.path()).unwrap()), 0);
+}

@@ -256,8 +256,8 @@ async fn rejoined_node_can_restart() -> Result<()> {
 }
 
 /// Payload size. [`MESSAGE_COUNT`] of these exceed a node's in-memory cache, so the first ones must be read from disk.
-const PAYLOAD_BYTES: usize = 300_000;
-const MESSAGE_COUNT: u64 = 200;
+const PAYLOAD_BYTES: usize = 400_000;
+const MESSAGE_COUNT: u64 = 150;
 
 async fn publish_many(cluster: &Cluster) -> Result<()> {
     let large = connect_jetstream(cluster, 0).await?;

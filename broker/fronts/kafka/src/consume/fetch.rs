@@ -114,7 +114,9 @@ async fn long_poll(
         due.iter().for_each(|at| slots[*at].result.records = Vec::new());
         if is_ready {
             // Earlier passes found some of the records.
-            due = (0..slots.len()).filter(|at| slots[*at].bytes > 0).collect();
+            due.extend((0..slots.len()).filter(|at| slots[*at].bytes > 0));
+            due.sort_unstable();
+            due.dedup();
             continue;
         }
         client.memory.reserve(0);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use foldhash::{HashMap, HashSet};
+use mainstem_core::limits::Limit;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchResponse, FetchedPartition, FetchedTopic};
 
@@ -56,7 +57,12 @@ impl FetchSessions {
         let bytes = partitions.iter().map(size).sum();
         let total = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let charge = SessionCharge(Arc::clone(self), bytes);
-        (bytes <= MAX_SESSION_BYTES && total <= MAX_TOTAL_BYTES).then_some(charge)
+        if bytes > MAX_SESSION_BYTES || total > MAX_TOTAL_BYTES {
+            Limit::KafkaFetchSessions
+                .report("a consumer gets no fetch session, and continues with full requests");
+            return None;
+        }
+        Some(charge)
     }
 
     fn next_id(&self) -> i32 {

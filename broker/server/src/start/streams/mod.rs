@@ -545,6 +545,9 @@ fn advice(error: &StorageError, dir: &Path) -> String {
 }
 
 fn doctor_advice(dir: &Path) -> String {
+    if crate::start::data_dir::peer_file::has_any(dir) {
+        return "a node with peers recovers from them, and must not be restored from a backup".to_owned();
+    }
     let dir = dir.display();
     format!(
         "run `mainstem doctor {dir}`; restore from a backup, or discard the lost data with `mainstem \

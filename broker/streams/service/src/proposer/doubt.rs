@@ -43,7 +43,8 @@ pub(super) fn record(route: &LeaderRoute, entry: &mut EntryBuilder, step: (u64, 
 pub(super) struct ClockFormat {
     /// The count of changes of the trusted time, and whether it was in doubt, at the last check.
     checked: Option<(u64, bool)>,
-    activation: Option<BoxFuture<'static, ()>>,
+    activation: Option<BoxFuture<'static, bool>>,
+    has_warned: bool,
 }
 
 impl ClockFormat {
@@ -64,8 +65,15 @@ impl ClockFormat {
             }
         }
         if let Some(activation) = &mut self.activation {
-            std::task::ready!(activation.as_mut().poll(cx));
+            let is_active = std::task::ready!(activation.as_mut().poll(cx));
             self.activation = None;
+            // After a failure, the next entry tries again.
+            self.checked = self.checked.filter(|_| is_active);
+            if !is_active && !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    "cannot activate format version 6, which protects timestamps from a wrong clock"
+                );
+            }
         }
         Poll::Ready(())
     }

@@ -42,16 +42,12 @@ impl Stepping {
         machine.map_or(0, |machine| machine.with(|view| view.last_timestamp_ns()))
     }
 
-    /// Activates the format for the sake of timestamps, and logs a failure.
-    pub(super) fn activate(&self, limit: Duration) -> impl Future<Output = ()> + Send + use<> {
+    /// Activates the format. Returns whether that succeeded within `limit`.
+    pub(super) fn activate(&self, limit: Duration) -> impl Future<Output = bool> + Send + use<> {
         let streams = self.streams.upgrade();
         async move {
-            let Some(streams) = streams else { return };
-            if !matches!(timeout(limit, streams.require_format_6()).await, Ok(Ok(Some(_)))) {
-                tracing::warn!(
-                    "cannot activate format version 6, which protects timestamps from a wrong clock"
-                );
-            }
+            let Some(streams) = streams else { return false };
+            matches!(timeout(limit, streams.require_format_6()).await, Ok(Ok(Some(_))))
         }
     }
 

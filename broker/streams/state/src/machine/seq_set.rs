@@ -50,6 +50,11 @@ impl SeqSet {
     /// Removes the sequences below `seq`.
     #[inline]
     pub fn remove_below(&mut self, seq: u64) {
+        // Removing a range visits all containers, and a consumer usually passes one sequence at a time.
+        let Some(first) = self.first().filter(|first| *first < seq) else {
+            return;
+        };
+        self.remove(first);
         if self.first().is_some_and(|first| first < seq) {
             self.len -= self.seqs.remove_range(..seq);
         }
