@@ -50,9 +50,12 @@ def latency(rate: int, suffix: str = "") -> Row:
 
 
 def blobs(name: str, disk: Disk | None) -> Part:
-    """Mainstem with every commit in a blob, against Mainstem with none. A producer of one batch at a time sets their size."""
+    """Every commit in a blob, against none. A producer of one batch at a time sets their size."""
     rows = [
-        *(Row(f"{name}, commits of {kib} KiB", bench(f"kafka produce --window 1 --batch {kib}"), 1) for kib in (32, 128, 512)),
+        *(
+            Row(f"{name}, commits of {kib} KiB", bench(f"kafka produce --window 1 --batch {kib}"), 1)
+            for kib in (128, 256, 512)
+        ),
         Row(f"{name}, 12 partitions", bench("kafka produce 12"), 1),
     ]
     always, never = (partial(brokers.mainstem, MAINSTEM_STREAMS_BLOB_THRESHOLD=size) for size in ("1KiB", "1GiB"))
