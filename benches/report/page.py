@@ -78,7 +78,11 @@ def scaling(results: Results) -> str:
 
 def update(results: Results) -> None:
     def replace(marker: re.Match[str]) -> str:
-        return marker[1] + (scaling(results) if marker[2] == "scaling" else comparison(marker[2], results))
+        try:
+            return marker[1] + (scaling(results) if marker[2] == "scaling" else comparison(marker[2], results))
+        except KeyError as title:
+            print(f"the {marker[2]} table stays as it is: no result for {title}")
+            return marker[0]
 
     page = DOCS / "benchmarks.md"
     page.write_text(re.sub(r"(<!-- results: (\w+) -->\n)(?:\|.*\n)*", replace, page.read_text()))

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
-use mainstem_tests::{binaries, kafka, stomp};
+use mainstem_tests::{binaries, kafka, stomp, watch};
 use serde_json::{Value, json};
 
 pub const USERS: &str = "
@@ -167,6 +167,8 @@ fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
         401
     );
 
+    // Until it has the metadata, a node knows only the peers that are connected.
+    retry(WAIT_TIMEOUT, || watch::get_text(&nodes[2], "/healthz"))?;
     for node in &mut nodes[..2] {
         node.signal(Signal::KILL)?;
         node.await_exit()?;
