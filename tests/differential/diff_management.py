@@ -2,18 +2,21 @@
 
 import http.client
 import json
+import os
 import subprocess
 import sys
 import tempfile
 import time
 from contextlib import closing, contextmanager
+from pathlib import Path
 
 import rabbitmq
 from runner import HOST, START_TIMEOUT, free_port, is_listening
 
+os.environ["MAINSTEM_CONFIG"] = str(Path(__file__).resolve().with_name("management.yaml"))
 RABBITMQADMIN = rabbitmq.PREFIX / "lib/rabbitmq/plugins/rabbitmq_management-4.2.5/priv/www/cli/rabbitmqadmin"
 HEADERS = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "Content-Type": "application/json"}
-# `@` stands for the sequence's virtual host.
+# `@` stands for the sequence's name, which its virtual host and its user have.
 QUEUES = ["a", "b%2Fc%20d"]  # ASCII: RabbitMQ answers 500 where an error quotes another name.
 EXCHANGES = ["x", "y"]
 KEYS = {"": "~", "k.1": "k.1", "k/ #~": "k%252F%2B%2523%257E"}
@@ -37,7 +40,18 @@ COMMANDS = [
     "delete exchange name=cli",
     "list connections",
     "show overview rabbitmq_version",
+    "declare vhost name=@-cli",
+    "declare user name=@-cli password=secret tags=management",
+    "declare permission vhost=@-cli user=@-cli configure=^a write=.* read=",
+    "declare vhost_limit vhost=@-cli name=max-connections value=3",
+    "delete vhost_limit vhost=@-cli name=max-connections",
+    "-u @-cli -p secret -V @-cli list queues",
+    "delete permission vhost=@-cli user=@-cli",
+    "delete user name=@-cli",
+    "-u @-cli -p secret list queues",
+    "delete vhost name=@-cli",
 ]
+HASH = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
 
 
 @contextmanager
@@ -49,6 +63,29 @@ def start_peer(directory):
         while not is_listening(port) and time.monotonic() < deadline:
             time.sleep(0.1)
         yield port
+
+
+def identity_operation(rng):
+    """Works on a second virtual host, which it may delete."""
+    tags = {"tags": rng.choice(["", "management, custom", ["monitoring", "policymaker"]])}
+    user = rng.choice([{"password": "p"}, {"password_hash": HASH}, {"password_hash": ""}]) | tags
+    keys = {"write": rng.choice(["", ".*", r"^(?!amq\.)"]), "read": rng.choice(["^a", "^a", "("])}
+    vhost = {"description": rng.choice(["", "text"]), "tags": rng.choice(["", "a,b"])}
+    limit = "vhost-limits/@-2/max-connections"
+    return rng.choice(
+        [
+            *[("PUT", "users/@", rng.choice([user, user, user, {"password": "p"}]))] * 3,
+            *[("PUT", "vhosts/@-2", vhost)] * 3,
+            *[("PUT", "permissions/@-2/@", keys | {"configure": ""})] * 2,
+            *[("PUT", "topic-permissions/@-2/@", keys | {"exchange": "amq.topic"})] * 2,
+            ("PUT", limit, {"value": rng.randrange(3)}),
+            ("GET", rng.choice(["users/@?columns=name,tags", "vhosts/@-2?columns=name,description,tags"])),
+            ("GET", rng.choice(["users/@/permissions", "users/@/topic-permissions", "vhosts/@-2/topic-permissions"])),
+            ("GET", rng.choice(["vhost-limits/@-2", "user-limits/@"])),
+            *[(rng.choice(["GET", "DELETE"]), rng.choice(["permissions/@-2/@", "topic-permissions/@-2/@"]))] * 2,
+            ("DELETE", rng.choice(["users/@", "vhosts/@-2", limit, "topic-permissions/@-2/@/amq.topic"])),
+        ]
+    )
 
 
 def generate(rng):
@@ -84,6 +121,7 @@ def generate(rng):
         ]
         weights, candidates = zip(*choices, strict=True)
         operations += rng.choices(candidates, weights)
+    operations += [identity_operation(rng) for _ in range(40)]
     # It starts a process for each command, so only some sequences use it.
     return operations + [("rabbitmqadmin", command) for command in COMMANDS] * (rng.random() < 0.2)
 
@@ -104,7 +142,8 @@ def run(port, name, operations):
     with tempfile.TemporaryDirectory() as directory:
         for method, path, *body in operations:
             if method == "rabbitmqadmin":
-                command = [sys.executable, RABBITMQADMIN, "-H", HOST, "-P", str(port), "-V", name, *path.split()]
+                command = [sys.executable, RABBITMQADMIN, "-H", HOST, "-P", str(port), "-V", name]
+                command += path.replace("@", name).split()
                 done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False, timeout=120)
                 yield done.returncode, done.stdout
             else:

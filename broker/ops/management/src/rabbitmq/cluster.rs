@@ -1,16 +1,15 @@
-//! The overview, nodes, probes and virtual hosts.
+//! The overview, nodes and probes.
 
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use mainstem_core::auth::Role;
 use serde_json::{Value, json};
 
 use super::queues::{self, Row};
 use super::request::Request;
-use super::{Reply, VERSION, connections, merged, put_response};
+use super::{Reply, VERSION, connections, merged};
+use crate::Error;
 use crate::model::{Alarm, ListQuery, Node, Overview, QueueCounts, Severity};
-use crate::{Error, Kind, Result};
 
 /// Above this many queues in a virtual host, the overview uses the total message count instead of summing each queue's counts.
 const MAX_SUMMED_QUEUES: u64 = 10_000;
@@ -169,36 +168,6 @@ pub(super) async fn feature_flags(request: Request) -> Reply {
         json!({ "name": name, "desc": description, "state": "enabled", "stability": "required", "provided_by": "rabbit", "doc_url": "" })
     });
     Ok(request.listing()?.respond(flags)?)
-}
-
-pub(super) async fn vhosts(request: Request) -> Reply {
-    let mut items = Vec::new();
-    for vhost in request.vhosts()? {
-        let mut item = json!({ "name": vhost.name, "description": "", "tags": [], "default_queue_type": "classic", "tracing": false });
-        if request.wants("messages") {
-            let overview = request.service.overview(&vhost.actor).await?;
-            item["messages"] = json!(overview.totals.queue_messages);
-        }
-        items.push(item);
-    }
-    request.one_or_all("virtual host", request.optional_path("vhost"), items.into_iter())
-}
-
-pub(super) async fn create_vhost(request: Request) -> Reply {
-    let before = request.vhost();
-    ensure_vhost(&request, request.path("vhost")).await?;
-    Ok(put_response(&before))
-}
-
-pub(super) async fn ensure_vhost(request: &Request, name: &str) -> Result<()> {
-    request.actor.require(Role::Administrator)?;
-    match request.resolve_vhost(name) {
-        Ok(_) => Ok(()),
-        Err(_) if request.service.access.users().is_required() => Err(Kind::Invalid.with(format!(
-            "virtual host {name:?} must be configured in auth.accounts, and in the user's virtual_hosts"
-        ))),
-        Err(_) => request.service.create_vhost(&request.actor, name).await,
-    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,75 @@
-//! Export and import of virtual hosts, policies, exchanges, queues and bindings.
+//! Export and import of virtual hosts, policies, exchanges, queues, bindings and users.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
+use axum::response::IntoResponse;
 use bytes::Bytes;
 use mainstem_core::auth::Role;
+use mainstem_identity::Applied;
 use serde_json::{Value, json};
 
 use super::request::{DEFAULT_VHOST, Fields, Request};
-use super::{Reply, bindings, cluster, exchanges, merged, no_content, policies, queues};
+use super::{
+    Failure, Reply, bindings, cluster, exchanges, merged, no_content, policies, queues, user_definitions,
+    vhosts, with_missing_nodes,
+};
 use crate::model::{DestinationType, ListQuery};
 use crate::{Error, Kind, Result};
 
 /// Kinds of definitions, in import order.
 const DEFINITION_KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
-/// Kinds that are not imported: they belong in the configuration, or have no Mainstem equivalent.
-const SKIPPED_KINDS: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
+/// Of these, Mainstem has only the limits of virtual hosts.
+const PARAMETERS: &str = "parameters";
 /// An import ends after this many items have failed.
 const MAX_FAILURES: usize = 100;
+/// Further warnings of an import are only counted.
+const MAX_WARNINGS: usize = 100;
+
+/// What an import tells its client besides failures.
+#[derive(Default)]
+pub(super) struct Report {
+    warnings: Vec<String>,
+    more_warnings: usize,
+    /// The nodes that have not confirmed some change of the directory.
+    pub(super) missing: BTreeSet<String>,
+}
+
+impl Report {
+    pub(super) fn warn(&mut self, warning: String) {
+        tracing::warn!(warning, "definitions were imported in part");
+        if self.warnings.len() < MAX_WARNINGS {
+            self.warnings.push(warning);
+        } else {
+            self.more_warnings += 1;
+        }
+    }
+
+    /// Records the outcome of importing `what`, which is skipped if it was refused.
+    ///
+    /// # Errors
+    /// The broker is unavailable.
+    pub(super) fn record(&mut self, what: &str, outcome: Result<Applied>) -> Result<()> {
+        match outcome {
+            Ok(applied) => self.missing.extend(applied.missing),
+            Err(error) if is_outage(&error) => return Err(error),
+            Err(error) => self.warn(format!("not imported: {what}: {error}")),
+        }
+        Ok(())
+    }
+
+    fn warning(&self) -> Option<String> {
+        let all = self.warnings.join("; ");
+        match self.more_warnings {
+            0 => Some(all).filter(|all| !all.is_empty()),
+            more => Some(format!("{all}; {more} more warnings are in the log")),
+        }
+    }
+}
+
+/// An import stops at such an error, because each further item would wait for its own timeout.
+pub(super) fn is_outage(error: &Error) -> bool {
+    matches!(error.kind, Kind::Unavailable | Kind::Timeout)
+}
 
 fn is_predeclared(exchange: &str) -> bool {
     exchange.is_empty() || exchange.starts_with("amq.")
@@ -24,7 +77,9 @@ fn is_predeclared(exchange: &str) -> bool {
 
 pub(super) async fn export(request: Request) -> Reply {
     let mut lists = DEFINITION_KINDS.map(|_| Vec::new());
-    for vhost in &request.vhosts()? {
+    let mut parameters = Vec::new();
+    let vhosts = request.vhosts()?;
+    for vhost in &vhosts {
         let [vhost_list, policy_list, exchange_list, queue_list, binding_list] = &mut lists;
         let all_exchanges = request
             .service
@@ -44,7 +99,8 @@ pub(super) async fn export(request: Request) -> Reply {
             binding.destination_type == DestinationType::Exchange || names.contains(&binding.destination)
         });
 
-        vhost_list.push(json!({ "name": vhost.name }));
+        vhost_list.push(vhosts::render(&request, vhost));
+        parameters.extend(vhosts::limits_parameter(&request, vhost));
         policy_list.extend(policies::list_in_vhost(&request, vhost)?);
         exchange_list.extend(
             all_exchanges
@@ -59,16 +115,25 @@ pub(super) async fn export(request: Request) -> Reply {
                 .map(|binding| bindings::render(vhost, binding)),
         );
     }
+    let mut users = user_definitions::KINDS.map(|_| Vec::new());
     if request.optional_path("vhost").is_some() {
         lists[0].clear();
-        for item in lists.iter_mut().flatten().filter_map(|item| item.as_object_mut()) {
+        for item in lists
+            .iter_mut()
+            .flatten()
+            .chain(&mut parameters)
+            .filter_map(|item| item.as_object_mut())
+        {
             item.remove("vhost");
         }
+    } else if request.actor.role() == Role::Administrator {
+        users = user_definitions::export(&request, &vhosts)?;
     }
     let all = DEFINITION_KINDS
         .into_iter()
         .zip(lists)
-        .chain(SKIPPED_KINDS.map(|kind| (kind, Vec::new())));
+        .chain(user_definitions::KINDS.into_iter().zip(users))
+        .chain([(PARAMETERS, parameters)]);
     Ok(request.respond_with(merged(all.collect(), cluster::versions())))
 }
 
@@ -77,19 +142,19 @@ pub(super) async fn export(request: Request) -> Reply {
 pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
     let all = Fields::parse(&body)?;
-    let mut skipped = Vec::new();
-    for kind in SKIPPED_KINDS {
-        skipped.extend((!all.objects(kind)?.is_empty()).then_some(kind));
-    }
+    let [users, permissions, topics] = user_definitions::KINDS.map(|kind| all.objects(kind));
+    let users = [users?, permissions?, topics?];
+    let parameters = all.objects(PARAMETERS)?;
     let lists = DEFINITION_KINDS
         .iter()
         .map(|kind| all.objects(kind))
         .collect::<Result<Vec<_>>>()?;
+    let mut report = Report::default();
     let mut differences = Vec::new();
     let mut failures = Vec::new();
     for (kind, items) in DEFINITION_KINDS.into_iter().zip(lists) {
         for (index, item) in items.into_iter().enumerate() {
-            match import_one(&request, kind, item).await {
+            match import_one(&request, kind, item, &mut report).await {
                 Ok(None) => {}
                 Ok(Some(difference)) => {
                     tracing::warn!(
@@ -100,38 +165,60 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
                 }
                 Err(error) => {
                     failures.push(error.kind.with(format!("{kind}[{index}]: {error}")));
-                    // Stop if the cluster is unavailable: each further item would wait for its own timeout.
-                    if matches!(error.kind, Kind::Unavailable | Kind::Timeout)
-                        || failures.len() == MAX_FAILURES
-                    {
+                    if is_outage(&error) || failures.len() == MAX_FAILURES {
                         return Err(combine_failures(&failures, "the import stopped there").into());
                     }
                 }
             }
         }
     }
-    if !failures.is_empty() {
-        return Err(combine_failures(&failures, "the other items were imported").into());
-    }
-    let mut warnings = Vec::new();
-    if !skipped.is_empty() {
-        let warning = format!(
-            "not imported: {}; `mainstem definitions import` converts users to configuration",
-            skipped.join(", ")
-        );
-        tracing::warn!("definitions {warning}");
-        warnings.push(warning);
-    }
     if !differences.is_empty() {
-        warnings.push(format!(
+        report.warn(format!(
             "kept with their existing settings: {}",
             differences.join(", ")
         ));
     }
-    if warnings.is_empty() {
-        return Ok(no_content());
+    let identities = async {
+        vhosts::import_limits(&request, &parameters, &mut report).await?;
+        import_users(&request, users, &mut report).await
+    };
+    if let Err(error) = identities.await {
+        failures.push(error.kind.with(format!("limits and users: {error}")));
+        return Err(combine_failures(&failures, "the import stopped there").into());
     }
-    Ok(request.respond_with(json!({ "warning": warnings.join("; ") })))
+    let warning = report.warning();
+    let response = if failures.is_empty() {
+        warning.map_or_else(no_content, |warning| {
+            request.respond_with(json!({ "warning": warning }))
+        })
+    } else {
+        let except = warning.map(|warning| format!(" ({warning})")).unwrap_or_default();
+        Failure(combine_failures(
+            &failures,
+            &format!("the other items were imported{except}"),
+        ))
+        .into_response()
+    };
+    Ok(with_missing_nodes(response, &Vec::from_iter(report.missing)))
+}
+
+async fn import_users(request: &Request, lists: [Vec<Fields>; 3], report: &mut Report) -> Result<()> {
+    let reason = if request.optional_path("vhost").is_some() {
+        "they belong to no single virtual host"
+    } else if request.service.access.users().has_users() {
+        return user_definitions::import(request, lists, report).await;
+    } else {
+        "the broker has no users, and `mainstem definitions import` converts them to configuration"
+    };
+    let given = user_definitions::KINDS
+        .into_iter()
+        .zip(&lists)
+        .filter(|(_, items)| !items.is_empty());
+    let kinds: Vec<_> = given.map(|(kind, _)| kind).collect();
+    if !kinds.is_empty() {
+        report.warn(format!("not imported: {}; {reason}", kinds.join(", ")));
+    }
+    Ok(())
 }
 
 /// Combines an import's failures into one error. It has the status of the last failure, which may have ended the import.
@@ -146,7 +233,12 @@ fn combine_failures(failures: &[Error], conclusion: &str) -> Error {
 }
 
 /// Imports one item. Returns the conflict if a queue or exchange already exists with other settings.
-async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<Option<Error>> {
+async fn import_one(
+    request: &Request,
+    kind: &str,
+    mut item: Fields,
+    report: &mut Report,
+) -> Result<Option<Error>> {
     // Imported items are durable by default, unlike those declared by a PUT.
     if item.0.get("durable").is_none_or(Value::is_null) {
         item.0.insert("durable".to_owned(), true.into());
@@ -159,7 +251,7 @@ async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<O
         .actor;
     let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
     let created = match kind {
-        "vhosts" if only.is_none() => cluster::ensure_vhost(request, name).await,
+        "vhosts" if only.is_none() => vhosts::import(request, name, item, report).await,
         "policies" => service.set_policy(&actor, policies::parse(name, item)?).await,
         "exchanges" if !is_predeclared(name) => {
             service

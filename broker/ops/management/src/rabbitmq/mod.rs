@@ -8,18 +8,21 @@ mod definitions;
 mod exchanges;
 mod list;
 mod messages;
+mod permissions;
 mod policies;
 mod queues;
 mod rates;
 mod request;
+mod user_definitions;
 mod users;
+mod vhosts;
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use front_http_common::{App, Rejection};
 use mainstem_core::auth::Role;
@@ -31,6 +34,8 @@ use crate::{Error, Kind, Result, Service};
 
 /// The RabbitMQ version that this API reports. Clients enable features based on it.
 const VERSION: &str = "4.2.5";
+/// Names the nodes that have not confirmed a change of users or virtual hosts.
+const MISSING_NODES_HEADER: &str = "x-mainstem-missing-nodes";
 
 #[derive(Clone)]
 struct State {
@@ -56,6 +61,14 @@ pub fn app(service: &Arc<Service>) -> App {
             .route(&format!("/{kind}"), list.clone())
             .route(&format!("/{kind}/{{vhost}}"), list);
     }
+    for (kind, list) in [
+        ("permissions", get(permissions::list)),
+        ("topic-permissions", get(permissions::list_topics)),
+    ] {
+        for parent in ["", "/users/{user}", "/vhosts/{vhost}"] {
+            router = router.route(&format!("{parent}/{kind}"), list.clone());
+        }
+    }
     for end in ["q/{queue}", "e/{destination}"] {
         let path = format!("/bindings/{{vhost}}/e/{{exchange}}/{end}");
         router = router
@@ -73,19 +86,51 @@ pub fn app(service: &Arc<Service>) -> App {
         .route("/feature-flags", get(cluster::feature_flags))
         .route("/whoami", get(users::whoami))
         .route("/users", get(users::list))
-        .route("/users/{user}", get(users::list))
-        .route("/users/{user}/permissions", get(users::permissions))
-        .route("/permissions", get(users::permissions))
-        .route("/permissions/{vhost}/{user}", get(users::permissions))
-        .route("/vhosts/{vhost}/permissions", get(users::permissions))
+        .route("/users/without-permissions", get(users::without_permissions))
+        .route("/users/bulk-delete", post(users::bulk_delete))
+        .route(
+            "/users/{user}",
+            get(users::list).put(users::put).delete(users::delete),
+        )
+        .route(
+            "/permissions/{vhost}/{user}",
+            get(permissions::list)
+                .put(permissions::put)
+                .delete(permissions::delete),
+        )
+        .route(
+            "/topic-permissions/{vhost}/{user}",
+            get(permissions::list_topics)
+                .put(permissions::put_topic)
+                .delete(permissions::delete_topics),
+        )
+        .route(
+            "/topic-permissions/{vhost}/{user}/{topic_exchange}",
+            get(permissions::list_topics).delete(permissions::delete_topics),
+        )
+        .route("/user-limits", get(vhosts::user_limits))
+        .route("/user-limits/{user}", get(vhosts::user_limits))
+        .route(
+            "/user-limits/{user}/{limit}",
+            put(vhosts::put_user_limit).delete(vhosts::delete_user_limit),
+        )
+        .route("/vhost-limits", get(vhosts::limits))
+        .route("/vhost-limits/{vhost}", get(vhosts::limits))
+        .route(
+            "/vhost-limits/{vhost}/{limit}",
+            put(vhosts::put_limit).delete(vhosts::delete_limit),
+        )
         .route("/channels", get(connections::channels))
         .route("/channels/{channel}", get(connections::channels))
         .route("/vhosts/{vhost}/channels", get(connections::channels))
         .route("/connections/{connection}/channels", get(connections::channels))
         .route("/health/checks/{check}", get(cluster::health))
         .route("/aliveness-test/{vhost}", get(cluster::health))
-        .route("/vhosts", get(cluster::vhosts))
-        .route("/vhosts/{vhost}", get(cluster::vhosts).put(cluster::create_vhost))
+        .route("/vhosts", get(vhosts::list))
+        .route(
+            "/vhosts/{vhost}",
+            get(vhosts::list).put(vhosts::put).delete(vhosts::delete),
+        )
         .route("/vhosts/{vhost}/connections", get(connections::list))
         .route("/connections", get(connections::list))
         .route(
@@ -122,7 +167,7 @@ pub fn app(service: &Arc<Service>) -> App {
             service: Arc::clone(service),
             rates: Arc::default(),
         });
-    let unknown = "Mainstem does not implement this part of RabbitMQ's management API. Its web console is on console.port, and users are defined in its configuration.";
+    let unknown = "Mainstem does not implement this part of RabbitMQ's management API. Its web console is on console.port.";
     let router = Router::new()
         .nest("/api", router)
         .fallback((StatusCode::NOT_FOUND, unknown));
@@ -170,6 +215,27 @@ fn put_response<T>(before: &Result<T>) -> Response {
         Err(error) if error.kind == Kind::NotFound => StatusCode::CREATED.into_response(),
         _ => no_content(),
     }
+}
+
+/// The response to a change of the directory, which the `missing` nodes apply when they return.
+fn changed_response(is_created: bool, missing: &[String]) -> Response {
+    let status = if is_created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::NO_CONTENT
+    };
+    with_missing_nodes(status.into_response(), missing)
+}
+
+fn with_missing_nodes(mut response: Response, missing: &[String]) -> Response {
+    let names = missing.join(", ").replace(char::is_control, "?");
+    if let Some(names) = HeaderValue::try_from(names)
+        .ok()
+        .filter(|names| !names.is_empty())
+    {
+        response.headers_mut().insert(MISSING_NODES_HEADER, names);
+    }
+    response
 }
 
 fn no_content() -> Response {

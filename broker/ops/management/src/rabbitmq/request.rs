@@ -29,6 +29,12 @@ pub(super) struct Vhost {
     pub(super) actor: Actor,
 }
 
+impl Vhost {
+    pub(super) fn account(&self) -> &str {
+        &self.actor.account().name
+    }
+}
+
 impl FromRequestParts<State> for Request {
     type Rejection = Rejection;
 
@@ -78,7 +84,7 @@ impl Request {
 
     /// The account for the virtual host `/`: as in AMQP, the user's own. The system account is not a virtual host, so its users
     /// get the global account.
-    fn default_account(&self) -> &str {
+    pub(super) fn default_account(&self) -> &str {
         match &self.actor.account().name {
             own if *own == self.service.system_account => GLOBAL_ACCOUNT,
             own => own,
@@ -94,10 +100,12 @@ impl Request {
         };
         self.service.store()?.queues.vhost_principal(account);
         match self.actor.in_account(&self.service.node.accounts, account) {
-            Ok(actor) if account != self.service.system_account => Ok(Vhost {
-                name: name.to_owned(),
-                actor,
-            }),
+            Ok(actor) if account != self.service.system_account && self.service.has_account(account) => {
+                Ok(Vhost {
+                    name: name.to_owned(),
+                    actor,
+                })
+            }
             _ => Err(Error::not_found("virtual host", name)),
         }
     }
@@ -188,6 +196,25 @@ impl Fields {
                 .cloned()
                 .or_else(|| value.as_array()?.is_empty().then(Map::new))
         })
+    }
+
+    pub(super) fn strings(&self, name: &str) -> Result<Option<Vec<String>>> {
+        self.field(name, "a list of strings", |value| {
+            value
+                .as_array()?
+                .iter()
+                .map(|item| item.as_str().map(str::to_owned))
+                .collect()
+        })
+    }
+
+    /// Reads a list of strings, or one string with commas.
+    pub(super) fn tags(&self, name: &str) -> Result<Option<Vec<String>>> {
+        let Some(Value::String(text)) = self.0.get(name) else {
+            return self.strings(name);
+        };
+        let tags = text.split(',').map(str::trim).filter(|tag| !tag.is_empty());
+        Ok(Some(tags.map(str::to_owned).collect()))
     }
 
     pub(super) fn arguments(&self) -> Result<BTreeMap<String, Value>> {

@@ -187,13 +187,13 @@ async fn exported_definitions_are_imported_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_keeps_existing_queues_and_skips_users_with_a_warning() {
+async fn an_import_into_one_virtual_host_keeps_existing_queues_and_skips_users() {
     let fixture = Fixture::start().await;
     fixture.ok("POST /api/v1/queues", r#"{"name": "jobs"}"#).await;
     let definitions =
         json!({ "users": [{ "name": "ann" }], "queues": [{ "name": "jobs", "auto_delete": true }] });
     let response = fixture
-        .ok("POST /api/definitions", &definitions.to_string())
+        .ok("POST /api/definitions/%2F", &definitions.to_string())
         .await;
     let warning = response["warning"].as_str().unwrap();
     assert!(
@@ -229,4 +229,60 @@ async fn an_import_continues_after_invalid_items_until_100_have_failed() {
         );
     }
     assert_eq!(names(&fixture.ok("GET /api/queues", "").await), ["reached"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_of_the_admin_api_are_described_and_never_overridden() {
+    let fixture = Fixture::start().await;
+    let nothing = r#"{"configure": "", "write": "", "read": ""}"#;
+    fixture
+        .ok(
+            "PUT /api/v1/users/ann",
+            r#"{"password": "p", "full_access": true}"#,
+        )
+        .await;
+    assert_eq!(
+        fixture.ok("GET /api/permissions/%2F/ann", "").await["write"],
+        ".*"
+    );
+    for method in ["PUT", "DELETE"] {
+        let response = fixture
+            .call("admin", &format!("{method} /api/permissions/%2F/ann"), nothing)
+            .await;
+        assert_eq!(response.status, 400, "{response:?}");
+    }
+    fixture
+        .ok(
+            "PUT /api/v1/users/ann",
+            r#"{"permissions": {"publish": {"allow": ["a.>"]}}}"#,
+        )
+        .await;
+    fixture.ok("PUT /api/permissions/%2F/ann", nothing).await;
+    assert_eq!(fixture.ok("GET /api/permissions/%2F/ann", "").await["write"], "");
+    fixture.ok("DELETE /api/permissions/%2F/ann", "").await;
+    assert_eq!(
+        fixture.ok("GET /api/permissions/%2F/ann", "").await["write"],
+        "allow: a.>"
+    );
+    assert_eq!(
+        fixture.ok("GET /api/users/without-permissions", "").await,
+        json!([])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restricted_administrator_cannot_grant_expressions() {
+    let fixture = Fixture::start().await;
+    fixture
+        .ok("PUT /api/users/ann", r#"{"password": "p", "tags": ""}"#)
+        .await;
+    let secret = r#"{"configure": "", "write": "", "read": "secret"}"#;
+    assert_eq!(
+        fixture
+            .call("limited", "PUT /api/permissions/%2F/ann", secret)
+            .await
+            .status,
+        401
+    );
+    assert_eq!(fixture.ok("GET /api/users/ann/permissions", "").await, json!([]));
 }

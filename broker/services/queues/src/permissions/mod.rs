@@ -19,6 +19,10 @@ const CONFIGURE: &str = "configure";
 const WRITE: &str = "write";
 const READ: &str = "read";
 const ALL_QUEUES: &[u8] = b"$QUEUE.*";
+/// Before the subject of a queue or exchange, this stands for RabbitMQ's `configure` permission, which needs no access to
+/// messages. A subject rule cannot contain the space, and a wildcard that matches the result matches the plain subject too, so
+/// only a pattern can grant it separately.
+pub const CONFIGURE_PREFIX: &[u8] = b"$CONFIGURE ";
 
 /// The access that was refused, in RabbitMQ's terms: `read access to queue 'jobs'`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +87,21 @@ fn require_on_exchange(
         right,
         Resource::Exchange(name),
     )
+}
+
+fn may_only_configure(principal: &Principal, subject: &[u8]) -> bool {
+    principal.may_manage(&[CONFIGURE_PREFIX, subject].concat())
+        && principal.may_configure(subject)
+        && !principal.denies_publish(subject)
+        && !principal.denies_any(subject, WildcardScope::All)
+}
+
+fn may_declare(principal: &Principal, subject: &[u8]) -> bool {
+    principal.may_declare(subject) || may_only_configure(principal, subject)
+}
+
+fn may_delete(principal: &Principal, subject: &[u8]) -> bool {
+    principal.may_manage(subject) || may_only_configure(principal, subject)
 }
 
 /// Checks permission to publish with one routing key. The keys of the default exchange, `""`, are queue names.
@@ -178,7 +197,7 @@ pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> D
     let may = if declaration.is_implicit {
         Principal::may_configure
     } else {
-        Principal::may_declare
+        may_declare
     };
     require_on_queue(principal, CONFIGURE, &declaration.name, may)?;
     declaration.arguments.as_ref().map_or(Ok(()), |arguments| {
@@ -191,7 +210,7 @@ pub fn delete_queue(principal: &Principal, declaration: &QueueDeclaration) -> De
     if declaration.is_implicit || !declaration.topics.is_empty() {
         consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration))
     } else {
-        require_on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage)
+        require_on_queue(principal, CONFIGURE, &declaration.name, may_delete)
     }
 }
 
@@ -226,7 +245,7 @@ pub fn change_policies(principal: &Principal) -> Decision {
 }
 
 pub fn declare_exchange(principal: &Principal, name: &str, alternate: Option<&str>) -> Decision {
-    require_on_exchange(principal, CONFIGURE, name, Principal::may_declare)?;
+    require_on_exchange(principal, CONFIGURE, name, may_declare)?;
     let Some(alternate) = alternate else { return Ok(()) };
     bind(
         principal,
@@ -239,7 +258,7 @@ pub fn declare_exchange(principal: &Principal, name: &str, alternate: Option<&st
 }
 
 pub fn delete_exchange(principal: &Principal, name: &str) -> Decision {
-    require_on_exchange(principal, CONFIGURE, name, Principal::may_manage)
+    require_on_exchange(principal, CONFIGURE, name, may_delete)
 }
 
 /// Checks permission to create a binding or an alternate exchange, and to keep it active.
@@ -281,7 +300,9 @@ fn check_bind_destination(principal: &Principal, destination: Destination<'_>) -
     match destination {
         // `.bind` is RabbitMQ's write permission on a queue, which does not include publishing to it.
         Destination::Queue(name) => require_on_queue(principal, WRITE, name, |principal, queue| {
-            principal.may_publish(queue) || principal.may_publish(&[queue, b".bind"].concat())
+            let binding = [queue, b".bind"].concat();
+            principal.may_publish(&binding)
+                || (principal.may_publish(queue) && !principal.denies_publish(&binding))
         }),
         // No exchange routes to the default exchange.
         Destination::Exchange("") => Ok(()),

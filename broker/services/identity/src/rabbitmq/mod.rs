@@ -1,0 +1,153 @@
+//! RabbitMQ's permissions: stored as given, and translated to patterns when they are loaded.
+
+mod expression;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use mainstem_core::auth::AccountAccess;
+use mainstem_core::config::{self, GLOBAL_ACCOUNT, SubjectPermission};
+use mainstem_queues::topics;
+use serde::{Deserialize, Serialize};
+
+use self::expression::Expression;
+use self::rules::{Right, Rights};
+use crate::model::{AdminRole, User};
+
+const ADMINISTRATOR: &str = "administrator";
+/// The role for each user tag. The first entry that matches one of a user's tags applies.
+const ROLES: [(&str, AdminRole); 4] = [
+    (ADMINISTRATOR, AdminRole::Administrator),
+    ("policymaker", AdminRole::Administrator),
+    ("monitoring", AdminRole::Viewer),
+    ("management", AdminRole::Operator),
+];
+
+/// A user's RabbitMQ permissions in one virtual host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Grants {
+    pub permission: Option<Permission>,
+    /// By exchange.
+    pub topics: BTreeMap<String, TopicPermission>,
+}
+
+/// Regular expressions for the names of queues and exchanges.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Permission {
+    pub configure: String,
+    pub write: String,
+    pub read: String,
+}
+
+/// Regular expressions for routing keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicPermission {
+    pub write: String,
+    pub read: String,
+}
+
+/// The role that a user's tags give it.
+pub fn role_of(tags: &[String]) -> Option<AdminRole> {
+    let found = ROLES.iter().find(|(name, _)| tags.iter().any(|tag| tag == name));
+    found.map(|(_, role)| *role)
+}
+
+/// The tags of a user with this role: those that were written, unless another API has changed the role since.
+pub fn tags_of(role: Option<AdminRole>, written: &[String]) -> Vec<&str> {
+    if role_of(written) == role {
+        return written.iter().map(String::as_str).collect();
+    }
+    let found = ROLES.iter().find(|(_, given)| Some(*given) == role);
+    found.map(|(tag, _)| *tag).into_iter().collect()
+}
+
+/// Adds what `grants` allow the user to `access`.
+///
+/// # Errors
+/// The reason why they cannot be enforced.
+pub(crate) fn translate(
+    name: &str,
+    user: &User,
+    grants: &Grants,
+    access: &mut AccountAccess,
+) -> Result<(), String> {
+    let keys = topic_keys(name, &access.account, grants)?;
+    let Some(permission) = &grants.permission else {
+        return Ok(());
+    };
+    let [write_keys, read_keys] = keys.map_or_else(|| parse_pair("", [".*"; 2]), Ok)?;
+    let [write, read] = parse_pair("", [&permission.write, &permission.read])?;
+    let rights = Rights::new(
+        parse("configure", &permission.configure)?,
+        Right::new(write, write_keys),
+        Right::new(read, read_keys),
+        access.roles.is_empty() && access.permissions.is_empty(),
+    );
+    let everything = config::Permissions::default();
+    if access.permissions.contains(&everything) {
+        return Ok(());
+    }
+    if rights.is_unrestricted() && user.admin_role == Some(AdminRole::Administrator) {
+        if tags_of(user.admin_role, &user.tags).contains(&ADMINISTRATOR) {
+            access.permissions.push(everything);
+            return Ok(());
+        }
+        // A policymaker needs full access to topics, queues and exchanges, which includes Kafka's groups.
+        let nothing = || SubjectPermission {
+            allow: Some(Vec::new()),
+            deny: Vec::new(),
+        };
+        access.permissions.push(config::Permissions {
+            publish: nothing(),
+            subscribe: nothing(),
+            configure: nothing(),
+            ..everything
+        });
+    }
+    access.patterns.extend(rights.into_rules());
+    Ok(())
+}
+
+/// The expressions for writing and reading the keys of `amq.topic`, if it has a topic permission.
+fn topic_keys(user: &str, account: &str, grants: &Grants) -> Result<Option<[Expression; 2]>, String> {
+    let vhost = if account == GLOBAL_ACCOUNT { "/" } else { account };
+    let mut found = None;
+    for (exchange, TopicPermission { write, read }) in &grants.topics {
+        if write.contains("{client_id}") || read.contains("{client_id}") {
+            return Err(
+                "{client_id} is not supported in topic permissions: use %c in the subject rules of a role"
+                    .to_owned(),
+            );
+        }
+        let expand = |text: &str| {
+            text.replace("{username}", &regex::escape(user))
+                .replace("{vhost}", &regex::escape(vhost))
+        };
+        let keys = parse_pair("topic ", [&expand(write), &expand(read)])?;
+        if exchange == topics::EXCHANGE {
+            found = Some(keys);
+        } else if !keys.iter().all(Expression::matches_all) {
+            return Err(format!(
+                "topic permissions can restrict only amq.topic, not exchange {exchange:?}"
+            ));
+        }
+    }
+    Ok(found)
+}
+
+fn parse_pair(kind: &str, [write, read]: [&str; 2]) -> Result<[Expression; 2], String> {
+    Ok([
+        parse(&format!("{kind}write"), write)?,
+        parse(&format!("{kind}read"), read)?,
+    ])
+}
+
+fn parse(right: &str, text: &str) -> Result<Expression, String> {
+    Expression::new(text)
+        .map_err(|reason| format!("the regular expression for {right} is invalid or unsupported: {reason}"))
+}
