@@ -74,6 +74,16 @@ $(KUBERNETES)/installed:
 	@.ci/conda $(@D)/helm-3 kubernetes-helm==3.15.1
 	@touch $@
 
+KEYCLOAK := $(CACHE)/keycloak/26.7.3
+
+# The archive stays packed, because Keycloak writes into its own directory.
+$(KEYCLOAK)/installed:
+	@.ci/need java mvn
+	mvn --quiet --batch-mode dependency:copy -DoutputDirectory=$(@D) -Dmdep.stripVersion \
+	    -Dartifact=org.keycloak:keycloak-quarkus-dist:$(notdir $(@D)):tar.gz
+	@.ci/conda $(@D)/java openjdk==25.0.2
+	@touch $@
+
 PROMTOOL := $(CACHE)/promtool
 
 # Extracted, because installing Debian's prometheus starts a server. Newer releases have a separate package.

@@ -38,10 +38,17 @@ config:
       # The system user, for the console, `mainstem cluster` and `nats server`.
       - name: sys
         account: $SYS
+    # OpenID Connect providers go in `issuers` (docs/oidc.md). Users, roles and accounts can have a `quota` (docs/quotas.md).
 
 # An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
 # Set it with Argo CD or `helm template`, which would generate new passwords each time.
 usersSecret: ""
+
+# Keys of existing Secrets for the items of config.auth.issuers, by issuer name. For example:
+#   corp:
+#     clientSecret: {name: mainstem-sso, key: client-secret}
+#     ca: {name: internal-ca, key: ca.crt}
+issuerSecrets: {}
 
 persistence:
   # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.

@@ -49,6 +49,18 @@ config:
   kafka: {tls: {verify: true, min_version: 1.3}}
   rest: {tls: {verify: false, plaintext_port: 8083}}
 """
+ISSUERS = """
+tls: {clients: {issuer: {name: ca}}}
+issuerSecrets:
+  Corp_1: {clientSecret: {name: sso, key: secret}, ca: {name: 2024, key: ca.crt}}
+config:
+  auth:
+    users: []
+    roles: [{name: app, quota: {messages_per_second: 1000000, bytes_per_second: 1MiB}}]
+    issuers:
+      - {name: Corp_1, url: "https://id.example.com", audiences: [mainstem], client_id: console}
+      - {name: other, url: "https://other.example.com", audiences: [mainstem]}
+"""
 
 
 def conventions_hold(world: World) -> None:
@@ -56,6 +68,7 @@ def conventions_hold(world: World) -> None:
         _as_a_dependency(helm)
         _values_as_typed(helm)
         _tls_listeners(helm)
+        _issuers(helm)
 
 
 def _render(world: World, values: str, *arguments: str, chart: Path = CHART, name: str = "mainstem") -> Object:
@@ -119,3 +132,21 @@ def _tls_listeners(world: World) -> None:
         ingress = objects[f"Ingress/mainstem-{listener}"]
         assert ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"] == {"name": port}
         assert ingress["metadata"]["annotations"].get("nginx.ingress.kubernetes.io/backend-protocol") == protocol
+
+
+def _issuers(world: World) -> None:
+    objects = _render(world, ISSUERS)
+    auth = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])["auth"]
+    assert auth["roles"][0]["quota"] == {"messages_per_second": 1000000, "bytes_per_second": "1MiB"}
+    pod = objects["StatefulSet/mainstem"]["spec"]["template"]["spec"]
+    mounts = {mount["name"]: mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]}
+    files = {
+        f"{mounts[volume['name']]}/{item['path']}": (volume["secret"]["secretName"], item["key"])
+        for volume in pod["volumes"]
+        for item in volume.get("secret", {}).get("items", [])
+    }
+    corp, other = auth["issuers"]
+    assert files == {corp["client_secret_file"]: ("sso", "secret"), corp["ca_file"]: ("2024", "ca.crt")}
+    assert set(other) == {"name", "url", "audiences"}
+    command = objects["Pod/mainstem-test"]["spec"]["containers"][0]["command"]
+    assert command == ["mainstem", "version"], "`helm test` would connect without credentials"

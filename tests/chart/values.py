@@ -29,6 +29,11 @@ REFUSED = {
     "ingress.enabled=true,ingress.hosts.websocket=ws.example.com": "no such port",
     "externalKafka.enabled=true,externalKafka.host=kafka.example.com": "must contain {index}",
     "externalKafka.enabled=true,tls.clients.issuer.name=ca": "host is required",
+    "config.auth.users[0].name=a,config.auth.users[0].quota.messages_per_second=0": "messages_per_second",
+    "issuerSecrets.a.ca.name=b": "key",
+    "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c": "not a name from config.auth.issuers",
+    "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c,config.auth.issuers[0].name=a,"
+    "config.auth.issuers[0].ca_file=d": "replaces ca_file",
 }
 
 # Healthy releases by namespace. `helm test` cannot log in to most of them.

@@ -17,6 +17,7 @@ from pathlib import Path
 import clusters
 import console
 import demo
+import keycloak
 import pages
 import shell
 
@@ -32,9 +33,11 @@ CASES = {
     "readme_commands_run": lambda: pages.run("README.md"),
     "configuration_examples_are_valid": pages.check_configurations,
     "console_works_under_a_prefix": console.smoke,
+    "console_signs_on_and_manages_users": console.sign_on,
 }
 # These take minutes, and run only by name.
 LONG_CASES = {"console_on_demo": console.demo, "console_on_degraded_cluster": console.cluster}
+LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
 ALL_CASES = CASES | LONG_CASES
 
 
@@ -44,7 +47,7 @@ def passes(name: str, binary: Path) -> bool:
     command = [*isolated, sys.executable, "-B", Path(__file__).resolve(), "--inside", name]
     with tempfile.TemporaryDirectory() as directory:
         environment = shell.prepare(binary, Path(directory))
-        environment["SCREENSHOTS"] = os.environ.get("SCREENSHOTS", "")
+        environment |= {variable: os.environ.get(variable, "") for variable in ("SCREENSHOTS", "KEYCLOAK")}
         limit = 1200 if name in LONG_CASES else 300
         try:
             subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=limit)

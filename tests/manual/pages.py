@@ -9,7 +9,7 @@
 import re
 import textwrap
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import yaml
@@ -18,7 +18,8 @@ from shell import ROOT, TIMEOUT, Job
 STEP = re.compile(r"^ *(?:```(\w*)\n(.*?)^ *```|<!-- test: (\w+) (.*?) ?-->)", re.MULTILINE | re.DOTALL)
 
 
-def run(page: str) -> None:
+def run(page: str, then: Callable[[], None] = lambda: None) -> None:
+    """Calls `then` after the last block, while the background blocks still run."""
     jobs: list[Job] = []
     background: list[Job] = []
     mode = None
@@ -43,6 +44,7 @@ def run(page: str) -> None:
             _stop(background)
         else:
             assert not kind.startswith("test:"), f"{location}: unknown directive"
+    then()
     _stop(background)
     assert jobs, f"{page} has no commands"
 

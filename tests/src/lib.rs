@@ -19,6 +19,7 @@
 //! - [`stomp`] starts brokers for STOMP, and has a client that exposes every frame.
 //! - [`kafka`] starts brokers for Kafka, and runs Kafka clients.
 //! - [`http`] is a client for the HTTP frontends.
+//! - [`issuer`] is an OpenID Connect provider that signs any token.
 //! - [`protocols`] writes and reads through any of the five protocols with one interface.
 //! - [`watch`] queries a running broker and the operating system for the broker's state.
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
@@ -34,6 +35,7 @@ pub mod deadline;
 pub mod faultfs;
 pub mod golden;
 pub mod http;
+pub mod issuer;
 pub mod jetstream;
 pub mod kafka;
 pub mod link;

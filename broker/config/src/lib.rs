@@ -197,6 +197,9 @@ impl Sources {
                 options.warnings.push(warning);
             }
             options.warnings.extend(secret::warnings(&options.auth));
+            options
+                .warnings
+                .extend(cross_checks::issuers::warnings(&options.auth, &report));
             cross_checks::check(&options, &mut report);
         }
         if !report.is_clean() {
@@ -357,7 +360,7 @@ fn set_key(
 
 /// Whether authentication is disabled.
 pub fn is_auth_disabled(auth: &AuthConfig) -> bool {
-    auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
+    auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none() && auth.issuers.is_empty()
 }
 
 /// Treats an explicit `enabled: true` with `port: off` as the default port, and warns. Files that `--print-config` of earlier

@@ -13,6 +13,9 @@ config:
   auth:
     accounts:
       - name: SHOP
+        quota:
+          messages_per_second: 1000000
+          bytes_per_second: 100MiB
     users:
       - name: shop
         account: SHOP

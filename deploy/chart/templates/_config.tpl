@@ -22,6 +22,11 @@ management: {port: 15672, http: true, optional: true}
     {{- $_ := set $user "password_file" (print "/etc/mainstem/users/" (include "mainstem.text" $user.name)) -}}
   {{- end -}}
 {{- end -}}
+{{- range $issuer := ($config.auth).issuers -}}
+  {{- range include "mainstem.issuerFiles" $ | fromYaml -}}
+    {{- if eq .issuer (include "mainstem.text" $issuer.name) }}{{ $_ := set $issuer .setting (print .directory "/" .key) }}{{ end -}}
+  {{- end -}}
+{{- end -}}
 {{- $name := include "mainstem.name" . -}}
 {{- $peers := list -}}
 {{- range until (int .Values.replicas) -}}
@@ -89,7 +94,7 @@ management: {port: 15672, http: true, optional: true}
 {{- $root := index . 0 -}}
 {{- $config := index . 1 -}}
 {{- $auth := $config.auth | default dict -}}
-{{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token)) -}}
+{{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token $auth.issuers)) -}}
 {{- $directory := "/etc/mainstem/clients-tls/" -}}
 {{- if include "mainstem.tlsSecret" (list $root "clients") -}}
   {{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}
@@ -106,6 +111,22 @@ management: {port: 15672, http: true, optional: true}
     {{- end -}}
   {{- end -}}
 {{- end -}}
+{{- end }}
+
+{{- /* The files of issuerSecrets by volume name, each with its `issuer`, `setting`, `secret`, `key` and `directory`. */}}
+{{- define "mainstem.issuerFiles" -}}
+{{- $files := dict -}}
+{{- range $issuer, $sources := .Values.issuerSecrets -}}
+  {{- range $kind, $source := $sources -}}
+    {{- $directory := printf "/etc/mainstem/issuers/%s/%s" $issuer $kind -}}
+    {{- /* An issuer's name need not be a valid volume name. */ -}}
+    {{- $_ := set $files (print "issuer-" (sha256sum $directory | trunc 12)) (dict
+      "issuer" $issuer "setting" (print (snakecase $kind) "_file") "directory" $directory
+      "secret" (include "mainstem.text" $source.name) "key" $source.key
+    ) -}}
+  {{- end -}}
+{{- end -}}
+{{ toYaml $files }}
 {{- end }}
 
 {{- /* Non-empty if a user's password comes from the users Secret. */}}

@@ -97,6 +97,11 @@ volumeMounts:
   - name: users
     mountPath: /etc/mainstem/users
     readOnly: true
+  {{- range $volume, $file := include "mainstem.issuerFiles" . | fromYaml }}
+  - name: {{ $volume }}
+    mountPath: {{ quote $file.directory }}
+    readOnly: true
+  {{- end }}
   {{- range $side := list "clients" "nodes" }}
   {{- if include "mainstem.tlsSecret" (list $ $side) }}
   - name: {{ $side }}-tls
@@ -173,6 +178,12 @@ volumes:
   - name: users
     secret:
       secretName: {{ include "mainstem.usersSecret" . | quote }}
+  {{- range $volume, $file := include "mainstem.issuerFiles" . | fromYaml }}
+  - name: {{ $volume }}
+    secret:
+      secretName: {{ quote $file.secret }}
+      items: {{ toJson (list (dict "key" $file.key "path" $file.key)) }}
+  {{- end }}
   {{- range $side := list "clients" "nodes" }}
   {{- with include "mainstem.tlsSecret" (list $ $side) }}
   - name: {{ $side }}-tls

@@ -22,6 +22,7 @@
   {{- fail "config.admin.tls: config.nats.tls.verify requires a client certificate, which probes cannot present" -}}
 {{- end -}}
 {{- include "mainstem.validate.ports" . -}}
+{{- include "mainstem.validate.issuerSecrets" . -}}
 {{- if (.Values.externalKafka).enabled }}{{ include "mainstem.validate.externalKafka" . }}{{ end -}}
 {{- if .Values.persistence.enabled }}{{ include "mainstem.validate.volumeSize" . }}{{ end -}}
 {{- end }}
@@ -42,6 +43,18 @@
 {{- end -}}
 {{- if and .Values.service.nodePorts (eq .Values.service.type "ClusterIP") -}}
   {{- fail "service.nodePorts requires service.type NodePort or LoadBalancer" -}}
+{{- end -}}
+{{- end }}
+
+{{- define "mainstem.validate.issuerSecrets" -}}
+{{- $issuers := dict -}}
+{{- range (.Values.config.auth).issuers }}{{ $_ := set $issuers (include "mainstem.text" .name) . }}{{ end -}}
+{{- range include "mainstem.issuerFiles" . | fromYaml -}}
+  {{- $issuer := get $issuers .issuer -}}
+  {{- if not $issuer }}{{ fail (printf "issuerSecrets: %q is not a name from config.auth.issuers" .issuer) }}{{ end -}}
+  {{- range $key := list .setting (trimSuffix "_file" .setting) -}}
+    {{- if get $issuer $key }}{{ fail (printf "issuerSecrets replaces %s of issuer %v: remove one of the two" $key $issuer.name) }}{{ end -}}
+  {{- end -}}
 {{- end -}}
 {{- end }}
 

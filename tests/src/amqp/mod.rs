@@ -91,6 +91,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// # Errors
     /// The broker refuses; the error is its reply text.
     pub async fn login(stream: S, login: Login<'_>) -> Result<Self> {
+        Self::login_with_heartbeat(stream, login, 0).await
+    }
+
+    /// Like [`login`](Self::login), with a heartbeat timeout. The client sends no heartbeats.
+    ///
+    /// # Errors
+    /// As [`login`](Self::login).
+    pub async fn login_with_heartbeat(stream: S, login: Login<'_>, seconds: u16) -> Result<Self> {
         let mut client = Self {
             mandatory: false,
             stream,
@@ -99,10 +107,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         };
         client.stream.write_all(b"AMQP\0\0\x09\x01").await?;
         client.await_response((10, 10)).await?;
-        // Advertise the `connection.blocked` capability.
         let mut capability_fields = Vec::new();
-        write_short_string(&mut capability_fields, "connection.blocked");
-        capability_fields.extend(b"t\x01");
+        for capability in ["connection.blocked", "authentication_failure_close"] {
+            write_short_string(&mut capability_fields, capability);
+            capability_fields.extend(b"t\x01");
+        }
         let mut capabilities = Vec::new();
         write_short_string(&mut capabilities, "capabilities");
         capabilities.push(b'F');
@@ -122,7 +131,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         write_short_string(&mut start, "en_US");
         client.send_method(0, (10, 11), &start).await?;
         client.await_response((10, 30)).await?;
-        client.send_method(0, (10, 31), b"\0\x01\0\x02\0\0\0\0").await?;
+        let tuning = [&b"\0\x01\0\x02\0\0"[..], &seconds.to_be_bytes()].concat();
+        client.send_method(0, (10, 31), &tuning).await?;
         client.send_method(0, (10, 40), b"\x01/\0\0").await?;
         client.await_response((10, 41)).await?;
         client.call((20, 10), b"\0", (20, 11)).await?;
@@ -337,6 +347,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let (_, counts) = read_short_string(&declared)?;
         let count = counts.first_chunk().context("a count")?;
         Ok(u32::from_be_bytes(*count))
+    }
+
+    /// Replaces the connection's token.
+    ///
+    /// # Errors
+    /// The broker refuses.
+    pub async fn update_secret(&mut self, secret: &str) -> Result<()> {
+        let mut update = Vec::new();
+        write_long_string(&mut update, secret.as_bytes());
+        write_short_string(&mut update, "renewal");
+        self.send_method(0, (10, 70), &update).await?;
+        self.await_response((10, 71)).await.map(drop)
     }
 
     /// Enables publisher confirms.

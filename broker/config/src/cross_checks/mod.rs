@@ -1,6 +1,7 @@
 //! Validates constraints between keys, and against the file system, before any port is bound.
 
 mod bridges;
+pub mod issuers;
 mod tls;
 
 use front_common::serving::FrontLifecycle as _;
@@ -18,6 +19,7 @@ pub fn check(options: &Options, report: &mut Report) {
     check_port_conflicts(options, report);
     tls::check(options, report);
     check_auth(options, report);
+    issuers::check(&options.auth, report);
     bridges::check(options, report);
     check_stream_accounts(options, report);
     check_nats_limits(options, report);

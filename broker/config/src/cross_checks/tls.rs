@@ -55,7 +55,7 @@ fn check_section(tls: &TlsConfig, section: &str, report: &mut Report) {
     }
 }
 
-fn check_pem_file(path: &Path, section: &str, key: &str, label: &str, report: &mut Report) {
+pub(super) fn check_pem_file(path: &Path, section: &str, key: &str, label: &str, report: &mut Report) {
     let key = &format!("{section}.{key}");
     if path.as_os_str().is_empty() {
         return report.problem_at_key(key, format!("missing; TLS needs a PEM file with a {label} block"));

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use mainstem_core::auth::Role;
 use mainstem_core::config::{
-    AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, RoleConfig, UserConfig, VirtualHost,
+    AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, Quota, RoleConfig, UserConfig,
+    VirtualHost,
 };
 
 use super::fields::{FieldValue, at};
+use super::issuers::ISSUERS;
 use super::permissions::PERMISSIONS;
 use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
-use super::{MAX_COUNT, MIB};
+use super::{MAX_COUNT, MIB, TIB};
 use crate::kind::{Kind, Value};
 use crate::schema::{Key, KeyError, Records, Section};
 use crate::secret;
@@ -22,13 +24,13 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         Kind::Secret,
         at!(AuthConfig, token),
         "no token",
-        "Authentication token shared by all clients, in plaintext or hashed like a password. Cannot be combined with users.",
+        "Authentication token shared by all clients, in plaintext or hashed like a password. Cannot be combined with users or issuers.",
     ),
     Key::optional(
         "no_auth_user",
         Kind::Text(WORD),
         at!(AuthConfig, no_auth_user),
-        "credentials are required if users are configured",
+        "credentials are required if users or issuers are configured",
         "Name or nkey of the user assigned to connections without credentials.",
     ),
     Key::optional(
@@ -75,7 +77,39 @@ pub static AUTH: &[Key<AuthConfig>] = &[
             push: push_role,
             fresh: Default::default,
         },
-        "Named permission sets for the users in users_file.",
+        "Named permission sets for the users in users_file, managed users and the users of issuers.",
+    ),
+    Key::tree(
+        "issuers",
+        &ISSUERS,
+        "OpenID Connect providers whose tokens are accepted on every protocol.",
+    ),
+];
+
+static QUOTA: &[Key<Quota>] = &[
+    Key::optional(
+        "messages_per_second",
+        Kind::Count {
+            min: 1,
+            max: MAX_COUNT,
+        },
+        at!(Quota, messages_per_second),
+        "no limit",
+        "Maximum rate of published messages on each node.",
+    ),
+    Key::optional(
+        "bytes_per_second",
+        Kind::Size { min: 1, max: TIB },
+        at!(Quota, bytes_per_second),
+        "no limit",
+        "Maximum rate of bytes that clients send to each node.",
+    ),
+    Key::optional(
+        "fetch_bytes_per_second",
+        Kind::Size { min: 1, max: TIB },
+        at!(Quota, fetch_bytes_per_second),
+        "no limit",
+        "Maximum rate of bytes that Kafka clients fetch from each node.",
     ),
 ];
 
@@ -102,6 +136,16 @@ static ROLE: &[Key<RoleConfig>] = &[
             fresh: Default::default,
         },
         "Publish and subscribe permissions of the role. Unrestricted if omitted.",
+    ),
+    Key::tree(
+        "quota",
+        &Section {
+            keys: QUOTA,
+            get: |role: &RoleConfig| if_limited(role.quota),
+            put: |role, quota| role.quota = quota,
+            fresh: Default::default,
+        },
+        "Rate limits of each user with the role.",
     ),
 ];
 
@@ -152,6 +196,16 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
         "the protocol's limit",
         "Maximum size of a message published in the account.",
     ),
+    Key::tree(
+        "quota",
+        &Section {
+            keys: QUOTA,
+            get: |account: &AccountConfig| if_limited(account.quota),
+            put: |account, quota| account.quota = quota,
+            fresh: Default::default,
+        },
+        "Rate limits that all users of the account share.",
+    ),
 ];
 
 /// A user's keys as read so far. Required keys and conflicts are checked once all are read.
@@ -167,6 +221,7 @@ pub struct UserDraft {
     connection_types: Option<Vec<String>>,
     virtual_hosts: Vec<VirtualHost>,
     admin_role: Option<Role>,
+    quota: Quota,
 }
 
 static USER: &[Key<UserDraft>] = &[
@@ -238,6 +293,16 @@ static USER: &[Key<UserDraft>] = &[
         "Publish and subscribe permissions of the user. Unrestricted if omitted.",
     ),
     Key::tree(
+        "quota",
+        &Section {
+            keys: QUOTA,
+            get: |draft: &UserDraft| if_limited(draft.quota),
+            put: |draft, quota| draft.quota = quota,
+            fresh: Default::default,
+        },
+        "Rate limits of the user, in each of its accounts.",
+    ),
+    Key::tree(
         "virtual_hosts",
         &Records {
             keys: VIRTUAL_HOST,
@@ -279,6 +344,10 @@ impl FieldValue for Role {
             .find(|role| role.name() == value.as_text())
             .unwrap_or(*self);
     }
+}
+
+fn if_limited(quota: Quota) -> Option<Quota> {
+    (!quota.is_unlimited()).then_some(quota)
 }
 
 fn push_virtual_host(user: &mut UserDraft, host: VirtualHost) -> Result<(), KeyError> {
@@ -344,6 +413,7 @@ impl UserDraft {
             allowed_connection_types: self.connection_types,
             virtual_hosts: self.virtual_hosts,
             admin_role: self.admin_role,
+            quota: self.quota,
         });
         Ok(())
     }
@@ -387,6 +457,7 @@ impl From<&UserConfig> for UserDraft {
             connection_types: user.allowed_connection_types.clone(),
             virtual_hosts: user.virtual_hosts.clone(),
             admin_role: user.admin_role,
+            quota: user.quota,
         }
     }
 }

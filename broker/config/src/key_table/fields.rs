@@ -1,6 +1,7 @@
 //! Conversions between fields of the options and [`Value`]s.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::kind::Value;
 
@@ -37,6 +38,17 @@ macro_rules! number_slots {
     )*};
 }
 number_slots!(u8, u16, u32, u64, usize);
+
+impl FieldValue for Duration {
+    fn load(&self) -> Value {
+        Value::Number(u64::try_from(self.as_millis()).unwrap_or(u64::MAX))
+    }
+    fn store(&mut self, value: Value) {
+        if let Value::Number(ms) = value {
+            *self = Self::from_millis(ms);
+        }
+    }
+}
 
 impl FieldValue for String {
     fn load(&self) -> Value {

@@ -10,6 +10,7 @@ mod cluster;
 mod fields;
 mod fixtures;
 mod http;
+mod issuers;
 mod kafka;
 mod mqtt;
 mod nats;
@@ -23,6 +24,7 @@ use mainstem_monitoring::config::AdminConfig;
 use tracing_subscriber::EnvFilter;
 
 use self::fields::{FieldValue, at, empty_is_unset};
+pub use self::rules::host_of_url;
 use self::rules::{DIRECTORY, FILE, HOST, PATH_PREFIX, WORD};
 use super::kind::{Kind, Rule, Value};
 use super::schema::{Field, Key, Records, Section};

@@ -3,7 +3,7 @@
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 
 use super::fields::{FieldValue, at};
-use super::rules::{SUBJECT, SUBJECT_AND_QUEUE};
+use super::rules::{NAME_OR_PREFIX, SUBJECT, SUBJECT_AND_QUEUE};
 use super::{HOUR_MS, MAX_COUNT};
 use crate::kind::{Kind, Value};
 use crate::schema::{Field, Key, Section};
@@ -38,6 +38,26 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
             fresh: Default::default,
         },
         "Further restricts which queues ($QUEUE.NAME) and exchanges ($EXCHANGE.NAME) can be declared, changed and deleted.",
+    ),
+    Key::tree(
+        "groups",
+        &Section {
+            keys: NAMES,
+            get: |permissions: &Permissions| Some(permissions.groups.clone()),
+            put: |permissions, names| permissions.groups = names,
+            fresh: Default::default,
+        },
+        "Restricts the Kafka consumer groups that can be used.",
+    ),
+    Key::tree(
+        "transactional_ids",
+        &Section {
+            keys: NAMES,
+            get: |permissions: &Permissions| Some(permissions.transactional_ids.clone()),
+            put: |permissions, names| permissions.transactional_ids = names,
+            fresh: Default::default,
+        },
+        "Restricts the Kafka transactional IDs that can be used.",
     ),
     Key::tree(
         "allow_responses",
@@ -82,6 +102,23 @@ static SUBSCRIBE: &[Key<SubjectPermission>] = &[
         Kind::Texts(SUBJECT_AND_QUEUE),
         at!(SubjectPermission, deny),
         "Denied subjects. Takes precedence over allow.",
+    ),
+];
+
+static NAMES: &[Key<SubjectPermission>] = &[
+    Key::optional(
+        "allow",
+        Kind::Texts(NAME_OR_PREFIX),
+        at!(SubjectPermission, allow),
+        "all names",
+        "Allowed Kafka names; an empty list allows none.",
+    )
+    .restricts_access(),
+    Key::value(
+        "deny",
+        Kind::Texts(NAME_OR_PREFIX),
+        at!(SubjectPermission, deny),
+        "Denied Kafka names. Takes precedence over allow.",
     ),
 ];
 

@@ -58,6 +58,21 @@ pub const WORD: Rule = Rule {
     accepts: is_word,
 };
 
+pub const TEXT: Rule = Rule {
+    allowed: "a text without control characters",
+    accepts: is_text,
+};
+
+pub const NAME_OR_PREFIX: Rule = Rule {
+    allowed: "a name, or a prefix followed by *",
+    accepts: |text| is_text(text) && !text.strip_suffix('*').unwrap_or(text).contains('*'),
+};
+
+pub const URL: Rule = Rule {
+    allowed: "an https or http URL, without credentials or a fragment",
+    accepts: |text| host_of_url(text).is_some(),
+};
+
 pub const DOMAIN: Rule = Rule {
     allowed: "a name without whitespace, dots or wildcards",
     accepts: |text| is_word(text) && !text.contains(['.', '*', '>']),
@@ -96,31 +111,26 @@ pub const SUBJECT_AND_QUEUE: Rule = Rule {
     },
 };
 
-pub const CONNECTION_TYPES: &[&str] = &[
-    "STANDARD",
-    "WEBSOCKET",
-    "LEAFNODE",
-    "LEAFNODE_WS",
-    "MQTT",
-    "MQTT_WS",
-    "STOMP",
-    "STOMP_WS",
-    "AMQP",
-    "KAFKA",
-    "HTTP",
-    "REST",
-    "REGISTRY",
-    "CONSOLE",
-    "MANAGEMENT",
-    "IN_PROCESS",
-    // A misspelling that existing files may contain.
-    "INPROCESS",
-];
-
 pub const CONNECTION_TYPE: Rule = Rule {
     allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, IN_PROCESS",
-    accepts: |text| CONNECTION_TYPES.contains(&text),
+    accepts: |text| mainstem_core::config::CONNECTION_TYPES.contains(&text),
 };
+
+/// Returns the host of a valid [`URL`].
+pub fn host_of_url(url: &str) -> Option<&str> {
+    let rest = url
+        .strip_prefix("https://")
+        .or_else(|| url.strip_prefix("http://"))?;
+    let authority = rest.split(['/', '?']).next()?;
+    let is_valid =
+        (HOST_AND_PORT.accepts)(authority) && url.chars().all(|c| c.is_ascii_graphic() && c != '#');
+    let with_port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+    is_valid.then_some(with_port.map_or(authority, |(host, _)| host))
+}
+
+fn is_text(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_control)
+}
 
 fn is_path(text: &str) -> bool {
     !text.is_empty() && !text.contains('\0')

@@ -379,6 +379,7 @@ fn global_user(name: &str, password: &str) -> UserConfig {
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
         admin_role: None,
+        quota: Default::default(),
     }
 }
 

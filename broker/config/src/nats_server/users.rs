@@ -85,6 +85,7 @@ fn read_user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConf
         allowed_connection_types: entry.connection_types,
         virtual_hosts: Vec::new(),
         admin_role: None,
+        quota: Default::default(),
     })
 }
 

@@ -78,3 +78,46 @@ fn a_topic_filter_extends_deny_but_not_allow() {
     );
     assert_eq!(load(&effective_yaml(&options)).unwrap().auth, options.auth);
 }
+
+#[test]
+fn a_user_of_the_users_file_gets_the_quota_of_its_role() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "a p role=slow\nb p\n").unwrap();
+    let role = "{name: slow, quota: {messages_per_second: 5, bytes_per_second: 1KiB}}";
+    let options = load(&format!(
+        "auth: {{users_file: {:?}, roles: [{role}]}}",
+        file.path()
+    ))
+    .unwrap();
+    let users = &options.auth.file_users;
+    assert_eq!(users[0].quota.messages_per_second, Some(5));
+    assert_eq!(users[0].quota.bytes_per_second, Some(1_024));
+    assert!(users[1].quota.is_unlimited());
+}
+
+#[test]
+fn a_zero_rate_and_a_misplaced_wildcard_are_refused() {
+    for (keys, expected) in [
+        (
+            "quota: {messages_per_second: 0}",
+            "messages_per_second: 0 is below the minimum",
+        ),
+        (
+            "quota: {bytes_per_second: 0B}",
+            "bytes_per_second: 0B is below the minimum",
+        ),
+        (
+            "quota: {fetch_bytes_per_second: 0B}",
+            "fetch_bytes_per_second: 0B is below the minimum",
+        ),
+        (
+            "permissions: {groups: {deny: ['*-test']}}",
+            "groups.deny: \"*-test\" is not a name, or a prefix",
+        ),
+    ] {
+        let error = load(&user_yaml(&format!("password: p, {keys}")))
+            .unwrap_err()
+            .join("\n");
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -5,6 +5,7 @@
 mod auth;
 mod bad_files;
 mod chart;
+mod issuers;
 mod key_table;
 mod reference;
 mod round_trip;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, Version};
 use mainstem_core::config::{
-    AccountConfig, Credential, Permissions, ResponsePermission, RoleConfig, SubjectPermission, UserConfig,
-    VirtualHost,
+    AccountConfig, Credential, Permissions, Quota, ResponsePermission, RoleConfig, SubjectPermission,
+    UserConfig, VirtualHost,
 };
 use proptest::prelude::*;
 
@@ -153,16 +153,32 @@ fn any_subjects() -> impl Strategy<Value = SubjectPermission> {
     (prop::option::of(subjects()), subjects()).prop_map(|(allow, deny)| SubjectPermission { allow, deny })
 }
 
+fn any_names() -> impl Strategy<Value = SubjectPermission> {
+    let names = || prop::collection::vec("[a-z .]{1,3}\\*?", 0..3);
+    (prop::option::of(names()), names()).prop_map(|(allow, deny)| SubjectPermission { allow, deny })
+}
+
+fn any_quota() -> impl Strategy<Value = Quota> {
+    let rate = || prop::option::of(1..=u64::from(u32::MAX));
+    (rate(), rate(), rate()).prop_map(|rates| Quota {
+        messages_per_second: rates.0,
+        bytes_per_second: rates.1,
+        fetch_bytes_per_second: rates.2,
+    })
+}
+
 prop_compose! {
     fn any_permissions()(
         publish in any_subjects(),
         subscribe in any_subjects(),
         configure in any_subjects(),
+        groups in any_names(),
+        transactional_ids in any_names(),
         responses in prop::option::of((prop_oneof![Just(-1), 1..1000_i64], prop_oneof![Just(-1), 1..86_400_000_i64])),
     ) -> Permissions {
         let allow_responses =
             responses.map(|(max_messages, expires_ms)| ResponsePermission { max_messages, expires_ms });
-        Permissions { publish, subscribe, configure, allow_responses }
+        Permissions { publish, subscribe, configure, groups, transactional_ids, allow_responses }
     }
 }
 
@@ -175,6 +191,7 @@ prop_compose! {
         permissions in prop::option::of(any_permissions()),
         hosts in prop::collection::vec(("[B-Z]", prop::option::of(any_permissions().prop_map(Arc::new))), 0..2),
         types in prop::option::of(prop::sample::subsequence(vec!["STANDARD", "WEBSOCKET"], 0..=2)),
+        quota in any_quota(),
     ) -> UserConfig {
         let name: String = name.chars().map(|c| if c.is_whitespace() || c.is_control() { '_' } else { c }).collect();
         let (name, credential) = match kind {
@@ -185,6 +202,7 @@ prop_compose! {
         UserConfig {
             name,
             credential,
+            quota,
             account: account.to_owned(),
             admin_role: mainstem_core::auth::Role::ALL.get(hosts.len()).copied(),
             virtual_hosts: hosts.into_iter().map(|(account, permissions)| VirtualHost { account, permissions }).collect(),
@@ -199,6 +217,7 @@ prop_compose! {
         name in "[A-Z]{1,5}",
         limits in prop::option::of(any::<u32>()),
         payload in prop::option::of(1..=64_u32 << 20),
+        quota in any_quota(),
     ) -> AccountConfig {
         AccountConfig {
             name,
@@ -206,6 +225,7 @@ prop_compose! {
             max_subscriptions: limits,
             max_subscriptions_per_connection: limits,
             max_payload_bytes: payload,
+            quota,
         }
     }
 }
@@ -305,8 +325,8 @@ proptest! {
         }
         options.auth.roles.extend(roles.into_iter().enumerate().map(|(number, permissions)| RoleConfig {
             name: format!("r{number}"),
-            admin_role: None,
             permissions: permissions.map(Arc::new),
+            ..RoleConfig::default()
         }));
         for account in stores {
             if !options.streams.accounts.iter().any(|other| other.name == account.name) {

@@ -10,6 +10,7 @@ use mainstem_core::auth::check_stored;
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
 
 use super::line::{Line, LineError};
+use crate::cross_checks::issuers::check_user_name;
 use crate::report::{Origin, Report};
 use crate::variables::Variables;
 
@@ -66,15 +67,16 @@ fn parse_users(
                 "unknown account {account:?}; allowed: a name from auth.accounts"
             )));
         }
-        let (permissions, admin_role) = match line.role.map(|role| roles.get(role).ok_or(role)) {
-            None => (None, None),
-            Some(Ok(role)) => (role.permissions.clone(), role.admin_role),
+        let (permissions, admin_role, quota) = match line.role.map(|role| roles.get(role).ok_or(role)) {
+            None => Default::default(),
+            Some(Ok(role)) => (role.permissions.clone(), role.admin_role, role.quota),
             Some(Err(role)) => {
                 return Err(line_error(format!(
                     "unknown role {role:?}; allowed: a name from auth.roles"
                 )));
             }
         };
+        check_user_name(auth, name).map_err(line_error)?;
         if !names.insert(name) {
             return Err(line_error(format!(
                 "{name:?} is already defined; users must be unique"
@@ -88,6 +90,7 @@ fn parse_users(
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
             admin_role,
+            quota,
         })))
     };
     let display_path: Arc<str> = path.to_string_lossy().into();
@@ -134,8 +137,8 @@ mod tests {
             }],
             roles: vec![RoleConfig {
                 name: "device".into(),
-                admin_role: None,
                 permissions: Some(Arc::default()),
+                ..Default::default()
             }],
             users: vec![UserConfig {
                 name: "boss".into(),
@@ -145,6 +148,7 @@ mod tests {
                 allowed_connection_types: None,
                 virtual_hosts: Vec::new(),
                 admin_role: None,
+                quota: Default::default(),
             }],
             ..Default::default()
         };

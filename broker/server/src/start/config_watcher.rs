@@ -55,19 +55,22 @@ impl Fingerprint {
     }
 
     fn new(config: Result<Options, String>, options: &Options) -> Self {
-        let files = tls_files(config.as_ref().unwrap_or(options));
+        let files = watched_files(config.as_ref().unwrap_or(options));
         let files = files.into_iter().map(digest).collect();
         Self { config, files }
     }
 }
 
-fn tls_files(options: &Options) -> Vec<&Path> {
+fn watched_files(options: &Options) -> Vec<&Path> {
     let client_files = options
         .client_tls()
         .flat_map(|(_, tls)| [Some(&tls.cert_file), Some(&tls.key_file), tls.ca_file.as_ref()]);
     let cluster_files = options.cluster.tls.iter();
     let cluster_files = cluster_files.flat_map(|tls| [&tls.cert_file, &tls.key_file, &tls.ca_file]);
+    let issuers = options.auth.issuers.iter();
+    let issuer_files = issuers.flat_map(|issuer| [issuer.jwks_file.as_ref(), issuer.ca_file.as_ref()]);
     client_files
+        .chain(issuer_files)
         .flatten()
         .chain(cluster_files)
         .map(|file| file.as_path())

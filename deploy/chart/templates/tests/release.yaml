@@ -3,7 +3,7 @@
 {{- $config := include "mainstem.config" . | fromYaml }}
 {{- $auth := $config.auth | default dict }}
 {{- $login := dict }}
-{{- if not (or $auth.users $auth.users_file $auth.token) }}
+{{- if not (or $auth.users $auth.users_file $auth.token $auth.issuers) }}
   {{- $login = dict "env" list }}
 {{- end }}
 {{- range reverse ($auth.users | default list) }}

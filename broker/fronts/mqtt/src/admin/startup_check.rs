@@ -109,7 +109,7 @@ fn owner(access: &Access, account: &Arc<Account>, user: &str, client_id: Option<
     }
     access
         .owner_principal(user, account, client_id)
-        .filter(|owner| owner.user().unwrap_or_default() == user)
+        .filter(|owner| owner.owner().unwrap_or_default() == user)
 }
 
 impl Conflicts {
@@ -251,6 +251,7 @@ mod tests {
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
             admin_role: None,
+            quota: Default::default(),
         };
         let config = AuthConfig {
             users: vec![user],

@@ -72,7 +72,7 @@ impl<'a> Translator<'a> {
             publish: self.finish("write", publish),
             subscribe: self.finish("read", subscribe),
             configure: self.finish("configure", configure),
-            allow_responses: None,
+            ..Permissions::default()
         })
     }
 

@@ -1,0 +1,145 @@
+//! Where an issuer's keys come from: rotation, outages, files and HTTPS.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Result;
+use mainstem_tests::issuer::Issuer;
+use mainstem_tests::server::Signal;
+use mainstem_tests::watch::until_metric;
+use mainstem_tests::wire::Wire;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use super::ports::Connection;
+use super::{APP, HOUR, expect_refusal, start};
+use crate::certificates::CertificateAuthority;
+
+#[tokio::test]
+async fn a_rotated_key_is_fetched_at_once_but_unknown_keys_do_not_flood_the_provider() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer.config("corp"))?;
+    let old = issuer.token("ann", APP, HOUR);
+    Connection::login(&server, "nats", &old).await?;
+    assert_eq!(issuer.key_requests(), 1);
+
+    issuer.rotate();
+    let started = Instant::now();
+    Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
+    expect_refusal(&server, &old, r#"unknown key ID "key-0""#).await?;
+
+    let stranger = Issuer::start()?;
+    let claims = issuer.claims("ann", APP, HOUR);
+    for number in 0..100 {
+        let header = json!({"kid": format!("unknown-{number}"), "jku": format!("{}/keys", stranger.url())});
+        let token = stranger.sign_with_header(&header, &claims);
+        assert!(Connection::login(&server, "nats", &token).await.is_err());
+    }
+    // One at startup, and one for each five seconds that have begun since the rotation.
+    assert!(issuer.key_requests() as u64 <= 2 + started.elapsed().as_secs() / 5);
+    assert_eq!(stranger.key_requests(), 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn cached_keys_and_configured_users_work_while_the_provider_is_down() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let never_up = Issuer::start()?;
+    never_up.stop();
+    let mut server = start(&format!(
+        "{}, {}",
+        issuer.config("corp"),
+        never_up.config("partner")
+    ))?;
+    let token = issuer.token("ann", APP, HOUR);
+    Connection::login(&server, "nats", &token).await?;
+    issuer.stop();
+    issuer.rotate();
+    let unknown = issuer.token("ann", APP, HOUR);
+    for is_restarted in [false, true] {
+        if is_restarted {
+            server.restart(Signal::KILL)?;
+        }
+        expect_refusal(&server, &unknown, "unknown key ID").await?;
+        until_metric(&server, r#"mainstem_oidc_issuer_up{issuer="corp"} 0"#).await?;
+        Connection::login(&server, "nats", &token).await?;
+        expect_refusal(
+            &server,
+            &never_up.token("ann", APP, HOUR),
+            "the keys of issuer partner are not available",
+        )
+        .await?;
+        Wire::login(server.nats_address()?, r#""user":"ann","pass":"secret""#).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_key_file_replaces_the_provider_and_is_watched() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("keys.json");
+    std::fs::write(&file, issuer.keys().to_string())?;
+    let server = start(&issuer.config_with("corp", &format!("jwks_file: {file:?}")))?;
+    let old = issuer.token("ann", APP, HOUR);
+    Connection::login(&server, "nats", &old).await?;
+
+    issuer.rotate();
+    std::fs::write(&file, issuer.keys().to_string())?;
+    server.await_log("Reloaded server configuration")?;
+    expect_refusal(&server, &old, "unknown key ID").await?;
+    Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
+    assert_eq!(issuer.key_requests(), 0);
+    Ok(())
+}
+
+/// Serves the issuer over TLS, and returns the URL of its keys.
+async fn serve_over_tls(issuer: &Issuer, authority: &CertificateAuthority) -> Result<String> {
+    let certificate = CertificateDer::from_pem_file(authority.path("server.pem"))?;
+    let key = PrivateKeyDer::from_pem_file(authority.path("server.key"))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)?;
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("https://{}/keys", listener.local_addr()?);
+    let target = issuer.url().replace("http://", "");
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            if let (Ok(mut client), Ok(mut issuer)) =
+                (acceptor.accept(client).await, TcpStream::connect(&target).await)
+            {
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut issuer).await;
+            }
+        }
+    });
+    Ok(url)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn keys_are_fetched_over_https_only_from_a_trusted_server() -> Result<()> {
+    let authority = CertificateAuthority::new()?;
+    let trusted = Issuer::start()?;
+    let untrusted = Issuer::start()?;
+    let keys = |url| format!("jwks_url: '{url}', ca_file: {:?}", authority.path("ca.pem"));
+    let corp = trusted.config_with("corp", &keys(serve_over_tls(&trusted, &authority).await?));
+    let partner = untrusted.config_with(
+        "partner",
+        &keys(serve_over_tls(&untrusted, &CertificateAuthority::new()?).await?),
+    );
+    let server = start(&format!("{corp}, {partner}"))?;
+    Connection::login(&server, "nats", &trusted.token("ann", APP, HOUR)).await?;
+    expect_refusal(
+        &server,
+        &untrusted.token("ann", APP, HOUR),
+        "invalid peer certificate",
+    )
+    .await?;
+    assert_eq!(untrusted.key_requests(), 0);
+    Ok(())
+}
