@@ -5,7 +5,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
-use mainstem_tests::kafka::{addresses, bootstrap_servers, on_standalone_and_cluster, run, start_cluster};
+use mainstem_tests::kafka::{
+    address, addresses, bootstrap_servers, on_standalone_and_cluster, run, start, start_cluster,
+};
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Signal;
 
@@ -56,6 +58,73 @@ fn kafkas_tools_work() -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Like [`TOOL_STEPS`], after the user who runs the tool. `|!` precedes text that the output must not have. Output includes errors.
+const SECURITY_STEPS: &str = "\
+root ConfigCommand --alter --entity-type users --entity-name ann --add-config SCRAM-SHA-512=[iterations=8192,password=ann] | Completed
+root AclCommand --add --allow-principal User:ann --producer --idempotent --transactional-id app --topic app --resource-pattern-type prefixed |! Exception
+root AclCommand --add --allow-principal User:ann --consumer --topic app.a --group readers |! Exception
+root AclCommand --add --allow-principal User:ann --operation All --topic own |! Exception
+root AclCommand --add --allow-principal User:ann --allow-host 10.0.0.1 --operation Read --topic b | specific hosts are not supported
+root AclCommand --list --principal User:ann | resourceType=TRANSACTIONAL_ID, name=app, patternType=PREFIXED
+root ConfigCommand --alter --entity-type users --entity-name ann --add-config producer_byte_rate=20000,consumer_byte_rate=30000 | Completed
+root ConfigCommand --alter --entity-type users --entity-default --add-config consumer_byte_rate=9000000 | Completed
+root ConfigCommand --alter --entity-type users --entity-name ann --add-config request_percentage=50 | is not supported
+root ConfigCommand --alter --entity-type clients --entity-name c --add-config producer_byte_rate=1 | not for client IDs
+root ConfigCommand --describe --entity-type users --entity-name ann | producer_byte_rate=20000.0
+root ConfigCommand --describe --entity-type users | SCRAM-SHA-512=iterations=8192
+ann ProducerPerformance --topic app.a --num-records 50 --record-size 1000 --throughput -1 --transactional-id app-1 | 50 records sent
+ann consumer.ConsoleConsumer --topic app.a --from-beginning --max-messages 50 --group readers | a total of 50 messages
+ann consumer.ConsoleConsumer --topic app.a --from-beginning --max-messages 1 --group other | a total of 0 messages
+ann ConfigCommand --describe --entity-type users | ClusterAuthorizationException
+ann TopicCommand --create --topic own | Created topic own
+ann TopicCommand --delete --topic own |! Error
+ann TopicCommand --delete --topic app.a | uthorization failed
+root AclCommand --remove --force --topic app --resource-pattern-type prefixed |! Exception
+ann ProducerPerformance --topic app.a --num-records 1 --record-size 1 --throughput -1 | TopicAuthorizationException
+root ConfigCommand --alter --entity-type users --entity-name ann --delete-config SCRAM-SHA-512 | Completed
+ann TopicCommand --list | invalid username or password";
+
+#[test]
+#[ignore = "needs Java: make test-kafka-tools"]
+fn kafkas_tools_manage_users() -> Result<()> {
+    let server = start("auth: {users: [{name: root, password: root, admin_role: administrator}]}")?;
+    for step in SECURITY_STEPS.lines() {
+        let (line, expected) = step.split_once(" |").context("a step")?;
+        let words: Vec<_> = line.split(' ').collect();
+        let user = words[0];
+        let config = server.dir().join("client.properties");
+        let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
+        let properties = format!(
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\n\
+             sasl.jaas.config={module} required username=\"{user}\" password=\"{user}\";"
+        );
+        std::fs::write(&config, properties)?;
+        let package = if words[1] == "ConfigCommand" {
+            "kafka.admin"
+        } else {
+            "org.apache.kafka.tools"
+        };
+        let java = java_command()?;
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", "java \"$@\" 2>&1; true", "-"])
+            .args(java.get_args());
+        command.arg(format!("{package}.{}", words[1])).args(&words[2..]);
+        command.args([
+            "--bootstrap-server",
+            &address(&server)?.to_string(),
+            "--command-config",
+        ]);
+        let output = run(command.arg(config), "one\n")?;
+        let is_expected = match expected.strip_prefix('!') {
+            Some(absent) => !output.contains(absent.trim()),
+            None => output.contains(expected.trim()),
+        };
+        ensure!(is_expected, "{line}: {output}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -98,7 +98,8 @@ pub fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<C
         0,
         &[&[0, 0, 0, message.len() as u8], message.as_bytes()].concat(),
     )?;
-    Ok(client.read_response()?.starts_with(&[0, 0]).then_some(client))
+    // A success has no error, no error message and no challenge.
+    Ok((client.read_response()? == [0, 0, 255, 255, 0, 0, 0, 0]).then_some(client))
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub(crate) enum CloseReason {
     Refused,
     #[error("user was deleted or its credentials changed")]
     UserRevoked,
+    #[error("the token has expired")]
+    TokenExpired,
     #[error("connection limit reached (kafka.max_connections or the account's max_connections)")]
     ConnectionLimit,
     #[error(transparent)]
@@ -64,6 +66,7 @@ impl CloseReason {
             | Self::OutOfService
             | Self::NoStreams
             | Self::UserRevoked
+            | Self::TokenExpired
             | Self::Refused => Some(Level::INFO),
             // This is how such a producer learns of a new leader.
             Self::ProduceFailed(_) => Some(Level::WARN),
@@ -76,6 +79,7 @@ impl From<AuthError> for CloseReason {
     fn from(error: AuthError) -> Self {
         match error {
             AuthError::ConnectionLimit => Self::ConnectionLimit,
+            AuthError::Expired => Self::TokenExpired,
             _ => Self::UserRevoked,
         }
     }

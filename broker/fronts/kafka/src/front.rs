@@ -1,8 +1,8 @@
 //! State shared by all Kafka connections.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use front_common::connection_registry::Registry;
 use front_common::ports::ListenAddrs;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_identity::Directory;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{CallResponse, Published, Streams};
 use mainstem_topics::routes::TopicRoutes;
@@ -30,6 +31,7 @@ pub struct Front {
     pub config: ArcSwap<KafkaConfig>,
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,
+    pub(crate) directory: OnceLock<Arc<Directory>>,
     pub(crate) counts: Counts,
     pub connections: Arc<Registry>,
     pub(crate) brokers: Brokers,
@@ -64,6 +66,7 @@ impl Front {
             config: ArcSwap::from_pointee(config),
             node,
             access,
+            directory: OnceLock::new(),
             counts: Counts::default(),
             connections: Arc::default(),
             brokers: Brokers::default(),
@@ -75,6 +78,11 @@ impl Front {
             stopping: watch::Sender::default(),
             is_out_of_service: AtomicBool::new(false),
         }
+    }
+
+    /// Enables the requests that manage ACLs, SCRAM credentials and quotas.
+    pub fn set_directory(&self, directory: Arc<Directory>) {
+        self.directory.get_or_init(|| directory);
     }
 
     /// Starts the topic service on `streams`, or stops it on `None`. Must be called on the runtime that serves connections.

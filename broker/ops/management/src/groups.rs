@@ -18,7 +18,7 @@ use crate::{Error, Result, Service, Store};
 const OFFSETS_STREAM: &str = reserved::KAFKA_OFFSETS;
 
 impl Service {
-    /// Lists consumer groups. Topics that the actor may neither read nor write are omitted from each group.
+    /// Lists the consumer groups that the actor may use. Topics that it may neither read nor write are omitted from each group.
     pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
         let by_lag = query.sort_key(&["name", "lag"])? == "lag";
         let matcher = query.matcher();
@@ -47,6 +47,7 @@ impl Service {
     }
 
     pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
+        self.store()?.topics.scope(actor.principal()).check_group(name)?;
         let mut cluster = self.cluster_query()?;
         let mut groups = self.groups_with_offsets(&mut cluster, actor, Some(name)).await?;
         self.add_lag(&cluster, actor, &mut groups).await?;
@@ -77,7 +78,7 @@ impl Service {
             let user = if principal.is_restricted() {
                 Some(
                     principal
-                        .user()
+                        .owner()
                         .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)?
                         .to_owned(),
                 )
@@ -118,6 +119,7 @@ impl Service {
         let store = self.store()?;
         let mut groups = replies.into_iter().max_by_key(Vec::len).unwrap_or_default();
         let scope = store.topics.scope(actor.principal());
+        groups.retain(|group| scope.check_group(&group.name).is_ok());
         for group in &mut groups {
             let mut topics: BTreeSet<_> = group
                 .partitions
@@ -237,7 +239,7 @@ fn group(found: GroupLag) -> Group {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct DeleteGroup {
     account: String,
-    /// User whose permissions apply; `None` if the caller is unrestricted.
+    /// The grant of the user whose permissions apply; `None` if the caller is unrestricted.
     user: Option<String>,
     name: String,
 }

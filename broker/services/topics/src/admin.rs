@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstem_core::address;
 use mainstem_core::limits::Limit;
 use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
@@ -32,7 +33,7 @@ pub struct TopicSpec<'a> {
     pub settings: Vec<(String, Option<String>)>,
 }
 
-/// An administrative operation. It requires the same permission as on the stream through the JetStream API.
+/// An administrative operation. It requires the same permission as on the stream through the JetStream API, or an ACL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Update,
@@ -50,15 +51,36 @@ impl Scope<'_> {
     }
 
     pub fn may_administer(&self, operation: Operation, stream: &str) -> bool {
+        let name = topic::partition_of(stream)
+            .map(|(name, _)| name)
+            .unwrap_or_default();
+        // An ACL for all topics does not reach a stream that the user cannot see as one, such as a key-value bucket.
+        let is_visible = || !name.is_empty() && self.topic(&name).is_none_or(|topic| self.may_see(&topic));
+        self.may_administer_as(operation, stream, ("topic", &name), is_visible)
+    }
+
+    /// Checks the operation's subject in the JetStream API, and the one that ACLs allow or deny for a resource's type and name.
+    /// That has `TYPE/NAME` in place of the stream, so a wildcard matches both subjects or neither.
+    pub(crate) fn may_administer_as(
+        &self,
+        operation: Operation,
+        stream: &str,
+        (kind, name): (&str, &str),
+        acls_can_allow: impl FnOnce() -> bool,
+    ) -> bool {
         let verb = match operation {
             Operation::Update => "UPDATE",
             Operation::Delete => "DELETE",
             Operation::Purge => "PURGE",
         };
+        let of_stream = format!("$JS.API.STREAM.{verb}.{stream}").into_bytes();
+        let mut of_acl = format!("$JS.API.STREAM.{verb}.{kind}/").into_bytes();
+        address::name_to_token(name.as_bytes(), &mut of_acl);
+        let principal = self.principal;
         self.is_enabled
-            && self
-                .principal
-                .may_publish(format!("$JS.API.STREAM.{verb}.{stream}").as_bytes())
+            && !principal.denies_publish(&of_stream)
+            && !principal.denies_publish(&of_acl)
+            && (principal.may_publish(&of_stream) || (principal.may_publish(&of_acl) && acls_can_allow()))
     }
 
     /// Looks a topic up for a client that is about to use it, optionally creating it with default settings.

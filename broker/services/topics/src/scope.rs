@@ -70,6 +70,21 @@ impl Scope<'_> {
         self.is_permitted(topic, Topic::may_see)
     }
 
+    /// Checks the permission to use a consumer group in any way.
+    pub fn check_group(&self, group: &str) -> Result<(), ErrorCode> {
+        let is_allowed = self.principal.may_use_group(group);
+        is_allowed
+            .then_some(())
+            .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)
+    }
+
+    pub fn check_transactional_id(&self, id: &str) -> Result<(), ErrorCode> {
+        let is_allowed = self.principal.may_use_transactional_id(id);
+        is_allowed
+            .then_some(())
+            .ok_or(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    }
+
     /// The stream of a partition, after checking a permission.
     pub fn partition(
         &self,

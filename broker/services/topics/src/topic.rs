@@ -129,6 +129,13 @@ impl Topic {
         self.config.metadata.contains_key(CAPTURES_KEY)
     }
 
+    /// Whether permissions on the topic's name as a subject decide its use. A plain stream can have other subjects instead.
+    pub fn has_own_subject(&self) -> bool {
+        let own = subject_of(&self.name);
+        let subjects = &self.config.subjects;
+        self.is_created_as_topic() || subjects.iter().all(|subject| subject.as_bytes() == own)
+    }
+
     /// The subject of records produced to the topic. `None` if the stream captures several subjects, since a record cannot
     /// choose one.
     pub fn subject(&self) -> Option<Vec<u8>> {

@@ -82,6 +82,8 @@ apis! {
     WRITE_TXN_MARKERS: 27 "WriteTxnMarkers" 1..=1 flexible 1;
     TXN_OFFSET_COMMIT: 28 "TxnOffsetCommit" 0..=5 flexible 3;
     DESCRIBE_ACLS: 29 "DescribeAcls" 1..=3 flexible 2;
+    CREATE_ACLS: 30 "CreateAcls" 1..=3 flexible 2;
+    DELETE_ACLS: 31 "DeleteAcls" 1..=3 flexible 2;
     DESCRIBE_CONFIGS: 32 "DescribeConfigs" 1..=4 flexible 4;
     ALTER_CONFIGS: 33 "AlterConfigs" 0..=2 flexible 2;
     DESCRIBE_LOG_DIRS: 35 "DescribeLogDirs" 1..=3 flexible 2;
@@ -93,6 +95,10 @@ apis! {
     ALTER_PARTITION_REASSIGNMENTS: 45 "AlterPartitionReassignments" 0..=0 flexible 0;
     LIST_PARTITION_REASSIGNMENTS: 46 "ListPartitionReassignments" 0..=0 flexible 0;
     OFFSET_DELETE: 47 "OffsetDelete" 0..=0 flexible 99;
+    DESCRIBE_CLIENT_QUOTAS: 48 "DescribeClientQuotas" 0..=1 flexible 1;
+    ALTER_CLIENT_QUOTAS: 49 "AlterClientQuotas" 0..=1 flexible 1;
+    DESCRIBE_USER_SCRAM_CREDENTIALS: 50 "DescribeUserScramCredentials" 0..=0 flexible 0;
+    ALTER_USER_SCRAM_CREDENTIALS: 51 "AlterUserScramCredentials" 0..=0 flexible 0;
     DESCRIBE_CLUSTER: 60 "DescribeCluster" 0..=0 flexible 0;
     DESCRIBE_PRODUCERS: 61 "DescribeProducers" 0..=0 flexible 0;
     DESCRIBE_TRANSACTIONS: 65 "DescribeTransactions" 0..=0 flexible 0;

@@ -241,6 +241,30 @@ impl Value for bool {
     }
 }
 
+/// An IEEE 754 double. It is compared by its bits, so that messages stay `Eq`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Float64([u8; 8]);
+
+impl Float64 {
+    pub fn new(value: f64) -> Self {
+        Self(value.to_be_bytes())
+    }
+
+    pub fn get(self) -> f64 {
+        f64::from_be_bytes(self.0)
+    }
+}
+
+impl Value for Float64 {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        reader.array().map(Self)
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) {
+        writer.out.extend_from_slice(&self.0);
+    }
+}
+
 /// A UUID, such as a topic ID.
 impl Value for [u8; 16] {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {

@@ -22,7 +22,7 @@ mod tests;
 pub use api::{APIS, Api};
 pub use batch::{Batch, HEADER_BYTES, InvalidBatch};
 pub use builder::{BatchBuilder, RecordContents};
-pub use codec::{Malformed, Reader, Value, Writer};
+pub use codec::{Float64, Malformed, Reader, Value, Writer};
 pub use compression::Compression;
 pub use error::ErrorCode;
 pub use frame::{FRAME_LENGTH_BYTES, Request, frame_bytes, write_response_frame};

@@ -1,6 +1,7 @@
 //! Dispatches requests to their handlers and encodes the responses.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
@@ -9,11 +10,11 @@ use mainstem_topics::records::ReadAhead;
 use mainstem_topics::{Scope, Topics};
 use tokio::time::Instant;
 use wire_kafka::messages::{
-    ApiVersion, ApiVersionsResponse, ListPartitionReassignmentsResponse, encode_fetch_response,
+    ApiVersion, ApiVersionsResponse, FetchRequest, ListPartitionReassignmentsResponse, encode_fetch_response,
 };
 use wire_kafka::{APIS, Api, ErrorCode, Reader, Request, Value, write_response_frame};
 
-use super::Client;
+use super::{Client, throttle};
 use crate::admin::{configs, topics};
 use crate::consume::{fetch, offsets};
 use crate::error::CloseReason;
@@ -57,36 +58,69 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Handles an authenticated request other than Produce. For a Fetch, also returns the unsent remainder to read ahead.
+    /// Handles an authenticated request other than Produce. A Fetch that is received before `renew_by` waits no longer.
     pub(super) async fn respond(
         &self,
         reply: ResponseHeader,
         reader: Reader<'_>,
         received: Instant,
-    ) -> Result<(Vec<Bytes>, Option<ReadAhead>), CloseReason> {
+        renew_by: Option<Instant>,
+    ) -> Result<Response, CloseReason> {
         let body = Body {
             client: self.client,
             api: reply.api,
             reader,
         };
-        let (response, remainder, reserved) = match *reply.api {
-            Api::FETCH => {
-                let (response, remainder) = fetch::respond(self, body.read()?, received).await;
-                let config = self.client.front.config.load();
-                (
-                    encode_fetch_response(reply.version, reply.correlation_id, &response),
-                    remainder,
-                    config.max_fetch_bytes + config.max_batch_bytes,
-                )
+        let (response, reserved) = if *reply.api == Api::FETCH {
+            let mut request: FetchRequest = body.read()?;
+            if let Some(left) = renew_by.and_then(|renew_by| renew_by.checked_duration_since(received)) {
+                request.max_wait_ms = request
+                    .max_wait_ms
+                    .min(left.as_millis().try_into().unwrap_or(i32::MAX));
             }
-            // Boxed, so that an idle connection holds no space for the largest handler.
-            _ => (Box::pin(dispatch(self, reply, body)).await?, None, 0),
+            let response = self.fetch(reply, request, received).await;
+            let config = self.client.front.config.load();
+            (response, config.max_fetch_bytes + config.max_batch_bytes)
+        } else {
+            let response = Response {
+                // Boxed, so that an idle connection holds no space for the largest handler.
+                pieces: Box::pin(dispatch(self, reply, body)).await?,
+                remainder: None,
+                pause: Duration::ZERO,
+            };
+            (response, 0)
         };
         self.client
             .memory
-            .admit_response(response.iter().map(Bytes::len).sum(), reserved)?;
-        Ok((response, remainder))
+            .admit_response(response.pieces.iter().map(Bytes::len).sum(), reserved)?;
+        Ok(response)
     }
+
+    async fn fetch(&self, reply: ResponseHeader, mut request: FetchRequest, received: Instant) -> Response {
+        let quotas = self.principal().throttle();
+        request.max_bytes = request.max_bytes.min(throttle::max_fetch_bytes(quotas));
+        let (mut response, fetched) = fetch::respond(self, request, received).await;
+        // An empty response does not wait for the debt of other connections.
+        let pause = match fetched.bytes {
+            0 => Duration::ZERO,
+            bytes => quotas.charge_fetch(bytes as u64),
+        };
+        response.throttle_ms = throttle::throttle_ms(pause);
+        Response {
+            pieces: encode_fetch_response(reply.version, reply.correlation_id, &response),
+            remainder: fetched.read_ahead,
+            pause,
+        }
+    }
+}
+
+/// An encoded response.
+pub(super) struct Response {
+    pub(super) pieces: Vec<Bytes>,
+    /// What a Fetch left unsent, to read ahead.
+    pub(super) remainder: Option<ReadAhead>,
+    /// The wait that a Fetch's quota demands.
+    pub(super) pause: Duration,
 }
 
 struct Body<'a> {
@@ -174,6 +208,17 @@ async fn dispatch(
         Api::WRITE_TXN_MARKERS => reply.encode_response(&context.write_markers(body.read()?).await),
 
         Api::DESCRIBE_ACLS => reply.encode_response(&context.describe_acls(&body.read()?)),
+        Api::CREATE_ACLS => reply.encode_response(&context.create_acls(body.read()?).await),
+        Api::DELETE_ACLS => reply.encode_response(&context.delete_acls(body.read()?).await),
+        Api::DESCRIBE_USER_SCRAM_CREDENTIALS => {
+            reply.encode_response(&context.describe_credentials(body.read()?))
+        }
+        Api::ALTER_USER_SCRAM_CREDENTIALS => {
+            reply.encode_response(&context.alter_credentials(body.read()?).await)
+        }
+        Api::DESCRIBE_CLIENT_QUOTAS => reply.encode_response(&context.describe_quotas(&body.read()?)),
+        Api::ALTER_CLIENT_QUOTAS => reply.encode_response(&context.alter_quotas(body.read()?).await),
+
         Api::DESCRIBE_CLUSTER => reply.encode_response(&context.describe_cluster(body.read()?).await),
         Api::DESCRIBE_LOG_DIRS => reply.encode_response(&context.describe_log_dirs(&body.read()?)),
         Api::ELECT_LEADERS => reply.encode_response(&context.elect_leaders(body.read()?)),

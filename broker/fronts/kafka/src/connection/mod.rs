@@ -7,6 +7,7 @@ mod dispatch;
 mod memory;
 mod sasl;
 mod socket;
+mod throttle;
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -19,22 +20,23 @@ use front_common::connection_registry::Registration;
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{MAX_TOKEN_BYTES, Principal};
 use mainstem_core::limits::Limit;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, disconnects, linger};
 use mainstem_topics::count;
-use mainstem_topics::records::{ProducerSequences, ReadAhead};
+use mainstem_topics::records::ProducerSequences;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
 
 pub(crate) use self::dispatch::Context;
-use self::dispatch::ResponseHeader;
+use self::dispatch::{Response, ResponseHeader};
 use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
+use self::throttle::Pause;
 use crate::consume::fetch_session::FetchSession;
 use crate::error::CloseReason;
 use crate::front::Front;
@@ -47,6 +49,7 @@ const MAX_PENDING_PRODUCE_BYTES: usize = 64 << 20;
 /// Replaces [`MAX_PENDING_PRODUCES`] for `acks=0`, whose producers do not limit their requests in flight.
 const MAX_PENDING_ACKS_0_PRODUCES: usize = 16_384;
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
+const _: () = assert!(MAX_UNAUTHENTICATED_BYTES >= 2 * MAX_TOKEN_BYTES);
 
 /// The connection state that is available to request handlers.
 pub(crate) struct Client {
@@ -72,6 +75,8 @@ struct Connection {
     max_pending_produces: usize,
     pending_produce_bytes: usize,
     is_identified: bool,
+    pause: Pause,
+    has_produced: bool,
 }
 
 /// Serves a connection until it closes.
@@ -107,6 +112,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 pending_produces: FuturesOrdered::new(),
                 pending_produce_bytes: 0,
                 is_identified: false,
+                pause: Pause::default(),
+                has_produced: false,
                 max_pending_produces: MAX_PENDING_PRODUCES,
             };
             let (reason, socket) = connection.run().await;
@@ -147,6 +154,10 @@ impl Connection {
     }
 
     async fn step(&mut self, login_deadline: Instant) -> Result<(), CloseReason> {
+        let pause_end = self.pause_end();
+        if pause_end.is_some() {
+            self.socket.charge(self.pending_produce_bytes);
+        }
         let config = &self.client.front.config;
         let idle = Duration::from_millis(config.load().idle_timeout_ms);
         let is_authenticated = self.login.principal().is_some();
@@ -155,18 +166,42 @@ impl Connection {
         } else {
             MAX_UNAUTHENTICATED_BYTES
         };
-        let has_capacity = self.pending_produces.len() < self.max_pending_produces
+        let has_capacity = pause_end.is_none()
+            && self.pending_produces.len() < self.max_pending_produces
             && self.pending_produce_bytes < MAX_PENDING_PRODUCE_BYTES;
         tokio::select! {
             biased;
             rechecked = self.login.wait_and_recheck(&self.client) => rechecked,
             () = self.client.registration.kicked() => Err(CloseReason::Kicked),
             Some(first) = self.pending_produces.next(), if !self.pending_produces.is_empty() => self.write_produce_responses(first).await,
-            () = sleep_until(login_deadline), if !is_authenticated => Err(CloseReason::LoginTimeout),
+            () = sleep_until(pause_end.unwrap_or(login_deadline)), if pause_end.is_some() || !is_authenticated => {
+                pause_end.map(drop).ok_or(CloseReason::LoginTimeout)
+            }
             frame = timeout(idle, self.socket.read_frame(max_bytes, self.pending_produce_bytes)), if has_capacity => {
                 self.handle(&frame.unwrap_or(Err(CloseReason::Idle))?).await
             }
         }
+    }
+
+    fn pause_end(&mut self) -> Option<Instant> {
+        self.pause.end(self.login.principal()?.throttle())
+    }
+
+    /// Makes a connection's first Produce wait for the debt of earlier connections.
+    async fn await_earlier_debt(&mut self) -> Result<(), CloseReason> {
+        if let Some(throttle) = self.login.principal().map(Principal::throttle) {
+            self.pause
+                .extend(throttle, throttle.debt().min(throttle::MAX_INITIAL_PAUSE));
+        }
+        while let Some(end) = self.pause_end() {
+            tokio::select! {
+                biased;
+                rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
+                () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
+                () = sleep_until(end) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Writes `first` together with all other completed Produce responses, so that one fsync results in one write.
@@ -198,6 +233,12 @@ impl Connection {
         if !self.is_identified {
             self.identify(&request);
         }
+        if request.key != Api::PRODUCE.key
+            && let Some(throttle) = self.login.principal().map(Principal::throttle)
+        {
+            self.pause
+                .extend(throttle, throttle::charge_request(throttle, frame.len()));
+        }
         while request.key != Api::PRODUCE.key
             && let Some(first) = self.pending_produces.next().await
         {
@@ -208,7 +249,7 @@ impl Connection {
         }
         let (reply, body) = ResponseHeader::for_request(&request)?;
         match *reply.api {
-            Api::PRODUCE => self.produce(&request, reply, body).await,
+            Api::PRODUCE => self.produce(&request, reply, body, frame.len()).await,
             Api::SASL_HANDSHAKE | Api::SASL_AUTHENTICATE => {
                 let response = self.login.respond(&self.client, reply, body).await?;
                 self.identify(&request);
@@ -220,14 +261,20 @@ impl Connection {
                 }
             }
             _ => {
-                let (response, remainder) = self.respond(&request, reply, body).await?;
-                match remainder.zip(self.client.front.topics()) {
+                let response = self.respond(&request, reply, body).await?;
+                if let Some(principal) = self.login.principal() {
+                    self.pause.extend(principal.throttle(), response.pause);
+                }
+                match response.remainder.zip(self.client.front.topics()) {
                     Some((remainder, topics)) => {
-                        Box::pin(join(remainder.read_ahead(topics.streams()), self.write(response)))
-                            .await
-                            .1
+                        Box::pin(join(
+                            remainder.read_ahead(topics.streams()),
+                            self.write(response.pieces),
+                        ))
+                        .await
+                        .1
                     }
-                    None => self.write(response).await,
+                    None => self.write(response.pieces).await,
                 }
             }
         }
@@ -239,13 +286,13 @@ impl Connection {
         request: &Request<'_>,
         reply: ResponseHeader,
         body: Reader<'_>,
-    ) -> Result<(Vec<Bytes>, Option<ReadAhead>), CloseReason> {
+    ) -> Result<Response, CloseReason> {
         let received = Instant::now();
         let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
         loop {
             let principal = self.principal(reply)?;
             let context = Context::new(&self.client, &topics, &principal, request);
-            let mut response = pin!(context.respond(reply, body, received));
+            let mut response = pin!(context.respond(reply, body, received, self.login.renew_by()));
             loop {
                 tokio::select! {
                     biased;
@@ -267,7 +314,11 @@ impl Connection {
         request: &Request<'_>,
         reply: ResponseHeader,
         mut body: Reader<'_>,
+        frame_bytes: usize,
     ) -> Result<(), CloseReason> {
+        if !std::mem::replace(&mut self.has_produced, true) {
+            Box::pin(self.await_earlier_debt()).await?;
+        }
         let principal = self.principal(reply)?;
         let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
         let length = body.rest().len();
@@ -278,6 +329,8 @@ impl Connection {
             &produce,
         )
         .await;
+        let delay = principal.throttle().charge(pending.records, frame_bytes as u64);
+        self.pause.extend(principal.throttle(), delay);
         let wants_response = produce.acks != 0;
         self.max_pending_produces = if wants_response {
             MAX_PENDING_PRODUCES
@@ -288,7 +341,7 @@ impl Connection {
         self.pending_produce_bytes += bytes;
         self.socket.charge(self.pending_produce_bytes);
         self.pending_produces.push_back(Box::pin(async move {
-            let response = pending.response(&sequences).await;
+            let response = pending.response(&sequences, throttle::throttle_ms(delay)).await;
             if wants_response {
                 return Ok((reply.encode_response(&response), bytes));
             }

@@ -1,5 +1,6 @@
-//! The SASL exchange, and the connection's principal across reloads.
+//! The SASL exchange, and the connection's principal across reloads and re-authentication (KIP-368).
 
+use std::future::pending;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use mainstem_core::auth::scram::Mechanism as Scram;
 use mainstem_core::auth::{AuthError, Connected, Credentials, Principal, ScramLogin};
 use mainstem_topics::count;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use wire_kafka::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -21,9 +23,16 @@ use crate::error::CloseReason;
 const CONNECTION_TYPE: &str = "KAFKA";
 const PLAIN: &str = "PLAIN";
 const OAUTHBEARER: &str = "OAUTHBEARER";
+/// The challenge that refuses a token (RFC 7628). The reason is only logged.
+const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 pub(super) struct Login {
     connected: Option<Connected>,
+    /// The mechanism of the latest handshake.
+    mechanism: &'static str,
+    /// Whether `connected` comes from SASL. Another login must then have the same user and mechanism.
+    is_explicit: bool,
+    renew_by: Option<Instant>,
     step: SaslStep,
     /// After SaslHandshake v0, SASL messages are sent without a request header.
     expects_token: bool,
@@ -36,6 +45,8 @@ enum SaslStep {
     None,
     Plain,
     Bearer,
+    /// The client's acknowledgement of [`INVALID_TOKEN`].
+    BearerRefused,
     Scram(Scram),
     Proof(Box<ScramLogin>),
     Failed,
@@ -64,6 +75,9 @@ impl Login {
             .implicit_principal(&front.access);
         Self {
             connected: principal.and_then(|principal| principal.connect().ok()),
+            mechanism: "",
+            is_explicit: false,
+            renew_by: None,
             step: SaslStep::None,
             expects_token: false,
             reloads,
@@ -75,6 +89,15 @@ impl Login {
         self.connected.as_deref()
     }
 
+    /// The time by which clients want to re-authenticate. They cannot while a request is waiting.
+    pub(super) fn renew_by(&self) -> Option<Instant> {
+        self.renew_by
+    }
+
+    fn expires(&self) -> Option<Instant> {
+        self.principal()?.expires().map(Instant::from_std)
+    }
+
     pub(super) fn expects_token(&self) -> bool {
         self.expects_token
     }
@@ -83,20 +106,28 @@ impl Login {
         matches!(self.step, SaslStep::Failed)
     }
 
-    /// Waits for a reload or a shutdown, and applies it. Cancel safe.
+    /// Waits for a reload, a shutdown or the token's expiry, and applies it. Cancel safe.
     pub(super) async fn wait_and_recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
+        let expires = self.expires();
+        let expiry = async {
+            match expires {
+                Some(expires) => sleep_until(expires).await,
+                None => pending().await,
+            }
+        };
         // `client` keeps both senders alive.
         tokio::select! {
             _ = self.reloads.changed() => {}
             _ = self.stopping.changed() => {}
+            () = expiry => return Err(CloseReason::TokenExpired),
         }
         self.recheck(client)
     }
 
-    /// Applies a reload of the users, if there was one.
+    /// Applies a reload of the users or the token's expiry, if there was one.
     pub(super) fn refresh(&mut self, client: &Client) -> Result<(), CloseReason> {
         match self.reloads.has_changed() {
-            Ok(false) => Ok(()),
+            Ok(false) if self.expires().is_none_or(|expires| Instant::now() < expires) => Ok(()),
             _ => self.recheck(client),
         }
     }
@@ -158,9 +189,14 @@ impl Login {
         let names = scram
             .map(Scram::name)
             .chain([PLAIN])
-            .chain((!users.has_users()).then_some(OAUTHBEARER));
-        let mechanisms: Vec<String> = names.map(str::to_owned).collect();
-        let is_known = mechanisms.iter().any(|known| known == mechanism);
+            .chain((users.accepts_tokens() || !users.has_users()).then_some(OAUTHBEARER));
+        let names: Vec<_> = names
+            .filter(|name| !self.is_explicit || *name == self.mechanism)
+            .collect();
+        let chosen = names.iter().copied().find(|name| *name == mechanism);
+        let is_known = chosen.is_some();
+        self.mechanism = chosen.unwrap_or(self.mechanism);
+        let mechanisms = names.into_iter().map(str::to_owned).collect();
         self.step = match Scram::from_name(mechanism) {
             _ if !is_known => SaslStep::None,
             Some(scram) => SaslStep::Scram(scram),
@@ -193,7 +229,20 @@ impl Login {
         };
         let outcome = match std::mem::replace(&mut self.step, SaslStep::Failed) {
             SaslStep::Plain => verify(client, &label, parse_plain(message)).await,
-            SaslStep::Bearer => verify(client, &label, parse_bearer(message)).await,
+            SaslStep::Bearer => {
+                let credentials = parse_bearer(message);
+                match verify(client, &label, credentials).await {
+                    Err(_) if credentials.is_some() => {
+                        count(&client.front.counts.refused, 1);
+                        self.step = SaslStep::BearerRefused;
+                        return Ok(accepted(INVALID_TOKEN.to_owned()));
+                    }
+                    outcome => outcome,
+                }
+            }
+            SaslStep::BearerRefused => {
+                return Ok(failed(ErrorCode::SASL_AUTHENTICATION_FAILED, INVALID_TOKEN));
+            }
             SaslStep::Scram(mechanism) => {
                 match access.begin_scram(&label, mechanism, message, CONNECTION_TYPE) {
                     Ok((proof, challenge)) => {
@@ -219,10 +268,38 @@ impl Login {
             ));
         };
         tracing::debug!("{label}: connected as {:?}", principal.user().unwrap_or_default());
-        // Frees the previous login's connection slot first.
-        self.connected = None;
-        (self.connected, self.step) = (Some(principal.connect()?), SaslStep::None);
-        Ok(accepted(message))
+        if let Some(connected) = self.connected.as_mut().filter(|_| self.is_explicit) {
+            if let Err(error) = access.reauthenticate(connected, principal) {
+                tracing::error!("{label} - authentication error - {error}");
+                count(&client.front.counts.refused, 1);
+                return Ok(failed(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()));
+            }
+        } else {
+            // Frees the implicit login's connection slot first.
+            self.connected = None;
+            self.connected = Some(principal.connect()?);
+        }
+        self.is_explicit = true;
+        self.step = SaslStep::None;
+        Ok(SaslAuthenticateResponse {
+            lifetime_ms: self.begin_session(),
+            ..accepted(message)
+        })
+    }
+
+    /// Returns the session's lifetime in milliseconds, where 0 means unlimited.
+    ///
+    /// Clients re-authenticate after 85 to 95% of it, and fetch a new token after 80% of the old one's. A shorter lifetime would
+    /// make them present the old one again. If they do, the session is just the rest of that token's life.
+    fn begin_session(&mut self) -> i64 {
+        let now = Instant::now();
+        let lifetime = self
+            .expires()
+            .map(|expires| expires.saturating_duration_since(now));
+        self.renew_by = lifetime.map(|lifetime| now + (lifetime - lifetime / 20));
+        lifetime.map_or(0, |lifetime| {
+            i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX).max(1)
+        })
     }
 }
 

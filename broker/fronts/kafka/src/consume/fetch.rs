@@ -6,7 +6,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_streams::{StreamRef, Streams};
 use mainstem_topics::count;
-use mainstem_topics::records::{Fetch, Isolation, ReadAhead};
+use mainstem_topics::records::{Fetch, Isolation};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchRequest, FetchResponse, FetchedPartition};
 
@@ -38,12 +38,12 @@ struct Slot {
     is_watched: bool,
 }
 
-/// Handles Fetch. It can be cancelled and run again.
+/// Handles Fetch, and also returns what it read. It can be cancelled and run again.
 pub(crate) async fn respond(
     context: &Context<'_>,
     request: FetchRequest,
     received: Instant,
-) -> (FetchResponse, Option<ReadAhead>) {
+) -> (FetchResponse, Fetch) {
     let client = context.client;
     let wanted = fetch_session::wanted(client.fetch_session.lock().as_ref(), &request);
     let partitions = match wanted {
@@ -53,7 +53,7 @@ pub(crate) async fn respond(
                 error,
                 ..FetchResponse::default()
             };
-            return (response, None);
+            return (response, Fetch::new(None, isolation(request.isolation_level)));
         }
     };
     let (results, fetch) = long_poll(context, &request, &partitions, received).await;
@@ -73,7 +73,7 @@ pub(crate) async fn respond(
         .front
         .fetch_sessions
         .respond(session, &request, partitions, results);
-    (response, fetch.read_ahead)
+    (response, fetch)
 }
 
 /// Waits until there is enough data, an error, or the request's deadline. After the first pass, it reads only the partitions

@@ -22,6 +22,7 @@ type Partition = (i32, Result<PendingAppend, Refusal>);
 
 /// A request's submitted batches, by topic and partition.
 pub(crate) struct PendingResponse {
+    pub(crate) records: u64,
     topics: Vec<(String, Vec<Partition>)>,
     deadline: Instant,
 }
@@ -32,8 +33,9 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
         Some(id) if context.version >= IMPLICIT_ADD_PARTITION_VERSION => {
             Box::pin(context.add_to_transaction(id, &request.topics)).await
         }
-        _ => Ok(()),
+        id => context.check_producer(id, &request.topics),
     };
+    let mut records = 0;
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut errors_left = MAX_RECORD_ERRORS;
     for topic in &request.topics {
@@ -59,12 +61,13 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
                     "acks must be 0, 1 or all",
                 )),
             };
-            if let Err(Refusal { records, .. }) = &mut sent {
-                records.truncate(errors_left);
-                records.shrink_to_fit();
-                errors_left -= records.len();
+            if let Err(Refusal { records: invalid, .. }) = &mut sent {
+                invalid.truncate(errors_left);
+                invalid.shrink_to_fit();
+                errors_left -= invalid.len();
             }
             if let Ok(sent) = &sent {
+                records += sent.records as u64;
                 context
                     .client
                     .registration
@@ -80,6 +83,7 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
         MIN_UNREPLICATED_TIMEOUT_MS
     };
     PendingResponse {
+        records,
         topics,
         deadline: Instant::now() + Duration::from_millis(request.timeout_ms.max(min_timeout_ms) as u64),
     }
@@ -87,7 +91,7 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
 
 impl PendingResponse {
     /// Waits for the outcomes of all batches.
-    pub(crate) async fn response(self, sequences: &ProducerSequences) -> ProduceResponse {
+    pub(crate) async fn response(self, sequences: &ProducerSequences, throttle_ms: i32) -> ProduceResponse {
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, submitted) in self.topics {
             let mut partitions = Vec::with_capacity(submitted.len());
@@ -100,10 +104,7 @@ impl PendingResponse {
             }
             topics.push(ProducedTopic { name, partitions });
         }
-        ProduceResponse {
-            topics,
-            throttle_ms: 0,
-        }
+        ProduceResponse { topics, throttle_ms }
     }
 }
 

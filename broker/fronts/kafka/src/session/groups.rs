@@ -34,28 +34,37 @@ pub(crate) async fn find_coordinator(
             "share groups are not supported".to_owned(),
         )),
     };
-    let (error, reason, (node_id, host, port)) = match found {
-        Ok(node) => (ErrorCode::NONE, None, node),
-        Err((error, reason)) => (error, Some(reason), (-1, String::new(), -1)),
-    };
-    if context.version < 4 {
-        return FindCoordinatorResponse {
-            error,
-            error_message: reason,
+    let coordinator_for = |key: String| {
+        let allowed = match request.kind {
+            0 => context.check_group(&key),
+            1 => context.check_transactional_id(&key),
+            _ => Ok(()),
+        };
+        let allowed = allowed.map_err(|error| (error, "permission denied".to_owned()));
+        let (error, error_message, (node_id, host, port)) = match allowed.and_then(|()| found.clone()) {
+            Ok(node) => (ErrorCode::NONE, None, node),
+            Err((error, reason)) => (error, Some(reason), (-1, String::new(), -1)),
+        };
+        Found {
+            key,
             node_id,
             host,
             port,
+            error,
+            error_message,
+        }
+    };
+    if context.version < 4 {
+        let only = coordinator_for(request.key);
+        return FindCoordinatorResponse {
+            error: only.error,
+            error_message: only.error_message,
+            node_id: only.node_id,
+            host: only.host,
+            port: only.port,
             ..FindCoordinatorResponse::default()
         };
     }
-    let coordinator_for = |key| Found {
-        key,
-        node_id,
-        host: host.clone(),
-        port,
-        error,
-        error_message: reason.clone(),
-    };
     FindCoordinatorResponse {
         coordinators: request.keys.into_iter().map(coordinator_for).collect(),
         ..FindCoordinatorResponse::default()
@@ -104,12 +113,11 @@ pub(crate) async fn describe_groups(
     context: &Context<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let operations = if_requested(request.with_operations, || context.group_operations());
     let mut groups = Vec::new();
     for group in dedup::unique_names(request.groups) {
         groups.push(match context.describe_classic(&group).await {
             Ok(described) => DescribedGroup {
-                operations,
+                operations: if_requested(request.with_operations, || context.group_operations(&group)),
                 ..described
             },
             Err(error) => DescribedGroup {
@@ -129,12 +137,11 @@ pub(crate) async fn describe_consumer_groups(
     context: &Context<'_>,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
-    let operations = if_requested(request.with_operations, || context.group_operations());
     let mut groups = Vec::new();
     for group in dedup::unique_names(request.groups) {
         groups.push(match context.describe_assigned(&group).await {
             Ok(described) => DescribedConsumers {
-                operations,
+                operations: if_requested(request.with_operations, || context.group_operations(&group)),
                 ..described
             },
             Err(error) => DescribedConsumers {

@@ -113,16 +113,24 @@ async fn oauthbearer_accepts_only_the_brokers_token() {
         ..AuthConfig::default()
     };
     let fixture = Fixture::start_with(KafkaConfig::default(), &auth).await;
-    for (value, error) in [
-        ("Bearer t0ken", 0),
-        ("bearer t0ken", 0),
-        ("Bearer other", 58),
-        ("Basic t0ken", 58),
+    // A wrong token gets a challenge, and fails when the client acknowledges it.
+    for (value, errors) in [
+        ("Bearer t0ken", &[0][..]),
+        ("bearer t0ken", &[0]),
+        ("Bearer other", &[0, 58]),
+        ("Basic t0ken", &[58]),
     ] {
         let mut client = fixture.connect().await;
         assert_eq!(client.handshake(1, "OAUTHBEARER").await.error.0, 0);
         let message = format!("n,,\x01host=localhost\x01auth={value}\x01\x01");
-        assert_eq!(client.authenticate(&message).await, error, "{value}");
+        for (message, error) in [&*message, "\x01"].into_iter().zip(errors) {
+            assert_eq!(client.authenticate(message).await, *error, "{value}");
+        }
+        if errors == [0] {
+            client.metadata(12, None, false).await;
+        } else {
+            assert_eq!(client.read_frame().await, None, "{value}");
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use front_common::serving::Serving;
 use mainstem_core::auth::Access;
-use mainstem_core::config::{AuthConfig, CoreLimits, Credential, Permissions, UserConfig};
+use mainstem_core::config::{AuthConfig, CoreLimits, Credential, Permissions, Quota, UserConfig};
 use mainstem_core::{Node, Source};
 use mainstem_routing::{Admission, Ingest, Message, Router};
 use mainstem_storage::sim::{Disk, SimStorage};
@@ -107,6 +107,7 @@ pub(super) fn users() -> AuthConfig {
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
         admin_role: None,
+        quota: Quota::default(),
     };
     AuthConfig {
         users: vec![

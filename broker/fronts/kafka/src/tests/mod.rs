@@ -7,4 +7,5 @@ mod client;
 mod connection;
 mod fetch_sessions;
 mod fixture;
+mod identity;
 mod records;

@@ -12,7 +12,7 @@ use super::fixture::Fixture;
 use crate::config::KafkaConfig;
 
 /// A batch of one record.
-fn batch(value_bytes: usize, timestamp_ms: i64) -> Vec<u8> {
+pub(super) fn batch(value_bytes: usize, timestamp_ms: i64) -> Vec<u8> {
     let mut builder = BatchBuilder::new(0);
     builder.push(
         0,
@@ -48,7 +48,7 @@ impl Default for Produce {
 }
 
 impl Produce {
-    async fn send(&self, client: &mut Client) {
+    pub(super) async fn send(&self, client: &mut Client) {
         let sent = client.send(Api::PRODUCE, self.version, |writer| {
             if self.version >= 3 {
                 writer.string(None);
@@ -79,7 +79,7 @@ impl Produce {
 }
 
 /// A request for partition 0 of `orders` that waits for one byte, for longer than the client's deadline.
-fn fetch_from(offset: i64) -> FetchRequest {
+pub(super) fn fetch_from(offset: i64) -> FetchRequest {
     let partition = FetchPartition {
         offset,
         max_bytes: i32::MAX,

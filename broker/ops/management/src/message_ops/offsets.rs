@@ -69,6 +69,7 @@ impl Service {
         )?;
         let store = self.store()?;
         let scope = store.topics.scope(principal);
+        scope.check_group(group)?;
         authorize(
             scope.check_forwarder_group(group).is_ok(),
             "move the position of the forwarder",

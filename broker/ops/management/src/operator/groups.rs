@@ -30,9 +30,15 @@ impl admin_endpoint::AdminHandler for GroupsHandler {
     const IS_BROADCAST: bool = true;
     const TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Refuses a user with deny rules on topics, because the response covers the offsets of all topics.
-    fn permits(principal: &Principal, _verb: &str, _body: &[u8]) -> bool {
-        !principal.denies_any(b">", WildcardScope::Topics)
+    /// Refuses a user with deny rules on topics, because the response covers the offsets of all topics. A user who may
+    /// use only some groups must name one, because the other nodes do not know who asks.
+    fn permits(principal: &Principal, _verb: &str, body: &[u8]) -> bool {
+        let group = admin_endpoint::parse_body::<GroupsParams>(body)
+            .ok()
+            .and_then(|params| params.group);
+        group.map_or(principal.may_use_all_groups(), |group| {
+            principal.may_use_group(&group)
+        }) && !principal.denies_any(b">", WildcardScope::Topics)
     }
 
     async fn handle(

@@ -17,10 +17,10 @@ use crate::scope::Scope;
 use crate::topic::Topic;
 
 impl Scope<'_> {
-    /// Whether the principal may delete groups. That needs the right to purge the offsets stream, because it removes offsets
-    /// that other users committed.
-    pub fn may_delete_groups(&self) -> bool {
-        self.may_administer(Operation::Purge, offsets::STREAM)
+    /// Whether the principal may delete a group. That needs an ACL or the right to purge the offsets stream, because it removes
+    /// offsets that other users committed.
+    pub fn may_delete_group(&self, group: &str) -> bool {
+        self.may_administer_as(Operation::Purge, offsets::STREAM, ("group", group), || true)
     }
 
     #[crate::boxed]
@@ -87,7 +87,9 @@ impl Scope<'_> {
             wanted.is_empty() || wanted.contains(&actual.to_ascii_lowercase())
         };
         let is_wanted = |group: &ListedGroup| {
-            matches_filter(&states, &group.state) && matches_filter(&kinds, &group.kind)
+            self.check_group(&group.group).is_ok()
+                && matches_filter(&states, &group.state)
+                && matches_filter(&kinds, &group.kind)
         };
         ListGroupsResponse {
             throttle_ms: 0,
@@ -115,7 +117,7 @@ impl Scope<'_> {
     async fn delete_group(&self, group: &str) -> Result<(), ErrorCode> {
         let streams = &self.store.streams;
         let account = self.account();
-        if !self.may_delete_groups() {
+        if !self.may_delete_group(group) {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         self.check_forwarder_group(group)?;

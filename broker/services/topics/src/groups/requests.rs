@@ -29,6 +29,7 @@ impl Scope<'_> {
         if !self.is_enabled {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
+        self.check_group(group)?;
         self.store.group(self.account(), group).await
     }
 

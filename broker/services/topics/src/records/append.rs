@@ -107,8 +107,21 @@ impl Scope<'_> {
             .map_err(|error| Refusal::new(error, ""))
     }
 
+    /// Checks the permission for a Produce request's transactional ID. Transactional batches without one count as the empty ID.
+    pub fn check_producer(&self, id: Option<&str>, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
+        self.check_transactional_id(id.unwrap_or_default())
+            .or_else(|error| {
+                let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+                let is_transactional = partitions.any(|partition| {
+                    Batch::read(partition.records).is_ok_and(|(batch, _)| batch.is_transactional())
+                });
+                if is_transactional { Err(error) } else { Ok(()) }
+            })
+    }
+
     /// Adds the partitions of these batches to their transaction, unless they are part of it (KIP-890).
     pub async fn add_to_transaction(&self, id: &str, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
+        self.check_producer(Some(id), topics)?;
         let mut enlistment = None;
         for produce_topic in topics {
             let topic = self.topic(produce_topic.name);

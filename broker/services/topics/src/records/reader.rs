@@ -175,7 +175,7 @@ impl Scope<'_> {
     fn identity(&self) -> Identity {
         Identity {
             account: self.account().to_owned(),
-            user: self.principal.user().map(str::to_owned),
+            user: self.principal.owner().map(str::to_owned),
         }
     }
 

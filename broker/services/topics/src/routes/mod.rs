@@ -249,7 +249,8 @@ impl TopicRoutes {
         let [capturer, sender] = [FROM, TO].map(|setting| {
             route.topic.config.metadata.get(setting)?;
             let authorized = self.authorize(account, route, setting, relays);
-            let owner = rules::owner(&route.topic.config, setting);
+            let owner = rules::owner(&route.topic.config, setting).map(mainstem_core::auth::owner_name);
+            let owner = owner.as_deref();
             match (&authorized, was_suspended.contains(&setting)) {
                 (Err(reason), false) => {
                     tracing::warn!(account, topic, owner, "{setting} is suspended: {reason}")

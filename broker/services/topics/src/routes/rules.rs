@@ -22,7 +22,7 @@ pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
 /// Metadata key that is present until all partitions of a new topic exist. It delays `mainstem.from`, which would otherwise
 /// refuse publishers.
 pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
-/// Suffix that turns a setting's name into the metadata key of the user who set it.
+/// Suffix that turns a setting's name into the metadata key of the grant of the user who set it.
 const OWNER_SUFFIX: &str = ".owner";
 const MAX_FILTERS: usize = 32;
 
@@ -206,7 +206,7 @@ impl Scope<'_> {
     ) -> Result<Option<String>, Refused> {
         let owner = match after.config.metadata.get(setting) {
             None => None,
-            Some(_) if permits(self.principal, after, setting) => self.principal.user(),
+            Some(_) if permits(self.principal, after, setting) => self.principal.owner(),
             // An unchanged setting keeps its owner, since AlterConfigs repeats the settings that it keeps.
             value if value == before.config.metadata.get(setting) => owner(&before.config, setting),
             Some(_) => {

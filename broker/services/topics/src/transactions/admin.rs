@@ -42,6 +42,7 @@ impl Scope<'_> {
         let found = table
             .iter()
             .flat_map(|table| table.select(|known| is_wanted(&known.transaction)));
+        let found = found.filter(|(id, _)| self.check_transactional_id(id).is_ok());
         let listed = found.map(|(transactional_id, transaction)| ListedTransaction {
             transactional_id,
             producer_id: transaction.producer.id as i64,
@@ -70,7 +71,8 @@ impl Scope<'_> {
     ) -> DescribeTransactionsResponse {
         let table = self.store.transaction_table(self.account()).await;
         let describe = |transactional_id: String| {
-            let found = table.clone().and_then(|table| {
+            let allowed = self.check_transactional_id(&transactional_id);
+            let found = allowed.and(table.clone()).and_then(|table| {
                 let slot = table.slots.lock().get(&transactional_id).cloned();
                 let found = slot.map(|slot| Arc::clone(&slot.cached.lock().transaction));
                 found

@@ -89,6 +89,11 @@ impl Enlistment {
 }
 
 impl Scope<'_> {
+    async fn acquire_transaction<'a>(&'a self, id: &'a str) -> Result<TransactionGuard<'a>, ErrorCode> {
+        self.check_transactional_id(id)?;
+        TransactionGuard::acquire(self.store, self.account(), id).await
+    }
+
     pub async fn init_producer(&self, request: InitProducerIdRequest) -> InitProducerIdResponse {
         let producer = match &request.transactional_id {
             None => Ok(new_producer()),
@@ -112,7 +117,7 @@ impl Scope<'_> {
             return Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT);
         }
         let current = (request.producer_id >= 0).then(|| writer(request.producer_id, request.producer_epoch));
-        let guard = TransactionGuard::acquire(self.store, self.account(), id).await?;
+        let guard = self.acquire_transaction(id).await?;
         let initialized =
             guard.change(|transaction| transaction.init(current, timeout_ms, self.store.now_ms()));
         Ok(initialized.await?.producer)
@@ -142,7 +147,9 @@ impl Scope<'_> {
                 name: requested.name,
             });
         }
-        let added = if is_refused {
+        let added = if let Err(error) = self.check_transactional_id(&enlistment.id) {
+            Err(error)
+        } else if is_refused {
             Err(ErrorCode::OPERATION_NOT_ATTEMPTED)
         } else {
             enlistment.execute(self.store).await
@@ -169,9 +176,14 @@ impl Scope<'_> {
             request.transactional_id,
             writer(request.producer_id, request.producer_epoch),
         );
+        let added = async {
+            self.check_transactional_id(&no_partitions.id)?;
+            self.check_group(&request.group)?;
+            no_partitions.execute(self.store).await
+        };
         AddOffsetsToTxnResponse {
             throttle_ms: 0,
-            error: no_partitions.execute(self.store).await.err().unwrap_or_default(),
+            error: added.await.err().unwrap_or_default(),
         }
     }
 
@@ -198,8 +210,7 @@ impl Scope<'_> {
             instance: request.instance.as_deref(),
         };
         let recorded = async {
-            let guard =
-                TransactionGuard::acquire(self.store, self.account(), &request.transactional_id).await?;
+            let guard = self.acquire_transaction(&request.transactional_id).await?;
             let entry = self.group_entry(&request.group).await?;
             // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
             // validated or after they are recorded as pending.
@@ -238,8 +249,7 @@ impl Scope<'_> {
     pub async fn end_transaction(&self, request: EndTxnRequest, bumps_epoch: bool) -> EndTxnResponse {
         let producer = writer(request.producer_id, request.producer_epoch);
         let ended = async {
-            let guard =
-                TransactionGuard::acquire(self.store, self.account(), &request.transactional_id).await?;
+            let guard = self.acquire_transaction(&request.transactional_id).await?;
             let ended = guard.change(|transaction| transaction.end(producer, request.commits, bumps_epoch));
             Ok(ended.await?.producer)
         };

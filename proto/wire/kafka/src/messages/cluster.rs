@@ -1,4 +1,4 @@
-//! Cluster administration messages: brokers, partition leaders and epochs, disk usage, reassignments and ACLs.
+//! Cluster administration messages: brokers, partition leaders and epochs, disk usage and reassignments.
 
 use super::{OffsetsTopic, messages};
 use crate::error::ErrorCode;
@@ -199,37 +199,5 @@ messages! {
         replicas: Vec<i32> [0..],
         adding_replicas: Vec<i32> [0..],
         removing_replicas: Vec<i32> [0..],
-    }
-
-    /// An ACL filter. An enum field of 1 (Kafka's `ANY`) or a string of `None` matches anything.
-    DescribeAclsRequest {
-        kind: i8 [0..],
-        name: Option<String> [0..],
-        pattern: i8 [1..],
-        principal: Option<String> [0..],
-        host: Option<String> [0..],
-        operation: i8 [0..],
-        permission: i8 [0..],
-    }
-
-    DescribeAclsResponse {
-        throttle_ms: i32 [0..],
-        error: ErrorCode [0..],
-        error_message: Option<String> [0..],
-        resources: Vec<AclResource> [0..],
-    }
-
-    AclResource {
-        kind: i8 [0..],
-        name: String [0..],
-        pattern: i8 [1..],
-        acls: Vec<Acl> [0..],
-    }
-
-    Acl {
-        principal: String [0..],
-        host: String [0..],
-        operation: i8 [0..],
-        permission: i8 [0..],
     }
 }

@@ -46,6 +46,7 @@ messages! {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchResponse {
+    pub throttle_ms: i32,
     /// An error of the fetch session.
     pub error: ErrorCode,
     /// 0 without a session.
@@ -80,8 +81,7 @@ pub fn encode_fetch_response(version: i16, correlation_id: i32, response: &Fetch
     let mut pieces = Vec::new();
     let mut out = Vec::new();
     let writer = &mut frame::begin_response(&mut out, (&Api::FETCH, version), correlation_id);
-    // No throttling.
-    0_i32.write(writer);
+    response.throttle_ms.write(writer);
     if version >= 7 {
         response.error.write(writer);
         response.session_id.write(writer);

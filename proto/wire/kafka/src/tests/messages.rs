@@ -94,6 +94,12 @@ compared! {
     write_txn_markers: WRITE_TXN_MARKERS WriteTxnMarkersRequest WriteTxnMarkersResponse;
     txn_offset_commit: TXN_OFFSET_COMMIT TxnOffsetCommitRequest TxnOffsetCommitResponse;
     describe_acls: DESCRIBE_ACLS DescribeAclsRequest DescribeAclsResponse;
+    create_acls: CREATE_ACLS CreateAclsRequest CreateAclsResponse;
+    delete_acls: DELETE_ACLS DeleteAclsRequest DeleteAclsResponse;
+    describe_client_quotas: DESCRIBE_CLIENT_QUOTAS DescribeClientQuotasRequest DescribeClientQuotasResponse;
+    alter_client_quotas: ALTER_CLIENT_QUOTAS AlterClientQuotasRequest AlterClientQuotasResponse;
+    describe_user_scram_credentials: DESCRIBE_USER_SCRAM_CREDENTIALS DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
+    alter_user_scram_credentials: ALTER_USER_SCRAM_CREDENTIALS AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
     describe_log_dirs: DESCRIBE_LOG_DIRS DescribeLogDirsRequest DescribeLogDirsResponse;
     elect_leaders: ELECT_LEADERS ElectLeadersRequest ElectLeadersResponse;
     alter_partition_reassignments: ALTER_PARTITION_REASSIGNMENTS AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
@@ -194,6 +200,7 @@ fn fetch_response() {
         for count in 0..=topics.len() {
             let response = ours::FetchResponse {
                 error: ErrorCode::INVALID_FETCH_SESSION_EPOCH,
+                throttle_ms: 250,
                 session_id: 5,
                 topics: topics[..count].to_vec(),
             };
@@ -207,7 +214,7 @@ fn fetch_response() {
             assert!(!response.has_remaining());
             let session = if version >= 7 { (71, 5) } else { (0, 0) };
             assert_eq!((read.error_code, read.session_id), session);
-            assert_eq!(read.responses.len(), count);
+            assert_eq!((read.responses.len(), read.throttle_time_ms), (count, 250));
             for (topic, expected) in read.responses.iter().zip(&topics) {
                 assert_eq!(&*topic.topic.0, expected.name);
                 for (partition, expected) in topic.partitions.iter().zip(&expected.partitions) {

@@ -5,6 +5,7 @@ mod messages;
 
 use bytes::Bytes;
 
+use crate::codec::Float64;
 use crate::error::ErrorCode;
 
 /// Generates a distinct value on each call, so that a missing or swapped field is detected.
@@ -29,6 +30,7 @@ samples! {
     i16: |number| number as i16;
     i32: |number| number as i32 * 7;
     i64: |number| number * 1_000_000_007;
+    Float64: |number| Float64::new(number as f64 / 4.0);
     bool: |number| number % 2 == 0;
     String: |number| format!("text {number}");
     Bytes: |number| Bytes::from(format!("bytes {number}"));

@@ -1,0 +1,53 @@
+//! Quotas: a connection that exceeds one is not read for a while, and Produce and Fetch responses say for how long (KIP-219).
+
+use std::time::Duration;
+
+use mainstem_core::quota::Throttle;
+use tokio::time::Instant;
+
+/// The longest that a connection's first Produce waits for earlier debt. It keeps a client from escaping its quota by
+/// reconnecting, and is below the clients' request timeouts.
+pub(super) const MAX_INITIAL_PAUSE: Duration = Duration::from_secs(5);
+
+/// The time until which a connection is not read, and the quotas that demand it.
+#[derive(Default)]
+pub(super) struct Pause(Option<(Instant, Throttle)>);
+
+impl Pause {
+    /// Makes the pause last at least `delay`. Less than a millisecond stays a debt, which a later pause pays.
+    pub(super) fn extend(&mut self, throttle: &Throttle, delay: Duration) {
+        if throttle_ms(delay) > 0 {
+            let until = Instant::now() + Duration::from_millis(throttle_ms(delay) as u64);
+            let until = self.end(throttle).map_or(until, |before| before.max(until));
+            self.0 = Some((until, throttle.clone()));
+        }
+    }
+
+    /// `None` if the pause is over, or the connection's quotas have changed since it began.
+    pub(super) fn end(&mut self, current: &Throttle) -> Option<Instant> {
+        self.0
+            .take_if(|(until, throttle)| *throttle != *current || *until <= Instant::now());
+        self.0.as_ref().map(|(until, _)| *until)
+    }
+}
+
+/// The value of a response's `throttle_time_ms`.
+pub(super) fn throttle_ms(delay: Duration) -> i32 {
+    i32::try_from(delay.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// Charges a request other than Produce. It waits only for its own bytes, so that a producer's debt cannot make the heartbeats
+/// on another connection miss their session timeout.
+pub(super) fn charge_request(throttle: &Throttle, bytes: usize) -> Duration {
+    let Some(rate) = throttle.lowest(|quota| quota.bytes_per_second) else {
+        return Duration::ZERO;
+    };
+    let own_cost = Duration::from_micros(bytes as u64 * 1_000_000 / rate.max(1));
+    throttle.charge(0, bytes as u64).min(own_cost)
+}
+
+/// Limits a Fetch response to one second's quota, so that the pause after it stays below the clients' request timeouts.
+pub(super) fn max_fetch_bytes(throttle: &Throttle) -> i32 {
+    let rate = throttle.lowest(|quota| quota.fetch_bytes_per_second);
+    rate.and_then(|rate| rate.try_into().ok()).unwrap_or(i32::MAX)
+}
