@@ -41,6 +41,7 @@ cases! {
     readme_commands_run,
     configuration_examples_are_valid,
     console_works_under_a_prefix,
+    console_signs_on_and_manages_users,
 }
 
 #[test]

@@ -1,5 +1,6 @@
-"""Drives the web console with Playwright. `smoke` is part of `make test`; `make test-console` runs the others."""
+"""Drives the web console with Playwright. `make test` runs `smoke` and `sign_on`; `make test-console`, the rest."""
 
+import json
 import os
 import re
 import shutil
@@ -10,10 +11,11 @@ from pathlib import Path
 from playwright.sync_api import expect
 from shell import ROOT, Job
 
-from . import access, changes, views
+from . import access, changes, identity, views
 from .driver import BIG, MARKUP, Console, launch
 
 HERE = Path(__file__).parent
+CLIENTS = Path(sys.prefix).parents[1]
 STEPS = [*views.STEPS, *changes.STEPS]
 
 
@@ -31,25 +33,42 @@ def smoke() -> None:
         expect(console.main.get_by_role("list", name="Flow")).to_contain_text(MARKUP)
 
 
+def start_cluster(config: str) -> Job:
+    # The script takes users.yaml from the directory above its own.
+    shutil.copytree(ROOT / "deploy/local", "local")
+    Path("users.yaml").write_text(config)
+    job = Job("PORT=14000 local/cluster.sh bin/mainstem cluster")
+    job.until("the cluster", lambda: "The cluster is ready." in job.output)
+    return job
+
+
+def sign_on() -> None:
+    # For the browser, localhost is another site than the console's 127.0.0.1.
+    users = json.dumps(identity.PROVIDER_USERS)
+    provider = Job(f"cd '{CLIENTS}/node' && exec ./node oidc-provider.mjs '{users}' localhost")
+    provider.until("the provider", lambda: "issuer http" in provider.output)
+    issuer = re.search(r"issuer (http\S+)", provider.output)[1]
+    start_cluster(identity.CONFIG.replace("URL", issuer))
+    with launch("http://127.0.0.1:14900/ops/", "sign-on") as console:
+        console.other_urls = ("http://127.0.0.1:14901/ops/", issuer)
+        console.run(identity.SIGN_ON_STEPS)
+
+
 def demo() -> None:
     os.environ["MAINSTEM_KAFKA_FIXTURES_DIR"] = str(HERE / "fixtures")
-    job = Job(f"make --old-file=clients-python demo ARGS=--free-ports CLIENTS='{Path(sys.prefix).parents[1]}'")
+    job = Job(f"make --old-file=clients-python demo ARGS=--free-ports CLIENTS='{CLIENTS}'")
     job.until("the demo", lambda: "The demo is ready" in job.output)
     ports = {name: int(port) for name, port in re.findall(r"(\w+) (\d+)", re.search("Ports: (.*)", job.output)[1])}
     with launch(f"http://127.0.0.1:{ports['console']}/", "demo", ports) as console:
-        console.run([*STEPS, views.demo_flow, views.overview, views.appearance])
+        console.run([*STEPS, identity.without_users, views.demo_flow, views.overview, views.appearance])
         job.stop()
         console.sees("Showing the last known state")
         console.screenshot("unreachable")
 
 
 def cluster() -> None:
-    # The script takes users.yaml from the directory above its own.
-    shutil.copytree(ROOT / "deploy/local", "local")
-    shutil.copy(HERE / "users.yaml", ".")
     os.environ.update(MAINSTEM_FIXTURES_DIR=str(HERE / "fixtures"), MAINSTEM_CONSOLE_BASE_PATH="/ops")
-    job = Job("PORT=14000 local/cluster.sh bin/mainstem cluster")
-    job.until("the cluster", lambda: "The cluster is ready." in job.output)
+    job = start_cluster((HERE / "users.yaml").read_text())
 
     def kill_node(console: Console) -> None:
         console.visit("queue", "expired", name="refunds.dead")
@@ -64,4 +83,6 @@ def cluster() -> None:
         console.visit("queues", "n3 offline")
 
     with launch("http://127.0.0.1:14900/ops/", "cluster", {"nats": 14000, "mqtt": 14200, "kafka": 14500}) as console:
-        console.run([access.login, kill_node, *STEPS, views.overview, access.viewer, access.accounts])
+        console.run([access.login, kill_node, *STEPS, views.overview])
+        console.run([identity.role_and_user, identity.users_on_degraded_cluster])
+        console.run([access.viewer, access.accounts, identity.accounts, access.session_ends])

@@ -37,6 +37,8 @@ def viewer(console: Console) -> None:
     console.visit("stream", "returns.eu.received", "permissions may hide", name="RETURNS")
     expect(console.main).not_to_contain_text("returns.us")
     console.screenshot("viewer")
+    expect(console.page.get_by_role("link", name="Users")).to_have_count(0)
+    console.visit("users", "Access denied")
     console.visit("audit", "Access denied")
 
 
@@ -50,5 +52,8 @@ def accounts(console: Console) -> None:
     console.sees("R-")
     console.page.get_by_role("link", name="Audit log").click()
     expect(console.row("vera").filter(has_text="queue.purge")).to_contain_text("refused")
+
+
+def session_ends(console: Console) -> None:
     console.page.context.clear_cookies()
     console.sees("Log in to Mainstem")

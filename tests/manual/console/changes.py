@@ -17,6 +17,8 @@ from .driver import BIG, MARKUP, SHORT_MARKUP, Console
 def delete(console: Console, noun: str, name: str) -> None:
     console.visit(noun, name=name)
     console.confirm("Delete", name)
+    # A refresh can remove the form before the broker has answered.
+    console.page.wait_for_url(lambda url: f"#/{noun}?" not in url)
     console.visit(noun, "Not found", name=name)
 
 

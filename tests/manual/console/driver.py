@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from urllib.parse import urlencode
 
-from playwright.sync_api import Locator, Page, expect, sync_playwright
+from playwright.sync_api import APIResponse, Locator, Page, expect, sync_playwright
 from shell import TIMEOUT
 
 MARKUP = '<img src=x onerror=alert(1)> "Zoë" &amp; a/b?c#d%20'
@@ -22,18 +22,21 @@ class Console:
         self.page, self.url, self.name, self.ports = page, url, name, ports
         self.main, self.dialog = page.get_by_role("main"), page.get_by_role("dialog")
         self.problems = []
+        # Other nodes and identity providers that the browser may visit.
+        self.other_urls: tuple[str, ...] = ()
         page.on("pageerror", lambda error: self.problems.append(error.stack))
         page.on("console", self._check_log)
         page.on("request", self._check_request)
 
     def _check_log(self, message) -> None:
         """Violations of the content security policy are logged as errors. So are refusals, which tests provoke."""
-        if message.type == "error" and "/api/v1/" not in message.location["url"]:
+        url = message.location["url"]
+        if message.type == "error" and "/api/v1/" not in url and not url.endswith("/favicon.ico"):
             self.problems.append(message.text)
 
     def _check_request(self, request) -> None:
         """Catches other origins, a lost path prefix, and the image in MARKUP."""
-        if not request.url.startswith((self.url, "blob:", "data:")) or request.url == f"{self.url}x":
+        if not request.url.startswith((self.url, *self.other_urls, "blob:", "data:")) or request.url == f"{self.url}x":
             self.problems.append(f"requested {request.url}")
 
     def run(self, steps: list[Callable[["Console"], None]]) -> None:
@@ -99,10 +102,11 @@ class Console:
         self.act(f"Create {noun}", {"Name": name, **fields})
         expect(self.main.get_by_role("heading", level=1)).to_have_text(name)
 
-    def post(self, path: str, **body: str) -> None:
+    def post(self, path: str, **body: object) -> APIResponse:
         """Calls the API with the browser's cookies, without the page."""
         response = self.page.request.post(f"{self.url}api/v1/{path}", data=body, headers={"X-Mainstem-Console": "1"})
         assert response.ok, response.text()
+        return response
 
     def download(self, control: Locator) -> bytes:
         with self.page.expect_download() as started:
@@ -119,7 +123,8 @@ class Console:
 def launch(url: str, name: str, ports: dict[str, int] | None = None) -> Iterator[Console]:
     expect.set_options(timeout=TIMEOUT * 1000)
     with sync_playwright() as playwright:
-        flags = ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+        hosts = "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"
+        flags = ["--disable-gpu", "--no-proxy-server", f"--host-resolver-rules={hosts}"]
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
         context = browser.new_context(
             viewport={"width": 1440, "height": 900}, locale="en-US", timezone_id="Asia/Tokyo", reduced_motion="reduce"

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Query, Request};
 use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, COOKIE, REFERRER_POLICY, X_FRAME_OPTIONS};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, request};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::future::BoxFuture;
 use mainstem_core::auth::{Actor, AuditEntry, Denied, Outcome, Principal};
@@ -95,7 +95,7 @@ impl From<Denied> for Rejection {
     }
 }
 
-pub fn session_token(headers: &HeaderMap) -> Option<&str> {
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut cookies = headers
         .get_all(COOKIE)
         .into_iter()
@@ -104,7 +104,7 @@ pub fn session_token(headers: &HeaderMap) -> Option<&str> {
         str::from_utf8(cookie)
             .ok()?
             .trim()
-            .strip_prefix(SESSION_COOKIE)?
+            .strip_prefix(name)?
             .strip_prefix('=')
     })
 }
@@ -166,7 +166,10 @@ async fn serve(
     if head.method.is_safe() && !head.uri.path().starts_with(API_PREFIX) {
         return Ok(app.call(Request::from_parts(head, ().into())).await);
     }
-    origin::check_site(config, &head.headers)?;
+    // A public GET uses no session, and a browser returns from its identity provider with one.
+    if head.method != Method::GET || !app.public_paths.contains(&head.uri.path()) {
+        origin::check_site(config, &head.headers)?;
+    }
     if let Some(response) = origin::preflight_response(&head) {
         return Ok(response);
     }
@@ -268,7 +271,7 @@ async fn authenticate(
     let generation = client.front.access.generation();
     if !head.headers.contains_key(AUTHORIZATION)
         && !client.endpoint(config).maps_certificates()
-        && let Some((sessions, token)) = app.sessions.as_ref().zip(session_token(&head.headers))
+        && let Some((sessions, token)) = app.sessions.as_ref().zip(cookie(&head.headers, SESSION_COOKIE))
         && let Some(principal) = sessions.resume(token).await?
     {
         head.extensions.insert(LoggedIn);

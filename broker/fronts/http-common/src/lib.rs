@@ -20,7 +20,7 @@ mod socket;
 
 use async_recursion::async_recursion as boxed;
 
-pub use administration::{LoggedIn, PublicRequest, RequestActor, SESSION_COOKIE, Sessions, session_token};
+pub use administration::{LoggedIn, PublicRequest, RequestActor, SESSION_COOKIE, Sessions, cookie};
 pub use app::{App, Rejection};
 pub use caller::Caller;
 pub use config::{Api, HttpConfig};

@@ -1,5 +1,7 @@
 <script lang="ts">
+  import type { Snippet } from "svelte";
   import { api, remove } from "../api/client";
+  import type { Form } from "../lib/form";
   import type { Params } from "../lib/query";
   import { navigate } from "../lib/route.svelte";
   import Action from "./Action.svelte";
@@ -14,17 +16,22 @@
     params?: Params;
     /** The page to show afterwards. */
     list?: string;
+    /** Replaces the request to `path`. */
+    send?: (form: Form) => Promise<void>;
+    children?: Snippet;
   }
-  const { noun, name, loses, path = noun, params, list = `${noun}s` }: Props = $props();
+  const { noun, name, loses, path = noun, params, list = `${noun}s`, send, children }: Props = $props();
 
-  async function run() {
-    await remove(api(path, { name, ...params }));
+  async function run(form: Form) {
+    const result = `Deleted ${noun} ${name}`;
+    await (send ? send(form) : remove(api(path, { name, ...params })));
     navigate(list);
-    return `Deleted ${noun} ${name}`;
+    return result;
   }
 </script>
 
 <Action label="Delete" title="Delete this {noun}?" needs="administrator" variant="danger" {run}>
   <p class="muted">This deletes the {noun} with its {loses}. It cannot be undone.</p>
+  {@render children?.()}
   <Confirmation {name} />
 </Action>

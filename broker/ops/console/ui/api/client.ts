@@ -32,7 +32,7 @@ export function api(path: string, params: Params = {}): string {
   return withQuery(`api/v1/${path}`, { account: route.params.account, ...params });
 }
 
-async function request<T>(method: string, url: string, body?: object, signal?: AbortSignal): Promise<T> {
+export async function request<T>(method: string, url: string, body?: object, signal?: AbortSignal): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
   const response = await fetch(url, {
     method,

@@ -43,8 +43,11 @@ export interface Session {
   role: Role;
   account: string;
   accounts: string[];
+  sees_all: boolean;
   logged_in: boolean;
   can_log_in: boolean;
+  issuer: string | null;
+  expires_in_ms: number | null;
 }
 
 export interface AuditEntry {

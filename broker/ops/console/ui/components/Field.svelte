@@ -1,4 +1,4 @@
-<!-- @component A labelled input, or a select if it has options. `Form` reads it by its name. -->
+<!-- @component A labelled input or text area, or a select if it has options. `Form` reads it by its name. -->
 <script lang="ts">
   import type { HTMLInputAttributes } from "svelte/elements";
 
@@ -10,8 +10,9 @@
     options?: string[] | Record<string, string>;
     /** Digits in a text input: a number input would round 64-bit values. */
     integer?: boolean;
+    multiline?: boolean;
   }
-  let { label, name, value = $bindable(), hint, options, integer, ...rest }: Props = $props();
+  let { label, name, value = $bindable(), hint, options, integer, multiline, ...rest }: Props = $props();
   const id = $props.id();
   const DIGITS = { inputmode: "numeric", pattern: "[0-9]+", title: "A whole number" } as const;
 </script>
@@ -26,6 +27,15 @@
           {text}
         </option>{/each}
     </select>
+  {:else if multiline}
+    <textarea
+      {id}
+      {name}
+      bind:value
+      spellcheck="false"
+      aria-describedby={hint && `${id}-hint`}
+      placeholder={rest.placeholder}
+      disabled={rest.disabled}></textarea>
   {:else}
     <input
       {id}
@@ -45,5 +55,13 @@
   label {
     font-size: 0.78rem;
     font-weight: 500;
+  }
+  textarea {
+    field-sizing: content;
+    min-height: 3.2rem;
+    max-height: 12rem;
+    &:disabled {
+      background: var(--subtle);
+    }
   }
 </style>

@@ -19,6 +19,10 @@ export class Form {
     return text === undefined ? undefined : safeInteger(text);
   }
 
+  lines(name: string): string[] {
+    return (this.text(name) ?? "").split("\n").flatMap((line) => line.trim() || []);
+  }
+
   /** Converts from the chosen time zone to RFC 3339. */
   time(name: string): string | undefined {
     const text = this.text(name);

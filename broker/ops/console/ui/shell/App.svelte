@@ -6,15 +6,21 @@
   import { preferences } from "../lib/preferences.svelte";
   import { route } from "../lib/route.svelte";
   import { session } from "../lib/session.svelte";
+  import { refusal, rememberSession } from "../lib/signOn";
   import { save } from "../lib/storage";
+  import { notify } from "../lib/toast.svelte";
   import Login from "./Login.svelte";
   import Shell from "./Shell.svelte";
 
   let error = $state.raw<ApiError>();
 
+  // With another session, or as the default user, the login page does not appear.
+  if (refusal) notify(refusal);
+
   async function identify(signal: AbortSignal) {
     try {
       session.current = await get<Session>(SESSION_URL, signal);
+      rememberSession(session.current);
       error = undefined;
     } catch (thrown) {
       if (signal.aborted) return;

@@ -4,6 +4,7 @@
   import type { Session } from "../api/cluster";
   import Empty from "../components/Empty.svelte";
   import Notice from "../components/Notice.svelte";
+  import Unconfirmed from "../identity/Unconfirmed.svelte";
   import { href, route } from "../lib/route.svelte";
   import { toast } from "../lib/toast.svelte";
   import { Monitor, setMonitor } from "../overview/monitor.svelte";
@@ -31,7 +32,8 @@
     <TopBar />
     {#key route.visit}
       <main class="stack" tabindex="-1" {@attach enter}>
-        {#if (route.params.account ?? user.account) === "$SYS" && user.accounts.length > 1}
+        {#if section?.admin}<Unconfirmed />
+        {:else if (route.params.account ?? user.account) === "$SYS" && user.accounts.length > 1}
           <Notice tone="muted">
             This is the system account. To see streams, topics and queues, choose another account in the sidebar.
           </Notice>

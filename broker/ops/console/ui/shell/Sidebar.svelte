@@ -16,8 +16,9 @@
   </p>
   <nav aria-label="Main">
     {#each Object.entries(NAVIGATION) as [group, sections] (group)}
-      <small>{group}</small>
-      {#each sections.filter(({ id }) => id !== "audit" || hasRole("administrator")) as { id, label, icon } (id)}
+      {const shown = $derived(sections.filter(({ admin }) => !admin || hasRole("administrator")))}
+      {#if shown.length}<small>{group}</small>{/if}
+      {#each shown as { id, label, icon } (id)}
         <a href={href(id)} aria-current={sectionOf(route.page)?.id === id && "page"}><Icon name={icon} />{label}</a>
       {/each}
     {/each}
@@ -47,7 +48,7 @@
   }
   small {
     display: none;
-    padding: 16px 10px 5px;
+    padding: 12px 10px 4px;
     font-size: 0.68rem;
     font-weight: 600;
     letter-spacing: 0.06em;
@@ -57,7 +58,7 @@
     display: flex;
     align-items: center;
     gap: 10px;
-    padding: 6px 10px;
+    padding: 5px 10px;
     border-radius: 7px;
     color: color-mix(in srgb, var(--text) 40%, var(--muted));
     font-weight: 500;

@@ -4,6 +4,7 @@
   import Field from "../components/Field.svelte";
   import { navigate, route } from "../lib/route.svelte";
   import { session } from "../lib/session.svelte";
+  import { rememberSession } from "../lib/signOn";
   import { notify } from "../lib/toast.svelte";
   import { sectionOf } from "./pages";
 
@@ -20,6 +21,7 @@
   async function logOut() {
     try {
       await post(api("logout", { account: undefined }));
+      rememberSession();
       location.assign(location.pathname);
     } catch (thrown) {
       notify(`Could not log out: ${asError(thrown).message}`);

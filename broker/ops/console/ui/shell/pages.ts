@@ -1,5 +1,7 @@
 import type { Component } from "svelte";
 import type { IconName } from "../components/icons";
+import AccessCheck from "../pages/AccessCheck.svelte";
+import Accounts from "../pages/Accounts.svelte";
 import Audit from "../pages/Audit.svelte";
 import Bucket from "../pages/Bucket.svelte";
 import Buckets from "../pages/Buckets.svelte";
@@ -15,7 +17,10 @@ import Messages from "../pages/Messages.svelte";
 import Overview from "../pages/Overview.svelte";
 import Queue from "../pages/Queue.svelte";
 import Queues from "../pages/Queues.svelte";
+import Quotas from "../pages/Quotas.svelte";
 import Retained from "../pages/Retained.svelte";
+import Role from "../pages/Role.svelte";
+import Roles from "../pages/Roles.svelte";
 import Schema from "../pages/Schema.svelte";
 import Schemas from "../pages/Schemas.svelte";
 import Session from "../pages/Session.svelte";
@@ -24,12 +29,16 @@ import Stream from "../pages/Stream.svelte";
 import Streams from "../pages/Streams.svelte";
 import Topic from "../pages/Topic.svelte";
 import Topics from "../pages/Topics.svelte";
+import User from "../pages/User.svelte";
+import Users from "../pages/Users.svelte";
 
 interface Section {
   id: string;
   label: string;
   icon: IconName;
   page: Component;
+  /** Only administrators see it in the navigation. */
+  admin?: boolean;
   /** The pages of single items. */
   details?: Record<string, Component>;
 }
@@ -39,7 +48,7 @@ export const NAVIGATION: Record<string, Section[]> = {
     { id: "overview", label: "Overview", icon: "overview", page: Overview },
     { id: "flow", label: "Flow", icon: "flow", page: Flow },
     { id: "messages", label: "Messages", icon: "message", page: Messages },
-    { id: "audit", label: "Audit log", icon: "audit", page: Audit },
+    { id: "audit", label: "Audit log", icon: "audit", page: Audit, admin: true },
   ],
   Data: [
     { id: "streams", label: "Streams", icon: "stream", page: Streams, details: { stream: Stream } },
@@ -60,6 +69,13 @@ export const NAVIGATION: Record<string, Section[]> = {
     },
     { id: "sessions", label: "MQTT sessions", icon: "session", page: Sessions, details: { session: Session } },
     { id: "lag", label: "Consumer lag", icon: "consumer", page: Lag, details: { consumer: Consumer, group: Group } },
+  ],
+  Access: [
+    { id: "users", label: "Users", icon: "user", page: Users, details: { user: User }, admin: true },
+    { id: "roles", label: "Roles", icon: "key", page: Roles, details: { role: Role }, admin: true },
+    { id: "accounts", label: "Accounts", icon: "account", page: Accounts, admin: true },
+    { id: "quotas", label: "Quotas", icon: "gauge", page: Quotas, admin: true },
+    { id: "check", label: "Access check", icon: "check", page: AccessCheck, admin: true },
   ],
 };
 

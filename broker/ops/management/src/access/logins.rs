@@ -1,18 +1,20 @@
 //! Login sessions. Every node has a copy in memory, which it reconciles with the others while the session is in use.
 //!
-//! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials keyed with the secret.
+//! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials keyed with the secret. A
+//! session of an OIDC user holds its grant, never its token, and the fingerprint is that of the grant.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use front_http_common::{Api, Rejection, Sessions};
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{Principal, UserSource};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::digest;
 use crate::calls::NodeCall;
 use crate::{Kind, Result, Service};
 
@@ -28,6 +30,8 @@ const ID_CHARS: usize = 32;
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Session {
     user: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    grant: Option<String>,
     fingerprint: String,
     /// 0 if an older release opened the session.
     #[serde(default)]
@@ -103,12 +107,19 @@ impl NodeCall for ReconcileSession {
 }
 
 impl Service {
-    /// Creates a session and returns its token. Returns `None` if the principal has no password.
+    /// Creates a session and returns its token. Returns `None` if the principal has neither a password nor an OIDC grant.
     pub(super) async fn open_login(&self, principal: &Principal, lifetime_ms: u64) -> Option<String> {
         let [id, secret] = rand::random::<[u128; 2]>().map(|bits| format!("{bits:032x}"));
+        let grant = principal
+            .owner()
+            .filter(|_| principal.source() == Some(UserSource::Oidc));
         let session = Session {
             user: principal.user().map(str::to_owned),
-            fingerprint: principal.fingerprint(secret.as_bytes())?,
+            grant: grant.map(str::to_owned),
+            fingerprint: match grant {
+                Some(grant) => digest(&secret, grant),
+                None => principal.fingerprint(secret.as_bytes())?,
+            },
             opened_ms: now_ms(),
             expires_ms: now_ms().saturating_add_unsigned(lifetime_ms),
             has_ended: false,
@@ -153,15 +164,30 @@ impl Service {
                 self.reconcile_login(id, None).await
             }
         };
-        let session = session.filter(|session| !session.has_ended && session.is_current(now_ms()));
-        Ok(session.and_then(|session| {
-            self.access.users().resume_session(
+        Ok(session.and_then(|session| self.principal_of(&session, secret)))
+    }
+
+    fn principal_of(&self, session: &Session, secret: &str) -> Option<Principal> {
+        let now = now_ms();
+        let via = Api::Console.section();
+        if session.has_ended || !session.is_current(now) {
+            return None;
+        }
+        let Some(grant) = &session.grant else {
+            let users = self.access.users();
+            return users.resume_session(
                 session.user.as_deref(),
-                Api::Console.section(),
+                via,
                 secret.as_bytes(),
                 &session.fingerprint,
-            )
-        }))
+            );
+        };
+        if digest(secret, grant) != session.fingerprint {
+            return None;
+        }
+        let remaining = Duration::from_millis(session.expires_ms.abs_diff(now));
+        self.access
+            .resume_grant(grant, via, std::time::Instant::now().checked_add(remaining)?)
     }
 
     async fn reconcile_login(&self, id: &str, session: Option<Session>) -> Option<Session> {
@@ -200,6 +226,7 @@ mod tests {
     fn session(user: &str, has_ended: bool) -> Session {
         Session {
             user: Some(user.into()),
+            grant: None,
             fingerprint: String::new(),
             opened_ms: 0,
             expires_ms: i64::MAX,

@@ -5,8 +5,10 @@
 pub(crate) mod audit;
 mod audit_file;
 pub(crate) mod logins;
+mod sign_on;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::extract::Query;
 use axum::http::header::{ORIGIN, SET_COOKIE};
@@ -14,10 +16,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use front_http_common::{
-    Api, App, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, session_token,
+    Api, App, Caller, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, cookie,
 };
 use mainstem_core::auth::{Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
@@ -28,7 +31,13 @@ use crate::{Result, Service};
 /// The app for the console's port: the admin API plus the static `pages`.
 pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
     App {
-        public_paths: &["/api/v1/login", "/api/v1/logout"],
+        public_paths: &[
+            "/api/v1/login",
+            "/api/v1/logout",
+            "/api/v1/sso",
+            "/api/v1/sso/start",
+            "/api/v1/sso/callback",
+        ],
         body_role: http::body_role,
         sessions: Some(Arc::<Service>::clone(service)),
         ..App::new(
@@ -44,6 +53,7 @@ pub(crate) fn routes() -> Routes {
         .routes(routes!(log_out))
         .routes(routes!(current_user))
         .routes(routes!(audit_log))
+        .merge(sign_on::routes())
 }
 
 impl Service {
@@ -58,6 +68,7 @@ impl Service {
             .accounts(&self.node.accounts)
             .iter()
             .map(|account| account.name.clone())
+            .filter(|name| self.has_account(name))
             .collect();
         names.sort();
         Ok(names)
@@ -66,7 +77,7 @@ impl Service {
 
 #[derive(Deserialize, ToSchema)]
 struct Login {
-    /// Empty if the password is `auth.token`.
+    /// Empty if the password is `auth.token` or an OIDC token.
     #[serde(default)]
     user: String,
     password: String,
@@ -83,6 +94,10 @@ struct CurrentUser {
     /// A session cookie authenticated the request.
     logged_in: bool,
     can_log_in: bool,
+    /// The issuer of the caller's OIDC token.
+    issuer: Option<String>,
+    /// The time until that token, or the session that it opened, expires.
+    expires_in_ms: Option<u64>,
 }
 
 /// Start a session and set its cookie
@@ -95,7 +110,6 @@ async fn log_in(
     Json(login): Json<Login>,
 ) -> Result<Response, Rejection> {
     let via = Api::Console.section();
-    let lifetime_ms = request.config.session_timeout_ms;
     let credentials = Credentials {
         connection_type: via,
         refuses_anonymous: true,
@@ -112,19 +126,41 @@ async fn log_in(
         "login",
         principal.as_ref().map_err(|_| login.user.as_str()),
     );
-    let opened = async {
-        let actor = Actor::new(&service.access, principal?, via, None)?;
-        service
-            .open_login(actor.principal(), lifetime_ms)
-            .await
-            .ok_or_else(|| Rejection::from(AuthError::Credentials))
-    };
-    let token = opened.await;
-    if let Err(rejection) = &token {
+    let opened = async { open_session(&service, &request, principal?).await }.await;
+    if let Err(rejection) = &opened {
         (entry.outcome, entry.error) = (Outcome::Refused, Some(rejection.to_string()));
     }
     service.access.audit.record(entry);
-    Ok(set_cookie(&request, &headers, &token?, lifetime_ms))
+    let (token, lifetime_ms) = opened?;
+    Ok(set_cookie(&request, &headers, &token, lifetime_ms))
+}
+
+/// Opens a session for a user with a role. Returns its token and its lifetime, which ends no later than an OIDC token's.
+async fn open_session(
+    service: &Service,
+    request: &PublicRequest,
+    principal: Principal,
+) -> Result<(String, u64), Rejection> {
+    let lifetime_ms = request
+        .config
+        .session_timeout_ms
+        .min(expires_in_ms(&principal).unwrap_or(u64::MAX));
+    let actor = Actor::new(&service.access, principal, Api::Console.section(), None)?;
+    let token = service.open_login(actor.principal(), lifetime_ms).await;
+    Ok((token.ok_or(AuthError::Credentials)?, lifetime_ms))
+}
+
+fn expires_in_ms(principal: &Principal) -> Option<u64> {
+    Some(
+        principal
+            .expires()?
+            .saturating_duration_since(Instant::now())
+            .as_millis() as u64,
+    )
+}
+
+fn digest(key: &str, text: &str) -> String {
+    format!("{:x}", Sha256::digest(format!("{key}\0{text}")))
 }
 
 /// End the session on all nodes
@@ -135,7 +171,7 @@ async fn log_out(
     Extension(request): Extension<PublicRequest>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    if let Some(token) = session_token(&headers)
+    if let Some(token) = cookie(&headers, SESSION_COOKIE)
         && let Some(principal) = service.end_login(token).await?
     {
         service
@@ -151,9 +187,12 @@ async fn log_out(
 async fn current_user(
     service: Admin,
     RequestActor(actor): RequestActor,
+    caller: Caller,
     session: Option<Extension<LoggedIn>>,
 ) -> Result<Json<CurrentUser>> {
     let users = service.access.users();
+    let expires_in_ms = expires_in_ms(&caller.principal);
+    let issuer = expires_in_ms.and_then(|_| users.issuer_of(actor.name()));
     Ok(Json(CurrentUser {
         user: users.has_users().then(|| actor.name().to_owned()),
         role: actor.role().to_string(),
@@ -162,6 +201,8 @@ async fn current_user(
         sees_all: actor.sees_all_accounts(),
         logged_in: session.is_some(),
         can_log_in: users.is_required(),
+        issuer: issuer.map(|issuer| issuer.name.clone()),
+        expires_in_ms,
     }))
 }
 
@@ -212,8 +253,11 @@ fn set_cookie(request: &PublicRequest, headers: &HeaderMap, token: &str, lifetim
     } else {
         request.is_tls || is_https("x-forwarded-proto")
     };
-    let seconds = lifetime_ms.div_ceil(1000);
-    let secure = if is_secure { "; Secure" } else { "" };
-    let cookie = format!("{SESSION_COOKIE}={token}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    let cookie = session_cookie(token, lifetime_ms, if is_secure { "; Secure" } else { "" });
     (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
+}
+
+fn session_cookie(token: &str, lifetime_ms: u64, scope: &str) -> String {
+    let seconds = lifetime_ms.div_ceil(1000);
+    format!("{SESSION_COOKIE}={token}; Max-Age={seconds}; HttpOnly; SameSite=Strict{scope}")
 }

@@ -1,0 +1,40 @@
+<!-- @component Creates an item, or edits one. The form keeps the item as it was when it opened, while the page refreshes. -->
+<script lang="ts" generics="T">
+  import type { Snippet } from "svelte";
+  import Action from "../actions/Action.svelte";
+  import type { Form } from "../lib/form";
+
+  interface Props {
+    noun: string;
+    item?: T;
+    /** The existing item's name. */
+    name?: string;
+    save: (form: Form, item?: T) => Promise<void>;
+    fields: Snippet<[T | undefined]>;
+  }
+  const { noun, item, name, save, fields }: Props = $props();
+  let opened = $state.raw<T>();
+
+  async function run(form: Form) {
+    const result = item ? `Saved ${noun} ${name}` : `Created ${noun} ${form.text("name") ?? ""}`;
+    await save(form, opened);
+    return result;
+  }
+</script>
+
+{#if item}
+  <Action
+    label="Edit"
+    title="Edit {noun} {name}"
+    confirm="Save"
+    needs="administrator"
+    {run}
+    onopen={() => (opened = item)}
+  >
+    {@render fields(opened)}
+  </Action>
+{:else}
+  <Action label="Create {noun}" needs="administrator" icon="plus" variant="primary" {run}>
+    {@render fields(undefined)}
+  </Action>
+{/if}
