@@ -10,6 +10,8 @@ use mainstem_config::{self as config, Setting, Sources};
 use mainstem_load::cli::Args as BenchArgs;
 
 use crate::client;
+use crate::client::identity;
+use crate::client::identity::args::{AccountVerb, Noun, QuotaVerb, RevocationVerb, RoleVerb};
 use crate::client::mqtt::args::Trace;
 use crate::doctor::Doctor;
 use crate::exit::{Exit, Failure};
@@ -28,11 +30,13 @@ pub enum Action {
     Bench(Box<BenchArgs>),
     /// Subcommands that talk to a running broker.
     Client(Box<client::Command>),
+    /// Subcommands that use the admin API.
+    Identity(Box<identity::Command>),
     Doctor(Doctor),
     Fixtures(Fixtures),
     /// `mainstem man`.
     Man(manual::Man),
-    User(User),
+    User(Box<User>),
     /// `mainstem nats-server ...`: arguments in nats-server's style.
     NatsServer(Vec<OsString>),
     /// Text for standard output: help, version, reference.
@@ -94,7 +98,11 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
             parse_args(matches).map(|args: manual::Completions| Action::Print(args.script(command())))
         }
         Some(("man", matches)) => parse_args(matches).map(Action::Man),
-        Some(("user", matches)) => parse_args(matches).map(Action::User),
+        Some(("user", matches)) => parse_args(matches).map(|args| Action::User(Box::new(args))),
+        Some(("role", matches)) => identity_action(matches, identity::Command::Role),
+        Some(("account", matches)) => identity_action(matches, identity::Command::Account),
+        Some(("quota", matches)) => identity_action(matches, identity::Command::Quota),
+        Some(("revocation", matches)) => identity_action(matches, identity::Command::Revocation),
         Some(("nats-server", matches)) => Ok(Action::NatsServer(
             matches
                 .get_many::<OsString>("args")
@@ -118,6 +126,13 @@ fn client_action<A: FromArgMatches>(
     command: impl FnOnce(A) -> client::Command,
 ) -> Result<Action, Failure> {
     parse_args(matches).map(|args| Action::Client(Box::new(command(args))))
+}
+
+fn identity_action<A: FromArgMatches>(
+    matches: &ArgMatches,
+    command: impl FnOnce(A) -> identity::Command,
+) -> Result<Action, Failure> {
+    parse_args(matches).map(|args| Action::Identity(Box::new(command(args))))
 }
 
 /// All commands, with their arguments.
@@ -208,7 +223,23 @@ pub fn command() -> Command {
         ))
         .subcommand(subcommand::<User>(
             "user",
-            "Add, update, remove or import users in a users file",
+            "Manage the users of a running broker, or edit a users file",
+        ))
+        .subcommand(subcommand::<Noun<RoleVerb>>(
+            "role",
+            "Manage roles, which are named sets of permissions",
+        ))
+        .subcommand(subcommand::<Noun<AccountVerb>>(
+            "account",
+            "Manage accounts, which are also virtual hosts",
+        ))
+        .subcommand(subcommand::<Noun<QuotaVerb>>(
+            "quota",
+            "Manage the rate limits of users and accounts",
+        ))
+        .subcommand(subcommand::<Noun<RevocationVerb>>(
+            "revocation",
+            "Revoke the OIDC tokens of a user",
         ))
         .subcommand(
             Command::new("nats-server")

@@ -40,6 +40,7 @@ fn run(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
             .map(|()| Exit::Ok.into())
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
         Action::Client(command) => client::run(*command, start::data_dir::recover::request).map(Into::into),
+        Action::Identity(command) => client::identity::run(*command).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
         Action::Fixtures(args) => fixtures::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),

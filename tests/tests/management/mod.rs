@@ -15,4 +15,4 @@ mod limits;
 mod queue_peek;
 mod rabbitmq;
 mod resources;
-mod support;
+pub mod support;

@@ -68,13 +68,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns `--tls-ca`, or else the file that `NATS_CA_IF_PRESENT` names if it is not empty. That variable is for a mounted
-    /// Kubernetes Secret, whose `ca.crt` may be missing or empty.
     pub fn ca_file(&self) -> Option<PathBuf> {
-        self.tls_ca.clone().or_else(|| {
-            let file = PathBuf::from(std::env::var_os("NATS_CA_IF_PRESENT")?);
-            file.metadata().is_ok_and(|found| found.len() > 0).then_some(file)
-        })
+        ca_file(&self.tls_ca)
     }
 
     pub fn timeout(&self) -> Duration {
@@ -82,7 +77,16 @@ impl Client {
     }
 }
 
-fn duration(text: &str) -> Result<u64, String> {
+/// Returns `--tls-ca`, or else the file that `NATS_CA_IF_PRESENT` names if it is not empty. That variable is for a mounted
+/// Kubernetes Secret, whose `ca.crt` may be missing or empty.
+pub(crate) fn ca_file(flag: &Option<PathBuf>) -> Option<PathBuf> {
+    flag.clone().or_else(|| {
+        let file = PathBuf::from(std::env::var_os("NATS_CA_IF_PRESENT")?);
+        file.metadata().is_ok_and(|found| found.len() > 0).then_some(file)
+    })
+}
+
+pub(crate) fn duration(text: &str) -> Result<u64, String> {
     units::parse_duration_ms(text).map_err(|_| "allowed: a duration such as 500ms, 5s, 2m, 1h".to_owned())
 }
 

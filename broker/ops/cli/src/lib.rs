@@ -11,6 +11,7 @@ mod bridge;
 mod cluster;
 mod escape;
 pub mod exit;
+pub mod identity;
 pub mod import;
 mod internal;
 pub mod kafka;
@@ -20,6 +21,7 @@ mod message;
 pub mod migrate;
 pub mod mqtt;
 mod nodes;
+pub mod password;
 mod print;
 pub mod pubsub;
 mod recover;
@@ -99,11 +101,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
             .map(|()| Exit::Ok)
             .map_err(|error| Failure::new(Exit::General, describe(&error)));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
-    runtime.block_on(async {
+    runtime()?.block_on(async {
         let (Command::Stream(Stream { client, .. })
         | Command::Kv(Kv { client, .. })
         | Command::Cluster(Cluster { client, .. })
@@ -159,6 +157,13 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
             Err(error) => Err(Failure::new(Exit::General, describe(&error))),
         }
     })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))
 }
 
 /// A connected server.

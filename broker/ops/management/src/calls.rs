@@ -44,6 +44,8 @@ const HANDLERS: &[(&str, Handler)] = &[
     handler::<crate::message_ops::WaitForMessages>(),
     handler::<crate::groups::DeleteGroup>(),
     handler::<crate::groups::ListGroups>(),
+    handler::<crate::identity::DeleteStream>(),
+    handler::<crate::identity::GetThrottling>(),
     handler::<crate::overview::GetNodeReport>(),
     handler::<crate::rabbitmq::CollectActivity>(),
     handler::<crate::sessions::DescribeSessions>(),

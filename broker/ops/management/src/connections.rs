@@ -2,10 +2,11 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use front_common::connection_registry::{Client, truncate_name};
 use mainstem_core::auth::{Actor, Denied, Principal, Role, WildcardScope};
+use mainstem_streams::trusted_time;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::NodeCall;
@@ -316,6 +317,12 @@ fn describe(
         node: node.to_owned(),
         account: principal.account().name.clone(),
         user: principal.user().map(str::to_owned),
+        user_source: principal.source().map(Into::into),
+        expires: principal.expires().map(|expires| {
+            let remaining = expires.saturating_duration_since(Instant::now());
+            time(trusted_time::now_ns().saturating_add(remaining.as_nanos() as u64))
+        }),
+        throttled: !principal.throttle().debt().is_zero(),
         name: truncate_name(profile.name).to_owned(),
         client: profile.software.map(truncate_name).join(" ").trim().to_owned(),
         address: client.peer.to_string(),

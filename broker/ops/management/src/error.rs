@@ -93,6 +93,21 @@ impl From<mainstem_core::auth::Denied> for Error {
     }
 }
 
+impl From<mainstem_identity::Error> for Error {
+    fn from(error: mainstem_identity::Error) -> Self {
+        use mainstem_identity::Error as E;
+        let kind = match error {
+            E::Denied(_) => Kind::Forbidden,
+            E::Invalid(_) => Kind::Invalid,
+            E::NotFound(_) => Kind::NotFound,
+            E::Conflict(_) => Kind::Conflict,
+            E::Unavailable(_) => Kind::Unavailable,
+            E::OutcomeUnknown => Kind::Timeout,
+        };
+        kind.with(error)
+    }
+}
+
 impl From<mainstem_queues::permissions::Denied> for Error {
     fn from(denied: mainstem_queues::permissions::Denied) -> Self {
         QueueError::Denied(denied).into()

@@ -13,6 +13,7 @@ mod error;
 mod exchanges;
 mod groups;
 pub mod http;
+mod identity;
 mod large_replies;
 pub mod message_ops;
 pub mod model;
@@ -31,4 +32,5 @@ mod topics;
 
 pub use access::console_app;
 pub use error::{Error, Kind, Result};
+pub use identity::WriteMode;
 pub use service::{Service, ServiceParts, Store};

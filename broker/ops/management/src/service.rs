@@ -7,6 +7,7 @@ use front_clients::Clients;
 use front_common::connection_registry::ConnectionSource;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_identity::{Directory, Oidc};
 use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
 use mainstem_queues::{Backend, Queues};
 use mainstem_routing::sources::Sources;
@@ -29,6 +30,8 @@ pub struct ServiceParts {
     pub system_account: String,
     pub max_memory_bytes: u64,
     pub clients: Arc<Clients>,
+    pub directory: Arc<Directory>,
+    pub oidc: Arc<Oidc>,
     pub mqtt: Arc<dyn Frontend>,
     pub connections: Vec<(Protocol, ConnectionSource)>,
 }
@@ -50,6 +53,8 @@ pub struct Store {
 pub struct Service {
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) oidc: Arc<Oidc>,
     pub(crate) node_name: String,
     pub(crate) system_account: String,
     pub(crate) max_memory_bytes: u64,
@@ -74,6 +79,8 @@ impl Service {
         Arc::new(Self {
             node: Arc::clone(&parts.clients.node),
             access: Arc::clone(&parts.clients.access),
+            directory: parts.directory,
+            oidc: parts.oidc,
             node_name: parts.node_name,
             system_account: parts.system_account,
             max_memory_bytes: parts.max_memory_bytes,

@@ -1,30 +1,32 @@
-//! `mainstem user`: adds, changes and removes users in a users file.
+//! `mainstem user`: adds, changes and removes users in a users file, or the managed users of a running broker.
 
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use mainstem_config::users::line::{Line, is_field, name_of};
-use mainstem_core::auth::MAX_PASSWORD_BYTES;
 use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
-use mainstem_text::secret;
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};
+use crate::client::identity::args::{Name, UserVerb, WithApi};
+use crate::client::identity::{self, Command};
+use crate::client::password::read_password;
 use crate::exit::{Exit, Failure};
 
 const SALT_BYTES: usize = 16;
+const FILE_VARIABLE: &str = "MAINSTEM_AUTH_USERS_FILE";
 
 /// `mainstem user`.
 #[derive(Clone, Debug, Args)]
 pub struct User {
-    /// Users file (auth.users_file), with one user per line
+    /// Users file (auth.users_file), with one user per line. Only for set, rm and import
     #[arg(
         long,
         short,
         global = true,
         value_name = "file",
-        env = "MAINSTEM_AUTH_USERS_FILE"
+        env = FILE_VARIABLE
     )]
     file: Option<PathBuf>,
     #[command(subcommand)]
@@ -33,7 +35,15 @@ pub struct User {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Verb {
-    /// Add a user, or change its password, account or role. Prompts for the password, or reads it from standard input
+    #[command(flatten)]
+    Managed(UserVerb),
+    #[command(flatten)]
+    File(FileVerb),
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum FileVerb {
+    /// Add a user to the users file, or change its password, account or role. Prompts for the password, or reads it from standard input
     Set {
         #[arg(value_parser = parse_name)]
         name: String,
@@ -52,8 +62,14 @@ enum Verb {
         )]
         iterations: u32,
     },
-    /// Remove a user
-    Rm { name: String },
+    /// Remove a user from the users file or, without one, a managed user
+    Rm {
+        #[command(flatten)]
+        target: WithApi<Name>,
+        /// Remove the managed user, although MAINSTEM_AUTH_USERS_FILE is set
+        #[arg(long)]
+        managed: bool,
+    },
     /// Import mosquitto's password and ACL files: adds the users, and prints their roles as configuration
     Import(ImportArgs),
 }
@@ -69,15 +85,35 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
 /// Runs the command.
 ///
 /// # Errors
-/// The file cannot be written, or there is no such user.
+/// The file cannot be written, there is no such user, or the broker refuses the request.
 pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
+    let command = match verb {
+        Verb::Managed(verb) => Command::User(verb.clone()),
+        Verb::File(FileVerb::Rm { target, managed }) if *managed || file.is_none() => {
+            Command::RemoveUser(target.clone())
+        }
+        Verb::File(verb) => return edit_file(file.as_deref(), verb),
+    };
+    if file
+        .as_ref()
+        .is_some_and(|file| std::env::var_os(FILE_VARIABLE).is_none_or(|value| value != file.as_os_str()))
+    {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--file does not apply to managed users: edit it with set, rm or import",
+        ));
+    }
+    identity::run(command)
+}
+
+fn edit_file(file: Option<&Path>, verb: &FileVerb) -> Result<Exit, Failure> {
     let Some(file) = file else {
-        let message = "specify the users file with --file or MAINSTEM_AUTH_USERS_FILE";
+        let message = format!("specify the users file with --file or {FILE_VARIABLE}");
         return Err(Failure::new(Exit::Usage, message));
     };
     let result = match verb {
-        Verb::Import(args) => return import::run(args, file),
-        Verb::Set {
+        FileVerb::Import(args) => return import::run(args, file),
+        FileVerb::Set {
             name,
             account,
             role,
@@ -94,7 +130,8 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
             };
             edit(file, |text| Ok(set_user(&text, line)))
         }
-        Verb::Rm { name } => edit(file, |text| {
+        FileVerb::Rm { target, .. } => edit(file, |text| {
+            let name = &target.args.name;
             let rest = without_user(&text, name);
             rest.ok_or_else(|| EditError::NoUser(format!("{} has no user {name:?}", file.display())))
         }),
@@ -126,33 +163,6 @@ impl EditError {
             }
             Self::NoUser(message) => Failure::new(Exit::General, message),
         }
-    }
-}
-
-/// Prompts for the password twice on a terminal, and otherwise reads it from standard input.
-fn read_password(name: &str) -> Result<String, Failure> {
-    let failure = |error| Failure::new(Exit::IoError, format!("cannot read the password: {error}"));
-    let usage_error = |message: &str| Err(Failure::new(Exit::Usage, message));
-    let text = if io::stdin().is_terminal() {
-        let prompt_for = |prompt: String| rpassword::prompt_password(prompt).map_err(failure);
-        let text = prompt_for(format!("Password for {name}: "))?;
-        if prompt_for("Repeat password: ".to_owned())? != text {
-            return usage_error("the passwords do not match: nothing was changed");
-        }
-        text
-    } else {
-        let mut bytes = Vec::new();
-        // The limit allows for UTF-16, a byte order mark and a line ending.
-        let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
-        input.read_to_end(&mut bytes).map_err(failure)?;
-        mainstem_text::text::decode(&bytes).map_err(failure)?
-    };
-    match secret::read(&text) {
-        None => usage_error("the password is empty: nothing was changed"),
-        Some(password) if password.len() > MAX_PASSWORD_BYTES => usage_error(&format!(
-            "the password exceeds {MAX_PASSWORD_BYTES} bytes: nothing was changed"
-        )),
-        Some(password) => Ok(password.to_owned()),
     }
 }
 

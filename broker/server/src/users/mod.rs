@@ -1,4 +1,4 @@
-//! `mainstem user`, which edits the users file.
+//! `mainstem user`, which edits the users file or the managed users.
 
 mod command;
 mod edit;

@@ -24,14 +24,17 @@ pub(crate) async fn run(store: Weak<Store>, account_streams: Arc<AccountStreams>
         let node = Arc::clone(&strong.node);
         let connections = strong.tickets.connections;
         let tail = MESSAGES.schema().watch(&strong.streams, &account, from);
-        drop(strong);
-        if let Err(Error::StreamNotFound) = tail {
-            // The stream was deleted. The next client to connect creates it again.
-            if let Some(store) = store.upgrade() {
-                store.invalidate_account_streams(&account);
+        let current = strong.streams.find(&account, MESSAGES.name);
+        let is_replaced = current.is_ok_and(|current| current.id() != account_streams.messages.id());
+        if is_replaced || matches!(tail, Err(Error::StreamNotFound)) {
+            // The stream was deleted. The next client to connect opens a new one, unless one already has.
+            let cached = strong.cached_account_streams(&account);
+            if cached.is_some_and(|cached| Arc::ptr_eq(&cached, &account_streams)) {
+                strong.invalidate_account_streams(&account);
             }
             return;
         }
+        drop(strong);
         // Reset the workers' positions, since this stream may have replaced a longer one.
         broadcast(&node, connections, &account_streams, Arc::default(), from).await;
         if let Ok(mut tail) = tail {

@@ -3,6 +3,7 @@
 //! Names are query parameters, because a path cannot carry all of them: clients and proxies rewrite `..` and `%2F`.
 
 mod clients;
+mod identity;
 mod json;
 mod queues;
 mod streams;
@@ -73,6 +74,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .merge(streams::routes())
         .merge(queues::routes())
         .merge(clients::routes())
+        .merge(identity::routes())
         .merge(crate::message_ops::routes())
         .merge(crate::access::routes())
         .split_for_parts();

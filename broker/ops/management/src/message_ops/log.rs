@@ -222,9 +222,9 @@ impl Log<'_> {
     async fn read_records(&self, cursor: Cursor, limit: usize) -> Result<(Vec<Entry>, u64)> {
         let store = self.service.store()?;
         let partition = cursor.partition;
-        // The leader applies deny rules by user name, and a system user has none in another account.
+        // The leader applies deny rules by the user's grant, and a system user has none in another account.
         let is_unfiltered = store.streams.is_clustered()
-            && self.principal.user().is_none()
+            && self.principal.owner().is_none()
             && self.principal.denies_any(b">", WildcardScope::All);
         authorize(
             !is_unfiltered,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::U64;
+use super::{IdentitySource, U64};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -26,6 +26,15 @@ pub struct Connection {
     pub node: String,
     pub account: String,
     pub user: Option<String>,
+    /// Where its user is defined.
+    #[serde(default)]
+    pub user_source: Option<IdentitySource>,
+    /// When its token expires.
+    #[serde(default)]
+    pub expires: Option<String>,
+    /// Its user or account has exceeded a quota on this node, so what it sends is delayed.
+    #[serde(default)]
+    pub throttled: bool,
     /// The client ID or connection name; may be empty.
     pub name: String,
     /// The client library or protocol version; may be empty.

@@ -2,6 +2,7 @@
 
 mod clients;
 mod cluster;
+mod identity;
 mod routing;
 mod stored;
 
@@ -10,6 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::clients::*;
 pub use self::cluster::*;
+pub use self::identity::*;
 pub use self::routing::*;
 pub use self::stored::*;
 

@@ -14,9 +14,12 @@ use front_http_common::{Api, App, Front, HttpConfig};
 use futures_util::future::BoxFuture;
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::{Access, Role};
-use mainstem_core::config::{AuthConfig, CoreLimits, Credential, Permissions, SYSTEM_ACCOUNT, UserConfig};
+use mainstem_core::config::{
+    AccountConfig, AuthConfig, CoreLimits, Credential, Permissions, Quota, SYSTEM_ACCOUNT, UserConfig,
+};
 use mainstem_core::{Node, Source};
 use mainstem_exchanges::Topologies;
+use mainstem_identity::{Directory, Oidc};
 use mainstem_mqtt_store::admin::client_info::ClientEntry;
 use mainstem_mqtt_store::admin::clients::{ClientQuery, Cursor};
 use mainstem_mqtt_store::admin::{Frontend, TraceRequest};
@@ -70,6 +73,9 @@ impl Fixture {
         let disk = Disk::new(1);
         let directory = tempfile::tempdir().unwrap();
         let store = start_store(&node, &access, &disk, &directory).await;
+        let managed = Directory::new(&node, &access);
+        managed.attach(&store.streams).await;
+        tokio::spawn(enforce(Arc::clone(&managed)));
         let clients = Clients {
             node,
             access,
@@ -86,6 +92,8 @@ impl Fixture {
             system_account: SYSTEM_ACCOUNT.to_owned(),
             max_memory_bytes: 1 << 30,
             clients: Arc::new(clients),
+            oidc: Oidc::new(&managed),
+            directory: managed,
             mqtt: Arc::new(Absent),
             connections: Vec::new(),
         });
@@ -153,7 +161,15 @@ impl Fixture {
 impl Drop for Fixture {
     /// Closes the storage before its directory is removed.
     fn drop(&mut self) {
+        self.service.directory.detach();
         self.service.set_store(None);
+    }
+}
+
+/// Confirms each change of the directory, since there are no connections to recheck.
+async fn enforce(directory: Arc<Directory>) {
+    loop {
+        directory.mark_enforced(directory.next_unenforced().await);
     }
 }
 
@@ -174,6 +190,11 @@ pub(super) fn users() -> AuthConfig {
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
         admin_role,
+        quota: Quota::default(),
+    };
+    let account = |name: &str| AccountConfig {
+        name: name.to_owned(),
+        ..AccountConfig::default()
     };
     let mut permissions = Permissions::default();
     permissions.subscribe.deny = vec!["$QUEUE.secret".to_owned(), "secret".to_owned()];
@@ -191,6 +212,7 @@ pub(super) fn users() -> AuthConfig {
             user("other", "B", Some(Role::Administrator)),
             user("system", SYSTEM_ACCOUNT, None),
         ],
+        accounts: vec![account("A"), account("B")],
         ..AuthConfig::default()
     }
 }

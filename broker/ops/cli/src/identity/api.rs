@@ -1,0 +1,268 @@
+//! A client of the admin API. Passwords must not travel on NATS subjects, where other subscribers could see them.
+
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use clap::Args;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Bytes;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::{Method, Request, Uri};
+use hyper_rustls::HttpsConnectorBuilder;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use crate::{args, escape, print, secret};
+
+const PASSWORD_VARIABLE: &str = "NATS_PASSWORD";
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+const PAGE_ITEMS: &str = "1000";
+
+/// How to reach the admin API, and how to print.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Admin API")]
+pub struct ApiArgs {
+    /// URL of any node's console port
+    #[arg(
+        long,
+        global = true,
+        value_name = "url",
+        default_value = "http://127.0.0.1:9080"
+    )]
+    url: String,
+    /// Administrator's name. Its password comes from --password-file, NATS_PASSWORD or a prompt
+    #[arg(long = "user", id = "administrator", global = true, value_name = "name", env = "NATS_USER", value_parser = secret::parse_argument)]
+    user: Option<String>,
+    /// File with the administrator's password, or with a token if --user is not set
+    #[arg(long, global = true, value_name = "file")]
+    password_file: Option<PathBuf>,
+    /// Account to act in [default: the administrator's own]
+    #[arg(long, global = true, value_name = "name")]
+    account: Option<String>,
+    /// CA certificates for verifying the server (PEM) [default: the system CAs]
+    #[arg(long, global = true, value_name = "file", env = "NATS_CA")]
+    tls_ca: Option<PathBuf>,
+    /// Client certificate (PEM)
+    #[arg(long, global = true, value_name = "file", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of the client certificate (PEM)
+    #[arg(long, global = true, value_name = "file", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// Request timeout
+    #[arg(long, global = true, value_name = "time", default_value = "60s", value_parser = args::duration)]
+    timeout: u64,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+/// The request was not sent.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot connect to {0}")]
+pub(super) struct Unreachable(String);
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message} ({status})")]
+pub(super) struct Refusal {
+    pub(super) status: u16,
+    message: String,
+}
+
+/// A path below `/api/v1/`, and its query parameters.
+#[derive(Clone)]
+pub(super) struct Route {
+    path: String,
+    query: Vec<(&'static str, String)>,
+}
+
+impl Route {
+    pub(super) fn new(segments: &[&str]) -> Self {
+        Self {
+            path: segments
+                .iter()
+                .map(|segment| format!("/{}", encode(segment)))
+                .collect(),
+            query: Vec::new(),
+        }
+    }
+
+    pub(super) fn with(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
+        self.query.extend(value.map(|value| (name, value.to_string())));
+        self
+    }
+}
+
+fn encode(text: &str) -> String {
+    const RESERVED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+pub(super) struct Api {
+    args: ApiArgs,
+    authorization: Option<String>,
+}
+
+impl Api {
+    pub(super) fn new(args: &ApiArgs) -> Result<Self> {
+        let is_valid = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
+        // The URL is not echoed, because any part of it may be a password.
+        ensure!(
+            !args.url.contains(['@', '#']) && args.url.parse().is_ok_and(is_valid),
+            "invalid --url; expected http://host:port or https://host:port, without credentials"
+        );
+        let of_variable = std::env::var(PASSWORD_VARIABLE).ok();
+        let password = match (
+            &args.password_file,
+            of_variable.as_deref().and_then(secret::read),
+            &args.user,
+        ) {
+            (Some(file), ..) => {
+                Some(secret::read_file(file).map_err(|error| anyhow!("{}: {error}", file.display()))?)
+            }
+            (None, Some(password), _) => Some(password.to_owned()),
+            (None, None, Some(user)) if std::io::stdin().is_terminal() => Some(rpassword::prompt_password(
+                format!("Password of administrator {}: ", escape::text(user)),
+            )?),
+            (None, None, Some(_)) => {
+                bail!("--user needs a password in --password-file or {PASSWORD_VARIABLE}")
+            }
+            (None, None, None) => None,
+        };
+        let authorization = password.map(|password| match &args.user {
+            Some(user) => format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))),
+            None => format!("Bearer {password}"),
+        });
+        Ok(Self {
+            args: args.clone(),
+            authorization,
+        })
+    }
+
+    pub(super) fn account(&self) -> Option<&str> {
+        self.args.account.as_deref()
+    }
+
+    pub(super) fn as_json(&self) -> bool {
+        self.args.json
+    }
+
+    pub(super) async fn get(&self, route: &Route) -> Result<Value> {
+        self.send(Method::GET, route, &Value::Null).await
+    }
+
+    /// Reads all pages of a list.
+    pub(super) async fn list(&self, route: &Route) -> Result<Vec<Value>> {
+        let mut items = Vec::new();
+        loop {
+            let route = route
+                .clone()
+                .with("limit", Some(PAGE_ITEMS))
+                .with("offset", Some(items.len()));
+            let page = self.get(&route).await?;
+            let found = page["items"].as_array().context("invalid response")?;
+            items.extend_from_slice(found);
+            if found.is_empty() || page["total"].as_u64() <= Some(items.len() as u64) {
+                warn_of_missing(&page, "these nodes did not answer");
+                return Ok(items);
+            }
+        }
+    }
+
+    /// Makes a change, and names the nodes that did not confirm it.
+    pub(super) async fn change(&self, method: Method, route: &Route, body: &Value) -> Result<()> {
+        let response = self.send(method, route, body).await?;
+        warn_of_missing(
+            &response,
+            "these nodes did not confirm the change, and apply it when they return",
+        );
+        if self.as_json() {
+            print::json(&response)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn send(&self, method: Method, route: &Route, body: &Value) -> Result<Value> {
+        let route = route.clone().with("account", self.account());
+        let query = route
+            .query
+            .iter()
+            .map(|(name, value)| format!("{name}={}", encode(value)));
+        let base = self.args.url.trim_end_matches('/');
+        let url = format!(
+            "{base}/api/v1{}?{}",
+            route.path,
+            query.collect::<Vec<_>>().join("&")
+        );
+        let mut request = Request::builder()
+            .method(method)
+            .uri(url)
+            .header(CONTENT_TYPE, "application/json");
+        if let Some(authorization) = &self.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let limit = Duration::from_millis(self.args.timeout);
+        let exchanged = tokio::time::timeout(limit, self.exchange(request.body(Full::from(body))?)).await;
+        exchanged.map_err(|_| {
+            anyhow!("request timed out after {limit:?} (--timeout): a change may have taken effect")
+        })?
+    }
+
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Value> {
+        let builder = Client::builder(TokioExecutor::new());
+        let response = if request.uri().scheme_str() == Some("https") {
+            let identity = self.args.tls_cert.as_deref().zip(self.args.tls_key.as_deref());
+            let tls =
+                mainstem_net::tls::client_config(args::ca_file(&self.args.tls_ca).as_deref(), identity)?;
+            let connector = HttpsConnectorBuilder::new().with_tls_config(Arc::unwrap_or_clone(tls));
+            builder
+                .build(connector.https_only().enable_http1().build())
+                .request(request)
+                .await
+        } else {
+            builder.build_http().request(request).await
+        };
+        let response = match response {
+            Err(error) if error.is_connect() => {
+                return Err(anyhow!(error).context(Unreachable(self.args.url.clone())));
+            }
+            response => {
+                response.context("no response from the admin API: --url must name the console's port")?
+            }
+        };
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+            .collect()
+            .await;
+        let body = body
+            .map_err(|error| anyhow!("cannot read the response: {error}"))?
+            .to_bytes();
+        let body: Value = serde_json::from_slice(&body).map_err(|_| {
+            anyhow!("HTTP {status} is no response of the admin API: --url must name the console's port")
+        })?;
+        if status.is_success() {
+            return Ok(body);
+        }
+        bail!(Refusal {
+            status: status.as_u16(),
+            message: print::text(&body["error"]),
+        })
+    }
+}
+
+fn warn_of_missing(response: &Value, problem: &str) {
+    let missing = print::list(&response["missing"]);
+    if !missing.is_empty() {
+        eprintln!("warning: {problem}: {missing}");
+    }
+}

@@ -1,0 +1,334 @@
+//! `mainstem user`, `role`, `account`, `quota` and `revocation`, which use the admin API.
+
+mod api;
+pub mod args;
+
+use anyhow::{Result, ensure};
+use hyper::Method;
+use serde_json::{Value, json};
+
+pub use self::api::ApiArgs;
+use self::api::{Api, Refusal, Route, Unreachable};
+use self::args::{
+    AccountVerb, Name, Noun, QuotaTarget, QuotaVerb, RevocationVerb, RoleVerb, Search, UserFields, UserVerb,
+    WithApi,
+};
+use crate::exit::{Exit, Failure};
+use crate::password::read_password;
+use crate::{describe, is_broken_pipe, print};
+
+#[derive(Debug)]
+pub enum Command {
+    User(UserVerb),
+    /// `mainstem user rm` without a users file.
+    RemoveUser(WithApi<Name>),
+    Role(Noun<RoleVerb>),
+    Account(Noun<AccountVerb>),
+    Quota(Noun<QuotaVerb>),
+    Revocation(Noun<RevocationVerb>),
+}
+
+/// A kind of item: its list's path, and its fields.
+struct Kind {
+    path: &'static str,
+    /// The fields that `ls` shows.
+    columns: &'static [&'static str],
+    /// The fields that `update` sends back.
+    settings: &'static [&'static str],
+}
+
+const USERS: Kind = Kind {
+    path: "users",
+    columns: &["name", "source", "account", "admin_role"],
+    settings: &["admin_role", "allowed_connection_types"],
+};
+const ACCESS_SETTINGS: &[&str] = &["roles", "full_access", "permissions", "quota"];
+const ROLES: Kind = Kind {
+    path: "roles",
+    columns: &["name", "source", "account", "admin_role", "full_access"],
+    settings: &["admin_role", "full_access", "permissions", "quota"],
+};
+const ACCOUNTS: Kind = Kind {
+    path: "accounts",
+    columns: &["name", "source", "max_connections", "description"],
+    settings: &[
+        "description",
+        "max_connections",
+        "max_subscriptions",
+        "max_payload",
+        "quota",
+    ],
+};
+const QUOTAS: Kind = Kind {
+    path: "quotas",
+    columns: &["account", "scope", "user", "source", "quota", "throttled_nodes"],
+    settings: &[],
+};
+const REVOCATIONS: Kind = Kind {
+    path: "revocations",
+    columns: &["user", "account", "issued_until"],
+    settings: &[],
+};
+
+impl Kind {
+    fn item(&self, name: &str) -> Route {
+        Route::new(&[self.path, name])
+    }
+}
+
+/// Runs a command. The exit code is 0 on success, 69 if the admin API is unreachable, and otherwise 1.
+///
+/// # Errors
+/// The command failed, or the check was answered with no.
+pub fn run(command: Command) -> Result<Exit, Failure> {
+    match crate::runtime()?.block_on(execute(command)) {
+        Ok(()) => Ok(Exit::Ok),
+        Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
+        Err(error) if error.is::<Unreachable>() => Err(Failure::new(Exit::Unavailable, describe(&error))),
+        Err(error) => Err(error
+            .downcast()
+            .unwrap_or_else(|error| Failure::new(Exit::General, describe(&error)))),
+    }
+}
+
+async fn execute(command: Command) -> Result<()> {
+    match command {
+        Command::User(verb) => user(verb).await,
+        Command::RemoveUser(WithApi { args, api }) => Api::new(&api)?.remove(&USERS.item(&args.name)).await,
+        Command::Role(Noun { api, verb }) => Api::new(&api)?.role(verb).await,
+        Command::Account(Noun { api, verb }) => Api::new(&api)?.manage_account(verb).await,
+        Command::Quota(Noun { api, verb }) => Api::new(&api)?.quota(verb).await,
+        Command::Revocation(Noun { api, verb }) => Api::new(&api)?.revocation(verb).await,
+    }
+}
+
+async fn user(verb: UserVerb) -> Result<()> {
+    match verb {
+        UserVerb::Ls(WithApi { args, api }) => Api::new(&api)?.print_list(&USERS, args).await,
+        UserVerb::Info(WithApi { args, api }) => Api::new(&api)?.print_item(&USERS.item(&args.name)).await,
+        UserVerb::Create(WithApi { args, api }) => {
+            let api = Api::new(&api)?;
+            let name = &args.common.name;
+            let password = read_password(name)?;
+            let fill = |user: &mut Value| {
+                args.apply(user);
+                user["password"] = json!(password);
+            };
+            api.create(&USERS, name, fill).await
+        }
+        UserVerb::Update(WithApi { args, api }) => {
+            Api::new(&api)?.update_user(&args.fields, args.new_password).await
+        }
+        UserVerb::RmAccess(WithApi { args, api }) => {
+            Api::new(&api)?
+                .remove(&Route::new(&[USERS.path, &args.name, "access"]))
+                .await
+        }
+        UserVerb::Check(WithApi { args, api }) => {
+            let api = Api::new(&api)?;
+            let answer = api
+                .send(Method::POST, &Route::new(&["access-check"]), &args.to_json())
+                .await?;
+            let is_allowed = answer["allowed"] == true;
+            let verdict = if is_allowed { "allowed" } else { "denied" };
+            let printed = print::line(
+                api.as_json(),
+                &answer,
+                &format!("{verdict}: {}", print::text(&answer["reason"])),
+            );
+            // A closed pipe counts as success, which must not hide a denial.
+            ensure!(
+                is_allowed,
+                Failure {
+                    exit: Exit::General,
+                    lines: Vec::new()
+                }
+            );
+            printed
+        }
+    }
+}
+
+impl Api {
+    async fn role(&self, verb: RoleVerb) -> Result<()> {
+        match verb {
+            RoleVerb::Ls(search) => self.print_list(&ROLES, search).await,
+            RoleVerb::Info(Name { name }) => self.print_item(&ROLES.item(&name)).await,
+            RoleVerb::Create(fields) => self.create(&ROLES, &fields.name, |role| fields.apply(role)).await,
+            RoleVerb::Update(fields) => self.update(&ROLES, &fields.name, |role| fields.apply(role)).await,
+            RoleVerb::Rm(Name { name }) => self.remove(&ROLES.item(&name)).await,
+        }
+    }
+
+    async fn manage_account(&self, verb: AccountVerb) -> Result<()> {
+        match verb {
+            AccountVerb::Ls(search) => self.print_list(&ACCOUNTS, search).await,
+            AccountVerb::Info(Name { name }) => self.print_item(&ACCOUNTS.item(&name)).await,
+            AccountVerb::Create(fields) => {
+                self.create(&ACCOUNTS, &fields.name, |account| fields.apply(account))
+                    .await
+            }
+            AccountVerb::Update(fields) => {
+                self.update(&ACCOUNTS, &fields.name, |account| fields.apply(account))
+                    .await
+            }
+            AccountVerb::Rm { name, force } => {
+                self.remove(&ACCOUNTS.item(&name).with("force", Some(force)))
+                    .await
+            }
+        }
+    }
+
+    async fn quota(&self, verb: QuotaVerb) -> Result<()> {
+        let route = |target: QuotaTarget| {
+            QUOTAS
+                .item(&target.scope.replace('-', "_"))
+                .with("user", target.name)
+        };
+        match verb {
+            QuotaVerb::Ls(search) => self.print_list(&QUOTAS, search).await,
+            QuotaVerb::Info(target) => self.print_item(&route(target)).await,
+            QuotaVerb::Update { target, rates } => {
+                let route = route(target);
+                let mut quota = match self.get(&route).await {
+                    Err(error)
+                        if error
+                            .downcast_ref::<Refusal>()
+                            .is_some_and(|refusal| refusal.status == 404) =>
+                    {
+                        json!({})
+                    }
+                    found => found?["quota"].take(),
+                };
+                rates.apply(&mut quota);
+                self.change(Method::PUT, &route, &quota).await
+            }
+            QuotaVerb::Rm(target) => self.remove(&route(target)).await,
+        }
+    }
+
+    async fn revocation(&self, verb: RevocationVerb) -> Result<()> {
+        match verb {
+            RevocationVerb::Ls(search) => self.print_list(&REVOCATIONS, search).await,
+            RevocationVerb::Create(Name { name }) => {
+                self.change(Method::PUT, &REVOCATIONS.item(&name), &Value::Null)
+                    .await
+            }
+            RevocationVerb::Rm(Name { name }) => self.remove(&REVOCATIONS.item(&name)).await,
+        }
+    }
+
+    /// Changes the user's access to `--account`, or else to its own account.
+    async fn update_user(&self, fields: &UserFields, has_new_password: bool) -> Result<()> {
+        let name = &fields.common.name;
+        // The prompt comes first, so that the user is not stale when it is written back.
+        let password = has_new_password.then(|| read_password(name)).transpose()?;
+        let found = self.get(&USERS.item(name)).await?;
+        let own_account = found["account"].as_str().filter(|_| self.account().is_none());
+        let account = self.account().or(own_account);
+        let mut user = json!({ "password": password });
+        copy_fields(&found, USERS.settings, &mut user);
+        let mut entries = found["access"].as_array().into_iter().flatten();
+        if let Some(access) = entries.find(|access| access["account"].as_str() == account) {
+            copy_fields(access, ACCESS_SETTINGS, &mut user);
+        }
+        fields.apply(&mut user);
+        self.change(Method::PUT, &USERS.item(name).with("account", own_account), &user)
+            .await
+    }
+
+    async fn create(&self, kind: &Kind, name: &str, fill: impl FnOnce(&mut Value)) -> Result<()> {
+        let mut item = json!({});
+        fill(&mut item);
+        self.change(
+            Method::PUT,
+            &kind.item(name).with("create_only", Some(true)),
+            &item,
+        )
+        .await
+    }
+
+    async fn update(&self, kind: &Kind, name: &str, edit: impl FnOnce(&mut Value)) -> Result<()> {
+        let mut item = json!({});
+        copy_fields(&self.get(&kind.item(name)).await?, kind.settings, &mut item);
+        edit(&mut item);
+        self.change(Method::PUT, &kind.item(name), &item).await
+    }
+
+    async fn remove(&self, route: &Route) -> Result<()> {
+        self.change(Method::DELETE, route, &Value::Null).await
+    }
+
+    async fn print_list(&self, kind: &Kind, Search { search }: Search) -> Result<()> {
+        let items = self
+            .list(&Route::new(&[kind.path]).with("search", search))
+            .await?;
+        if self.as_json() {
+            return print::json(&items.into());
+        }
+        let titles: Vec<_> = kind
+            .columns
+            .iter()
+            .map(|field| field.replace('_', " ").to_uppercase())
+            .collect();
+        let rows = items
+            .iter()
+            .map(|item| kind.columns.iter().map(|field| cell(&item[field])).collect());
+        let titles: Vec<_> = titles.iter().map(String::as_str).collect();
+        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
+    }
+
+    async fn print_item(&self, route: &Route) -> Result<()> {
+        let item = self.get(route).await?;
+        if self.as_json() {
+            return print::json(&item);
+        }
+        let mut rows = Vec::new();
+        flatten("", &item, &mut rows);
+        let rows: Vec<_> = rows
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.clone()))
+            .collect();
+        print::pairs(&rows)
+    }
+}
+
+fn copy_fields(from: &Value, fields: &[&str], to: &mut Value) {
+    for field in fields {
+        to[field] = from[field].clone();
+    }
+}
+
+fn cell(value: &Value) -> String {
+    let text = match value {
+        Value::Array(_) => print::list(value),
+        Value::Object(fields) => {
+            let fields = fields
+                .iter()
+                .map(|(name, value)| format!("{name}={}", print::text(value)));
+            fields.collect::<Vec<_>>().join(" ")
+        }
+        _ => return print::text(value),
+    };
+    if text.is_empty() { "-".to_owned() } else { text }
+}
+
+/// Lists the leaves of a value by their paths. An entry of a list is named by its account, or else by its position.
+fn flatten(path: &str, value: &Value, rows: &mut Vec<(String, String)>) {
+    match value {
+        Value::Object(fields) if !fields.is_empty() => {
+            for (name, value) in fields {
+                flatten(format!("{path}.{name}").trim_start_matches('.'), value, rows);
+            }
+        }
+        Value::Array(items) if items.iter().any(Value::is_object) => {
+            for (index, item) in items.iter().enumerate() {
+                let name = item["account"]
+                    .as_str()
+                    .map_or_else(|| index.to_string(), str::to_owned);
+                flatten(&format!("{path}[{name}]"), item, rows);
+            }
+        }
+        _ => rows.push((crate::escape::text(path), cell(value))),
+    }
+}

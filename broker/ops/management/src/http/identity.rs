@@ -1,0 +1,430 @@
+//! Users, roles, accounts, quotas, revocations and the access check.
+//!
+//! Their names are in the path, because the directory refuses those that a path cannot carry.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, Path, Query};
+use axum::http::request;
+use front_http_common::{Rejection, RequestActor};
+use mainstem_core::auth::Actor;
+use mainstem_identity::Applied;
+use mainstem_identity::model::Quota;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{Admin, Json, List, Routes};
+use crate::model::{
+    AccessAnswer, AccessQuestion, AccountInfo, AccountSettings, Confirmation, ListQuery, Page, QuotaInfo,
+    QuotaScope, Revocation, RoleInfo, RoleSettings, UserBatch, UserInfo, UserSettings,
+};
+use crate::{Kind, Result, Service, WriteMode};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(users, put_users))
+        .routes(routes!(user, put_user, delete_user))
+        .routes(routes!(delete_user_access))
+        .routes(routes!(roles))
+        .routes(routes!(role, put_role, delete_role))
+        .routes(routes!(accounts))
+        .routes(routes!(account, put_account, delete_account))
+        .routes(routes!(quotas))
+        .routes(routes!(quota, put_quota, delete_quota))
+        .routes(routes!(revocations))
+        .routes(routes!(put_revocation, delete_revocation))
+        .routes(routes!(check_access))
+}
+
+/// Extracts the actor in the account that the request is about. A user of the system account must name it, so that nothing is
+/// granted in the system account by accident.
+struct AccountActor(Actor);
+
+impl FromRequestParts<Arc<Service>> for AccountActor {
+    type Rejection = Rejection;
+
+    async fn from_request_parts(
+        parts: &mut request::Parts,
+        service: &Arc<Service>,
+    ) -> Result<Self, Rejection> {
+        let RequestActor(actor) = RequestActor::from_request_parts(parts, service).await?;
+        let query = Query::<HashMap<String, String>>::try_from_uri(&parts.uri);
+        let is_named = query.is_ok_and(|query| query.get("account").is_some_and(|name| !name.is_empty()));
+        if !is_named && actor.account().name == service.system_account {
+            let message = "a user of the system account must name the account: add ?account=NAME, or --account on the command line";
+            return Err(Kind::Invalid.with(message).into());
+        }
+        Ok(Self(actor))
+    }
+}
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+struct Creation {
+    /// Fail with 409 instead of replacing what exists.
+    create_only: bool,
+}
+
+impl Creation {
+    fn mode(&self) -> WriteMode {
+        if self.create_only {
+            WriteMode::Create
+        } else {
+            WriteMode::CreateOrReplace
+        }
+    }
+}
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+struct Removal {
+    /// Also delete the account's users and streams.
+    force: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct QuotaUser {
+    /// For the scope `user`: a configured or managed user, or `ISSUER:NAME`.
+    user: Option<String>,
+}
+
+fn confirm(applied: Applied) -> Json<Confirmation> {
+    Json(applied.into())
+}
+
+/// List configured and managed users
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/users", tag = "users", params(ListQuery),
+    responses((status = 200, body = Page<UserInfo>))
+)]
+async fn users(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<UserInfo>>> {
+    service.users(&actor, &query).map(Json)
+}
+
+/// Create or replace several users, all or none
+#[utoipa::path(
+    post, path = "/api/v1/users", tag = "users", params(Creation),
+    request_body = UserBatch, responses((status = 200, body = Confirmation))
+)]
+async fn put_users(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Query(creation): Query<Creation>,
+    Json(batch): Json<UserBatch>,
+) -> Result<Json<Confirmation>> {
+    service
+        .put_users(&actor, &batch.users, creation.mode())
+        .await
+        .map(confirm)
+}
+
+/// Describe a user
+#[utoipa::path(
+    get, path = "/api/v1/users/{name}", tag = "users", params(("name" = String, Path)),
+    responses((status = 200, body = UserInfo))
+)]
+async fn user(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+) -> Result<Json<UserInfo>> {
+    service.user(&actor, &name).map(Json)
+}
+
+/// Create a user, or replace its settings and its access to the account
+#[utoipa::path(
+    put, path = "/api/v1/users/{name}", tag = "users", params(("name" = String, Path), Creation),
+    request_body = UserSettings, responses((status = 200, body = Confirmation))
+)]
+async fn put_user(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(name): Path<String>,
+    Query(creation): Query<Creation>,
+    Json(settings): Json<UserSettings>,
+) -> Result<Json<Confirmation>> {
+    service
+        .put_user(&actor, &name, &settings, creation.mode())
+        .await
+        .map(confirm)
+}
+
+/// Delete a user, and close its connections
+#[utoipa::path(
+    delete, path = "/api/v1/users/{name}", tag = "users", params(("name" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_user(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+) -> Result<Json<Confirmation>> {
+    service.remove_user(&actor, &name).await.map(confirm)
+}
+
+/// Remove a user's access to the account
+#[utoipa::path(
+    delete, path = "/api/v1/users/{name}/access", tag = "users", params(("name" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_user_access(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(name): Path<String>,
+) -> Result<Json<Confirmation>> {
+    service.remove_user_access(&actor, &name).await.map(confirm)
+}
+
+/// List configured and managed roles
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/roles", tag = "roles", params(ListQuery),
+    responses((status = 200, body = Page<RoleInfo>))
+)]
+async fn roles(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<RoleInfo>>> {
+    service.roles(&actor, &query).map(Json)
+}
+
+/// Describe a role
+#[utoipa::path(
+    get, path = "/api/v1/roles/{name}", tag = "roles", params(("name" = String, Path)),
+    responses((status = 200, body = RoleInfo))
+)]
+async fn role(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+) -> Result<Json<RoleInfo>> {
+    service.role(&actor, &name).map(Json)
+}
+
+/// Create or replace a role
+#[utoipa::path(
+    put, path = "/api/v1/roles/{name}", tag = "roles", params(("name" = String, Path), Creation),
+    request_body = RoleSettings, responses((status = 200, body = Confirmation))
+)]
+async fn put_role(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(name): Path<String>,
+    Query(creation): Query<Creation>,
+    Json(settings): Json<RoleSettings>,
+) -> Result<Json<Confirmation>> {
+    service
+        .put_role(&actor, &name, &settings, creation.mode())
+        .await
+        .map(confirm)
+}
+
+/// Delete a role that no user has
+#[utoipa::path(
+    delete, path = "/api/v1/roles/{name}", tag = "roles", params(("name" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_role(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(name): Path<String>,
+) -> Result<Json<Confirmation>> {
+    service.remove_role(&actor, &name).await.map(confirm)
+}
+
+/// List the accounts that the caller can enter
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/accounts", tag = "accounts", params(ListQuery),
+    responses((status = 200, body = Page<AccountInfo>))
+)]
+async fn accounts(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<AccountInfo>>> {
+    service.accounts(&actor, &query).map(Json)
+}
+
+/// Describe an account
+#[utoipa::path(
+    get, path = "/api/v1/accounts/{name}", tag = "accounts", params(("name" = String, Path)),
+    responses((status = 200, body = AccountInfo))
+)]
+async fn account(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+) -> Result<Json<AccountInfo>> {
+    service.account(&actor, &name).map(Json)
+}
+
+/// Create or replace an account
+#[utoipa::path(
+    put, path = "/api/v1/accounts/{name}", tag = "accounts", params(("name" = String, Path), Creation),
+    request_body = AccountSettings, responses((status = 200, body = Confirmation))
+)]
+async fn put_account(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+    Query(creation): Query<Creation>,
+    Json(settings): Json<AccountSettings>,
+) -> Result<Json<Confirmation>> {
+    service
+        .put_account(&actor, &name, &settings, creation.mode())
+        .await
+        .map(confirm)
+}
+
+/// Delete an account
+#[utoipa::path(
+    delete, path = "/api/v1/accounts/{name}", tag = "accounts", params(("name" = String, Path), Removal),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_account(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Path(name): Path<String>,
+    Query(removal): Query<Removal>,
+) -> Result<Json<Confirmation>> {
+    service
+        .remove_account(&actor, &name, removal.force)
+        .await
+        .map(confirm)
+}
+
+/// List quotas, and the throttling on all nodes
+///
+/// Sort keys: `name`, `throttled`.
+#[utoipa::path(
+    get, path = "/api/v1/quotas", tag = "quotas", params(ListQuery),
+    responses((status = 200, body = Page<QuotaInfo>))
+)]
+async fn quotas(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<QuotaInfo>>> {
+    service.quotas(&actor, &query).await.map(Json)
+}
+
+/// Describe a quota
+#[utoipa::path(
+    get, path = "/api/v1/quotas/{scope}", tag = "quotas", params(("scope" = QuotaScope, Path), QuotaUser),
+    responses((status = 200, body = QuotaInfo))
+)]
+async fn quota(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(scope): Path<QuotaScope>,
+    Query(params): Query<QuotaUser>,
+) -> Result<Json<QuotaInfo>> {
+    service
+        .quota(&actor, scope, params.user.as_deref())
+        .await
+        .map(Json)
+}
+
+/// Set a quota
+#[utoipa::path(
+    put, path = "/api/v1/quotas/{scope}", tag = "quotas", params(("scope" = QuotaScope, Path), QuotaUser),
+    request_body = Quota, responses((status = 200, body = Confirmation))
+)]
+async fn put_quota(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(scope): Path<QuotaScope>,
+    Query(params): Query<QuotaUser>,
+    Json(quota): Json<Quota>,
+) -> Result<Json<Confirmation>> {
+    service
+        .set_quota(&actor, scope, params.user.as_deref(), Some(quota))
+        .await
+        .map(confirm)
+}
+
+/// Remove a quota
+#[utoipa::path(
+    delete, path = "/api/v1/quotas/{scope}", tag = "quotas", params(("scope" = QuotaScope, Path), QuotaUser),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_quota(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(scope): Path<QuotaScope>,
+    Query(params): Query<QuotaUser>,
+) -> Result<Json<Confirmation>> {
+    service
+        .set_quota(&actor, scope, params.user.as_deref(), None)
+        .await
+        .map(confirm)
+}
+
+/// List the revoked users of tokens
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/revocations", tag = "revocations", params(ListQuery),
+    responses((status = 200, body = Page<Revocation>))
+)]
+async fn revocations(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Revocation>>> {
+    service.revocations(&actor, &query).map(Json)
+}
+
+/// Revoke the tokens that were issued to a user until now
+#[utoipa::path(
+    put, path = "/api/v1/revocations/{user}", tag = "revocations", params(("user" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn put_revocation(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(user): Path<String>,
+) -> Result<Json<Confirmation>> {
+    service.revoke(&actor, &user).await.map(confirm)
+}
+
+/// Remove a revocation
+#[utoipa::path(
+    delete, path = "/api/v1/revocations/{user}", tag = "revocations", params(("user" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn delete_revocation(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(user): Path<String>,
+) -> Result<Json<Confirmation>> {
+    service.remove_revocation(&actor, &user).await.map(confirm)
+}
+
+/// Check whether a user may do something, and why
+#[utoipa::path(
+    post, path = "/api/v1/access-check", tag = "users",
+    request_body = AccessQuestion, responses((status = 200, body = AccessAnswer))
+)]
+async fn check_access(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Json(question): Json<AccessQuestion>,
+) -> Result<Json<AccessAnswer>> {
+    service.check_access(&actor, &question).map(Json)
+}

@@ -1,0 +1,110 @@
+//! Users, roles, accounts, quotas and revocations: the configured and the managed ones in one view.
+//!
+//! Changes are only translated here. `Directory::change` authorizes, validates and audits them, so a check that can fail belongs
+//! in its plan, where the failure is audited too.
+
+mod accounts;
+mod check;
+mod quotas;
+mod revocations;
+mod roles;
+mod users;
+
+use std::collections::BTreeSet;
+
+use mainstem_core::auth::{Actor, Role};
+use mainstem_identity::Error as DirectoryError;
+
+pub(crate) use self::accounts::DeleteStream;
+pub(crate) use self::quotas::GetThrottling;
+use crate::model::{ListQuery, Page};
+use crate::{Result, Service};
+
+/// Whether a request may replace what exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    Create,
+    CreateOrReplace,
+}
+
+impl WriteMode {
+    fn check(self, exists: bool, noun: &str, name: &str) -> Result<(), DirectoryError> {
+        if exists && self == Self::Create {
+            return Err(DirectoryError::Conflict(format!(
+                "{noun} {name:?} already exists"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// The accounts whose users and roles an administrator sees.
+struct Visibility {
+    /// The accounts that the actor can enter.
+    accounts: BTreeSet<String>,
+    /// The account that lists are limited to; `None` in the system account.
+    listed: Option<String>,
+}
+
+impl Visibility {
+    fn shows(&self, account: &str) -> bool {
+        self.accounts.contains(account)
+    }
+
+    fn lists(&self, account: &str) -> bool {
+        self.listed.as_ref().is_none_or(|listed| listed == account)
+    }
+}
+
+impl Service {
+    fn visibility(&self, actor: &Actor) -> Result<Visibility> {
+        actor.require(Role::Administrator)?;
+        let accounts = actor.accounts(&self.node.accounts);
+        Ok(Visibility {
+            accounts: accounts.iter().map(|account| account.name.clone()).collect(),
+            listed: self.client_scope(actor),
+        })
+    }
+
+    fn can_enter(&self, actor: &Actor, account: &str) -> bool {
+        actor.in_account(&self.node.accounts, account).is_ok()
+    }
+}
+
+/// Searches and sorts `keys` by name, and describes only those of the requested page.
+fn page<K: Ord, T>(
+    query: &ListQuery,
+    keys: impl Iterator<Item = K>,
+    name: impl Fn(&K) -> &str,
+    describe: impl Fn(K) -> Option<T>,
+) -> Result<Page<T>> {
+    query.sort_key(&["name"])?;
+    let matcher = query.matcher();
+    let mut keys: Vec<K> = keys.filter(|key| matcher.matches(name(key))).collect();
+    let total = keys.len();
+    query.sort_and_truncate(&mut keys, |one, other| query.apply_direction(one.cmp(other)));
+    Ok(Page {
+        items: query.take_page(keys).into_iter().filter_map(describe).collect(),
+        total,
+        missing: Vec::new(),
+    })
+}
+
+fn not_found(noun: &str, name: &str) -> DirectoryError {
+    DirectoryError::NotFound(format!("{noun} {name:?} not found"))
+}
+
+/// The error for removing something that has no row.
+fn not_managed(noun: &str, name: &str, is_configured: bool) -> DirectoryError {
+    if is_configured {
+        DirectoryError::Conflict(format!(
+            "{noun} {name:?} is defined in the configuration, and can be changed only there"
+        ))
+    } else {
+        not_found(noun, name)
+    }
+}
+
+fn invalid(reason: impl Into<String>) -> DirectoryError {
+    DirectoryError::Invalid(reason.into())
+}

@@ -1,0 +1,316 @@
+//! Configured and managed users.
+
+use std::collections::{BTreeSet, HashSet};
+
+use mainstem_core::auth::{Actor, Authenticator, QuotaKey, Role};
+use mainstem_core::config::{self, Credential, UserConfig};
+use mainstem_identity::model::{User, hash_password};
+use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
+use serde_json::json;
+
+use super::{Visibility, WriteMode, invalid, not_found, not_managed, page};
+use crate::model::{IdentitySource, ListQuery, Page, UserAccess, UserInfo, UserSettings};
+use crate::{Result, Service};
+
+/// Logins share the hash threads, and each password takes them some milliseconds.
+const MAX_PASSWORDS_PER_REQUEST: usize = 1_000;
+
+/// A user's settings, with the hashes that replace its present ones.
+struct Prepared<'a> {
+    name: &'a str,
+    settings: &'a UserSettings,
+    hashes: Option<Vec<String>>,
+}
+
+impl Service {
+    /// Lists the users that have access to the actor's account; in the system account, all users.
+    pub fn users(&self, actor: &Actor, query: &ListQuery) -> Result<Page<UserInfo>> {
+        let visibility = self.visibility(actor)?;
+        let configured = self.access.users();
+        let is_listed = |user: &&UserConfig| grants(user).any(|(account, _)| visibility.lists(account));
+        self.directory.read(|rows| {
+            let managed = rows.users.iter().filter(|(name, user)| {
+                user.accounts().any(|account| visibility.lists(account))
+                    && configured.configured_user(name).filter(is_listed).is_none()
+            });
+            let names = configured.all().filter(is_listed).map(|user| user.name.as_str());
+            let names = names.chain(managed.map(|(name, _)| name.as_str()));
+            page(
+                query,
+                names,
+                |name| name,
+                |name| describe(&configured, rows, &visibility, name),
+            )
+        })
+    }
+
+    pub fn user(&self, actor: &Actor, name: &str) -> Result<UserInfo> {
+        let visibility = self.visibility(actor)?;
+        let configured = self.access.users();
+        let found = self
+            .directory
+            .read(|rows| describe(&configured, rows, &visibility, name));
+        Ok(found.ok_or_else(|| not_found("user", name))?)
+    }
+
+    /// Creates a user in the actor's account, or replaces its settings and its access to that account.
+    pub async fn put_user(
+        &self,
+        actor: &Actor,
+        name: &str,
+        settings: &UserSettings,
+        mode: WriteMode,
+    ) -> Result<Applied> {
+        self.put_named_users(actor, name, &[(Some(name), settings)], mode)
+            .await
+    }
+
+    /// As [`put_user`](Self::put_user), for all of the users or none.
+    pub async fn put_users(&self, actor: &Actor, users: &[UserSettings], mode: WriteMode) -> Result<Applied> {
+        let named: Vec<_> = users.iter().map(|user| (user.name.as_deref(), user)).collect();
+        let names: Vec<_> = named.iter().filter_map(|(name, _)| *name).take(10).collect();
+        let more = if users.len() > names.len() { ", ..." } else { "" };
+        let target = format!("{} users: {}{more}", users.len(), names.join(", "));
+        self.put_named_users(actor, &target, &named, mode).await
+    }
+
+    pub async fn remove_user(&self, actor: &Actor, name: &str) -> Result<Applied> {
+        let plan = |rows: &Rows| {
+            self.managed_user(actor, rows, name)?;
+            Ok(rows.remove_user(name))
+        };
+        Ok(self.directory.change(actor, "user.delete", name, plan).await?)
+    }
+
+    /// Removes a user's roles, permissions, ACLs and quota in the actor's account. If that is its own account, it can still log in.
+    pub async fn remove_user_access(&self, actor: &Actor, name: &str) -> Result<Applied> {
+        let account = &actor.account().name;
+        let plan = |rows: &Rows| {
+            let mut user = self.managed_user(actor, rows, name)?.clone();
+            if user.access.remove(account).is_none() && user.account != *account {
+                return Err(DirectoryError::NotFound(format!(
+                    "user {name:?} has no access to account {account:?}"
+                )));
+            }
+            Ok(vec![
+                Change::User(name.to_owned(), Some(user)),
+                Change::Acls((account.clone(), name.to_owned()), None),
+                Change::Quota(quota_key(account, name), None),
+            ])
+        };
+        Ok(self
+            .directory
+            .change(actor, "user.access.delete", name, plan)
+            .await?)
+    }
+
+    /// The managed user of this name, if the actor can see it.
+    fn managed_user<'a>(
+        &self,
+        actor: &Actor,
+        rows: &'a Rows,
+        name: &str,
+    ) -> Result<&'a User, DirectoryError> {
+        let is_visible = |account: &str| self.can_enter(actor, account);
+        let found = rows
+            .users
+            .get(name)
+            .filter(|user| user.accounts().any(is_visible));
+        found.ok_or_else(|| {
+            let configured = self.access.users();
+            let user = configured.configured_user(name);
+            not_managed(
+                "user",
+                name,
+                user.is_some_and(|user| grants(user).any(|(account, _)| is_visible(account))),
+            )
+        })
+    }
+
+    async fn put_named_users(
+        &self,
+        actor: &Actor,
+        target: &str,
+        users: &[(Option<&str>, &UserSettings)],
+        mode: WriteMode,
+    ) -> Result<Applied> {
+        let account = &actor.account().name;
+        let prepared = self.prepare(actor, users).await;
+        let plan = |rows: &Rows| {
+            let mut changes = Vec::new();
+            for user in prepared.as_ref().map_err(Clone::clone)? {
+                mode.check(rows.users.contains_key(user.name), "user", user.name)?;
+                user.plan(rows, account, &mut changes);
+            }
+            Ok(changes)
+        };
+        Ok(self.directory.change(actor, "user.put", target, plan).await?)
+    }
+
+    /// Checks the request's form, and hashes its passwords one at a time.
+    async fn prepare<'a>(
+        &self,
+        actor: &Actor,
+        users: &[(Option<&'a str>, &'a UserSettings)],
+    ) -> Result<Vec<Prepared<'a>>, DirectoryError> {
+        actor.require(Role::Administrator)?;
+        if users.iter().filter(|(_, user)| user.password.is_some()).count() > MAX_PASSWORDS_PER_REQUEST {
+            return Err(invalid(format!(
+                "one request can have at most {MAX_PASSWORDS_PER_REQUEST} passwords: split it, or send password_hash"
+            )));
+        }
+        let mut names = HashSet::new();
+        let mut prepared = Vec::new();
+        for &(name, settings) in users {
+            let name = name.ok_or_else(|| invalid("each user needs a name"))?;
+            if settings.name.as_ref().is_some_and(|other| other != name) {
+                return Err(invalid("the name in the body differs from that in the path"));
+            }
+            if !names.insert(name) {
+                return Err(invalid(format!("user {name:?} is listed twice")));
+            }
+            let hashes = match (&settings.password, &settings.password_hash) {
+                (Some(_), Some(_)) => {
+                    return Err(invalid(format!(
+                        "user {name:?} has both password and password_hash"
+                    )));
+                }
+                (Some(password), None) => {
+                    // The time that a comparison takes must not reveal the password of another account's user.
+                    let current = self.directory.read(|rows| rows.users.get(name).cloned());
+                    let current = current.filter(|user| self.can_enter(actor, &user.account));
+                    let current = current.map(|user| user.hashes).unwrap_or_default();
+                    Some(hash_password(&self.access, password.clone(), current).await?)
+                }
+                (None, hash) => hash.clone().map(|hash| vec![hash]),
+            };
+            prepared.push(Prepared {
+                name,
+                settings,
+                hashes,
+            });
+        }
+        Ok(prepared)
+    }
+}
+
+impl Prepared<'_> {
+    fn plan(&self, rows: &Rows, account: &str, changes: &mut Vec<Change>) {
+        let settings = self.settings;
+        let mut user = rows.users.get(self.name).cloned().unwrap_or_else(|| User {
+            account: account.to_owned(),
+            ..User::default()
+        });
+        if let Some(hashes) = &self.hashes {
+            user.hashes.clone_from(hashes);
+        }
+        if user.admin_role != settings.admin_role {
+            user.admin_role = settings.admin_role;
+            // RabbitMQ's tags would misreport the new role.
+            user.tags.clear();
+        }
+        user.allowed_connection_types
+            .clone_from(&settings.allowed_connection_types);
+        let access = user.access.entry(account.to_owned()).or_default();
+        access.roles.clone_from(&settings.roles);
+        access.full_access = settings.full_access;
+        access.permissions.clone_from(&settings.permissions);
+        changes.push(Change::User(self.name.to_owned(), Some(user)));
+        // A restricted administrator may change a user that has a quota, but not the quota.
+        let key = quota_key(account, self.name);
+        if rows.quotas.get(&key).copied().unwrap_or_default() != settings.quota.unwrap_or_default() {
+            changes.push(Change::Quota(key, settings.quota));
+        }
+    }
+}
+
+pub(super) fn quota_key(account: &str, user: &str) -> QuotaKey {
+    QuotaKey::User {
+        account: account.to_owned(),
+        user: user.to_owned(),
+    }
+}
+
+/// A configured user's accounts, with its permissions in each.
+pub(super) fn grants(user: &UserConfig) -> impl Iterator<Item = (&str, Option<&config::Permissions>)> {
+    let further = user
+        .virtual_hosts
+        .iter()
+        .map(|host| (&host.account, &host.permissions));
+    let all = std::iter::once((&user.account, &user.permissions)).chain(further);
+    all.map(|(account, permissions)| (account.as_str(), permissions.as_deref()))
+}
+
+/// `None` if there is no such user in a visible account.
+fn describe(
+    configured: &Authenticator,
+    rows: &Rows,
+    visibility: &Visibility,
+    name: &str,
+) -> Option<UserInfo> {
+    let config = configured.configured_user(name);
+    let managed = rows.users.get(name);
+    let managed_quota = |account: &str| {
+        rows.quotas
+            .get(&quota_key(account, name))
+            .copied()
+            .unwrap_or_default()
+    };
+    let of_configuration = config.map(|user| UserInfo {
+        name: name.to_owned(),
+        source: IdentitySource::File,
+        read_only: true,
+        shadowed: managed.is_some(),
+        account: Some(user.account.clone()),
+        has_password: matches!(user.credential, Credential::Password(_)),
+        admin_role: configured.role_of(user).map(Into::into),
+        allowed_connection_types: user.allowed_connection_types.clone(),
+        access: Vec::from_iter(grants(user).map(|(account, permissions)| UserAccess {
+            account: account.to_owned(),
+            full_access: permissions.is_none(),
+            permissions: permissions.map(Into::into),
+            quota: if user.quota.is_unlimited() {
+                managed_quota(account)
+            } else {
+                user.quota.into()
+            },
+            ..UserAccess::default()
+        })),
+    });
+    let managed_access = |user: &User, account: &str| {
+        let access = user.access.get(account).cloned().unwrap_or_default();
+        let acls = rows.acls.get(&(account.to_owned(), name.to_owned()));
+        UserAccess {
+            account: account.to_owned(),
+            rabbitmq: (access.rabbitmq != Default::default()).then(|| json!(access.rabbitmq)),
+            roles: access.roles,
+            full_access: access.full_access,
+            permissions: access.permissions,
+            quota: managed_quota(account),
+            acls: acls.into_iter().flatten().map(|acl| json!(acl)).collect(),
+        }
+    };
+    let of_directory = managed.map(|user| UserInfo {
+        name: name.to_owned(),
+        source: IdentitySource::Managed,
+        read_only: false,
+        shadowed: config.is_some(),
+        account: Some(user.account.clone()),
+        has_password: !user.hashes.is_empty(),
+        admin_role: user.admin_role,
+        allowed_connection_types: user.allowed_connection_types.clone(),
+        access: Vec::from_iter(
+            BTreeSet::from_iter(user.accounts())
+                .into_iter()
+                .map(|account| managed_access(user, account)),
+        ),
+    });
+    of_configuration
+        .into_iter()
+        .chain(of_directory)
+        .find_map(|mut user| {
+            user.account.take_if(|account| !visibility.shows(account));
+            user.access.retain(|access| visibility.shows(&access.account));
+            (!user.access.is_empty()).then_some(user)
+        })
+}

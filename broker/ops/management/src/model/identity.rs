@@ -1,0 +1,236 @@
+//! Users, roles, accounts, quotas, revocations and the access check.
+
+use mainstem_core::auth::UserSource;
+use mainstem_identity::Applied;
+use mainstem_identity::model::{AdminRole, Permissions, Quota};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// Where something is defined: in the configuration (`file`), through an API (`managed`), or by a token's issuer (`oidc`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum IdentitySource {
+    File,
+    Managed,
+    Oidc,
+}
+
+impl From<UserSource> for IdentitySource {
+    fn from(source: UserSource) -> Self {
+        match source {
+            UserSource::File => Self::File,
+            UserSource::Managed => Self::Managed,
+            UserSource::Oidc => Self::Oidc,
+        }
+    }
+}
+
+/// A committed change, which all other nodes enforce on their open connections.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Confirmation {
+    /// Nodes that did not confirm the change. They apply it when they return.
+    pub missing: Vec<String>,
+}
+
+impl From<Applied> for Confirmation {
+    fn from(Applied { missing }: Applied) -> Self {
+        Self { missing }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct UserInfo {
+    pub name: String,
+    pub source: IdentitySource,
+    /// Only the configuration can change it.
+    pub read_only: bool,
+    /// A managed user of this name exists, but cannot log in, because the configuration has one too.
+    pub shadowed: bool,
+    /// The account that its connections use by default; null if the caller cannot enter it.
+    pub account: Option<String>,
+    pub has_password: bool,
+    /// Its own. A role in its default account can give it a higher one.
+    pub admin_role: Option<AdminRole>,
+    /// Null allows all.
+    pub allowed_connection_types: Option<Vec<String>>,
+    /// One entry for each of its accounts that the caller can enter.
+    pub access: Vec<UserAccess>,
+}
+
+/// What a user may do in one account: the union of these grants, in which any deny rule wins.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct UserAccess {
+    pub account: String,
+    /// Empty for a configured user, whose role is shown as its permissions.
+    pub roles: Vec<String>,
+    pub full_access: bool,
+    pub permissions: Option<Permissions>,
+    /// Its own quota, without those of its roles and the account's default.
+    pub quota: Quota,
+    /// The permissions that were set through RabbitMQ's API, if any.
+    #[schema(value_type = Option<Object>)]
+    pub rabbitmq: Option<Value>,
+    /// The ACLs that were set through Kafka's API.
+    #[schema(value_type = Vec<Object>)]
+    pub acls: Vec<Value>,
+}
+
+/// A managed user, with its access to the selected account. An omitted field is cleared, except for the password.
+#[derive(Clone, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UserSettings {
+    /// Required in a bulk request; otherwise it must equal the name in the path.
+    pub name: Option<String>,
+    pub password: Option<String>,
+    /// Instead of `password`: a bcrypt, SCRAM, mosquitto or RabbitMQ hash.
+    pub password_hash: Option<String>,
+    pub admin_role: Option<AdminRole>,
+    /// Null allows all.
+    pub allowed_connection_types: Option<Vec<String>>,
+    pub roles: Vec<String>,
+    pub full_access: bool,
+    pub permissions: Option<Permissions>,
+    pub quota: Option<Quota>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserBatch {
+    pub users: Vec<UserSettings>,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct RoleInfo {
+    pub name: String,
+    pub source: IdentitySource,
+    pub read_only: bool,
+    /// Null for a configured role, which exists in every account.
+    pub account: Option<String>,
+    pub admin_role: Option<AdminRole>,
+    pub full_access: bool,
+    /// Null with `full_access`.
+    pub permissions: Option<Permissions>,
+    pub quota: Quota,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RoleSettings {
+    pub admin_role: Option<AdminRole>,
+    /// Allows everything, and excludes `permissions`.
+    pub full_access: bool,
+    pub permissions: Option<Permissions>,
+    /// Applies to each user of the role separately.
+    pub quota: Option<Quota>,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct AccountInfo {
+    pub name: String,
+    pub source: IdentitySource,
+    pub read_only: bool,
+    pub description: String,
+    pub max_connections: Option<u32>,
+    pub max_subscriptions: Option<u32>,
+    pub max_payload: Option<u32>,
+    pub quota: Quota,
+}
+
+/// A managed account. Its limits apply on each node, and an omitted one is unlimited.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AccountSettings {
+    pub description: String,
+    pub max_connections: Option<u32>,
+    pub max_subscriptions: Option<u32>,
+    /// In bytes.
+    pub max_payload: Option<u32>,
+    /// Shared by all users of the account.
+    pub quota: Option<Quota>,
+}
+
+/// Whom a quota limits: all users of the `account` together, each user that has no other quota (`default_user`), or one `user`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum QuotaScope {
+    Account,
+    DefaultUser,
+    User,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct QuotaInfo {
+    pub account: String,
+    pub scope: QuotaScope,
+    pub user: Option<String>,
+    /// Null for a user that is being throttled by the quota of a role, or by the account's default.
+    pub source: Option<IdentitySource>,
+    pub read_only: bool,
+    pub quota: Quota,
+    /// A client was paused within the last second.
+    pub throttled: bool,
+    /// The nodes on which that happened.
+    pub throttled_nodes: Vec<String>,
+    /// The time for which clients were paused since the quota was set, summed over the nodes.
+    pub throttled_seconds: f64,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Revocation {
+    pub account: String,
+    /// `ISSUER:NAME`.
+    pub user: String,
+    /// Its tokens that were issued until this time are refused.
+    pub issued_until: String,
+}
+
+#[derive(Clone, Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AccessQuestion {
+    /// A configured or managed user, or `ISSUER:NAME`.
+    pub user: String,
+    /// Only for a token's user: the values of its roles claim.
+    #[serde(default)]
+    pub roles: Vec<String>,
+    /// Groups and transactional IDs need none, because one permission covers all their uses.
+    pub action: Option<AccessAction>,
+    #[serde(default)]
+    #[schema(default = "subject")]
+    pub resource: AccessResource,
+    pub name: String,
+    /// For an exchange: the routing key or binding key.
+    pub routing_key: Option<String>,
+    /// The MQTT client ID, which replaces `%c` in permissions.
+    pub client_id: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessAction {
+    Publish,
+    Subscribe,
+    Configure,
+}
+
+/// `topic`, `group` and `transactional_id` are Kafka's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessResource {
+    #[default]
+    Subject,
+    Queue,
+    Exchange,
+    Topic,
+    MqttTopic,
+    Group,
+    TransactionalId,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct AccessAnswer {
+    pub allowed: bool,
+    pub reason: String,
+    /// The account in which the user was checked.
+    pub account: String,
+}
