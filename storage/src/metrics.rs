@@ -75,6 +75,7 @@ pub struct Metrics {
     pub cache_hits: AtomicU64,
     pub disk_reads: AtomicU64,
     pub blob_bytes: AtomicU64,
+    pub blob_fallbacks: AtomicU64,
     pub cold_bytes: AtomicU64,
     pub watermark_bytes: AtomicU64,
     pub segments_freed: AtomicU64,
@@ -91,6 +92,8 @@ pub struct Snapshot {
     /// Entry bytes appended to all on-disk groups.
     pub appended_bytes: u64,
     pub written: WrittenBytes,
+    /// Writes that went to the WAL because their segment's blob could not be written.
+    pub blob_fallbacks: u64,
     /// Memory of RocksDB's write buffers, for the log and the state.
     pub memtable_bytes: u64,
     pub tail_bytes: u64,

@@ -158,6 +158,7 @@ impl Storage {
                 state_flush: self.rocks_state.ticker(Ticker::FlushWriteBytes),
                 state_compaction: self.rocks_state.ticker(Ticker::CompactWriteBytes),
             },
+            blob_fallbacks: read(&metrics.blob_fallbacks),
             memtable_bytes: shared.db.memtable_bytes() + self.rocks_state.memtable_bytes(),
             tail_bytes: read(&metrics.tail_bytes),
             tail_hits: read(&metrics.tail_hits),

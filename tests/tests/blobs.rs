@@ -24,7 +24,14 @@ async fn start(errors: &ErrorInjector) -> Result<(Server, Api)> {
 }
 
 fn written(server: &Server, cause: &str) -> Result<u64> {
-    let name = format!("mainstem_log_written_bytes_total{{cause=\"{cause}\"}} ");
+    metric(
+        server,
+        &format!("mainstem_log_written_bytes_total{{cause=\"{cause}\"}}"),
+    )
+}
+
+fn metric(server: &Server, name: &str) -> Result<u64> {
+    let name = format!("{name} ");
     let metrics = watch::get_text(server, "/metrics")?;
     let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
     Ok(value.context(name)?.parse()?)
@@ -64,6 +71,7 @@ async fn commit_goes_to_the_wal_if_its_blob_gets_no_space_or_descriptor() -> Res
         errors.inject(operations, error, Path::new(".blob"))?;
         let in_wal = bulk::store(&mut api, "large", 1, MESSAGE_BYTES).await?;
         server.await_log("using the write-ahead log instead")?;
+        ensure!(metric(&server, "mainstem_log_blob_fallbacks_total")? > 0);
         errors.clear()?;
         let in_blob = bulk::store(&mut api, "large", COUNT, MESSAGE_BYTES).await?;
         ensure!(written(&server, "blob")? > 0, "the next segment has no blob");

@@ -42,7 +42,8 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     }
     // A start does not verify old messages, so it would not always rebuild the node by itself.
     let advice = if peer_file::has_any(dir) {
-        "move the data directory aside and start the node, which then copies its replicas from its peers"
+        "move the data directory aside and start the node, which then copies its replicas from its peers; keep the old \
+         directory, because this node's single-replica streams exist only there"
     } else {
         "restore it from a backup, or discard the lost data with --accept-loss"
     };

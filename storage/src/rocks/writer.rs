@@ -229,7 +229,11 @@ impl Writer {
             self.active_segment,
             shared.synced_sequence(),
             frames,
-        )?;
+        );
+        let Some(header) = header else {
+            shared.metrics.blob_fallbacks.fetch_add(1, Ordering::Relaxed);
+            return None;
+        };
         shared
             .metrics
             .blob_bytes

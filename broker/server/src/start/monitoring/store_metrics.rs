@@ -181,6 +181,11 @@ fn store_metrics(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
         ),
         by_cause,
         counter(
+            "mainstem_log_blob_fallbacks_total",
+            "Large writes that went to the write-ahead log, because a blob file lacked space or a file descriptor.",
+            store.blob_fallbacks,
+        ),
+        counter(
             "mainstem_log_copied_bytes_total",
             "Bytes rewritten by log compaction; included in flushed bytes.",
             written.cold,
