@@ -141,6 +141,28 @@ impl Node {
         injected
     }
 
+    /// Sends an injection to one connection of this node, if it has a matching plain subscription, and to nobody else. No
+    /// permissions are checked.
+    pub fn inject_privately(&self, recipient: Source, injection: Injection) {
+        debug_assert_eq!(recipient.node, 0);
+        let Injection { account, batch, .. } = injection;
+        self.call(recipient.worker, move |worker| {
+            let Some(conn) = worker
+                .conn(recipient.conn)
+                .filter(|conn| conn.account() == account.id)
+            else {
+                return;
+            };
+            for run in &batch.runs {
+                let target = worker.own_subscription(&conn, batch.route(run));
+                worker.deliver_plain(target.as_slice(), &batch.run(run), None);
+            }
+            // There is no publisher to stall.
+            worker.slow_recipient.take();
+            worker.finish_batch();
+        });
+    }
+
     /// Whether any worker's or peer's queue is over its limit, so that bulk senders should back off.
     pub fn is_full(&self) -> bool {
         let is_full = |worker| self.waiting_bytes(worker) > self.limits.worker_queue_bytes;

@@ -73,6 +73,17 @@ pub fn is_reserved(subject: &[u8]) -> bool {
             || collected_topic(subject).is_some())
 }
 
+/// Prefix of the subjects on which a client sends an archive with password hashes.
+pub const PRIVATE_UPLOAD_PREFIX: &str = "$MAINSTEM.RESTORE.";
+
+/// Whether the subject is [`PRIVATE_UPLOAD_PREFIX`] and an ID. It is [internal](is_internal), so nobody can subscribe to it, but
+/// as an exception unrestricted clients may publish to it.
+#[inline]
+pub fn is_private_upload(subject: &[u8]) -> bool {
+    let id = subject.strip_prefix(PRIVATE_UPLOAD_PREFIX.as_bytes());
+    id.is_some_and(|id| !id.is_empty() && id.iter().all(u8::is_ascii_alphanumeric))
+}
+
 /// Whether the subject is one of nats-server's server-to-server subjects, which no client may publish to.
 pub fn is_between_servers(subject: &[u8]) -> bool {
     subject.starts_with(b"_GR_.") || subject.starts_with(b"$GNR.") || subject.starts_with(b"$NRG.")

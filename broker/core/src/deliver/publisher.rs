@@ -161,7 +161,7 @@ impl<'a> Publisher<'a> {
         if self.is_delegated {
             return !subject.starts_with(b"$") && !subject::is_reserved(reply);
         }
-        !subject::is_reserved(subject)
+        (!subject::is_reserved(subject) || (!self.restricted && subject::is_private_upload(subject)))
             && !subject::is_reserved(reply)
             && (headers.is_empty() || self.conn.may_send_headers(&self.worker.node.guards, headers))
             && self.conn.authorize_publish(subject, 1)

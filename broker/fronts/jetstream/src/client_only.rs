@@ -17,12 +17,13 @@ use super::{ack, status};
 use crate::FrontContext;
 
 /// Subjects to forward: the API under any domain, and the reply subjects of deliveries and transfers.
-const FILTERS: [&str; 5] = [
+const FILTERS: [&str; 6] = [
     "$JS.API.>",
     "$JS.*.API.>",
     ack::FILTER,
     FLOW_CONTROL_FILTER,
     super::backup::FILTER,
+    super::backup::PRIVATE_FILTER,
 ];
 
 /// Installs the forwarding taps of a client-only node.

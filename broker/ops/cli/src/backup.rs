@@ -10,7 +10,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use async_nats::{Request, RequestErrorKind};
 use clap::Args;
 use futures_util::StreamExt as _;
-use mainstem_streams_state::backup::Verifier;
+use mainstem_core::subject::is_private_upload;
+use mainstem_streams_state::backup::{Verifier, WithoutDirectory};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
@@ -36,6 +37,9 @@ pub struct Backup {
     /// Omit streams that have no leader, instead of failing
     #[arg(long)]
     skip_unavailable: bool,
+    /// Omit the managed users, roles, accounts, ACLs, quotas and revocations
+    #[arg(long)]
+    skip_users: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -47,6 +51,17 @@ pub struct Restore {
     /// Only verify the archive, without connecting
     #[arg(long)]
     pub(crate) check: bool,
+    /// Restore only the streams, and not the managed users, roles, accounts, ACLs, quotas and revocations
+    #[arg(long, conflicts_with = "check")]
+    skip_users: bool,
+}
+
+/// What a restore does with the archive's managed users.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Users {
+    Absent,
+    Skipped,
+    Restored,
 }
 
 impl Restore {
@@ -90,7 +105,7 @@ impl Server {
         let mut partial =
             PartialArchive::create(&args.file).with_context(|| format!("cannot create {path}"))?;
         let (summary, response) = tokio::select! {
-            downloaded = self.while_connected(self.download(&mut partial.file, args.skip_unavailable)) => downloaded?,
+            downloaded = self.while_connected(self.download(&mut partial.file, &args)) => downloaded?,
             _ = interrupt.recv() => bail!("interrupted"),
             _ = terminate.recv() => bail!("interrupted"),
         };
@@ -100,14 +115,19 @@ impl Server {
         report(self.as_json, "Backed up", summary, &response)
     }
 
-    async fn download(&self, file: &mut File, skip_unavailable: bool) -> Result<(Value, Value)> {
+    async fn download(&self, file: &mut File, args: &Backup) -> Result<(Value, Value)> {
         let inbox = self.client.new_inbox();
         let mut chunks = self.client.subscribe(inbox.clone()).await?;
-        let request =
-            json!({"deliver_subject": inbox, "skip_unavailable": skip_unavailable, "window_size": 2 << 20});
-        let response = self
-            .transfer_request("$JS.API.BACKUP.CREATE", request.to_string().into())
-            .await?;
+        let request = json!({"deliver_subject": inbox, "skip_unavailable": args.skip_unavailable, "window_size": 2 << 20});
+        let mut with_users = request.clone();
+        with_users["users"] = json!(!args.skip_users);
+        let create =
+            |request: Value| self.transfer_request("$JS.API.BACKUP.CREATE", request.to_string().into());
+        let response = match create(with_users).await {
+            // A release without managed users.
+            Err(error) if error.to_string().contains(r#"unknown field "users""#) => create(request).await?,
+            response => response?,
+        };
         let mut verifier = Verifier::default();
         let mut progress = Progress::new("Backing up", "messages");
         loop {
@@ -139,23 +159,44 @@ impl Server {
         let (verified, summary) = tokio::sync::oneshot::channel();
         let copy = args.clone();
         std::thread::Builder::new().spawn(move || drop(verified.send(copy.verify())))?;
-        let summary = summary.await??;
-        let response = self.while_connected(self.upload(File::open(&args.file)?)).await?;
+        let mut summary = summary.await??;
+        let users = match (summary["directory_rows"].as_u64(), args.skip_users) {
+            (Some(0), _) => Users::Absent,
+            (_, true) => Users::Skipped,
+            (_, false) => Users::Restored,
+        };
+        let response = self
+            .while_connected(self.upload(File::open(&args.file)?, users))
+            .await?;
+        if users == Users::Skipped {
+            summary["directory_rows"] = json!(0);
+        }
         report(self.as_json, "Restored", summary, &response)
     }
 
-    async fn upload(&self, mut file: File) -> Result<Value> {
+    async fn upload(&self, mut file: File, users: Users) -> Result<Value> {
+        let request = json!({"users": users == Users::Restored});
         let accepted = self
-            .transfer_request("$JS.API.BACKUP.RESTORE", Vec::new())
+            .transfer_request("$JS.API.BACKUP.RESTORE", request.to_string().into())
             .await?;
         let subject = accepted["deliver_subject"].as_str().context("invalid response")?;
+        ensure!(
+            users != Users::Restored || is_private_upload(subject.as_bytes()),
+            "the archive has managed users, which this server cannot restore: upgrade it, or use --skip-users"
+        );
+        let mut converter = (users == Users::Skipped).then(WithoutDirectory::default);
         let chunk_bytes = CHUNK_BYTES.min(self.client.server_info().max_payload);
         let mut progress = Progress::new("Restoring", "bytes");
         let mut done = 0;
         let total = file.metadata()?.len();
-        while let Some(chunk) = read_chunk(&mut file, chunk_bytes)? {
-            done += chunk.len() as u64;
-            self.transfer_request(subject, chunk).await?;
+        while let Some(mut bytes) = read_chunk(&mut file, chunk_bytes)? {
+            done += bytes.len() as u64;
+            if let Some(converter) = &mut converter {
+                bytes = converter.convert(&bytes)?;
+            }
+            for chunk in bytes.chunks(chunk_bytes) {
+                self.transfer_request(subject, chunk.to_vec()).await?;
+            }
             progress.show((done, total));
         }
         self.transfer_request(subject, Vec::new()).await
@@ -222,6 +263,7 @@ fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Value> {
         "streams": header.streams,
         "messages": header.messages,
         "bytes": header.bytes,
+        "directory_rows": header.directory_rows,
         "archive_bytes": archive_bytes,
         "checksum": digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
     }))
@@ -236,7 +278,7 @@ fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Re
     if as_json {
         return admin_request::print_json(&summary);
     }
-    print::pairs(&[
+    let mut pairs = vec![
         (
             verb,
             format!(
@@ -248,7 +290,15 @@ fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Re
         ),
         ("Archive", print::bytes(&summary["archive_bytes"])),
         ("Checksum", print::text(&summary["checksum"])),
-    ])
+    ];
+    if summary["directory_rows"] != 0 {
+        let rows = format!(
+            "{} rows of users, roles, accounts, ACLs, quotas and revocations",
+            summary["directory_rows"]
+        );
+        pairs.insert(1, ("Managed", rows));
+    }
+    print::pairs(&pairs)
 }
 
 /// A temporary file that is renamed to the archive's name once complete, and deleted otherwise.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Guard as _, Principal, Reader};
+use mainstem_core::auth::{Actor, AuditEntry, Guard as _, Outcome, Principal, Reader, Role};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_core::subject::{is_inbox, is_reserved};
-use mainstem_streams::backup::RestorePermissions;
+use mainstem_streams::backup::{BackupError, RestorePermissions};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::timed;
 
@@ -18,10 +18,15 @@ use crate::guard::ApiGuard;
 use crate::headers;
 use crate::subject::PREFIX;
 
+/// Who may back up and restore the directory, which has the password hashes of all accounts.
+pub(super) const ADMINISTRATOR: &str = "an unrestricted system account user with the administrator role";
+
 pub(super) struct TransferRequester {
     front: Arc<FrontContext>,
     principal: Principal,
     is_cluster: bool,
+    /// The archive may have the directory's rows, so no other connection may see it.
+    is_private: bool,
     /// The request's subject, under the plain API prefix and under the domain's.
     subjects: Vec<String>,
     body: Bytes,
@@ -49,6 +54,7 @@ impl TransferRequester {
             front: Arc::clone(front),
             principal: principal.ok_or_else(ApiError::denied)?,
             is_cluster: transfer.stream.is_none(),
+            is_private: false,
             subjects: [PREFIX.to_owned()]
                 .into_iter()
                 .chain(domain)
@@ -63,12 +69,37 @@ impl TransferRequester {
         self.principal.user()
     }
 
+    pub(super) fn owner(&self) -> Option<&str> {
+        self.principal.owner()
+    }
+
+    pub(super) fn is_private(&self) -> bool {
+        self.is_private
+    }
+
+    /// Lets the transfer include the directory, if the user is an [administrator](ADMINISTRATOR). Returns whether it may.
+    pub(super) fn include_directory(&mut self) -> bool {
+        self.is_private = self.is_cluster && self.is_administrator();
+        self.is_private
+    }
+
+    pub(super) fn audit_directory_backup(&self) {
+        self.front.access.audit.record(AuditEntry {
+            user: self.principal.name().to_owned(),
+            via: "nats",
+            account: self.principal.account().name.clone(),
+            action: "user.backup".to_owned(),
+            outcome: Outcome::Ok,
+            ..AuditEntry::default()
+        });
+    }
+
     /// Checks that the transfer is still permitted under the user's current permissions.
     pub(super) fn check(&mut self) -> Result<(), ApiError> {
         self.principal = self
             .front
             .access
-            .owner_principal(self.user().unwrap_or_default(), self.principal.account(), None)
+            .owner_principal(self.owner().unwrap_or_default(), self.principal.account(), None)
             .ok_or_else(ApiError::denied)?;
         let principal = &self.principal;
         let guard = ApiGuard(Arc::downgrade(&self.front));
@@ -77,6 +108,9 @@ impl TransferRequester {
                 && guard.permits(principal, subject.as_bytes(), &self.body)
         };
         if principal.is_restricted() && !self.subjects.iter().any(permits) {
+            return Err(ApiError::denied());
+        }
+        if self.is_private && !self.is_administrator() {
             return Err(ApiError::denied());
         }
         if self.is_cluster && !self.is_operator() && !self.is_sole_tenant() {
@@ -104,9 +138,20 @@ impl TransferRequester {
     }
 
     fn is_operator(&self) -> bool {
-        let account = self.principal.account();
-        account.name == self.front.system_account
-            || self.front.access.anonymous(Arc::clone(account)).is_some()
+        self.principal.account().name == self.front.system_account || self.is_broker_open()
+    }
+
+    fn is_administrator(&self) -> bool {
+        let has_role = self.principal.admin_role() == Some(Role::Administrator);
+        self.is_broker_open() || (self.is_operator() && has_role && !self.principal.is_restricted())
+    }
+
+    /// Whether the broker requires no authentication.
+    fn is_broker_open(&self) -> bool {
+        self.front
+            .access
+            .anonymous(Arc::clone(self.principal.account()))
+            .is_some()
     }
 
     /// Whether the user is unrestricted and the broker has no further accounts, so that the user can already read and change all
@@ -128,6 +173,14 @@ impl RestorePermissions for TransferRequester {
         account == GLOBAL_ACCOUNT || self.is_operator()
     }
 
+    fn directory_actor(&self) -> Result<Actor, BackupError> {
+        let actor = Actor::new(&self.front.access, self.principal.clone(), "nats", None).ok();
+        let reason = "the archive has managed users, which only `mainstem restore` can send";
+        actor
+            .filter(|_| self.is_private)
+            .ok_or_else(|| BackupError::failed(reason))
+    }
+
     fn allows_message(&self, subject: &[u8], block: &[u8]) -> bool {
         let allows = |subject: &[u8]| {
             if is_reserved(subject) {
@@ -145,6 +198,6 @@ impl RestorePermissions for TransferRequester {
     fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig> {
         let needs_owner = config.is_push() && !is_inbox(config.deliver_subject.as_bytes());
         (!config.is_push() || self.may_deliver_to(&config.deliver_subject))
-            .then(|| config.with_owner(self.user().filter(|_| needs_owner)))
+            .then(|| config.with_owner(self.owner().filter(|_| needs_owner)))
     }
 }

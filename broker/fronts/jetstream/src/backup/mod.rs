@@ -1,6 +1,8 @@
 //! Backups and restores: nats-server's snapshot and restore API for one stream, and the same transfers for a whole cluster.
 //!
-//! A transfer runs on the node of its client, wherever the streams are.
+//! A transfer runs on the node of its client, wherever the streams are. An archive with the directory's rows is *private*, because
+//! they include password hashes: its chunks are delivered to the requesting connection alone, and are received on a subject that
+//! nobody can subscribe to.
 
 mod access;
 mod receive;
@@ -27,6 +29,8 @@ use super::{JetStream, advisory, json as api_json, now_ns};
 
 /// The subjects of restore chunks and flow control.
 pub(super) const FILTER: &str = "$JS.SNAPSHOT.>";
+/// The subjects of a private restore's chunks.
+pub(super) const PRIVATE_FILTER: &str = "$MAINSTEM.RESTORE.*";
 /// Maximum number of concurrent transfers per account on a node.
 const MAX_TRANSFERS: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,19 +1,21 @@
 //! Receives an archive as one request per chunk. An empty chunk ends the archive, and its response carries the result.
 
 use bytes::Bytes;
+use mainstem_core::subject::PRIVATE_UPLOAD_PREFIX;
 use mainstem_streams::backup::{BackupError, Restore};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::access::ADMINISTRATOR;
 use super::{IDLE_TIMEOUT, TransferSession, TransferTap, api_error};
 use crate::api::Request;
 use crate::error::ApiError;
 use crate::json::info::{InfoDetail, StreamInfo};
 use crate::json::stream::StreamConfig;
 use crate::ops::stream_create;
-use crate::{json as api_json, now_ns};
+use crate::{advisory, json as api_json, now_ns};
 
 const QUEUED_CHUNKS: usize = 4;
 /// Maximum number of warnings in the final response, to keep it within a client's payload limit.
@@ -28,6 +30,13 @@ struct RestoreRequest {
     /// Ignored, because the archive also contains the state.
     #[serde(rename = "state")]
     _state: Value,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ClusterRestoreRequest {
+    /// The archive has the directory's rows.
+    users: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -61,18 +70,33 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
             if stream.contains(['/', '\\']) {
                 return Err(ApiError::stream_name_with_separator());
             }
-            let config = stream_create::validate_config(config)?.with_owner(session.requester.user());
+            let config = stream_create::validate_config(config)?.with_owner(session.requester.owner());
             session
                 .streams
                 .backups()
                 .restore_stream(&session.account.name, config)
                 .await
         }
-        None => session.streams.backups().restore_cluster().await,
+        None => {
+            let options: ClusterRestoreRequest =
+                api_json::parse_body(&request.body, false).unwrap_or_default();
+            if options.users && !session.requester.include_directory() {
+                let reason = format!(
+                    "the archive has managed users, and restoring them requires {ADMINISTRATOR}; --skip-users restores only \
+                     the streams"
+                );
+                return Err(ApiError::new(403, 10003, reason));
+            }
+            session.streams.backups().restore_cluster().await
+        }
     };
     let restore = restore.map_err(restore_error)?;
     let (chunk, chunks) = mpsc::channel(QUEUED_CHUNKS);
-    let deliver_subject = session.new_subject("RESTORE");
+    let deliver_subject = if session.requester.is_private() {
+        format!("{PRIVATE_UPLOAD_PREFIX}{}", advisory::random_id())
+    } else {
+        session.new_subject("RESTORE")
+    };
     session.listen(&deliver_subject, TransferTap::Chunks(request.source, chunk));
     session.publish_advisory("restore_create", json!({}));
     session.reply(
@@ -132,6 +156,10 @@ impl RestoreReceiver {
         }
         let restored = restore.finish().await.map_err(restore_error)?;
         let mut warnings = restored.warnings;
+        if self.session.requester.is_private() && !self.session.jetstream.front.access.users().has_users() {
+            let warning = "the managed users cannot log in until auth.users or auth.issuers is configured";
+            warnings.insert(0, warning.to_owned());
+        }
         if warnings.len() > MAX_WARNINGS {
             let more = warnings.split_off(MAX_WARNINGS).len();
             warnings.push(format!("{more} more warnings"));

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mainstem_core::Injection;
 use mainstem_core::subject::is_valid_literal;
+use mainstem_core::{Injection, Source};
 use mainstem_streams::backup::{Backup, BackupError};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::access::ADMINISTRATOR;
 use super::{IDLE_TIMEOUT, TransferSession, TransferTap, api_error};
 use crate::api::Request;
 use crate::error::ApiError;
@@ -38,6 +39,20 @@ struct SnapshotRequest {
     _check_messages: bool,
     /// Skips unavailable streams instead of failing. Applies only to cluster backups.
     skip_unavailable: bool,
+    /// Whether a cluster backup includes the directory's rows. Absent if the client cannot read them.
+    users: Option<bool>,
+}
+
+/// Includes the directory in a cluster backup if the client asks for it and may have it. Otherwise returns why it is omitted,
+/// unless the client has chosen that.
+fn include_directory(session: &mut TransferSession, client: Source, users: Option<bool>) -> Option<String> {
+    match users {
+        Some(false) => None,
+        None => Some("this client is too old: use the `mainstem` program of the broker's release".to_owned()),
+        Some(true) if client.node != 0 => Some("connect to a node that stores streams".to_owned()),
+        Some(true) if session.requester.include_directory() => None,
+        Some(true) => Some(format!("backing them up requires {ADMINISTRATOR}")),
+    }
 }
 
 fn snapshot_error(error: BackupError) -> ApiError {
@@ -46,7 +61,7 @@ fn snapshot_error(error: BackupError) -> ApiError {
 
 pub(super) async fn start(mut session: TransferSession, request: &Request) -> Result<(), ApiError> {
     let streams = Arc::clone(&session.streams);
-    let account = &session.account.name;
+    let account = &request.account.name;
     if let Some(stream) = &session.stream {
         streams.look_up(account, stream).await?;
         streams.await_prior_publishes(account, stream).await;
@@ -70,11 +85,22 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
             )
         }
         None => {
-            let (backup, warnings) = streams
+            let omission = include_directory(&mut session, request.source, options.users);
+            let (backup, mut warnings) = streams
                 .backups()
-                .backup_cluster(options.skip_unavailable)
+                .backup_cluster(options.skip_unavailable, session.requester.is_private())
                 .await
                 .map_err(snapshot_error)?;
+            if streams.directory_bytes() > 0 {
+                warnings.extend(omission.map(|reason| {
+                    format!(
+                        "managed users, roles, accounts, ACLs, quotas and revocations were omitted; {reason}"
+                    )
+                }));
+                if session.requester.is_private() {
+                    session.requester.audit_directory_backup();
+                }
+            }
             (backup, json!({"warnings": warnings}))
         }
     };
@@ -99,6 +125,7 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
     tokio::spawn(
         BackupSender {
             session,
+            client: request.source,
             deliver_subject: options.deliver_subject,
             ack_prefix,
             acks,
@@ -113,6 +140,7 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
 
 struct BackupSender {
     session: TransferSession,
+    client: Source,
     deliver_subject: String,
     ack_prefix: String,
     acks: mpsc::Receiver<()>,
@@ -192,7 +220,12 @@ impl BackupSender {
             b"",
             chunk,
         );
-        self.session.jetstream.front.node.inject(injection);
+        let node = &self.session.jetstream.front.node;
+        if self.session.requester.is_private() {
+            node.inject_privately(self.client, injection);
+        } else {
+            node.inject(injection);
+        }
         (self.credit, self.sent_bytes) = (
             self.credit.saturating_sub(1),
             self.sent_bytes + chunk.len() as u64,

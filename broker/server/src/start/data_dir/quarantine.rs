@@ -117,6 +117,7 @@ fn move_to_subdirectory(dir: &Path) -> io::Result<PathBuf> {
         let is_kept = name == REJOIN_MARKER
             || name == peer_file::PEERS_FILE
             || name == crate::start::http::AUDIT_DIRECTORY
+            || name == crate::start::identity::KEY_CACHE_DIRECTORY
             || name.to_string_lossy().starts_with(QUARANTINE_PREFIX);
         if !is_kept {
             fs::rename(entry.path(), target.join(name))?;

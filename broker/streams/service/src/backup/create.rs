@@ -8,9 +8,10 @@ use mainstem_core::auth::Reader;
 use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::request::Action;
 use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState};
+use mainstem_rpc::directory::Row;
 use tokio::time::{Instant, sleep};
 
-use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
+use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry, row_bytes};
 use crate::command::{Command, MoveStep, MoveSummary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
@@ -21,12 +22,16 @@ use crate::{FORMAT_VERSION, Streams};
 use mainstem_streams_state::backup::{BackupError, Encoder, Header, Kind, may_export};
 
 const DESCRIBE_BATCH_SIZE: usize = 1024;
+/// Bytes of the directory that one read encodes.
+const ROW_BATCH_BYTES: usize = 512 << 10;
 
 /// An archive that is being produced. Dropping it releases the snapshots.
 pub struct Backup {
     operation: Operation,
     /// The node that holds each group's snapshot.
     holders: BTreeMap<u32, u64>,
+    /// The directory's rows that are not written yet. The manifest follows the last one.
+    rows: VecDeque<Row>,
     remaining: VecDeque<Arc<StreamRecord>>,
     states: HashMap<u64, StreamState>,
     with_consumers: bool,
@@ -62,7 +67,7 @@ impl Backups {
                 .filter(|record| record.group == group)
                 .ok_or(Error::NotAvailable)?;
             backup.remaining.push_back(Arc::clone(&record));
-            backup.write_manifest(false, record.id.0 + 1).await?;
+            backup.write_header(false, record.id.0 + 1).await?;
             let state = backup.states.get(&record.id.0).ok_or(Error::NotAvailable)?;
             let summary = StreamSummary {
                 msgs: state.messages,
@@ -80,11 +85,13 @@ impl Backups {
         .await
     }
 
-    /// Starts a backup of all streams of all accounts as they are at one instant. Also returns a warning for each stream it skips.
+    /// Starts a backup of all streams of all accounts, and of the directory if `with_rows` is set, as they are at one instant.
+    /// Also returns a warning for each stream it skips.
     #[crate::boxed]
     pub async fn backup_cluster(
         &self,
         skips_unavailable: bool,
+        with_rows: bool,
     ) -> Result<(Backup, Vec<String>), BackupError> {
         let service = self.service()?;
         let mut backup = Backup::new(&service, true).await?;
@@ -119,7 +126,7 @@ impl Backups {
             let is_covered = |record: &Arc<StreamRecord>| {
                 groups.contains(&record.group) || skipped.contains(&record.group)
             };
-            match backup.consistent_cut(&(&groups - &skipped)).await {
+            match backup.consistent_cut(&(&groups - &skipped), with_rows).await {
                 Some(streams) if streams.iter().all(is_covered) => break streams,
                 _ if Instant::now() < *deadline.get_or_insert(Instant::now() + RETRY_TIMEOUT) => {
                     sleep(RETRY_DELAY).await
@@ -142,7 +149,7 @@ impl Backups {
                 backup.remaining.push_back(record)
             }
         }
-        backup.write_manifest(true, self.meta.next_id()).await?;
+        backup.write_header(true, self.meta.next_id()).await?;
         Ok((backup, warnings))
     }
 }
@@ -163,6 +170,7 @@ impl Backup {
         Ok(Self {
             operation: Operation::start(streams),
             holders: BTreeMap::new(),
+            rows: VecDeque::new(),
             remaining: VecDeque::new(),
             states: HashMap::new(),
             with_consumers,
@@ -206,7 +214,11 @@ impl Backup {
 
     /// Takes the snapshots, reads the metadata, and confirms that no group has changed since. All snapshots were then current at
     /// the instant of that read. Pausing only makes this likely, so consistency depends on no timeout.
-    async fn consistent_cut(&mut self, groups: &BTreeSet<u32>) -> Option<Vec<Arc<StreamRecord>>> {
+    async fn consistent_cut(
+        &mut self,
+        groups: &BTreeSet<u32>,
+        with_rows: bool,
+    ) -> Option<Vec<Arc<StreamRecord>>> {
         let captures: Vec<_> = groups.iter().map(|group| self.capture(*group, true)).collect();
         let nodes = join_all(captures).await;
         self.holders = groups
@@ -216,7 +228,8 @@ impl Backup {
             .collect();
         let streams = &self.operation.streams;
         let is_current = self.holders.len() == groups.len() && streams.barrier().await.is_ok();
-        let all = streams.meta.with(|catalog| catalog.all().cloned().collect());
+        let (all, rows) = streams.meta.backup_contents(with_rows);
+        self.rows = rows.into();
         let confirmations: Vec<_> = self
             .holders
             .iter()
@@ -225,7 +238,7 @@ impl Backup {
         (join_all(confirmations).await.iter().all(Result::is_ok) && is_current).then_some(all)
     }
 
-    async fn write_manifest(&mut self, is_cluster: bool, next_stream_id: u64) -> Result<(), BackupError> {
+    async fn write_header(&mut self, is_cluster: bool, next_stream_id: u64) -> Result<(), BackupError> {
         let taken_ns = self.operation.streams.wall_ns();
         for (&group, &node) in &self.holders {
             let ids: Vec<_> = self
@@ -257,9 +270,25 @@ impl Backup {
             streams: self.remaining.len() as u64,
             messages: self.states.values().map(|state| state.messages).sum(),
             bytes: self.states.values().map(|state| state.bytes).sum(),
+            directory_rows: self.rows.len() as u64,
         };
         let encoder = self.encoder.insert(Encoder::new());
         encoder.push(Kind::Header, &header.encode_to_vec());
+        self.write_rows_and_manifest();
+        Ok(())
+    }
+
+    /// Writes some rows of the directory, and the manifest once there are no more.
+    fn write_rows_and_manifest(&mut self) {
+        let Some(encoder) = &mut self.encoder else { return };
+        let mut bytes = 0;
+        while let Some(row) = self.rows.pop_front() {
+            encoder.push(Kind::Directory, &row.encode_to_vec());
+            bytes += row_bytes(&row);
+            if bytes >= ROW_BATCH_BYTES && !self.rows.is_empty() {
+                return;
+            }
+        }
         for record in &self.remaining {
             let mut config = Vec::new();
             record.config.encode(&mut config);
@@ -271,13 +300,17 @@ impl Backup {
             };
             encoder.push(Kind::Manifest, &entry.encode_to_vec());
         }
-        Ok(())
     }
 
     /// Returns the next bytes of the archive, which may be empty, or `None` after its end. Fails on reaching a message that
     /// `reader` may not read.
     #[crate::boxed]
     pub async fn read(&mut self, reader: &Reader) -> Result<Option<Vec<u8>>, BackupError> {
+        if !self.rows.is_empty() {
+            self.write_rows_and_manifest();
+            tokio::task::yield_now().await;
+            return Ok(self.encoder.as_mut().map(Encoder::take));
+        }
         let (Some(record), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {
             return Ok(self.encoder.take().map(Encoder::finish));
         };

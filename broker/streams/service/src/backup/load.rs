@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use mainstem_core::auth::Actor;
 use mainstem_core::limits::Limit;
 use mainstem_record::Record;
 
@@ -40,6 +41,8 @@ const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
 pub trait RestorePermissions: Sync {
     /// Whether the client may restore this account's streams. Checked in a cluster restore.
     fn allows_account(&self, account: &str) -> bool;
+    /// Returns the client as an administrator, if it may restore the directory's rows. Checked if the archive has any.
+    fn directory_actor(&self) -> Result<Actor, BackupError>;
     /// Whether the client may store this message. Checked when restoring a single stream.
     fn allows_message(&self, subject: &[u8], headers: &[u8]) -> bool;
     /// Returns the consumer configuration to store, or `None` if the client may not create the consumer. Checked when restoring

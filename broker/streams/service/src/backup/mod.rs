@@ -2,6 +2,7 @@
 
 mod capture;
 mod create;
+mod directory;
 mod load;
 mod restore;
 
@@ -17,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::create::Backup;
+pub use self::directory::{DirectoryOwner, row_bytes};
 pub use self::load::RestorePermissions;
 pub use self::restore::{Restore, RestoreOutcome};
 use crate::config::StreamConfig;
@@ -25,7 +27,7 @@ use crate::meta::{MetaMachine, OperationId};
 use crate::metadata::replication::is_managed;
 use crate::replica_manager::replica_table::Replicas;
 use crate::{Format5, Streams};
-pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
+pub use mainstem_streams_state::backup::{BackupError, Header, MAX_DIRECTORY_BYTES, Verifier};
 
 /// How long a step is retried: long enough for an election, and for a leader's next reconciliation.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -44,6 +46,7 @@ pub struct Backups {
     /// Whether this node has served a queue, topic or internal stream since it started. If so, frontends may have cached state
     /// by stream ID, which a cluster restore would reuse.
     has_served_managed: AtomicBool,
+    directory_owner: Mutex<Option<Weak<dyn DirectoryOwner>>>,
 }
 
 impl Backups {
@@ -55,6 +58,7 @@ impl Backups {
             running: Mutex::default(),
             captures: Mutex::default(),
             has_served_managed: AtomicBool::new(false),
+            directory_owner: Mutex::default(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Restoring an archive: its streams are staged, loaded, and published together once its checksum has matched.
+//! Restoring an archive: its streams are staged, loaded, and published together once its checksum has matched. The
+//! directory's rows are written just before that, because they define some of the streams' accounts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,8 +7,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use mainstem_rpc::backup::Empty;
 use mainstem_rpc::backup::request::Action;
+use mainstem_rpc::directory::Row;
 use tokio::time::Instant;
 
+use super::directory::ArchivedDirectory;
 use super::load::{RestorePermissions, StreamLoader};
 use super::{Backups, Operation, retry};
 use crate::Streams;
@@ -41,6 +44,7 @@ struct Staging {
     original: Option<Arc<StreamConfig>>,
     /// The move ID of the commands that load the streams. A restore uses the same commands as a move between groups.
     move_id: u64,
+    directory: Option<ArchivedDirectory>,
     staged: Vec<Arc<StreamRecord>>,
     loaded: usize,
     loader: Option<StreamLoader>,
@@ -140,6 +144,7 @@ impl Restore {
             target,
             original: None,
             move_id: 0,
+            directory: None,
             staged: Vec::new(),
             loaded: 0,
             loader: None,
@@ -162,7 +167,8 @@ impl Restore {
         self.verifier.feed(bytes);
         while let Some(item) = self.verifier.next_item()? {
             match item {
-                Item::Header(header) => staging.begin(header).await?,
+                Item::Header(header) => staging.begin(header, permissions).await?,
+                Item::Row(row) => staging.hold_row(row)?,
                 Item::Stream(record) => staging.stage(record, permissions).await?,
                 Item::Message { subject, headers, .. }
                     if staging.target.is_some() && !permissions.allows_message(subject, headers) =>
@@ -183,10 +189,11 @@ impl Restore {
         Ok(())
     }
 
-    /// Publishes the streams, if the archive was complete.
+    /// Writes the directory's rows and publishes the streams, if the archive was complete.
     #[crate::boxed]
     pub async fn finish(mut self) -> Result<RestoreOutcome, BackupError> {
         self.verifier.finish()?;
+        self.staging.restore_directory().await?;
         self.staging.publish().await?;
         let streams = &self.staging.operation.streams;
         let published = std::mem::take(&mut self.staging.staged);
@@ -218,7 +225,11 @@ impl Restore {
 }
 
 impl Staging {
-    async fn begin(&mut self, header: Header) -> Result<(), BackupError> {
+    async fn begin(
+        &mut self,
+        header: Header,
+        permissions: &dyn RestorePermissions,
+    ) -> Result<(), BackupError> {
         self.move_id = header.moves + 1;
         match (header.is_cluster, self.target.is_some()) {
             (true, true) => {
@@ -235,6 +246,10 @@ impl Staging {
             (true, false) => {}
         }
         let streams = &self.operation.streams;
+        if header.directory_rows > 0 {
+            let actor = permissions.directory_actor()?;
+            self.directory = Some(streams.backups.expect_rows(actor, header.directory_rows).await?);
+        }
         self.move_id = retry(|| async {
             streams.barrier().await?;
             let earlier: Vec<_> = streams.meta.with(|catalog| {
@@ -271,6 +286,41 @@ impl Staging {
         Ok(())
     }
 
+    fn hold_row(&mut self, row: Row) -> Result<(), BackupError> {
+        let directory = self.directory.as_mut().ok_or(Error::BadRequest)?;
+        directory.accounts.extend(directory.owner.check_row(&row)?);
+        directory.rows.push(row);
+        // Report a conflict before the streams are loaded.
+        if directory.rows.len() as u64 == directory.count {
+            self.operation.streams.backups.missing_rows(&directory.rows)?;
+        }
+        Ok(())
+    }
+
+    async fn restore_directory(&mut self) -> Result<(), BackupError> {
+        let Some(directory) = self.directory.take() else {
+            return Ok(());
+        };
+        for node in directory.owner.restore(&directory.actor, &directory.rows).await? {
+            self.warnings.push(format!(
+                "node {node:?} did not confirm the managed users, and applies them when it returns"
+            ));
+        }
+        let streams = &self.operation.streams;
+        for record in &self.staged {
+            let is_enabled = || async {
+                streams
+                    .is_enabled(&record.account)
+                    .then_some(())
+                    .ok_or(Error::NotAvailable)
+            };
+            retry(is_enabled)
+                .await
+                .map_err(|_| disabled_error(&record.account))?;
+        }
+        Ok(())
+    }
+
     async fn stage(
         &mut self,
         mut record: StreamRecord,
@@ -293,11 +343,9 @@ impl Staging {
             }
         }
         let streams = &self.operation.streams;
-        if !streams.is_enabled(&record.account) {
-            return Err(BackupError::Failed(format!(
-                "account {:?} is not configured, or has no streams enabled",
-                record.account
-            )));
+        let is_archived = |directory: &ArchivedDirectory| directory.accounts.contains(&*record.account);
+        if !streams.is_enabled(&record.account) && !self.directory.as_ref().is_some_and(is_archived) {
+            return Err(disabled_error(&record.account));
         }
         record.moves = Moves {
             last_move_id: self.move_id,
@@ -395,6 +443,12 @@ impl Staging {
         }
         Ok(())
     }
+}
+
+fn disabled_error(account: &str) -> BackupError {
+    BackupError::Failed(format!(
+        "account {account:?} is not configured, or has no streams enabled"
+    ))
 }
 
 impl Drop for Staging {

@@ -201,6 +201,9 @@ impl GroupRepair<'_> {
             "stream metadata: {added} lost entries were recovered from the streams' data; metadata of \
              memory streams is lost"
         ));
+        report.push(
+            "managed users, roles, accounts, ACLs, quotas and revocations may be lost or out of date: review them".into(),
+        );
         Ok(())
     }
 

@@ -25,6 +25,7 @@ pub enum Kind {
     Manifest = 2,
     Command = 3,
     Digest = 4,
+    Directory = 5,
 }
 
 pub struct Encoder {
@@ -121,9 +122,15 @@ impl Decoder {
         let Some(&[tag, a, b, c, d]) = self.decompressed.first_chunk::<RECORD_HEADER_BYTES>() else {
             return Ok(None);
         };
-        let kind = [Kind::Header, Kind::Manifest, Kind::Command, Kind::Digest]
-            .into_iter()
-            .find(|kind| *kind as u8 == tag);
+        let kind = [
+            Kind::Header,
+            Kind::Manifest,
+            Kind::Command,
+            Kind::Digest,
+            Kind::Directory,
+        ]
+        .into_iter()
+        .find(|kind| *kind as u8 == tag);
         let kind = kind.ok_or(BackupError::Damaged("unknown record type"))?;
         let len = RECORD_HEADER_BYTES + u32::from_le_bytes([a, b, c, d]) as usize;
         ensure(len <= MAX_RECORD_BYTES, "a record is too large")?;

@@ -1,8 +1,10 @@
 //! Backup archives: their encoding and verification, without I/O.
 //!
-//! An archive has a [`Header`], a manifest of its streams, and then each stream as the commands that would move it to another group.
+//! An archive has a [`Header`], the directory's rows, a manifest of its streams, and then each stream as the commands that would
+//! move it to another group.
 
 mod framing;
+mod strip;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -10,9 +12,9 @@ mod verify;
 
 pub use framing::{Encoder, Kind};
 pub use mainstem_rpc::backup::Header;
+pub use strip::WithoutDirectory;
 pub use subjects::may_export;
-pub use verify::Item;
-pub use verify::Verifier;
+pub use verify::{Item, MAX_DIRECTORY_BYTES, Verifier};
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {

@@ -1,8 +1,9 @@
 use mainstem_record::{Native, Record};
 use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::ManifestEntry;
+use mainstem_rpc::directory::Row;
 
-use super::{BackupError, Encoder, Header, Kind, Verifier};
+use super::{BackupError, Encoder, Header, Kind, Verifier, WithoutDirectory};
 use crate::command::{Command, MoveStep, MoveSummary, MovedMessage, StreamId};
 use crate::config::StreamConfig;
 
@@ -94,6 +95,60 @@ fn verify(archive: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, BackupError> {
         .chunks(chunk_bytes)
         .try_for_each(|chunk| verifier.write(chunk))?;
     verifier.finish().map(|(_, digest)| digest.to_vec())
+}
+
+/// Builds a cluster's archive without streams, whose header declares `count` rows.
+fn directory_archive(format: u32, count: u64, rows: &[(&str, Option<&'static str>)]) -> Vec<u8> {
+    let header = Header {
+        format,
+        is_cluster: true,
+        directory_rows: count,
+        ..Header::default()
+    };
+    let mut encoder = Encoder::new();
+    encoder.push(Kind::Header, &header.encode_to_vec());
+    for (key, value) in rows {
+        let row = Row {
+            key: (*key).to_owned(),
+            value: value.map(Into::into),
+        };
+        encoder.push(Kind::Directory, &row.encode_to_vec());
+    }
+    encoder.finish()
+}
+
+#[test]
+fn directory_rows_are_counted_ordered_and_need_format_6() {
+    let [a, b] = [("a", Some("1")), ("b", Some("2"))];
+    verify(&directory_archive(6, 2, &[a, b]), 7).unwrap();
+    for archive in [
+        directory_archive(5, 2, &[a, b]),
+        directory_archive(6, 1, &[a, b]),
+        directory_archive(6, 3, &[a, b]),
+        directory_archive(6, 2, &[b, a]),
+        directory_archive(6, 2, &[a, a]),
+        directory_archive(6, 1, &[("a", None)]),
+        directory_archive(6, u64::MAX, &[]),
+    ] {
+        assert!(matches!(verify(&archive, 7), Err(BackupError::Damaged(_))));
+    }
+}
+
+#[test]
+fn removing_the_directory_keeps_everything_else() {
+    let convert = |archive: &[u8]| {
+        let mut converter = WithoutDirectory::default();
+        let parts = archive.chunks(7).map(|chunk| converter.convert(chunk).unwrap());
+        parts.flatten().collect::<Vec<_>>()
+    };
+    let with_rows = directory_archive(6, 1, &[("a", Some("1"))]);
+    assert_eq!(convert(&with_rows), directory_archive(6, 0, &[]));
+    assert!(verify(&convert(&with_rows[..with_rows.len() - 1]), 7).is_err());
+    let with_stream = archive(message(STREAM, 2, &vec![b'a'; 200_000]));
+    assert_eq!(
+        verify(&convert(&with_stream), 4096).unwrap(),
+        verify(&with_stream, 4096).unwrap()
+    );
 }
 
 #[test]

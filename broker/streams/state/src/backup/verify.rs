@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstem_record::Record;
 use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::ManifestEntry;
+use mainstem_rpc::directory::Row;
 
 use super::BackupError::Damaged;
 use super::framing::Decoder;
@@ -22,9 +23,15 @@ use crate::meta::{Moves, StreamRecord};
 
 /// Maximum size of an archive record other than a message, since decoding it takes several times that much memory.
 const MAX_ROW_BYTES: usize = 32 << 20;
+/// Maximum total size of the directory's keys and values, which a restore holds in memory.
+pub const MAX_DIRECTORY_BYTES: usize = 264 << 20;
+/// No valid row has fewer than 12 bytes.
+const MAX_DIRECTORY_ROWS: u64 = MAX_DIRECTORY_BYTES as u64 / 12;
 
 pub enum Item<'a> {
     Header(Header),
+    /// A row of the directory. It has a value.
+    Row(Row),
     /// A manifest entry, not yet assigned to a group.
     Stream(StreamRecord),
     Message {
@@ -47,6 +54,9 @@ pub struct Verifier {
 #[derive(Default)]
 struct Contents {
     header: Option<Header>,
+    rows: u64,
+    row_bytes: usize,
+    last_key: String,
     names: HashSet<(String, Box<str>)>,
     /// Streams in the manifest whose data is not yet complete, in archive order.
     remaining_streams: VecDeque<StreamId>,
@@ -89,12 +99,16 @@ impl Verifier {
             };
             self.record = body;
             let contents = &mut self.contents;
+            let has_rows = contents
+                .header
+                .is_some_and(|header| header.directory_rows == contents.rows);
             let has_manifest = contents
                 .header
-                .is_some_and(|header| header.streams == contents.names.len() as u64);
+                .is_some_and(|header| has_rows && header.streams == contents.names.len() as u64);
             match (kind, contents.header) {
                 (Kind::Header, None) => return contents.start(&self.record).map(Some),
-                (Kind::Manifest, Some(header)) if !has_manifest => {
+                (Kind::Directory, Some(_)) if !has_rows => return contents.row(&self.record).map(Some),
+                (Kind::Manifest, Some(header)) if has_rows && !has_manifest => {
                     return contents.manifest_entry(&header, &self.record).map(Some);
                 }
                 (Kind::Command, _) if has_manifest => return contents.command(&self.record).map(Some),
@@ -118,8 +132,30 @@ impl Contents {
             header.next_stream_id.max(header.moves) < MAX_SEQ && (header.is_cluster || header.streams == 1),
             "invalid header",
         )?;
+        let max_rows = if header.is_cluster && header.format >= 6 {
+            MAX_DIRECTORY_ROWS
+        } else {
+            0
+        };
+        ensure(header.directory_rows <= max_rows, "invalid header")?;
         self.header = Some(header);
         Ok(Item::Header(header))
+    }
+
+    fn row(&mut self, record: &[u8]) -> Result<Item<'static>, BackupError> {
+        const INVALID: &str = "invalid row of the managed users";
+        ensure(record.len() <= MAX_ROW_BYTES, INVALID)?;
+        let row = Row::decode(record).map_err(|_| Damaged(INVALID))?;
+        let value = row.value.as_ref().ok_or(Damaged(INVALID))?;
+        ensure(self.last_key < row.key, INVALID)?;
+        self.rows += 1;
+        self.row_bytes += row.key.len() + value.len();
+        ensure(
+            self.row_bytes <= MAX_DIRECTORY_BYTES,
+            "the managed users are too large",
+        )?;
+        self.last_key.clone_from(&row.key);
+        Ok(Item::Row(row))
     }
 
     fn manifest_entry(&mut self, header: &Header, record: &[u8]) -> Result<Item<'static>, BackupError> {

@@ -41,6 +41,11 @@ pub fn repair_catalog(
     if state.get(&key)?.is_none() {
         batch.put(key, rows::encode_next(next_id, FIRST_CLUSTER_GROUP));
     }
+    // At revision 0, no node would load the rows that are left.
+    if meta.with_directory(|directory| directory.revision() == 0 && directory.bytes() > 0) {
+        let (key, row) = rows::directory_revision_row(group, 1);
+        batch.put(key, row);
+    }
     state.write(batch)?;
     Ok(added)
 }

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use mainstem_record::{Reader, Writer};
+use mainstem_rpc::directory::Row;
 
-use super::State;
+use super::{MetaMachine, State};
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::meta::members::FIRST_CLUSTER_GROUP;
@@ -121,6 +122,15 @@ impl RestoreCommand {
 
 fn cancelled_error() -> Error {
     Error::InvalidStream("the restore was cancelled by another restore, or its node was unreachable".into())
+}
+
+impl MetaMachine {
+    /// Returns all streams, and the directory's rows if `with_rows` is set, as they are at one instant.
+    pub fn backup_contents(&self, with_rows: bool) -> (Vec<Arc<StreamRecord>>, Vec<Row>) {
+        let state = self.lock();
+        let rows = with_rows.then(|| state.directory.all().collect());
+        (state.catalog.all().cloned().collect(), rows.unwrap_or_default())
+    }
 }
 
 impl State {

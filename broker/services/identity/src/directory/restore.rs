@@ -1,0 +1,74 @@
+//! Restores the rows of a backup. They are not validated against the configuration, which can also change after rows are stored.
+
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_rpc::directory::Row;
+use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
+
+use super::{Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, check_size, unavailable};
+use crate::{Error, Result};
+
+// The keys of the last change can take the directory beyond its limit.
+const _: () = assert!(MAX_DIRECTORY_BYTES + MAX_CHANGE_BYTES <= backup::MAX_DIRECTORY_BYTES);
+
+impl DirectoryOwner for Directory {
+    fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError> {
+        let is_small = check_size(std::slice::from_ref(row), 0).is_ok();
+        match is_small.then(|| Change::decode(row)).flatten() {
+            Some(Change::Account(name, _)) => Ok(Some(name)),
+            Some(_) => Ok(None),
+            None => Err(BackupError::Damaged(
+                "a row of the managed users is malformed or too large",
+            )),
+        }
+    }
+
+    fn restore<'a>(
+        &'a self,
+        actor: &'a Actor,
+        rows: &'a [Row],
+    ) -> BoxFuture<'a, Result<Vec<String>, BackupError>> {
+        Box::pin(async move {
+            let target = format!("{} rows", rows.len());
+            let restored = actor.change(
+                Role::Administrator,
+                "user.restore",
+                &target,
+                self.write_missing(rows),
+            );
+            match restored.await {
+                Ok(applied) => Ok(applied.missing),
+                Err(error) => Err(BackupError::failed(error.to_string())),
+            }
+        })
+    }
+}
+
+impl Directory {
+    /// A large directory takes several changes. Users come last in the order of keys, so none exists without the ACLs, quotas and
+    /// roles that restrict it.
+    async fn write_missing(&self, rows: &[Row]) -> Result<Applied> {
+        let streams = self.streams.lock().upgrade();
+        let streams = streams.ok_or_else(|| unavailable("this node is stopping"))?;
+        let format = streams.require_format_6().await?;
+        let format = format.ok_or_else(|| unavailable("managed users require all nodes to be upgraded"))?;
+        loop {
+            streams.refresh().await?;
+            let missing = streams.backups().missing_rows(rows);
+            let (revision, missing) = missing.map_err(|error| Error::Conflict(error.to_string()))?;
+            if missing.is_empty() {
+                return Ok(self.confirm(&streams, revision).await);
+            }
+            let mut bytes = 0;
+            let batch = missing.into_iter().take_while(|row| {
+                bytes += row_bytes(row);
+                bytes <= MAX_CHANGE_BYTES
+            });
+            let batch = batch.cloned().collect();
+            match streams.change_directory(format, revision, batch).await {
+                Ok(()) | Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}

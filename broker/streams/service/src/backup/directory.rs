@@ -1,0 +1,84 @@
+//! The directory's part in a restore. Its rows are opaque here, so the service that owns them checks and writes them.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::Actor;
+use mainstem_rpc::directory::Row;
+
+use super::{BackupError, Backups};
+use crate::error::Error;
+
+/// The service that owns the directory's rows.
+pub trait DirectoryOwner: Send + Sync {
+    /// Checks an archived row, and returns the account that it defines, if any.
+    fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError>;
+
+    /// Writes the [missing](Backups::missing_rows) rows, and waits until they are in force. Returns the names of the nodes that
+    /// did not confirm that.
+    fn restore<'a>(
+        &'a self,
+        actor: &'a Actor,
+        rows: &'a [Row],
+    ) -> BoxFuture<'a, Result<Vec<String>, BackupError>>;
+}
+
+/// The rows of an archive, which are held back until its checksum has matched.
+pub(super) struct ArchivedDirectory {
+    pub(super) owner: Arc<dyn DirectoryOwner>,
+    pub(super) actor: Actor,
+    /// The number of rows that the archive's header declares.
+    pub(super) count: u64,
+    pub(super) rows: Vec<Row>,
+    /// The accounts that the rows define.
+    pub(super) accounts: HashSet<String>,
+}
+
+impl Backups {
+    pub fn set_directory_owner(&self, owner: Weak<dyn DirectoryOwner>) {
+        *self.directory_owner.lock() = Some(owner);
+    }
+
+    /// Returns the directory's revision, and those of an archive's `rows` that it lacks. An interrupted restore may have written
+    /// the others.
+    ///
+    /// # Errors
+    /// The directory has a row that the archive has not, or has with another value.
+    pub fn missing_rows<'a>(&self, rows: &'a [Row]) -> Result<(u64, Vec<&'a Row>), BackupError> {
+        self.meta.with_directory(|stored| {
+            let is_stored = |row: &&Row| stored.get(&row.key) == row.value.as_ref();
+            let (present, missing): (Vec<_>, Vec<_>) = rows.iter().partition(is_stored);
+            if present.into_iter().map(row_bytes).sum::<usize>() != stored.bytes() {
+                return Err(BackupError::failed(
+                    "the cluster has managed users, roles, accounts, ACLs, quotas or revocations that differ from the \
+                     archive's: delete them first, or keep them with --skip-users",
+                ));
+            }
+            Ok((stored.revision(), missing))
+        })
+    }
+
+    pub(super) async fn expect_rows(
+        &self,
+        actor: Actor,
+        count: u64,
+    ) -> Result<ArchivedDirectory, BackupError> {
+        let reason = "managed users need format version 6 on all nodes: finish the upgrade first";
+        let format = self.service()?.require_format_6().await?;
+        format.ok_or_else(|| BackupError::failed(reason))?;
+        let owner = self.directory_owner.lock().as_ref().and_then(Weak::upgrade);
+        Ok(ArchivedDirectory {
+            owner: owner.ok_or(Error::NotAvailable)?,
+            actor,
+            count,
+            rows: Vec::new(),
+            accounts: HashSet::new(),
+        })
+    }
+}
+
+/// The size that a row adds to the directory.
+pub fn row_bytes(row: &Row) -> usize {
+    row.key.len() + row.value.as_ref().map_or(0, |value| value.len())
+}
