@@ -57,6 +57,11 @@ bench-console: build ## measure list pages at 100,000 queues and sessions, and w
 	@.ci/need python3
 	python3 -B benches/console.py bin/mainstem $(ARGS)
 
+.PHONY: bench-identity
+bench-identity: build ## measure a tenant at ten times its quota, and changes among 100,000 managed users on three nodes, with ARGS
+	@.ci/need python3
+	python3 -B benches/identity.py bin/mainstem $(ARGS)
+
 .PHONY: bench-events
 bench-events: build ## measure the memory and CPU time of 10,000 idle HTTP event streams, with ARGS
 	@.ci/need python3

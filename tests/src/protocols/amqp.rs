@@ -41,7 +41,7 @@ impl Amqp {
             let stream = TcpStream::connect(endpoint.address(Protocol::Amqp)).await?;
             stream.set_nodelay(true)?;
             let mut client =
-                amqp::Client::login(stream, Login::Plain(&endpoint.user, &endpoint.user)).await?;
+                amqp::Client::login(stream, Login::Plain(&endpoint.user, &endpoint.password)).await?;
             client.enable_confirms().await?;
             Ok(Self {
                 client,

@@ -22,7 +22,7 @@ pub struct GatewayClient {
 impl GatewayClient {
     #[must_use]
     pub fn new(endpoint: &Endpoint, address: SocketAddr, protocol: Protocol) -> Self {
-        let http = http::Client::new(address).login(&endpoint.user, &endpoint.user);
+        let http = http::Client::new(address).login(&endpoint.user, &endpoint.password);
         Self {
             endpoint: endpoint.clone(),
             http,

@@ -98,7 +98,7 @@ pub trait Client: Send {
     }
 }
 
-/// A node, and the user to log in as. The password equals the user name.
+/// A node, and the user to log in as.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// Listener address of each protocol, in the order of [`Protocol::ALL`].
@@ -106,6 +106,8 @@ pub struct Endpoint {
     /// If set, [`connect`](Self::connect) goes through this HTTP gateway, except for Kafka.
     pub gateway: Option<SocketAddr>,
     pub user: String,
+    /// A password or a token.
+    pub password: String,
     /// Replica count of the streams that clients create.
     pub replicas: usize,
     /// Timeout of each client operation.

@@ -44,7 +44,7 @@ impl Mqtt {
     }
 
     fn login(endpoint: &Endpoint, login: Login) -> Result<Self> {
-        let login = login.user(&endpoint.user, &endpoint.user).keep_alive(0);
+        let login = login.user(&endpoint.user, &endpoint.password).keep_alive(0);
         Ok(Self {
             wire: block_on(endpoint.timeout, login.connect(endpoint.address(Protocol::Mqtt)))?,
             endpoint: endpoint.clone(),

@@ -41,7 +41,7 @@ struct Pull {
 
 impl Nats {
     pub fn connect(endpoint: &Endpoint) -> Result<Self> {
-        let login = format!(r#""user":"{0}","pass":"{0}""#, endpoint.user);
+        let login = format!(r#""user":"{}","pass":"{}""#, endpoint.user, endpoint.password);
         Ok(Self {
             wire: block_on(
                 endpoint.timeout,

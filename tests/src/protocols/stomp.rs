@@ -27,14 +27,13 @@ impl Stomp {
     pub fn connect(endpoint: &Endpoint) -> Result<Self> {
         let mut client = stomp::Client::open(endpoint.address(Protocol::Stomp))?;
         client.set_timeout(endpoint.timeout)?;
-        let user = &endpoint.user[..];
         client.send(
             "CONNECT",
             &[
                 ("accept-version", "1.2"),
                 ("host", "/"),
-                ("login", user),
-                ("passcode", user),
+                ("login", &endpoint.user),
+                ("passcode", &endpoint.password),
             ],
             "",
         )?;

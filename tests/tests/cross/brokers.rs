@@ -1,16 +1,20 @@
 //! One node or a cluster, serving all five protocols on ports that survive a restart.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use mainstem_tests::cluster::free_ports;
+use mainstem_tests::issuer::Issuer;
 use mainstem_tests::protocols::{Endpoint, Nats, Protocol, retry};
 use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
-use mainstem_tests::{binaries, watch, wire};
+use mainstem_tests::{binaries, http, watch, wire};
 use serde_json::{Value, json};
 
 /// The unrestricted user that every configuration must have.
 pub const ADMIN: &str = "admin";
+/// The name in [`issuer_config`].
+pub const ISSUER: &str = "corp";
 /// Log lines per node in a failure report.
 const LOG_LINES: usize = 30;
 
@@ -21,6 +25,15 @@ pub struct Brokers {
 
 pub fn user(name: &str) -> Value {
     json!({"name": name, "password": name})
+}
+
+/// [`ADMIN`] with the role that [`Brokers::change`] needs.
+pub fn administrator() -> Value {
+    json!({"name": ADMIN, "password": ADMIN, "admin_role": "administrator"})
+}
+
+pub fn issuer_config(issuer: &Issuer) -> Value {
+    json!({"name": ISSUER, "url": issuer.url(), "audiences": ["mainstem"], "clock_skew": "0s"})
 }
 
 impl Brokers {
@@ -67,6 +80,7 @@ impl Brokers {
         Endpoint {
             addresses: self.nodes[node % self.nodes.len()].1,
             user: user.to_owned(),
+            password: user.to_owned(),
             gateway: None,
             replicas: self.nodes.len(),
             timeout: wire::WAIT_TIMEOUT,
@@ -83,6 +97,29 @@ impl Brokers {
 
     pub fn server(&self, node: usize) -> &Server {
         &self.nodes[node % self.nodes.len()].0
+    }
+
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// A client of an HTTP API on the endpoint's node, logged in as its user.
+    pub fn http(&self, api: &str, endpoint: &Endpoint) -> Result<http::Client> {
+        let node = self
+            .nodes
+            .iter()
+            .find(|(_, addresses)| *addresses == endpoint.addresses);
+        let (server, _) = node.context("no such node")?;
+        Ok(http::Client::for_api(server, api)?.login(&endpoint.user, &endpoint.password))
+    }
+
+    /// Changes users, roles, quotas or revocations through the admin API. Every node must confirm the change.
+    pub fn change(&self, administrator: &Endpoint, method: &str, path: &str, body: &Value) -> Result<()> {
+        let api = self.http("console", administrator)?;
+        let response = api.json(method, &format!("/api/v1/{path}"), body)?.ok();
+        let response = response.with_context(|| format!("{method} {path}"))?;
+        ensure!(response["missing"] == json!([]), "{method} {path}: {response}");
+        Ok(())
     }
 
     pub fn await_ready(&self) -> Result<()> {
@@ -129,6 +166,37 @@ impl Brokers {
             server.start_again()?;
         }
         Ok(())
+    }
+
+    /// Like [`crash`](Self::crash), but returns when all nodes are ready.
+    pub fn restart(&mut self) -> Result<()> {
+        self.crash()?;
+        self.nodes
+            .iter_mut()
+            .try_for_each(|(server, _)| server.await_ready())?;
+        self.await_ready()
+    }
+
+    /// Kills a node, and starts it again once the others lead all of their Raft groups.
+    pub fn fail_over(&mut self, node: usize) -> Result<()> {
+        let (server, _) = &mut self.nodes[node];
+        server.signal(Signal::KILL)?;
+        server.await_exit()?;
+        retry(WAIT_TIMEOUT, || {
+            let mut has_leader = BTreeMap::new();
+            for distance in 1..self.nodes.len() {
+                let raftz = watch::get_json(self.server(node + distance), "/raftz")?;
+                for (name, group) in raftz["$SYS"].as_object().context("no groups")? {
+                    *has_leader.entry(name.clone()).or_insert(false) |= group["state"] == "LEADER";
+                }
+            }
+            ensure!(has_leader.values().all(|has| *has), "leaders: {has_leader:?}");
+            Ok(())
+        })?;
+        let (server, _) = &mut self.nodes[node];
+        server.start_again()?;
+        server.await_ready()?;
+        self.await_ready()
     }
 
     /// Prints the tail of each node's log and returns an error listing the failures, if any cell (test matrix case) failed.

@@ -11,6 +11,7 @@ pub fn endpoint(server: &Server, user: &str) -> Endpoint {
     Endpoint {
         addresses,
         user: user.to_owned(),
+        password: user.to_owned(),
         gateway: None,
         replicas: 1,
         timeout: WAIT_TIMEOUT,

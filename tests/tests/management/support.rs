@@ -100,6 +100,7 @@ pub fn endpoint(server: &Server, user: &str) -> Result<Endpoint> {
         addresses,
         gateway: None,
         user: user.to_owned(),
+        password: user.to_owned(),
         replicas: 1,
         timeout: WAIT_TIMEOUT,
     })

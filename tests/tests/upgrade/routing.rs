@@ -22,6 +22,7 @@ fn endpoint(node: &Server) -> Result<Endpoint> {
     Ok(Endpoint {
         addresses,
         user: "user".into(),
+        password: "user".into(),
         gateway: None,
         replicas: 3,
         timeout: TIMEOUT / 4,

@@ -119,7 +119,7 @@ impl Kafka {
     fn login(&mut self, address: SocketAddr) -> Result<()> {
         self.connection = Some((address, kafka::Client::connect(address, self.endpoint.timeout)?));
         self.call(SASL_HANDSHAKE, &[&encode_string("PLAIN")])?;
-        let token = format!("\0{0}\0{0}", self.endpoint.user);
+        let token = format!("\0{}\0{}", self.endpoint.user, self.endpoint.password);
         check_error_code(&mut Cursor(
             &self.call(SASL_AUTHENTICATE, &[&[0, 0], &encode_string(&token)])?,
         ))

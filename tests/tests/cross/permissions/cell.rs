@@ -1,20 +1,31 @@
 //! Runs one cell of the permission matrix, and provides the steps that all access paths share.
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstem_tests::http;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Protocol, is_timeout};
+use parking_lot::RwLock;
 
 use super::TurnChannel;
+use super::disruption::Disruption;
+use super::gateway::GATEWAY_PATH_PREFIX;
 use super::rules::{AccessPolicy, Case, Resource, Timing};
+use super::users::Users;
 use crate::cross::brokers::{ADMIN, Brokers};
 
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
+
 pub struct Cell<'a> {
-    pub brokers: &'a Brokers,
+    brokers: &'a RwLock<Brokers>,
+    users: &'a Users,
+    setup_token_lifetime: Duration,
     pub case: &'a Case<'a>,
+    /// The restricted user's endpoint. Its token does not expire, unlike the one that [`set_up`](Self::set_up) may use.
     pub user: Endpoint,
-    /// REST proxy client, logged in as the restricted user.
-    pub rest: mainstem_tests::http::Client,
+    /// The same user on the next node, which has to relay requests for HTTP sessions.
+    pub relayed_user: Endpoint,
     /// The administrator's endpoint. In a cluster it is on a different node than the user's.
     pub admin: Endpoint,
     /// Name of the protected queue or exchange.
@@ -40,24 +51,31 @@ impl fmt::Display for Refused {
 }
 
 impl<'a> Cell<'a> {
-    pub fn run(brokers: &'a Brokers, case: &'a Case<'a>, turn: TurnChannel) -> Result<()> {
+    /// Issues the user's token, so it must be called before that can be revoked.
+    pub fn new(
+        brokers: &'a RwLock<Brokers>,
+        users: &'a Users,
+        case: &'a Case<'a>,
+        turn: TurnChannel,
+        setup_token_lifetime: Duration,
+    ) -> Self {
         let permitted_name = &case.permitted_name;
         let user = &case.user;
-        turn.wait();
-        let cell = Self {
+        let nodes = brokers.read();
+        let is_gateway = case.path.name.starts_with(GATEWAY_PATH_PREFIX);
+        let user_on = |node| Endpoint {
+            gateway: is_gateway.then(|| nodes.gateway_address(node)),
+            password: users.password(case, TOKEN_LIFETIME),
+            ..nodes.endpoint(node, user)
+        };
+        Self {
             brokers,
+            users,
+            setup_token_lifetime,
             case,
-            user: Endpoint {
-                gateway: case
-                    .path
-                    .name
-                    .starts_with(super::gateway::GATEWAY_PATH_PREFIX)
-                    .then(|| brokers.gateway_address(case.number)),
-                ..brokers.endpoint(case.number, user)
-            },
-            admin: brokers.endpoint(case.number + 1, ADMIN),
-            rest: mainstem_tests::http::Client::for_api(brokers.server(case.number), "rest")?
-                .login(user, user),
+            user: user_on(case.number),
+            relayed_user: user_on(case.number + 1),
+            admin: nodes.endpoint(case.number + 1, ADMIN),
             protected_name: user,
             permitted_name,
             subject: format!("{permitted_name}.{user}"),
@@ -66,8 +84,13 @@ impl<'a> Cell<'a> {
             probe: Message::new(format!("{user} probe")),
             sentinel: Message::new(format!("{user} sentinel")),
             turn,
-        };
-        match (case.path.attempt)(&cell) {
+        }
+    }
+
+    pub fn run(self) -> Result<()> {
+        let case = self.case;
+        self.turn.wait();
+        match (case.path.attempt)(&self) {
             Ok(true) => ensure!(case.is_permitted(), "the probe got through"),
             Ok(false) => ensure!(!case.is_permitted(), "the permitted probe did not get through"),
             Err(error) if error.is::<Refused>() => {}
@@ -78,13 +101,32 @@ impl<'a> Cell<'a> {
 
     /// Runs the user's setup, then waits until the rule is in force.
     pub fn set_up<T>(&self, prepare: impl FnOnce(&Endpoint) -> Result<T>) -> Result<T> {
-        let mut result = prepare(&self.user).context("setup");
+        let mut user = self.user.clone();
+        if self.case.disruption == Some(Disruption::Expiry) {
+            user.password = self.users.password(self.case, self.setup_token_lifetime);
+        }
+        let mut result = prepare(&user).context("setup");
         if self.case.timing == Timing::AfterReload || self.case.path.policy == AccessPolicy::Closed {
             result = self.allow_refusal(result);
         }
         self.turn.pass();
         self.turn.wait();
         result
+    }
+
+    /// Returns `before`, or replaces it if a disruption has closed its connections.
+    pub fn reconnect<T>(&self, before: T, connect: impl FnOnce() -> Result<T>) -> Result<T> {
+        if self.case.disruption.is_none() {
+            return Ok(before);
+        }
+        drop(before);
+        let connected = connect()?;
+        self.brokers.read().propagate_interest()?;
+        Ok(connected)
+    }
+
+    pub fn http(&self, api: &str, endpoint: &Endpoint) -> Result<http::Client> {
+        self.brokers.read().http(api, endpoint)
     }
 
     /// Turns an error into [`Refused`] if the case expects the user to be refused or disconnected. A timeout does not count as a
@@ -179,11 +221,17 @@ impl<'a> Cell<'a> {
         }
         // Observe both delivery paths: a NATS subscriber gets live messages, and an MQTT subscriber gets messages that were
         // stored first.
-        let mut live = Nats::connect(&self.admin)?;
-        let mut stored = Mqtt::connect(&self.admin)?;
-        live.subscribe(&self.subject)?;
-        stored.subscribe(&self.subject)?;
-        self.finish_attempt(send(self.set_up(prepare)?))?;
+        let observe = || {
+            let mut live = Nats::connect(&self.admin)?;
+            let mut stored = Mqtt::connect(&self.admin)?;
+            live.subscribe(&self.subject)?;
+            stored.subscribe(&self.subject)?;
+            Ok((live, stored))
+        };
+        let observers = observe()?;
+        let prepared = self.set_up(prepare)?;
+        let (mut live, mut stored) = self.reconnect(observers, observe)?;
+        self.finish_attempt(send(prepared))?;
         stored.publish(&self.subject, &self.sentinel)?;
         Ok(self.receives_probe(&mut live)? || self.receives_probe(&mut stored)?)
     }

@@ -6,6 +6,7 @@ use mainstem_tests::protocols::{Amqp, Client, Endpoint, Mqtt, Nats, Protocol};
 use serde_json::{Value, json};
 
 use super::cell::Cell;
+use super::disruption::Disruption;
 use super::rules::AccessPolicy::{Checked, Closed, Filtered};
 use super::{AccessPathTable, internal, reads, writes};
 
@@ -78,7 +79,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
         );
     }
     for protocol in [Protocol::Amqp, Protocol::Stomp] {
-        table.add(
+        table.add_stored(
             format!("HTTP {protocol} durable destination"),
             reads::READ_SUBJECT,
             Checked,
@@ -91,31 +92,34 @@ pub fn add_paths(table: &mut AccessPathTable) {
         );
     }
     for path in ["amqp/queues", "stomp/queue"] {
-        table.add(
-            format!("HTTP read of {path}"),
-            reads::READ_QUEUE,
-            Checked,
-            move |cell| {
-                cell.declare_protected()?;
-                read_with_cursor(cell, &format!("{path}/{}?", cell.protected_name), || {
-                    Amqp::connect(&cell.admin)?.send(cell.protected_name, &cell.probe)
-                })
-            },
-        );
+        table
+            .add(
+                format!("HTTP read of {path}"),
+                reads::READ_QUEUE,
+                Checked,
+                move |cell| {
+                    cell.declare_protected()?;
+                    read_with_cursor(cell, &format!("{path}/{}?", cell.protected_name), || {
+                        Amqp::connect(&cell.admin)?.send(cell.protected_name, &cell.probe)
+                    })
+                },
+            )
+            .across(&[Disruption::Expiry]);
     }
     for query in ["queue=group", "durable=reader", "replay=all"] {
-        table.add(
-            format!("HTTP read with {query}"),
-            reads::READ_SUBJECT,
-            Checked,
-            move |cell| {
-                let mut admin = Nats::connect(&cell.admin)?;
-                admin.prepare(cell.permitted_name)?;
-                read_with_cursor(cell, &format!("nats/{}?{query}", cell.subject), || {
-                    admin.store(&cell.subject, &cell.probe)
-                })
-            },
-        );
+        table
+            .add(
+                format!("HTTP read with {query}"),
+                reads::READ_SUBJECT,
+                Checked,
+                move |cell| {
+                    Nats::connect(&cell.admin)?.prepare(cell.permitted_name)?;
+                    read_with_cursor(cell, &format!("nats/{}?{query}", cell.subject), || {
+                        Nats::connect(&cell.admin)?.store(&cell.subject, &cell.probe)
+                    })
+                },
+            )
+            .across(&[Disruption::Expiry]);
     }
     table.add("HTTP retained message", reads::READ_SUBJECT, Checked, |cell| {
         Mqtt::connect(&cell.admin)?
@@ -132,7 +136,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
 }
 
 fn send(user: &Endpoint, method: &str, path: &str, body: &str) -> Result<Value> {
-    let client = http::Client::new(user.gateway.context("no gateway")?).login(&user.user, &user.user);
+    let client = http::Client::new(user.gateway.context("no gateway")?).login(&user.user, &user.password);
     client.send(method, &format!("/v1/{path}"), body.as_bytes())?.ok()
 }
 
@@ -140,7 +144,7 @@ fn read_with_cursor(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()
     let first = cell.set_up(|user| send(user, "GET", &format!("{path}&keep=2m&wait=0"), ""))?;
     publish()?;
     cell.reveals_probe(send(
-        &cell.user,
+        &cell.relayed_user,
         "GET",
         &format!("{path}&after={}", first["cursor"].as_str().context("no cursor")?),
         "",
@@ -180,7 +184,7 @@ fn probe_via_transaction(cell: &Cell) -> Result<bool> {
         Ok(query)
     };
     cell.probe_is_written(begin, |query| {
-        send(&cell.user, "PUT", &format!("stomp/commit?{query}"), "")
+        send(&cell.relayed_user, "PUT", &format!("stomp/commit?{query}"), "")
     })
 }
 

@@ -47,10 +47,10 @@ pub fn add_paths(table: &mut AccessPathTable) {
             move |cell| read_via_mqtt(cell, qos, "$share/group/"),
         );
     }
-    table.add("MQTT offline session", READ_SUBJECT, Filtered, |cell| {
+    table.add_stored("MQTT offline session", READ_SUBJECT, Filtered, |cell| {
         read_via_offline_session(cell, "")
     });
-    table.add(
+    table.add_stored(
         "MQTT offline shared subscription",
         READ_SUBJECT,
         Checked,
@@ -61,38 +61,38 @@ pub fn add_paths(table: &mut AccessPathTable) {
         ("AMQP wildcard binding", Protocol::Amqp),
         ("STOMP durable subscription", Protocol::Stomp),
     ] {
-        table.add(name, READ_SUBJECT, Checked, move |cell| {
+        table.add_stored(name, READ_SUBJECT, Checked, move |cell| {
             probe_reaches_own_queue(cell, |user| {
                 user.connect(protocol)?
                     .create_durable(cell.permitted_name, &cell.wildcard)
             })
         });
     }
-    table.add(
+    table.add_stored(
         "AMQP exchange binding from amq.topic",
         READ_SUBJECT,
         Checked,
         read_via_exchange_binding,
     );
-    table.add(
+    table.add_stored(
         "AMQP exchange binding from an exchange",
         READ_EXCHANGE,
         Checked,
         read_via_exchange_binding,
     );
-    table.add(
+    table.add_stored(
         "operator binding from amq.topic",
         READ_SUBJECT,
         Checked,
         read_via_operator_binding,
     );
-    table.add(
+    table.add_stored(
         "operator binding from an exchange",
         READ_EXCHANGE,
         Checked,
         read_via_operator_binding,
     );
-    table.add("AMQP binding from an exchange", READ_EXCHANGE, Checked, |cell| {
+    table.add_stored("AMQP binding from an exchange", READ_EXCHANGE, Checked, |cell| {
         Amqp::connect(&cell.admin)?.declare_queue(cell.permitted_name, &[])?;
         probe_reaches_own_queue(cell, |user| {
             Amqp::connect(user)?.bind_queue(cell.permitted_name, cell.protected_name, "")
@@ -126,7 +126,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
         Checked,
         read_stream_via_kafka_fetch,
     );
-    table.add(
+    table.add_stored(
         "Kafka mainstem.from",
         READ_SUBJECT,
         Checked,

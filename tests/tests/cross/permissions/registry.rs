@@ -1,8 +1,7 @@
 //! Permission matrix entries for reading and changing a topic's schemas in the schema registry.
 
 use anyhow::Result;
-use mainstem_tests::http::Client;
-use mainstem_tests::protocols::{Endpoint, Nats};
+use mainstem_tests::protocols::Nats;
 use serde_json::{Value, json};
 
 use super::cell::Cell;
@@ -35,7 +34,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
                 .replace("ID", &id);
             let body = json!({"schema": "\"long\"", "compatibility": "NONE", "mode": "READWRITE"});
             let response = cell
-                .set_up(|user| registry_client(cell, user, 0))?
+                .set_up(|user| cell.http("registry", user))?
                 .json(method, &path, &body)?
                 .ok();
             match method {
@@ -58,16 +57,12 @@ pub fn add_paths(table: &mut AccessPathTable) {
     );
 }
 
-fn registry_client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
-    let server = cell.brokers.server((cell.case.number + node) % endpoint.replicas);
-    Ok(Client::for_api(server, "registry")?.login(&endpoint.user, &endpoint.user))
-}
-
 /// Registers a schema that contains the probe, and returns its ID.
 fn register_probe(cell: &Cell) -> Result<Value> {
     let body = json!({"schema": json!({"type": "int", "note": cell.probe.body}).to_string()});
     let path = format!("/subjects/{}-value/versions", cell.subject);
-    Ok(registry_client(cell, &cell.admin, 1)?
+    Ok(cell
+        .http("registry", &cell.admin)?
         .json("POST", &path, &body)?
         .ok()?["id"]
         .take())

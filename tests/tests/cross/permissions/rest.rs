@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use mainstem_tests::http;
-use mainstem_tests::protocols::{Client, Kafka};
+use mainstem_tests::protocols::{Client, Endpoint, Kafka};
 use serde_json::{Value, json};
 
 use super::cell::Cell;
@@ -14,21 +14,23 @@ pub fn add_paths(table: &mut AccessPathTable) {
         let body = json!({"records": [{"value": data_encoding::BASE64.encode(cell.probe.body.as_bytes())}]});
         produce(
             cell,
-            || Ok(()),
-            |()| {
-                cell.rest
-                    .json("POST", &format!("/topics/{}", cell.subject), &body)?
+            |user| cell.http("rest", user),
+            |rest| {
+                rest.json("POST", &format!("/topics/{}", cell.subject), &body)?
                     .ok()
             },
         )
     });
     table.add("REST v3 record stream", writes::WRITE_SUBJECT, Checked, |cell| {
-        let open = || {
-            let mut stream = cell.rest.with_header("transfer-encoding", "chunked").open(
-                "POST",
-                &format!("{}/records", topic_path(cell, &cell.subject)?),
-                b"",
-            )?;
+        let open = |user: &Endpoint| {
+            let mut stream = cell
+                .http("rest", user)?
+                .with_header("transfer-encoding", "chunked")
+                .open(
+                    "POST",
+                    &format!("{}/records", topic_path(cell, &cell.subject)?),
+                    b"",
+                )?;
             stream.write_chunk(r#"{"value":{"type":"STRING","data":"early"}}"#)?;
             stream.read_head()?.ok()?;
             stream.read_chunk()?;
@@ -39,12 +41,12 @@ pub fn add_paths(table: &mut AccessPathTable) {
             stream.read_chunk()
         })
     });
-    table.add("REST v3 mainstem.to", writes::WRITE_SUBJECT, Checked, |cell| {
+    table.add_stored("REST v3 mainstem.to", writes::WRITE_SUBJECT, Checked, |cell| {
         let mut admin = Kafka::connect(&cell.admin)?;
         admin.create_topic(cell.permitted_name, &[])?;
         cell.probe_is_written(
-            |_| {
-                cell.rest
+            |user| {
+                cell.http("rest", user)?
                     .json(
                         "PUT",
                         &format!("{}/configs/mainstem.to", topic_path(cell, cell.permitted_name)?),
@@ -52,16 +54,16 @@ pub fn add_paths(table: &mut AccessPathTable) {
                     )?
                     .ok()
             },
-            |_| admin.send(cell.permitted_name, &cell.probe),
+            |_| Kafka::connect(&cell.admin)?.send(cell.permitted_name, &cell.probe),
         )
     });
-    table.add("REST subscription", reads::READ_SUBJECT, Checked, |cell| {
+    table.add_stored("REST subscription", reads::READ_SUBJECT, Checked, |cell| {
         consume(cell, "subscription", &json!({"topics": [cell.subject]}))
     });
-    table.add("REST topic pattern", reads::READ_SUBJECT, Checked, |cell| {
+    table.add_stored("REST topic pattern", reads::READ_SUBJECT, Checked, |cell| {
         consume(cell, "subscription", &json!({"topic_pattern": cell.subject}))
     });
-    table.add("REST assignment", reads::READ_SUBJECT, Checked, |cell| {
+    table.add_stored("REST assignment", reads::READ_SUBJECT, Checked, |cell| {
         consume(
             cell,
             "assignments",
@@ -71,7 +73,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
 }
 
 fn topic_path(cell: &Cell, topic: &str) -> Result<String> {
-    let clusters = cell.rest.get("/v3/clusters")?.ok()?;
+    let clusters = cell.http("rest", &cell.admin)?.get("/v3/clusters")?.ok()?;
     Ok(format!(
         "/v3/clusters/{}/topics/{topic}",
         clusters["data"][0]["cluster_id"].as_str().context("no cluster")?
@@ -80,12 +82,12 @@ fn topic_path(cell: &Cell, topic: &str) -> Result<String> {
 
 fn produce<T, U>(
     cell: &Cell,
-    prepare: impl FnOnce() -> Result<T>,
+    prepare: impl FnOnce(&Endpoint) -> Result<T>,
     send: impl FnOnce(T) -> Result<U>,
 ) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(&cell.subject, &[])?;
-    cell.finish_attempt(send(cell.set_up(|_| prepare())?))?;
+    cell.finish_attempt(send(cell.set_up(prepare)?))?;
     admin.send(&cell.subject, &cell.sentinel)?;
     admin.resume(&cell.subject, "")?;
     cell.receives_probe(&mut admin)
@@ -95,23 +97,22 @@ fn consume(cell: &Cell, route: &str, source: &Value) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     let group = format!("/consumers/{}", cell.permitted_name);
     admin.create_topic(&cell.subject, &[])?;
-    cell.set_up(|_| {
-        cell.rest
-            .json(
-                "POST",
-                &group,
-                &json!({"name": "i", "auto.offset.reset": "earliest"}),
-            )?
-            .ok()?;
-        cell.rest
-            .json("POST", &format!("{group}/instances/i/{route}"), source)?
+    cell.set_up(|user| {
+        let rest = cell.http("rest", user)?;
+        rest.json(
+            "POST",
+            &group,
+            &json!({"name": "i", "auto.offset.reset": "earliest"}),
+        )?
+        .ok()?;
+        rest.json("POST", &format!("{group}/instances/i/{route}"), source)?
             .ok()
     })?;
-    admin.send(&cell.subject, &cell.probe)?;
+    Kafka::connect(&cell.admin)?.send(&cell.subject, &cell.probe)?;
     // A poll with a zero timeout still returns stored records.
     let timeout_ms = if cell.case.is_permitted() { 30_000 } else { 0 };
     cell.reveals_probe(
-        cell.rest
+        cell.http("rest", &cell.relayed_user)?
             .get(&format!("{group}/instances/i/records?timeout={timeout_ms}"))?
             .ok(),
     )

@@ -4,8 +4,9 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::AccessPath;
-use crate::cross::brokers::user;
+use super::disruption::Disruption;
+use super::users::Source;
+use super::{AccessPath, Plan};
 
 #[derive(Clone, Copy)]
 pub enum RuleSide {
@@ -46,6 +47,7 @@ enum Rule {
     LiteralDeny,
     WildcardDeny,
     UserNameDeny,
+    /// The user is removed or deleted, or its tokens are revoked.
     RemovedUser,
 }
 
@@ -56,8 +58,19 @@ pub enum Timing {
     AfterReload,
 }
 
+/// What a user may do.
+#[derive(PartialEq)]
+pub enum Grant {
+    FullAccess,
+    /// In the form of the configuration.
+    Permissions(Value),
+    Removed,
+}
+
 pub struct Case<'a> {
     pub path: &'a AccessPath,
+    pub source: Source,
+    pub disruption: Option<Disruption>,
     pub timing: Timing,
     rule: Rule,
     pub number: usize,
@@ -67,34 +80,57 @@ pub struct Case<'a> {
     pub permitted_name: String,
 }
 
+/// Returns the rules and timings with which the users of `source` try a path.
+///
+/// Configured users try all. The others are checked by the same code, so they try a sample that rotates with the path, unless
+/// `CROSS_ALL` is set. A token's grant travels in its own form, so a token is always permitted, denied and revoked once.
+fn combinations(plan: &Plan, path: &AccessPath, source: Source) -> Vec<(Rule, Timing)> {
+    use Rule::{AllowList, Control, LiteralDeny, RemovedUser, UserNameDeny, WildcardDeny};
+    const SAMPLE_INTERVAL: usize = 6;
+    let (restrictions, removal): (&[Rule], _) = match (path.policy, source) {
+        (AccessPolicy::Closed, _) => (&[LiteralDeny], None),
+        // For a token `%u` is `ISSUER:NAME`, which cannot name a Kafka topic.
+        (_, Source::Token) => (&[AllowList, LiteralDeny, WildcardDeny], Some(RemovedUser)),
+        _ => (
+            &[AllowList, LiteralDeny, WildcardDeny, UserNameDeny],
+            Some(RemovedUser),
+        ),
+    };
+    let timings = [Timing::BeforeReload, Timing::AfterReload];
+    let timings = &timings[..if plan.disruption.is_some() { 1 } else { 2 }];
+    let rules = [Control].iter().chain(restrictions).chain(&removal);
+    let all = rules.flat_map(|rule| timings.iter().map(|timing| (*rule, *timing)));
+    if std::env::var_os("CROSS_ALL").is_some() || (source == Source::File && plan.disruption.is_none()) {
+        return all.collect();
+    }
+    let turn = path.index + plan.nodes + source as usize;
+    let is_sampled = |(index, (rule, timing)): &(usize, (Rule, Timing))| match (source, rule) {
+        (Source::Token, Control | RemovedUser) => *timing == Timing::BeforeReload,
+        (Source::Token, _) => *rule == restrictions[turn % restrictions.len()],
+        _ => index % SAMPLE_INTERVAL == turn % SAMPLE_INTERVAL,
+    };
+    all.enumerate()
+        .filter(is_sampled)
+        .map(|(_, combination)| combination)
+        .collect()
+}
+
 impl<'a> Case<'a> {
-    pub fn all(paths: &'a [AccessPath], first_number: usize) -> Vec<Self> {
-        use Rule::{AllowList, Control, LiteralDeny, RemovedUser, UserNameDeny, WildcardDeny};
+    pub fn all(plan: &Plan, paths: &'a [AccessPath], first_number: usize) -> Vec<Self> {
         let mut cases = Vec::new();
         for path in paths {
-            let rules: &[Rule] = match path.policy {
-                AccessPolicy::Closed => &[Control, LiteralDeny],
-                _ => &[
-                    Control,
-                    AllowList,
-                    LiteralDeny,
-                    WildcardDeny,
-                    UserNameDeny,
-                    RemovedUser,
-                ],
-            };
-            for &rule in rules {
-                for timing in [Timing::BeforeReload, Timing::AfterReload] {
+            for &source in plan.sources {
+                for (rule, timing) in combinations(plan, path, source) {
                     let number = first_number + cases.len();
-                    let user = format!("user{number}");
-                    let permitted_name = format!("own{number}");
                     cases.push(Self {
                         path,
+                        source,
+                        disruption: plan.disruption,
                         timing,
                         rule,
                         number,
-                        user,
-                        permitted_name,
+                        user: format!("user{number}"),
+                        permitted_name: format!("own{number}"),
                     });
                 }
             }
@@ -122,16 +158,16 @@ impl<'a> Case<'a> {
             && !matches!(self.rule, Rule::AllowList | Rule::RemovedUser)
     }
 
-    pub fn initial_user(&self) -> Option<Value> {
-        self.user_with(Rule::Control)
+    pub fn initial_grant(&self) -> Grant {
+        self.grant_with(Rule::Control)
     }
 
-    /// The user's configuration after the reload.
-    pub fn restricted_user(&self) -> Option<Value> {
-        self.user_with(self.rule)
+    /// The user's grant after the reload.
+    pub fn restricted_grant(&self) -> Grant {
+        self.grant_with(self.rule)
     }
 
-    fn user_with(&self, rule: Rule) -> Option<Value> {
+    fn grant_with(&self, rule: Rule) -> Grant {
         let name = &self.user;
         let permitted_name = &self.permitted_name[..];
         let resource = self.path.resource;
@@ -140,10 +176,9 @@ impl<'a> Case<'a> {
             Resource::Queue => "$QUEUE",
             Resource::Exchange => "$EXCHANGE",
         };
-        let mut user = user(name);
         let rules = match rule {
             Rule::Control if matches!(self.path.policy, AccessPolicy::FullAccess | AccessPolicy::Closed) => {
-                return Some(user);
+                return Grant::FullAccess;
             }
             Rule::Control => json!({"deny": ["unrelated.subject"]}),
             Rule::AllowList => {
@@ -155,14 +190,13 @@ impl<'a> Case<'a> {
             Rule::LiteralDeny => json!({"deny": [format!("{prefix}.{name}")]}),
             Rule::WildcardDeny => json!({"deny": [format!("*.{name}")]}),
             Rule::UserNameDeny => json!({"deny": [format!("{prefix}.%u")]}),
-            Rule::RemovedUser => return None,
+            Rule::RemovedUser => return Grant::Removed,
         };
-        user["permissions"] = match self.path.side {
+        Grant::Permissions(match self.path.side {
             RuleSide::Publish => json!({"publish": rules}),
             RuleSide::Subscribe => json!({"subscribe": rules}),
             RuleSide::Both => json!({"publish": rules, "subscribe": rules}),
-        };
-        Some(user)
+        })
     }
 }
 
@@ -170,8 +204,8 @@ impl fmt::Display for Case<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} [{:?}, {:?}, {}]",
-            self.path.name, self.rule, self.timing, self.user
+            "{} [{:?}, {:?}, {:?}, {}]",
+            self.path.name, self.source, self.rule, self.timing, self.user
         )
     }
 }

@@ -190,9 +190,14 @@ fn read_via_new_source(cell: &Cell) -> Result<bool> {
         cell.set_up(Nats::connect)?
             .create_stream(cell.protected_name, config),
     )?;
+    source_has_copied(cell, cell.protected_name)
+}
+
+/// Waits until the stream's source has either copied a message or been suspended.
+pub fn source_has_copied(cell: &Cell, stream: &str) -> Result<bool> {
     let mut admin = Nats::connect(&cell.admin)?;
     retry(WAIT_TIMEOUT, || {
-        let info = admin.call(&format!("STREAM.INFO.{}", cell.protected_name), &json!({}))?;
+        let info = admin.call(&format!("STREAM.INFO.{stream}"), &json!({}))?;
         let is_copied = info["state"]["messages"] == 1;
         let is_forbidden = info["sources"][0]["error"].to_string().contains("may not read");
         ensure!(is_copied || is_forbidden, "{info}");

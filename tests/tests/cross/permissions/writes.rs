@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::AccessPathTable;
 use super::cell::Cell;
+use super::disruption::Disruption;
 use super::rules::AccessPolicy::{Checked, FullAccess, OutlivesUser};
 use super::rules::{Resource, RuleSide};
 
@@ -52,15 +53,24 @@ pub fn add_paths(table: &mut AccessPathTable) {
             Mqtt::disconnect,
         )
     });
+    // An expiry could publish the will before the rule applies.
+    table
+        .add(
+            "MQTT will of a lost connection",
+            WRITE_SUBJECT,
+            Checked,
+            write_via_lost_connection,
+        )
+        .across(&[Disruption::Restart, Disruption::Failover]);
     table.add("JetStream publish", WRITE_SUBJECT, Checked, write_via_jetstream);
-    table.add(
+    table.add_stored(
         "JetStream push consumer's deliver subject",
         WRITE_SUBJECT,
         OutlivesUser,
         write_via_deliver_subject,
     );
     table.add("Kafka produce", WRITE_SUBJECT, Checked, write_via_kafka_produce);
-    table.add(
+    table.add_stored(
         "Kafka mainstem.to",
         WRITE_SUBJECT,
         Checked,
@@ -95,13 +105,13 @@ pub fn add_paths(table: &mut AccessPathTable) {
             client.publish_to("amq.topic", &cell.open_subject, &message)
         })
     });
-    table.add("AMQP binding to a queue", WRITE_QUEUE, Checked, |cell| {
+    table.add_stored("AMQP binding to a queue", WRITE_QUEUE, Checked, |cell| {
         write_via_own_exchange(cell, &[], |user| {
             Amqp::connect(user)?.bind_queue(cell.protected_name, cell.permitted_name, "")
         })
     });
     for (name, policy) in [("operator", Checked), ("unrestricted operator", FullAccess)] {
-        table.add(
+        table.add_stored(
             format!("{name} binding to a queue"),
             WRITE_QUEUE,
             policy,
@@ -117,7 +127,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
         ("an exchange", WRITE_EXCHANGE, Checked),
         ("amq.topic", WRITE_SUBJECT, FullAccess),
     ] {
-        table.add(
+        table.add_stored(
             format!("AMQP exchange binding to {name}"),
             target,
             policy,
@@ -127,7 +137,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
                 })
             },
         );
-        table.add(
+        table.add_stored(
             format!("AMQP alternate exchange to {name}"),
             target,
             policy,
@@ -143,17 +153,17 @@ pub fn add_paths(table: &mut AccessPathTable) {
         ("an exchange", WRITE_EXCHANGE),
         ("amq.topic", WRITE_SUBJECT),
     ] {
-        table.add(format!("dead letters to {name}"), target, Checked, |cell| {
+        table.add_stored(format!("dead letters to {name}"), target, Checked, |cell| {
             write_via_dead_letters(cell, &[("x-dead-letter-routing-key", cell.protected_route().1)])
         });
-        table.add(
+        table.add_stored(
             format!("dead letters with their own key to {name}"),
             target,
             FullAccess,
             |cell| write_via_dead_letters(cell, &[]),
         );
     }
-    table.add(
+    table.add_stored(
         "operator policy for dead letters",
         WRITE_QUEUE,
         FullAccess,
@@ -190,6 +200,15 @@ fn write_retained(cell: &Cell) -> Result<bool> {
     cell.receives_probe(&mut admin)
 }
 
+fn write_via_lost_connection(cell: &Cell) -> Result<bool> {
+    cell.admin
+        .connect(Protocol::Amqp)?
+        .create_durable(cell.permitted_name, &cell.subject)?;
+    drop(cell.set_up(|user| Mqtt::with_will(user, &cell.subject, &cell.probe))?);
+    cell.await_permitted_cases();
+    cell.queue_has_probe(cell.permitted_name)
+}
+
 fn write_via_jetstream(cell: &Cell) -> Result<bool> {
     cell.admin
         .connect(Protocol::Nats)?
@@ -208,7 +227,7 @@ fn write_via_deliver_subject(cell: &Cell) -> Result<bool> {
     let config = json!({"deliver_subject": cell.subject});
     cell.probe_is_written(
         |user| Nats::connect(user)?.create_consumer(cell.permitted_name, cell.permitted_name, config),
-        |()| admin.store(&cell.open_subject, &cell.probe),
+        |()| Nats::connect(&cell.admin)?.store(&cell.open_subject, &cell.probe),
     )
 }
 
@@ -226,7 +245,7 @@ fn write_via_topic_forwarding(cell: &Cell) -> Result<bool> {
     admin.create_topic(cell.permitted_name, &[])?;
     cell.probe_is_written(
         |user| Kafka::connect(user)?.configure(cell.permitted_name, "mainstem.to", &cell.subject),
-        |()| admin.send(cell.permitted_name, &cell.probe),
+        |()| Kafka::connect(&cell.admin)?.send(cell.permitted_name, &cell.probe),
     )
 }
 
@@ -253,9 +272,8 @@ fn write_via_own_exchange<T>(
         Amqp::connect(user)?.declare_exchange(cell.permitted_name, "fanout", arguments)?;
         link(user)
     };
-    let mut admin = Amqp::connect(&cell.admin)?;
     cell.probe_is_written(prepare, |_| {
-        admin.publish_to(cell.permitted_name, cell.protected_route().1, &cell.probe)
+        Amqp::connect(&cell.admin)?.publish_to(cell.permitted_name, cell.protected_route().1, &cell.probe)
     })
 }
 
@@ -281,6 +299,6 @@ fn write_via_dead_letter_policy(cell: &Cell) -> Result<bool> {
     let policy = json!({"name": cell.permitted_name, "pattern": format!("^{}$", cell.permitted_name), "definition": definition});
     cell.probe_is_written(
         |user| Nats::connect(user)?.call("AMQP.POLICY.SET", &policy),
-        |_| admin.send(cell.permitted_name, &cell.probe),
+        |_| Amqp::connect(&cell.admin)?.send(cell.permitted_name, &cell.probe),
     )
 }

@@ -47,6 +47,7 @@ impl CrossProtocolWorkload {
         let endpoint = |node: usize| Endpoint {
             addresses: Protocol::ALL.map(|protocol| nodes.addresses(protocol.name())[node]),
             user: "a".to_owned(),
+            password: "a".to_owned(),
             gateway: None,
             replicas: nodes.len().min(5),
             timeout: RESPONSE_TIMEOUT,

@@ -1,0 +1,127 @@
+//! Defines the users of the permission matrix: in the configuration, through the admin API, or as roles that tokens name.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mainstem_tests::issuer::Issuer;
+use serde_json::{Value, json};
+
+use super::rules::{Case, Grant};
+use crate::cross::brokers::{ADMIN, Brokers, ISSUER, administrator, issuer_config, user};
+
+const MANAGED_PASSWORD: &str = "secret";
+/// RabbitMQ's hash, because it is cheap to verify.
+const MANAGED_PASSWORD_HASH: &str = "RABBITMQ-SHA-256$c2FsdL7ekDhtRQzqi3e4IviIcGXk5avxMsL53M/Mf71Mul41";
+/// One token in this many names a managed role. The others name configured ones, which one reload changes together.
+const MANAGED_ROLE_INTERVAL: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    File,
+    Managed,
+    Token,
+}
+
+pub struct Users {
+    pub issuer: Issuer,
+    has_tokens: bool,
+}
+
+impl Users {
+    pub fn new(sources: &[Source]) -> Result<Self> {
+        Ok(Self {
+            issuer: Issuer::start()?,
+            has_tokens: sources.contains(&Source::Token),
+        })
+    }
+
+    /// The user's password, or a new token with this lifetime.
+    pub fn password(&self, case: &Case, lifetime: Duration) -> String {
+        match case.source {
+            Source::File => case.user.clone(),
+            Source::Managed => MANAGED_PASSWORD.to_owned(),
+            Source::Token => self.issuer.token(&case.user, &[&case.user], lifetime),
+        }
+    }
+
+    pub fn config(&self, mut users: Vec<Value>, roles: &[Value]) -> Value {
+        users.push(administrator());
+        let issuers = Vec::from_iter(self.has_tokens.then(|| issuer_config(&self.issuer)));
+        json!({
+            "auth": {"users": users, "roles": roles, "issuers": issuers},
+            "mqtt": {"return_grace": "3s"},
+            "rest": {"instance_timeout": "1h"},
+        })
+    }
+
+    /// Gives each case's user its grant, and returns when all nodes enforce them.
+    pub fn apply<'a>(
+        &self,
+        brokers: &Brokers,
+        cases: &[Case<'a>],
+        grant_of: fn(&Case<'a>) -> Grant,
+    ) -> Result<()> {
+        let mut users = Vec::new();
+        let mut roles = Vec::new();
+        let mut managed_users = Vec::new();
+        for case in cases {
+            let name = &case.user;
+            let change = |method, path: String, body: &Value| {
+                brokers.change(&brokers.endpoint(case.number, ADMIN), method, &path, body)
+            };
+            match (case.source, grant_of(case)) {
+                (Source::File, Grant::Removed) => {}
+                (Source::File, grant) => users.push(configured(user(name), grant)),
+                (Source::Managed, Grant::Removed) => change("DELETE", format!("users/{name}"), &json!({}))?,
+                (Source::Managed, grant) => managed_users.push(managed(
+                    json!({"name": name, "password_hash": MANAGED_PASSWORD_HASH}),
+                    grant,
+                )),
+                (Source::Token, mut grant) => {
+                    // An unrestricted namesake, whose rights the token must never get.
+                    users.push(user(name));
+                    if grant == Grant::Removed {
+                        change("PUT", format!("revocations/{ISSUER}:{name}"), &json!({}))?;
+                        grant = case.initial_grant();
+                    }
+                    if case.number.is_multiple_of(MANAGED_ROLE_INTERVAL) {
+                        change("PUT", format!("roles/{name}"), &managed(json!({}), grant))?;
+                    } else {
+                        roles.push(configured(json!({"name": name}), grant));
+                    }
+                }
+            }
+        }
+        if !managed_users.is_empty() {
+            brokers.change(
+                &brokers.endpoint(0, ADMIN),
+                "POST",
+                "users",
+                &json!({"users": managed_users}),
+            )?;
+        }
+        brokers.reload(&self.config(users, &roles))
+    }
+}
+
+fn configured(mut entry: Value, grant: Grant) -> Value {
+    if let Grant::Permissions(permissions) = grant {
+        entry["permissions"] = permissions;
+    }
+    entry
+}
+
+/// Unlike configured permissions, managed ones allow only what they list.
+fn managed(mut entry: Value, grant: Grant) -> Value {
+    let Grant::Permissions(mut permissions) = grant else {
+        entry["full_access"] = true.into();
+        return entry;
+    };
+    for side in ["publish", "subscribe"] {
+        if permissions[side]["allow"].is_null() {
+            permissions[side]["allow"] = json!([">"]);
+        }
+    }
+    entry["permissions"] = permissions;
+    entry
+}
