@@ -42,6 +42,8 @@ use crate::cross::brokers::{Brokers, join};
 /// configuration with its own users. With a disruption, which is slow, there is only one batch.
 const PATHS_PER_BATCH: usize = 4;
 
+/// Within the one batch of a disruption, so that its metadata changes do not time out behind each other.
+const SETUPS_AT_ONCE: usize = 10;
 /// For the token with which a cell is set up, if it is to expire.
 const MIN_SETUP_TOKEN_LIFETIME: Duration = Duration::from_secs(5);
 
@@ -145,13 +147,15 @@ fn run_batch(brokers: &RwLock<Brokers>, users: &Users, cases: &[Case]) -> Result
             selected.for_each(|(_, turn)| turn.wait());
         };
         let disruption = cases.first().and_then(|case| case.disruption);
-        if disruption == Some(Disruption::Expiry) {
-            // One at a time, so that each setup takes a small part of its token's lifetime.
-            for next in cases {
-                advance(&|case| case.number == next.number);
-            }
-        } else {
-            advance(&|case| case.timing == Timing::BeforeReload);
+        let setups_at_once = match disruption {
+            None => usize::MAX,
+            // Each setup must take a small part of its token's lifetime.
+            Some(Disruption::Expiry) => 1,
+            Some(_) => SETUPS_AT_ONCE,
+        };
+        for group in cases.chunks(setups_at_once) {
+            let numbers = group[0].number..group[0].number + group.len();
+            advance(&|case| case.timing == Timing::BeforeReload && numbers.contains(&case.number));
         }
         users.apply(&brokers.read(), cases, Case::restricted_grant)?;
         let mut checks = Vec::new();
