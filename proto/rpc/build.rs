@@ -4,6 +4,7 @@ const SCHEMAS: &[&str] = &[
     "backup.proto",
     "clock.proto",
     "cluster.proto",
+    "directory.proto",
     "drain.proto",
     "http.proto",
     "maintenance.proto",

@@ -280,6 +280,10 @@ impl Applier {
         Ok(())
     }
 
+    pub async fn persist_committed(&mut self) -> Result<(), StorageError> {
+        self.log.persist_committed().await
+    }
+
     /// Writes a checkpoint and flushes it to disk.
     pub async fn durable_checkpoint(&mut self) -> Result<(), StorageError> {
         self.checkpoint().await?;

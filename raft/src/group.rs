@@ -352,6 +352,13 @@ impl Group {
         self.with_applier(|applier| Box::pin(applier.checkpoint())).await
     }
 
+    /// Makes sure that a restart applies all entries that are applied now, even if the group then has no quorum.
+    #[crate::boxed]
+    pub async fn persist_committed(&self) -> Result<(), StorageError> {
+        self.with_applier(|applier| Box::pin(applier.persist_committed()))
+            .await
+    }
+
     /// Captures this replica's applied state for a backup, without copying it.
     #[crate::boxed]
     pub async fn export(&self) -> Result<Export, StorageError> {

@@ -140,6 +140,18 @@ impl GroupLog {
         self.wait(|done| self.store.sync(self.group, done)).await
     }
 
+    /// Writes the committed index now, instead of with the next append.
+    pub async fn persist_committed(&self) -> Result<(), StorageError> {
+        self.wait(|done| {
+            // The lock keeps an older value from being queued after a newer one.
+            match self.notes().committed.as_ref() {
+                Some(committed) => self.set_note(Note::Committed, codec::encode_log_id(committed), done),
+                None => done(Ok(())),
+            }
+        })
+        .await
+    }
+
     fn notes(&self) -> MutexGuard<'_, RaftMetadata> {
         self.notes.lock()
     }

@@ -19,6 +19,7 @@ mod disk_full;
 mod faultfs;
 mod golden;
 mod http;
+mod identity;
 mod jetstream;
 mod jetstream_features;
 mod kafka;

@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::auth::Role;
 use crate::pools::Pools;
@@ -12,6 +13,28 @@ use crate::pools::Pools;
 pub const GLOBAL_ACCOUNT: &str = "$G";
 /// The default name of the account for system requests and events.
 pub const SYSTEM_ACCOUNT: &str = "$SYS";
+
+/// The values of `allowed_connection_types`.
+pub const CONNECTION_TYPES: &[&str] = &[
+    "STANDARD",
+    "WEBSOCKET",
+    "LEAFNODE",
+    "LEAFNODE_WS",
+    "MQTT",
+    "MQTT_WS",
+    "STOMP",
+    "STOMP_WS",
+    "AMQP",
+    "KAFKA",
+    "HTTP",
+    "REST",
+    "REGISTRY",
+    "CONSOLE",
+    "MANAGEMENT",
+    "IN_PROCESS",
+    // A misspelling that existing files may contain.
+    "INPROCESS",
+];
 
 /// Limits of the broker's core. All sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +80,7 @@ pub struct AuthConfig {
     pub users_file: Option<PathBuf>,
     /// The users loaded from `users_file`. Names are unique across both lists.
     pub file_users: Vec<Arc<UserConfig>>,
-    /// Roles that the users in `users_file` can refer to.
+    /// Roles for the users in `users_file`, managed users and token users.
     pub roles: Vec<RoleConfig>,
     /// A token shared by all clients, in plain text or hashed like a password.
     pub token: Option<String>,
@@ -67,6 +90,91 @@ pub struct AuthConfig {
     pub always_requests_auth: bool,
     /// Name of the system account. Default [`SYSTEM_ACCOUNT`].
     pub system_account: Option<String>,
+    /// The OpenID Connect providers whose tokens are accepted.
+    pub issuers: Vec<IssuerConfig>,
+}
+
+/// An OpenID Connect provider, and the mapping of its claims to a user, an account and roles.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IssuerConfig {
+    /// Qualifies the names of its users, as in `NAME:alice`. Letters, digits, `-` and `_`.
+    pub name: String,
+    /// The `iss` claim, and the base URL for discovery.
+    pub url: String,
+    /// A token's `aud` claim must contain one of these.
+    pub audiences: Vec<String>,
+    /// Replaces discovery of the keys.
+    pub jwks_url: Option<String>,
+    /// A file with the keys, which are then not fetched.
+    pub jwks_file: Option<PathBuf>,
+    /// Replaces the system's root certificates for requests to the provider.
+    pub ca_file: Option<PathBuf>,
+    /// This and the other claims are names, or paths such as `realm_access.roles`.
+    pub user_claim: String,
+    pub roles_claim: String,
+    /// If empty, the values of `roles_claim` are role names.
+    pub role_mappings: Vec<RoleMapping>,
+    /// The account of all users, unless there is an `account_claim`.
+    pub account: String,
+    pub account_claim: Option<String>,
+    /// The accounts that `account_claim` may name.
+    pub accounts: Vec<String>,
+    /// `None` allows all.
+    pub allowed_connection_types: Option<Vec<String>>,
+    /// Tolerance for `exp` and `nbf`.
+    pub clock_skew: Duration,
+    /// The console's client at the provider. Enables single sign-on.
+    pub client_id: Option<String>,
+    pub client_secret: Option<String>,
+    /// The scopes that the console requests.
+    pub scopes: Vec<String>,
+}
+
+impl Default for IssuerConfig {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            url: String::new(),
+            audiences: Vec::new(),
+            jwks_url: None,
+            jwks_file: None,
+            ca_file: None,
+            user_claim: "sub".to_owned(),
+            roles_claim: "roles".to_owned(),
+            role_mappings: Vec::new(),
+            account: GLOBAL_ACCOUNT.to_owned(),
+            account_claim: None,
+            accounts: Vec::new(),
+            allowed_connection_types: None,
+            clock_skew: Duration::from_secs(30),
+            client_id: None,
+            client_secret: None,
+            scopes: vec!["openid".to_owned(), "profile".to_owned()],
+        }
+    }
+}
+
+/// Gives a role to the users whose roles claim contains a value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoleMapping {
+    pub value: String,
+    pub role: String,
+}
+
+/// Rate limits on each node. `None` means unlimited, and a rate is never 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Quota {
+    pub messages_per_second: Option<u64>,
+    /// Bytes that clients send.
+    pub bytes_per_second: Option<u64>,
+    /// Bytes that Kafka clients fetch.
+    pub fetch_bytes_per_second: Option<u64>,
+}
+
+impl Quota {
+    pub fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// An account's name and limits.
@@ -81,6 +189,8 @@ pub struct AccountConfig {
     pub max_subscriptions_per_connection: Option<u32>,
     /// `None` uses the frontend's limit.
     pub max_payload_bytes: Option<u32>,
+    /// Shared by all users of the account.
+    pub quota: Quota,
 }
 
 /// A named set of permissions.
@@ -90,6 +200,8 @@ pub struct RoleConfig {
     pub admin_role: Option<Role>,
     /// `None`: everything is allowed.
     pub permissions: Option<Arc<Permissions>>,
+    /// Applies to each user of the role separately.
+    pub quota: Quota,
 }
 
 /// A user's authentication method.
@@ -119,6 +231,8 @@ pub struct UserConfig {
     pub virtual_hosts: Vec<VirtualHost>,
     /// Access to the console and the administration APIs, in each of its accounts.
     pub admin_role: Option<Role>,
+    /// Applies in each of its accounts separately.
+    pub quota: Quota,
 }
 
 /// A user's access to an account other than its default one.
@@ -136,6 +250,10 @@ pub struct Permissions {
     pub subscribe: SubjectPermission,
     /// Further restricts which queues and exchanges the user can declare, change and delete.
     pub configure: SubjectPermission,
+    /// Kafka consumer groups. Entries are names, or prefixes that end in `*`.
+    pub groups: SubjectPermission,
+    /// Kafka transactional IDs, written like `groups`.
+    pub transactional_ids: SubjectPermission,
     /// Lets the user respond to requests that it received, without a publish permission for the reply subject.
     pub allow_responses: Option<ResponsePermission>,
 }

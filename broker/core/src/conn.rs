@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::account::AccountId;
-use crate::auth::{Guards, Principal};
-use crate::config::{ResponsePermission, UserConfig};
+use crate::auth::{Guards, Principal, Proof};
+use crate::config::ResponsePermission;
 use crate::message::{Entry, Run, Span};
 use crate::outbound::{BufferPool, Outbound};
 use crate::permissions::Permissions;
+use crate::quota::Throttle;
 use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Tap;
@@ -118,9 +119,20 @@ pub struct Conn {
     /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
     pub(crate) traffic: Cell<Traffic>,
-    user: RefCell<Option<Arc<UserConfig>>>,
+    proof: RefCell<Proof>,
+    /// Whether `limits` is set. Frontends check it for each read.
+    has_limits: Cell<bool>,
+    limits: RefCell<Option<Box<Limits>>>,
     restrictions: RefCell<Option<Box<Restrictions>>>,
     pub(crate) stall: RefCell<Option<Stall>>,
+}
+
+/// The quotas and the token expiry of a connection that has either.
+struct Limits {
+    throttle: Throttle,
+    expires: Option<Instant>,
+    /// The end of the pause that its last read has incurred.
+    throttled_until: Option<Instant>,
 }
 
 /// A restricted connection's permissions, and its temporary permissions to respond.
@@ -150,7 +162,9 @@ impl Conn {
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
-            user: RefCell::default(),
+            proof: RefCell::new(Proof::Anonymous),
+            has_limits: Cell::new(false),
+            limits: RefCell::default(),
             restrictions: RefCell::default(),
             stall: RefCell::default(),
         })
@@ -230,7 +244,8 @@ impl Conn {
 
     pub(crate) fn set_principal(&self, principal: &Principal) {
         self.account.set(principal.account().id);
-        self.user.replace(principal.user_config().cloned());
+        self.proof.replace(principal.proof.clone());
+        self.set_limits(principal);
         let mut restrictions = self.restrictions.borrow_mut();
         // Keep the reply subjects granted by `allow_responses`, so that a reload does not cancel pending responses.
         let before = restrictions
@@ -248,7 +263,61 @@ impl Conn {
 
     /// As [`Principal::user`].
     pub fn user(&self) -> Option<Box<str>> {
-        self.user.borrow().as_ref().map(|user| user.name.as_str().into())
+        self.proof.borrow().user().map(Box::from)
+    }
+
+    /// As [`Principal::owner`].
+    pub fn owner(&self) -> Option<Box<str>> {
+        self.proof.borrow().owner().map(Box::from)
+    }
+
+    /// A pause continues only while the quotas are unchanged.
+    fn set_limits(&self, principal: &Principal) {
+        let throttle = principal.throttle();
+        let has_limits = !throttle.is_unlimited() || principal.expires().is_some();
+        let before = self.limits.take().filter(|before| before.throttle == *throttle);
+        self.has_limits.set(has_limits);
+        self.limits.replace(has_limits.then(|| {
+            Box::new(Limits {
+                throttle: throttle.clone(),
+                expires: principal.expires(),
+                throttled_until: before.and_then(|before| before.throttled_until),
+            })
+        }));
+    }
+
+    /// Whether the connection has a quota or an expiring token.
+    #[inline]
+    pub fn has_limits(&self) -> bool {
+        self.has_limits.get()
+    }
+
+    /// As [`Principal::expires`].
+    pub fn expires(&self) -> Option<Instant> {
+        self.limits.borrow().as_ref()?.expires
+    }
+
+    /// Charges input to the connection's quotas, which may [pause](Self::throttled_until) it.
+    pub fn charge(&self, messages: u64, bytes: u64) {
+        if let Some(limits) = &mut *self.limits.borrow_mut() {
+            let delay = limits.throttle.charge(messages, bytes);
+            if !delay.is_zero() {
+                limits.throttled_until = Some(Instant::now() + delay);
+            }
+        }
+    }
+
+    /// The end of the connection's latest pause for a quota. The frontend must not read before it.
+    pub fn throttled_until(&self) -> Option<Instant> {
+        self.limits.borrow().as_ref()?.throttled_until
+    }
+
+    /// As [`Throttle::read_limit`].
+    pub fn read_limit(&self, message_bytes: u64) -> usize {
+        let limits = self.limits.borrow();
+        limits
+            .as_ref()
+            .map_or(usize::MAX, |limits| limits.throttle.read_limit(message_bytes))
     }
 
     /// Returns the connection's principal, if any permissions apply to it.

@@ -25,6 +25,7 @@ mod outbound;
 mod peers;
 mod permissions;
 pub mod pools;
+pub mod quota;
 pub mod reserved;
 mod restricted;
 mod route;

@@ -1,7 +1,7 @@
 //! Advertises to all nodes which members of a queue group have subscribe deny rules, so that a consumer's leader can check those
 //! rules before it counts a message as delivered.
 //!
-//! Each such member has a marker: a subscription to an internal subject, in a queue group named after its user. Markers
+//! Each such member has a marker: a subscription to an internal subject, in a queue group named after its user's grant. Markers
 //! propagate like all interest, and nothing is published to them.
 
 use std::collections::HashMap;
@@ -34,7 +34,7 @@ impl Worker {
         if !member.is_closed()
             && let Some(principal) = member.conn().restricted_principal()
             && principal.denies_any(b">", WildcardScope::All)
-            && let Some(user) = principal.user()
+            && let Some(user) = principal.owner()
         {
             let filter = marker_subject(group, member.filter());
             let mut name = Vec::new();
@@ -50,7 +50,7 @@ impl Worker {
 }
 
 impl Account {
-    /// Returns the users with subscribe deny rules who receive `subject` in a queue group, on any node.
+    /// Returns the [grants](crate::auth::Principal::owner) of the users with subscribe deny rules who receive `subject` in a queue group, on any node.
     pub fn restricted_members(&self, subject: &[u8], group: &[u8]) -> Vec<String> {
         let mut users = Vec::new();
         self.interest.visit(&marker_subject(group, subject), |interest| {

@@ -34,6 +34,21 @@ pub mod cluster {
     tonic::include_proto!("mainstem.cluster.v1");
 }
 
+/// The directory of managed users: `proto/directory.proto`.
+pub mod directory {
+    tonic::include_proto!("mainstem.directory.v1");
+
+    impl crate::Call for ReadRequest {
+        const NUMBER: u8 = 232;
+        type Response = Page;
+    }
+
+    impl crate::Call for ConfirmRequest {
+        const NUMBER: u8 = 233;
+        type Response = ConfirmResponse;
+    }
+}
+
 /// The progress of a drain: `proto/drain.proto`.
 pub mod drain {
     tonic::include_proto!("mainstem.drain.v1");

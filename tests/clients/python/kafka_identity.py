@@ -1,4 +1,4 @@
-"""Tokens, ACLs, SCRAM credentials and quotas with confluent-kafka. Arguments: the address, a check, and its arguments."""
+"""Tokens, ACLs, SCRAM credentials and quotas with confluent-kafka. Arguments: address, check, and its arguments."""
 
 import json
 import sys

@@ -1,16 +1,22 @@
 //! The single entry point for authentication, and for re-checking principals after a reload.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::sync::watch;
 
 use super::principal::Proof;
 use super::scram::{Mechanism, ScramError};
-use super::{Audit, Authenticator, Connected, Credentials, HashPool, Principal, ScramLogin, Verdict};
+use super::token::MAX_TOKEN_BYTES;
+use super::{
+    Audit, Authenticator, Connected, Credentials, HashPool, Managed, Principal, ScramLogin, TokenClaims,
+    TokenVerifier, Verdict, Verification,
+};
 use crate::account::{Account, Accounts};
 use crate::config::AuthConfig;
 use crate::limits::Limit;
@@ -23,6 +29,9 @@ const MAX_LOGGED_NAME_CHARS: usize = 256;
 pub struct Access {
     pub audit: Audit,
     users: ArcSwap<Authenticator>,
+    /// Serializes the replacements of `users`.
+    updating: Mutex<()>,
+    verifier: OnceLock<Arc<dyn TokenVerifier>>,
     pool: HashPool,
     reloads: watch::Sender<()>,
     generation: AtomicU64,
@@ -33,6 +42,10 @@ pub struct Access {
 pub enum AuthError {
     #[error("invalid credentials")]
     Credentials,
+    #[error("the token has expired")]
+    Expired,
+    #[error("renewed credentials must be those of the same user and account")]
+    OtherUser,
     /// A malformed SCRAM exchange.
     #[error(transparent)]
     Scram(ScramError),
@@ -44,7 +57,7 @@ pub enum AuthError {
     ConnectionLimit,
 }
 
-/// A login that waits for a password hash.
+/// A login that waits for a password hash or a provider's keys.
 pub type PendingLogin<T = Principal> = Pin<Box<dyn Future<Output = Result<T, AuthError>> + Send>>;
 
 /// The outcome of a login. Any failure has already been logged.
@@ -70,9 +83,12 @@ impl Access {
     /// # Errors
     /// A thread cannot be started.
     pub fn start(config: &AuthConfig, accounts: &Accounts, threads: usize) -> std::io::Result<Arc<Self>> {
+        accounts.configure(&config.accounts);
         Ok(Arc::new(Self {
             audit: Audit::default(),
             users: ArcSwap::from_pointee(Authenticator::new(config, accounts)),
+            updating: Mutex::default(),
+            verifier: OnceLock::new(),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),
             generation: AtomicU64::new(0),
@@ -81,19 +97,49 @@ impl Access {
 
     /// Replaces the users. Frontends then [`recheck`](Self::recheck) their connections.
     pub fn reload(&self, config: &AuthConfig, accounts: &Accounts) {
-        self.users.store(Arc::new(
-            Authenticator::new(config, accounts).with_cache_from(&self.users.load()),
-        ));
+        self.replace(
+            |before| Authenticator::new(config, accounts).inheriting(before),
+            accounts,
+        );
+    }
+
+    /// Changes the managed users, roles, accounts, quotas or revocations. Frontends then [`recheck`](Self::recheck) their
+    /// connections.
+    pub fn update_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) {
+        self.replace(|before| before.with_managed(accounts, change), accounts);
+    }
+
+    /// Installs the verifier of OIDC tokens. Until then they are refused.
+    pub fn set_token_verifier(&self, verifier: Arc<dyn TokenVerifier>) {
+        self.verifier.get_or_init(|| verifier);
+    }
+
+    /// Runs slow work, such as hashing a password, on the hash threads.
+    ///
+    /// # Errors
+    /// Their queue is full.
+    pub async fn run_slow<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, AuthError> {
+        self.pool.run(work).await.map_err(|_| AuthError::Busy)
+    }
+
+    fn replace(&self, next: impl FnOnce(&Authenticator) -> Authenticator, accounts: &Accounts) {
+        let _guard = self.updating.lock();
+        let next = next(&self.users.load());
+        accounts.configure(&next.account_configs());
+        self.users.store(Arc::new(next));
         self.generation.fetch_add(1, Ordering::Release);
         self.reloads.send_replace(());
     }
 
-    /// Returns the number of reloads. A cached decision is valid while this is unchanged.
+    /// Returns the number of reloads and managed changes. A cached decision is valid while this is unchanged.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Signals each reload.
+    /// Signals each reload and managed change.
     pub fn reloads(&self) -> watch::Receiver<()> {
         self.reloads.subscribe()
     }
@@ -113,6 +159,9 @@ impl Access {
                 presented.logged_name(),
                 AuthError::Credentials,
             ))),
+            Verdict::NeedsVerification(token) => {
+                self.authenticate_token(label, token, presented.connection_type)
+            }
             Verdict::NeedsHash { check, identity } => {
                 let access = Arc::clone(self);
                 let verified = self.pool.verify(check);
@@ -128,6 +177,68 @@ impl Access {
                 }))
             }
         }
+    }
+
+    fn authenticate_token(self: &Arc<Self>, label: &str, token: &str, connection_type: &str) -> Login {
+        let verification = match self.verifier.get() {
+            _ if token.len() > MAX_TOKEN_BYTES => {
+                Verification::Done(Err(format!("larger than {MAX_TOKEN_BYTES} bytes")))
+            }
+            Some(verifier) => verifier.verify(token),
+            None => Verification::Done(Err("the broker is starting".to_owned())),
+        };
+        match verification {
+            Verification::Done(claims) => Login::Done(self.admit_token(label, claims, connection_type)),
+            Verification::Pending(claims) => {
+                let access = Arc::clone(self);
+                let label = label.to_owned();
+                let connection_type = connection_type.to_owned();
+                Login::PendingLogin(Box::pin(async move {
+                    access.admit_token(&label, claims.await, &connection_type)
+                }))
+            }
+        }
+    }
+
+    /// Maps the outcome of a token's verification to a principal.
+    ///
+    /// # Errors
+    /// The token is invalid, or grants nothing. The reason has been logged.
+    pub fn admit_token(
+        &self,
+        label: &str,
+        claims: Result<TokenClaims, String>,
+        connection_type: &str,
+    ) -> Result<Principal, AuthError> {
+        let admitted = claims.and_then(|claims| self.users.load().admit(claims, connection_type));
+        admitted.map_err(|reason| {
+            tracing::error!("{label} - authentication error - token refused: {reason}");
+            AuthError::Credentials
+        })
+    }
+
+    /// Restores the principal of a token user's login session from its [grant](Principal::owner).
+    pub fn resume_grant(&self, owner: &str, connection_type: &str, expires: Instant) -> Option<Principal> {
+        self.users.load().resume_grant(owner, connection_type, expires)
+    }
+
+    /// Gives a connection the permissions and expiry of a new login, in the account and with the client ID that it has.
+    ///
+    /// # Errors
+    /// The login is another user's, or has no access to that account. The connection is unchanged.
+    pub fn reauthenticate(&self, connected: &mut Connected, mut login: Principal) -> Result<(), AuthError> {
+        if login.user() != connected.user() || login.source() != connected.source() {
+            return Err(AuthError::OtherUser);
+        }
+        login.client_id.clone_from(&connected.client_id);
+        login.policy_version = 0;
+        connected.principal =
+            self.in_account(&login, &connected.account.name)
+                .map_err(|error| match error {
+                    AuthError::NoAccess => AuthError::OtherUser,
+                    error => error,
+                })?;
+        Ok(())
     }
 
     /// Returns the principal of a connection that has not sent credentials yet, if it needs none. Logs nothing.
@@ -186,7 +297,7 @@ impl Access {
     /// Re-evaluates a principal under the current configuration.
     ///
     /// # Errors
-    /// Its credentials have changed, or it has lost access to the account.
+    /// Its credentials have changed or expired, or it has lost access to the account.
     pub fn renew(&self, principal: &Principal) -> Result<Principal, AuthError> {
         self.users.load().renew(principal)
     }
@@ -197,6 +308,7 @@ impl Access {
     /// As [`renew`](Self::renew).
     pub fn with_client_id(&self, mut principal: Principal, client_id: &str) -> Result<Principal, AuthError> {
         principal.client_id = principal.user().map(|_| client_id.into());
+        principal.policy_version = 0;
         self.renew(&principal)
     }
 
@@ -210,20 +322,14 @@ impl Access {
         if principal.account.name == account {
             return Ok(principal);
         }
-        let user = principal.user().ok_or(AuthError::NoAccess)?;
-        users
-            .principal(user, account, principal.client_id.clone())
-            .ok_or(AuthError::NoAccess)
+        let owner = principal.owner().ok_or(AuthError::NoAccess)?;
+        let other = users.owner_principal(owner, account, principal.client_id.clone());
+        other.ok_or(AuthError::NoAccess)
     }
 
     /// An anonymous client of `account`; `None` if the broker requires authentication.
     pub fn anonymous(&self, account: Arc<Account>) -> Option<Principal> {
-        (!self.users.load().is_required()).then_some(Principal {
-            proof: Proof::Anonymous,
-            account,
-            permissions: None,
-            client_id: None,
-        })
+        self.renew(&Principal::new(Proof::Anonymous, account, None)).ok()
     }
 
     /// Updates a connection's principal after a reload.
@@ -248,17 +354,18 @@ impl Access {
         outcome
     }
 
-    /// Returns the current principal of the user who set up a binding, a will or the like, or `None` if that user has lost
-    /// access to the account. A changed password does not matter. If no users are configured, everything is allowed.
+    /// Returns the current principal for the [grant](Principal::owner) of the user who set up a binding, a will or the like, or
+    /// `None` if the grant is unknown, revoked or has lost access to the account. A changed password or an expired token does not
+    /// matter. If no users or issuers are configured, everything is allowed.
     pub fn owner_principal(
         &self,
-        user: &str,
+        owner: &str,
         account: &Arc<Account>,
         client_id: Option<&str>,
     ) -> Option<Principal> {
         let users = self.users.load();
         if users.has_users() {
-            users.principal(user, &account.name, client_id.map(Arc::from))
+            users.owner_principal(owner, &account.name, client_id.map(Arc::from))
         } else {
             Some(Principal::new(Proof::Anonymous, Arc::clone(account), None))
         }

@@ -80,9 +80,9 @@ impl Actor {
         address: Option<IpAddr>,
     ) -> Result<Self, Denied> {
         let users = access.users();
-        let is_system = login.account.name == users.system_account;
-        let role = match login.user_config() {
-            Some(user) => users.role_of(user),
+        let is_system = login.account.name == users.system_account();
+        let role = match login.user() {
+            Some(_) => login.admin_role,
             None => (!login.is_restricted()).then_some(Role::Administrator),
         };
         let request = Request {
@@ -102,16 +102,23 @@ impl Actor {
         })
     }
 
-    /// Creates the actor for a client of the operator subjects, which is restricted only by its subject permissions.
+    /// Creates the actor for a client of the operator subjects, which is restricted only by its subject permissions. `user` is
+    /// its [grant](Principal::owner).
     pub fn for_operator_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
         let users = access.users();
-        let role = user.and_then(|name| users.role_of(&users.users.get(name)?.config));
+        let role = user.and_then(|owner| {
+            users
+                .owner_principal(owner, &principal.account.name, None)?
+                .admin_role
+        });
         let request = Request {
             access: Arc::clone(access),
-            name: user.unwrap_or(principal.name()).to_owned(),
+            name: user
+                .map_or(principal.name().into(), super::owner_name)
+                .into_owned(),
             role: Role::Administrator,
             lacks_role: users.has_users() && role.is_none(),
-            sees_all_accounts: principal.account.name == users.system_account,
+            sees_all_accounts: principal.account.name == users.system_account(),
             login: principal.clone(),
             api_name: "nats",
             address: None,
@@ -138,6 +145,11 @@ impl Actor {
 
     pub fn role(&self) -> Role {
         self.request.role
+    }
+
+    /// Whether the actor is a client of the operator subjects that has no role of its own.
+    pub fn lacks_role(&self) -> bool {
+        self.request.lacks_role
     }
 
     /// Whether the actor may see every account, and data that spans accounts.
@@ -179,9 +191,9 @@ impl Actor {
             Ok(principal) => principal,
             // A system user keeps its restrictions in other accounts, but cannot own anything there.
             Err(_) if *sees_all_accounts => {
-                let proof = match &login.proof {
-                    Proof::User(_) => Proof::Service(name.as_str().into()),
-                    proof => proof.clone(),
+                let proof = match login.user() {
+                    Some(_) => Proof::Service(name.as_str().into()),
+                    None => login.proof.clone(),
                 };
                 Principal::new(proof, Arc::clone(account), login.permissions.clone())
             }

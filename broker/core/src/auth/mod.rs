@@ -3,39 +3,51 @@
 mod access;
 mod actor;
 mod audit;
+mod evaluate;
 mod guard;
 mod hash_pool;
+mod managed;
 mod password;
+mod placeholders;
 mod principal;
 mod reader;
 pub mod scram;
 mod scram_login;
+mod token;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use send_sync::SendSync;
 
 use crate::account::{Account, Accounts};
-use crate::config::{AuthConfig, Credential, SYSTEM_ACCOUNT, UserConfig};
+use crate::config::{
+    AccountConfig, AuthConfig, Credential, IssuerConfig, RoleConfig, SYSTEM_ACCOUNT, UserConfig,
+};
 use crate::permissions::Permissions;
+use crate::quota::{Meters, QuotaUsage};
 
 use self::password::{VerifiedPassword, constant_time_eq};
 use self::scram_login::ScramUsers;
 
+use self::evaluate::CompiledRole;
 use self::hash_pool::HashPool;
 use self::password::HashCheck;
-use self::principal::Proof;
-pub use crate::permissions::WildcardScope;
+pub(crate) use self::principal::Proof;
+pub use crate::permissions::{Pattern, PatternRule, Side, WildcardScope};
 pub use access::{Access, AuthError, Login, PendingLogin};
 pub use actor::{Actor, ChangeError, Denied, Role};
 pub use audit::{Audit, AuditEntry, Outcome};
 pub(crate) use guard::API_PREFIX;
 pub use guard::{Guard, Guards};
-pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed};
-pub use principal::{Connected, Principal, TooLarge};
+pub use managed::{AccountAccess, Managed, ManagedUser, QuotaKey};
+pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed, is_too_slow};
+pub use principal::{Connected, Principal, TooLarge, UserSource};
 pub use reader::Reader;
 pub use scram_login::ScramLogin;
+pub(crate) use token::TokenGrant;
+pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
 
 /// The credentials that a connection presents. Absent fields are empty.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,6 +86,7 @@ impl<'a> Credentials<'a> {
         match (self.nkey, self.user, self.token) {
             ("", "", "") => "",
             ("", "", _) => "[REDACTED]",
+            ("", name, _) if is_jwt(name) => "[REDACTED]",
             ("", name, _) | (name, ..) => name,
         }
     }
@@ -91,9 +104,11 @@ pub enum Certificate<'a> {
 }
 
 /// The result of checking credentials.
-enum Verdict {
+enum Verdict<'a> {
     Accepted(Principal),
     Refused,
+    /// The credentials are an OIDC token.
+    NeedsVerification(&'a str),
     /// Accepted if `check` succeeds. It is slow, so run it on the [`HashPool`], never on a worker.
     NeedsHash {
         check: HashCheck,
@@ -101,14 +116,28 @@ enum Verdict {
     },
 }
 
-/// Checks credentials against one configuration. Immutable; a reload creates a new one.
-#[derive(SendSync)]
+/// Checks credentials against one configuration and the managed users. Immutable; a reload or a managed change creates a new one.
+#[derive(Clone, SendSync)]
 pub struct Authenticator {
+    file: Arc<Configured>,
+    managed: Managed,
+    /// The accounts that users can have, by name.
+    accounts: Arc<HashMap<String, Arc<Account>>>,
+    meters: Arc<Meters>,
+    /// Changes with everything that principals are evaluated from, except for the managed users themselves.
+    policy_version: u64,
+}
+
+/// The part of an [`Authenticator`] that comes from the configuration.
+struct Configured {
     users: HashMap<Arc<str>, User>,
+    roles: HashMap<String, CompiledRole>,
+    accounts: Vec<AccountConfig>,
+    issuers: Vec<IssuerConfig>,
     /// User names that may be certificate distinguished names.
     distinguished_names: Vec<Arc<str>>,
     scram: ScramUsers,
-    /// Also true if a users file is configured but still empty.
+    /// Also true with an issuer, or if a users file is configured but still empty.
     has_users: bool,
     token: Option<(String, Option<VerifiedPassword>)>,
     no_auth_user: Option<String>,
@@ -127,20 +156,49 @@ struct User {
     verified: Option<VerifiedPassword>,
 }
 
-impl User {
-    /// Whether the user still allows every connection type that `before` did.
-    fn allows_connection_types_of(&self, before: &UserConfig) -> bool {
-        self.config.allowed_connection_types.as_ref().is_none_or(|now| {
-            let before = before.allowed_connection_types.as_ref();
-            before.is_some_and(|before| before.iter().all(|kind| now.contains(kind)))
-        })
-    }
+/// Whether `now` still allows every connection type that `before` did. `None` allows all.
+fn keeps_connection_types(before: Option<&[String]>, now: Option<&[String]>) -> bool {
+    now.is_none_or(|now| before.is_some_and(|before| before.iter().all(|kind| now.contains(kind))))
+}
+
+fn allows_connection_type(allowed: Option<&[String]>, connection_type: &str) -> bool {
+    allowed.is_none_or(|types| {
+        types
+            .iter()
+            .any(|kind| kind.eq_ignore_ascii_case(connection_type))
+    })
+}
+
+fn next_policy_version() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+fn accounts_by_name(accounts: &Accounts) -> Arc<HashMap<String, Arc<Account>>> {
+    let all = accounts.all();
+    Arc::new(
+        all.iter()
+            .map(|account| (account.name.clone(), Arc::clone(account)))
+            .collect(),
+    )
 }
 
 impl Authenticator {
     /// Creates any accounts that the configuration names and that do not exist yet.
     fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
-        accounts.configure(&config.accounts);
+        let of_issuers = config
+            .issuers
+            .iter()
+            .flat_map(|issuer| issuer.accounts.iter().chain([&issuer.account]));
+        let system_account = config.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
+        for name in config
+            .accounts
+            .iter()
+            .map(|account| &account.name)
+            .chain(of_issuers)
+        {
+            accounts.get_or_create(name);
+        }
         let own = config.users.iter().cloned().map(Arc::new);
         let all: Vec<Arc<UserConfig>> = own.chain(config.file_users.iter().cloned()).collect();
         // Users of one role share its compiled permissions.
@@ -178,9 +236,13 @@ impl Authenticator {
         };
         let users: HashMap<_, _> = all.iter().map(user).collect();
         let in_order = all.iter().filter_map(|user| users.get_key_value(&*user.name));
-        Self {
+        let role = |role: &RoleConfig| (role.name.clone(), CompiledRole::new(role.clone()));
+        let file = Configured {
+            roles: config.roles.iter().map(role).collect(),
+            accounts: config.accounts.clone(),
+            issuers: config.issuers.clone(),
             scram: ScramUsers::new(in_order),
-            has_users: !users.is_empty() || config.users_file.is_some(),
+            has_users: !users.is_empty() || config.users_file.is_some() || !config.issuers.is_empty(),
             token: config.token.clone().map(|token| {
                 let verified = cache_for(&token);
                 (token, verified)
@@ -188,53 +250,130 @@ impl Authenticator {
             no_auth_user: config.no_auth_user.clone(),
             always_requests_auth: config.always_requests_auth,
             global: accounts.global(),
-            system_account: config
-                .system_account
-                .as_deref()
-                .unwrap_or(SYSTEM_ACCOUNT)
-                .to_owned(),
+            system_account: system_account.to_owned(),
             has_nkeys: all.iter().any(|user| user.credential == Credential::Nkey),
             distinguished_names: users.keys().filter(|name| name.contains('=')).cloned().collect(),
             users,
+        };
+        Self {
+            file: Arc::new(file),
+            managed: Managed::default(),
+            accounts: accounts_by_name(accounts),
+            meters: Arc::default(),
+            policy_version: next_policy_version(),
         }
     }
 
-    /// Carries over `old`'s cache of verified passwords, for users whose stored hash is unchanged.
+    /// Carries over `old`'s managed users and quota meters, and its verified passwords where the stored hash is unchanged.
     #[must_use]
-    fn with_cache_from(mut self, old: &Self) -> Self {
-        for (name, user) in self.users.iter_mut().filter(|(_, user)| user.verified.is_some()) {
-            if let Some(before) = old.users.get(name)
+    fn inheriting(mut self, old: &Self) -> Self {
+        let users = Arc::get_mut(&mut self.file)
+            .into_iter()
+            .flat_map(|file| &mut file.users);
+        for (name, user) in users.filter(|(_, user)| user.verified.is_some()) {
+            if let Some(before) = old.file.users.get(name)
                 && before.config.credential == user.config.credential
             {
                 user.verified.clone_from(&before.verified);
             }
         }
+        self.managed = old.managed.clone();
+        self.meters = Arc::clone(&old.meters);
         self
+    }
+
+    fn with_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) -> Self {
+        let mut next = self.clone();
+        change(&mut next.managed);
+        if !next.managed.has_same_policy(&self.managed) {
+            next.policy_version = next_policy_version();
+        }
+        for name in next.managed.account_names() {
+            accounts.get_or_create(name);
+        }
+        if accounts.all().len() != next.accounts.len() {
+            next.accounts = accounts_by_name(accounts);
+        }
+        next
+    }
+
+    /// The limits of all accounts that have any.
+    fn account_configs(&self) -> Vec<AccountConfig> {
+        let managed = self
+            .managed
+            .accounts()
+            .filter(|account| !self.is_configured_account(&account.name));
+        managed.chain(&self.file.accounts).cloned().collect()
     }
 
     /// Whether connections must authenticate.
     pub fn is_required(&self) -> bool {
-        self.token.is_some() || self.has_users
+        self.file.token.is_some() || self.file.has_users
     }
 
-    /// Whether users or a users file are configured.
+    pub fn has_shared_token(&self) -> bool {
+        self.file.token.is_some()
+    }
+
+    /// Whether users, a users file or an issuer are configured. Managed users can log in only then.
     pub fn has_users(&self) -> bool {
-        self.has_users
+        self.file.has_users
     }
 
-    /// Iterates over all users, in no particular order.
+    /// Iterates over the configured users, in no particular order.
     pub fn all(&self) -> impl Iterator<Item = &UserConfig> {
-        self.users.values().map(|user| &*user.config)
+        self.file.users.values().map(|user| &*user.config)
+    }
+
+    /// The user of this name in the configuration or its users file.
+    pub fn configured_user(&self, name: &str) -> Option<&UserConfig> {
+        self.file.users.get(name).map(|user| &*user.config)
+    }
+
+    /// Iterates over the configured roles, in no particular order.
+    pub fn configured_roles(&self) -> impl Iterator<Item = &RoleConfig> {
+        self.file.roles.values().map(|role| &role.config)
+    }
+
+    /// The accounts that the configuration lists. The global and system accounts exist without being listed.
+    pub fn configured_accounts(&self) -> &[AccountConfig] {
+        &self.file.accounts
+    }
+
+    pub fn is_configured_account(&self, name: &str) -> bool {
+        name == self.file.global.name
+            || name == self.file.system_account
+            || self.file.accounts.iter().any(|account| account.name == name)
+    }
+
+    pub fn issuers(&self) -> &[IssuerConfig] {
+        &self.file.issuers
+    }
+
+    /// The issuer whose users have names like this one.
+    pub fn issuer_of(&self, user: &str) -> Option<&IssuerConfig> {
+        let (name, _) = user.split_once(':')?;
+        self.file.issuers.iter().find(|issuer| issuer.name == name)
+    }
+
+    /// The quotas that clients have used on this node.
+    pub fn quota_usage(&self) -> Vec<QuotaUsage> {
+        self.meters.usage()
+    }
+
+    /// The total time for which each account's clients were throttled on this node.
+    pub fn throttled_time(&self) -> Vec<(String, std::time::Duration)> {
+        self.meters.throttled_time()
     }
 
     /// An unrestricted user of the system account is an administrator by default.
     pub fn role_of(&self, user: &UserConfig) -> Option<Role> {
-        let is_default = user.account == self.system_account && user.permissions.is_none();
+        let is_default = user.account == self.file.system_account && user.permissions.is_none();
         user.admin_role.or(is_default.then_some(Role::Administrator))
     }
 
     pub fn system_account(&self) -> &str {
-        &self.system_account
+        &self.file.system_account
     }
 
     /// Restores the principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that
@@ -247,19 +386,13 @@ impl Authenticator {
         fingerprint: &str,
     ) -> Option<Principal> {
         let principal = match user {
-            Some(name) => self
-                .allowed_user(
-                    name,
-                    &Credentials {
-                        connection_type,
-                        ..Credentials::default()
-                    },
-                )?
-                .identity
-                .clone(),
+            Some(name) => match self.allowed_user(name, connection_type) {
+                Some(user) => user.identity.clone(),
+                None => self.managed_identity(self.allowed_managed_user(name, connection_type)?),
+            },
             None => Principal::new(
-                Proof::Token(self.token.as_ref()?.0.as_str().into()),
-                Arc::clone(&self.global),
+                Proof::Token(self.file.token.as_ref()?.0.as_str().into()),
+                Arc::clone(&self.file.global),
                 None,
             ),
         };
@@ -267,72 +400,38 @@ impl Authenticator {
         self.renew(&principal).ok().filter(|_| is_same)
     }
 
+    /// Whether clients may present OIDC tokens, which need room for [`MAX_TOKEN_BYTES`] before the login.
+    pub fn accepts_tokens(&self) -> bool {
+        !self.file.issuers.is_empty()
+    }
+
     /// Whether clients need a nonce to sign, because some user has an nkey.
     pub fn needs_nonce(&self) -> bool {
-        self.has_nkeys
+        self.file.has_nkeys
     }
 
     /// Returns the configured user name that equals `name`, for mapping a certificate to a user.
     pub fn find<'a>(&'a self, name: &str) -> Option<&'a str> {
-        self.users.get_key_value(name).map(|(name, _)| &**name)
+        self.file.users.get_key_value(name).map(|(name, _)| &**name)
     }
 
     /// Iterates over the user names that may be certificate distinguished names.
     pub fn distinguished_names(&self) -> impl Iterator<Item = &str> + Clone {
-        self.distinguished_names.iter().map(|name| &**name)
+        self.file.distinguished_names.iter().map(|name| &**name)
     }
 
     /// Whether to advertise that credentials are optional. A client without any becomes the `no_auth_user`.
     pub fn advertises_optional_auth(&self) -> bool {
-        self.no_auth_user.is_some() && !self.always_requests_auth
+        self.file.no_auth_user.is_some() && !self.file.always_requests_auth
     }
 
     /// Whether clients can connect without credentials.
     pub fn admits_anonymous(&self) -> bool {
-        !self.is_required() || self.no_auth_user.is_some()
+        !self.is_required() || self.file.no_auth_user.is_some()
     }
 
-    fn renew(&self, principal: &Principal) -> Result<Principal, AuthError> {
-        let (renewed, is_valid) = match &principal.proof {
-            Proof::Service(_) => (principal.clone(), true),
-            Proof::Anonymous => (principal.clone(), !self.is_required()),
-            Proof::Token(before) => {
-                let is_same = self.token.as_ref().is_some_and(|(token, _)| **token == **before);
-                (principal.clone(), is_same || !self.is_required())
-            }
-            Proof::User(before) => {
-                let renewed =
-                    self.principal(&before.name, &principal.account.name, principal.client_id.clone());
-                let now = self.users.get(&*before.name);
-                let is_same = now.is_some_and(|now| {
-                    now.config.credential == before.credential && now.allows_connection_types_of(before)
-                });
-                (renewed.ok_or(AuthError::NoAccess)?, is_same)
-            }
-        };
-        is_valid.then_some(renewed).ok_or(AuthError::Credentials)
-    }
-
-    /// Returns a user's principal in one of its accounts, with placeholders expanded.
-    fn principal(&self, name: &str, account: &str, client_id: Option<Arc<str>>) -> Option<Principal> {
-        let user = self.users.get(name)?;
-        let rules = user.config.virtual_hosts.iter().map(|host| &host.permissions);
-        let (granted, rules) = std::iter::once((&user.identity, &user.config.permissions))
-            .chain(user.virtual_hosts.iter().zip(rules))
-            .find(|(granted, _)| granted.account.name == account)?;
-        let expanded = rules
-            .as_ref()
-            .and_then(|rules| principal::expand(rules, name, client_id.as_deref()));
-        let granted = granted.clone();
-        Some(Principal {
-            permissions: expanded.map(Arc::new).or(granted.permissions),
-            client_id,
-            ..granted
-        })
-    }
-
-    fn check(&self, presented: &Credentials<'_>) -> Verdict {
-        let global = |proof| Principal::new(proof, Arc::clone(&self.global), None);
+    fn check<'a>(&self, presented: &Credentials<'a>) -> Verdict<'a> {
+        let global = |proof| Principal::new(proof, Arc::clone(&self.file.global), None);
         if !self.is_required() {
             return if presented.refuses_anonymous {
                 Verdict::Refused
@@ -344,7 +443,7 @@ impl Authenticator {
             Certificate::NotMapped => {}
             Certificate::UnknownUser => return Verdict::Refused,
             Certificate::User(name) => {
-                return match self.allowed_user(name, presented) {
+                return match self.allowed_user(name, presented.connection_type) {
                     Some(user) => Verdict::Accepted(user.identity.clone()),
                     None => Verdict::Refused,
                 };
@@ -358,19 +457,26 @@ impl Authenticator {
         if anonymous {
             let name = presented
                 .no_auth_user
-                .or(self.no_auth_user.as_deref())
+                .or(self.file.no_auth_user.as_deref())
                 .filter(|_| !presented.refuses_anonymous);
-            return match name.and_then(|name| self.allowed_user(name, presented)) {
+            return match name.and_then(|name| self.allowed_user(name, presented.connection_type)) {
                 Some(user) => Verdict::Accepted(user.identity.clone()),
                 None => Verdict::Refused,
             };
+        }
+        if !self.file.issuers.is_empty()
+            && let Some(token) = [presented.token, presented.password]
+                .into_iter()
+                .find(|secret| is_jwt(secret))
+        {
+            return Verdict::NeedsVerification(token);
         }
         let secret = if presented.password_may_be_token {
             presented.password
         } else {
             presented.token
         };
-        match (self.check_password(presented), &self.token) {
+        match (self.check_password(presented), &self.file.token) {
             (Verdict::Refused, Some((token, verified)))
                 if presented.user.is_empty() || presented.password_may_be_token =>
             {
@@ -384,20 +490,45 @@ impl Authenticator {
         }
     }
 
-    fn allowed_user(&self, name: &str, presented: &Credentials<'_>) -> Option<&User> {
-        let user = self.users.get(name)?;
-        let types = user.config.allowed_connection_types.as_ref();
-        types
-            .is_none_or(|types| {
-                types
-                    .iter()
-                    .any(|kind| kind.eq_ignore_ascii_case(presented.connection_type))
-            })
+    fn allowed_user(&self, name: &str, connection_type: &str) -> Option<&User> {
+        let user = self.file.users.get(name)?;
+        allows_connection_type(user.config.allowed_connection_types.as_deref(), connection_type)
             .then_some(user)
     }
 
-    fn check_password(&self, presented: &Credentials<'_>) -> Verdict {
-        let Some(user) = self.allowed_user(presented.user, presented) else {
+    /// A configured user hides a managed one of the same name, and so does an issuer.
+    fn managed_user(&self, name: &str) -> Option<&Arc<ManagedUser>> {
+        let is_visible =
+            self.file.has_users && !self.file.users.contains_key(name) && self.issuer_of(name).is_none();
+        self.managed.user(name).filter(|_| is_visible)
+    }
+
+    fn allowed_managed_user(&self, name: &str, connection_type: &str) -> Option<&Arc<ManagedUser>> {
+        self.managed_user(name)
+            .filter(|user| allows_connection_type(user.allowed_connection_types.as_deref(), connection_type))
+    }
+
+    fn has_managed_users(&self) -> bool {
+        self.file.has_users && self.managed.has_users()
+    }
+
+    /// A principal that has no permissions until it is renewed.
+    fn managed_identity(&self, user: &Arc<ManagedUser>) -> Principal {
+        let account = self.accounts.get(&user.account).unwrap_or(&self.file.global);
+        Principal::without_permissions(Proof::Managed(Arc::clone(user)), Arc::clone(account))
+    }
+
+    fn check_password(&self, presented: &Credentials<'_>) -> Verdict<'static> {
+        if let Some(user) = self.allowed_managed_user(presented.user, presented.connection_type)
+            && let Some(stored) = user.hashes.first().filter(|stored| is_hashed(stored))
+        {
+            return check_secret(
+                (stored, Some(&user.verified)),
+                presented.password,
+                self.managed_identity(user),
+            );
+        }
+        let Some(user) = self.allowed_user(presented.user, presented.connection_type) else {
             return Verdict::Refused;
         };
         match &user.config.credential {
@@ -410,12 +541,12 @@ impl Authenticator {
         }
     }
 
-    fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict {
+    fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict<'static> {
         let signed = || {
             let key = nkeys::KeyPair::from_public_key(presented.nkey).ok()?;
             key.verify(presented.nonce, presented.signature).ok()
         };
-        match self.allowed_user(presented.nkey, presented) {
+        match self.allowed_user(presented.nkey, presented.connection_type) {
             Some(user)
                 if user.config.credential == Credential::Nkey
                     && !presented.nonce.is_empty()
@@ -436,7 +567,7 @@ fn check_secret(
     (stored, verified): (&str, Option<&VerifiedPassword>),
     presented: &str,
     identity: Principal,
-) -> Verdict {
+) -> Verdict<'static> {
     let is_correct = match verified {
         None => constant_time_eq(stored, presented),
         Some(verified) if verified.matches(presented) => true,
@@ -454,5 +585,7 @@ fn check_secret(
     }
 }
 
+#[cfg(test)]
+mod grant_tests;
 #[cfg(test)]
 mod tests;

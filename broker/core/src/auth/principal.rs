@@ -2,37 +2,83 @@
 
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use hmac::{Hmac, Mac as _};
 use send_sync::SendSync;
 use sha2::Sha256;
 
-use super::AuthError;
+use super::{AuthError, ManagedUser, Role, TokenGrant};
 use crate::account::Account;
 use crate::config::{self, UserConfig};
 use crate::limits::Limit;
 use crate::permissions::{Permissions, WildcardScope};
-use crate::{address, subject};
+use crate::quota::Throttle;
+use crate::subject;
 
 /// An authenticated party in one account. It is a snapshot: [`Access`](super::Access) renews it after a reload.
 #[derive(Clone, SendSync)]
 pub struct Principal {
-    pub(super) proof: Proof,
+    pub(crate) proof: Proof,
     pub(super) account: Arc<Account>,
     pub(crate) permissions: Option<Arc<Permissions>>,
     /// The MQTT client ID, which replaces the `%c` placeholder in permissions.
     pub(super) client_id: Option<Arc<str>>,
+    pub(super) admin_role: Option<Role>,
+    pub(super) throttle: Throttle,
+    pub(super) expires: Option<Instant>,
+    /// The version of the roles and quotas that the principal was evaluated under; 0 if it must be evaluated again.
+    pub(super) policy_version: u64,
+}
+
+/// Where a user is defined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserSource {
+    /// The configuration or its users file.
+    File,
+    Managed,
+    Oidc,
+}
+
+impl UserSource {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Managed => "managed",
+            Self::Oidc => "oidc",
+        }
+    }
 }
 
 /// The identity that a principal was authenticated as.
 #[derive(Clone)]
-pub(super) enum Proof {
+pub(crate) enum Proof {
     /// Authentication is off.
     Anonymous,
     Token(Arc<str>),
     User(Arc<UserConfig>),
+    Managed(Arc<ManagedUser>),
+    Oidc(Arc<TokenGrant>),
     /// An internal component of the broker, such as a bridge. Reloading the users does not affect it.
     Service(Arc<str>),
+}
+
+impl Proof {
+    pub(crate) fn user(&self) -> Option<&str> {
+        match self {
+            Self::User(user) => Some(&user.name),
+            Self::Managed(user) => Some(&user.name),
+            Self::Oidc(grant) => Some(&grant.user),
+            Self::Anonymous | Self::Token(_) | Self::Service(_) => None,
+        }
+    }
+
+    pub(crate) fn owner(&self) -> Option<&str> {
+        match self {
+            Self::Oidc(grant) => Some(grant.encoded()),
+            _ => self.user(),
+        }
+    }
 }
 
 /// A payload exceeds the account's limit.
@@ -50,6 +96,10 @@ impl Principal {
             account,
             permissions,
             client_id: None,
+            admin_role: None,
+            throttle: Throttle::default(),
+            expires: None,
+            policy_version: 0,
         }
     }
 
@@ -61,18 +111,57 @@ impl Principal {
 
     /// Returns the principal of a connection before authentication, which may do nothing.
     pub fn unauthenticated(account: Arc<Account>) -> Self {
-        static NONE: LazyLock<Arc<Permissions>> = LazyLock::new(|| {
-            let mut none = config::Permissions::default();
-            none.publish.allow = Some(Vec::new());
-            none.subscribe.allow = Some(Vec::new());
-            Arc::new(Permissions::compile(&none))
-        });
-        Self::new(Proof::Anonymous, account, Some(Arc::clone(&NONE)))
+        Self::without_permissions(Proof::Anonymous, account)
     }
 
-    /// The configured user's name or public key. Record it as the owner of whatever outlives the connection.
+    pub(super) fn without_permissions(proof: Proof, account: Arc<Account>) -> Self {
+        static NONE: LazyLock<Arc<Permissions>> =
+            LazyLock::new(|| Arc::new(Permissions::compile(&crate::permissions::merge([]))));
+        Self::new(proof, account, Some(Arc::clone(&NONE)))
+    }
+
+    /// The user's name or public key; `ISSUER:NAME` for a token's user. It identifies the user, but does not restore its
+    /// permissions: see [`owner`](Self::owner).
     pub fn user(&self) -> Option<&str> {
-        self.user_config().map(|user| &*user.name)
+        self.proof.user()
+    }
+
+    /// The user's grant, from which [`Access::owner_principal`](super::Access::owner_principal) restores its current permissions
+    /// on any node. Record it with whatever outlives the connection or leaves the node. It holds no secret; show it to people
+    /// through [`owner_name`](super::owner_name).
+    pub fn owner(&self) -> Option<&str> {
+        self.proof.owner()
+    }
+
+    pub fn source(&self) -> Option<UserSource> {
+        match self.proof {
+            Proof::User(_) => Some(UserSource::File),
+            Proof::Managed(_) => Some(UserSource::Managed),
+            Proof::Oidc(_) => Some(UserSource::Oidc),
+            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => None,
+        }
+    }
+
+    /// The user's role in the administration APIs.
+    pub fn admin_role(&self) -> Option<Role> {
+        self.admin_role
+    }
+
+    /// The time at which the token expires, and the connection must be closed.
+    pub fn expires(&self) -> Option<Instant> {
+        self.expires
+    }
+
+    /// The same principal for an in-process client, whose HTTP requests are authenticated and charged one by one.
+    #[must_use]
+    pub fn without_expiry(mut self) -> Self {
+        self.expires = None;
+        self
+    }
+
+    /// The quotas of the user and its account.
+    pub fn throttle(&self) -> &Throttle {
+        &self.throttle
     }
 
     /// Returns the name to use in logs.
@@ -80,27 +169,24 @@ impl Principal {
         match &self.proof {
             Proof::Anonymous => "(anonymous)",
             Proof::Token(_) => "(token)",
-            Proof::User(user) => &user.name,
             Proof::Service(name) => name,
+            user => user.user().unwrap_or_default(),
         }
     }
 
     /// A keyed digest of the configured password or token, if it has one. It reveals nothing without `key`.
     pub fn fingerprint(&self, key: &[u8]) -> Option<String> {
-        let secret: &str = match (&self.proof, self.user_config().map(|user| &user.credential)) {
-            (Proof::Token(token), _) => token,
-            (_, Some(config::Credential::Password(stored))) => stored,
+        let secret: &str = match &self.proof {
+            Proof::Token(token) => token,
+            Proof::User(user) => match &user.credential {
+                config::Credential::Password(stored) => stored,
+                _ => return None,
+            },
+            Proof::Managed(user) => user.hashes.first()?,
             _ => return None,
         };
         let mac = Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(secret);
         Some(format!("{:x}", mac.finalize().into_bytes()))
-    }
-
-    pub(crate) fn user_config(&self) -> Option<&Arc<UserConfig>> {
-        match &self.proof {
-            Proof::User(user) => Some(user),
-            _ => None,
-        }
     }
 
     /// The name of a [service](Self::service).
@@ -258,6 +344,19 @@ impl Principal {
             && self.permits(|rules| rules.may_configure(filter))
     }
 
+    /// Whether the principal may join, read or commit the offsets of a Kafka consumer group.
+    pub fn may_use_group(&self, group: &str) -> bool {
+        self.permits(|rules| rules.may_use_group(group))
+    }
+
+    pub fn may_use_all_groups(&self) -> bool {
+        self.permits(Permissions::may_use_all_groups)
+    }
+
+    pub fn may_use_transactional_id(&self, id: &str) -> bool {
+        self.permits(|rules| rules.may_use_transactional_id(id))
+    }
+
     /// Whether the principal has full access to the account's topics, queues and exchanges, so that internal state reveals or
     /// grants nothing more.
     pub fn has_full_access(&self) -> bool {
@@ -265,6 +364,7 @@ impl Principal {
             && self.may_receive_all(b">", WildcardScope::Topics)
             && self.may_manage(b"$QUEUE.*")
             && self.may_manage(b"$EXCHANGE.*")
+            && self.permits(|rules| !rules.restricts_kafka_names())
     }
 }
 
@@ -289,68 +389,4 @@ impl Drop for Connected {
             self.principal.account.disconnect();
         }
     }
-}
-
-/// Expands `%u` and `%c`; `None` if the permissions use neither. Without a client ID, an allow rule with `%c` matches
-/// nothing, and a deny rule matches every ID.
-pub(super) fn expand(
-    permissions: &config::Permissions,
-    user: &str,
-    client_id: Option<&str>,
-) -> Option<Permissions> {
-    let sides = [
-        &permissions.publish,
-        &permissions.subscribe,
-        &permissions.configure,
-    ];
-    let mut rules = sides
-        .iter()
-        .flat_map(|side| side.allow.iter().flatten().chain(&side.deny));
-    if !rules.any(|rule| rule.contains("%u") || rule.contains("%c")) {
-        return None;
-    }
-    let mut expanded = permissions.clone();
-    for side in [
-        &mut expanded.publish,
-        &mut expanded.subscribe,
-        &mut expanded.configure,
-    ] {
-        if let Some(allow) = &mut side.allow {
-            allow.retain(|rule| match client_id {
-                // A client chooses its ID, and must not turn `%c.>` into `$JS.>` or `_INBOX.>`.
-                Some(id) => !(rule.starts_with("%c") && (id.starts_with('$') || id == "_INBOX")),
-                None => !rule.contains("%c"),
-            });
-        }
-        for rule in side.allow.iter_mut().flatten().chain(&mut side.deny) {
-            let words = rule
-                .split_ascii_whitespace()
-                .map(|word| expand_filter(word, user, client_id));
-            *rule = words.collect::<Vec<_>>().join(" ");
-        }
-    }
-    Some(Permissions::compile(&expanded))
-}
-
-fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
-    // A name must stay within one token, so escape it in the way that the rule's kind of subject does.
-    let escape = |name: &str| {
-        let mut token = Vec::new();
-        if filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {
-            address::to_stream_name(name.as_bytes(), &mut token);
-        } else {
-            address::name_to_token(name.as_bytes(), &mut token);
-        }
-        String::from_utf8_lossy(&token).into_owned()
-    };
-    let user = escape(user);
-    let client_id = client_id.map(escape);
-    let tokens = filter.split('.').map(|token| {
-        let parts: Vec<String> = token.split("%c").map(|part| part.replace("%u", &user)).collect();
-        match &client_id {
-            None if parts.len() > 1 => "*".to_owned(),
-            id => parts.join(id.as_deref().unwrap_or_default()),
-        }
-    });
-    tokens.collect::<Vec<_>>().join(".")
 }

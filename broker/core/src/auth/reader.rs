@@ -29,9 +29,10 @@ impl Reader {
         Self::new(&Principal::service(name, Arc::clone(account), Some(&rules)))
     }
 
-    /// Returns the user name by which another node finds the same rules, or `None` for an unrestricted reader.
+    /// Returns the [grant](Principal::owner) by which another node finds the same rules, or `None` for an unrestricted reader.
     pub fn restricted_name(&self) -> Option<&str> {
-        self.0.as_deref().map(Principal::name)
+        let principal = self.0.as_deref()?;
+        Some(principal.owner().unwrap_or(principal.name()))
     }
 
     pub fn is_restricted(&self) -> bool {

@@ -9,7 +9,7 @@ use sha2::Sha512;
 
 use super::password::supports_scram;
 use super::scram::{ClientFirst, Exchange, MIN_ITERATIONS, Mechanism, ScramError, Verifier, keyed_hash};
-use super::{Authenticator, Credentials, Principal, User};
+use super::{Authenticator, Principal, User};
 use crate::config::Credential;
 
 const NONCE_BYTES: usize = 24;
@@ -83,10 +83,10 @@ impl User {
 impl Authenticator {
     /// Whether any user can log in by this mechanism.
     pub fn has_scram(&self, mechanism: Mechanism) -> bool {
-        !self.scram.names[mechanism as usize].is_empty()
+        !self.file.scram.names[mechanism as usize].is_empty() || self.has_managed_users()
     }
 
-    /// Answers a client's first message with a challenge. `connection_type` is as in [`Credentials`].
+    /// Answers a client's first message with a challenge. `connection_type` is as in [`Credentials`](super::Credentials).
     ///
     /// # Errors
     /// The message is malformed, or no user can use this mechanism.
@@ -97,14 +97,21 @@ impl Authenticator {
         connection_type: &str,
     ) -> Result<(ScramLogin, String), ScramError> {
         let client_first = ClientFirst::parse(message)?;
-        let credentials = Credentials {
-            connection_type,
-            ..Credentials::default()
+        let name = &*client_first.user;
+        let known = match (
+            self.allowed_user(name, connection_type),
+            self.allowed_managed_user(name, connection_type),
+        ) {
+            (Some(user), _) => self
+                .secret(name, user, mechanism)
+                .map(|secret| (secret, user.identity.clone())),
+            (None, Some(user)) => user
+                .verifier(mechanism)
+                .map(|verifier| (Secret::Stored(verifier), self.managed_identity(user))),
+            (None, None) => None,
         };
-        let user = self.allowed_user(&client_first.user, &credentials);
-        let known = user.and_then(|user| Some((self.secret(&client_first.user, user, mechanism)?, user)));
         let (secret, identity) = match known {
-            Some((secret, user)) => (Some(secret), Some(user.identity.clone())),
+            Some((secret, identity)) => (Some(secret), Some(identity)),
             None => (self.decoy_secret(&client_first.user, mechanism), None),
         };
         let secret = secret.ok_or(ScramError::Unsupported("the mechanism"))?;
@@ -131,7 +138,7 @@ impl Authenticator {
         match stored.parse::<Verifier>() {
             Ok(verifier) => (verifier.mechanism == mechanism).then_some(Secret::Stored(verifier)),
             Err(_) => {
-                let (_, mut salt) = self.scram.derive_decoy_bytes(name);
+                let (_, mut salt) = self.file.scram.derive_decoy_bytes(name);
                 salt.truncate(SALT_BYTES);
                 Some(Secret::Plain {
                     password: stored.to_owned(),
@@ -144,10 +151,15 @@ impl Authenticator {
     /// Builds a decoy secret for an unknown user, modelled on a real one, so that neither the challenge nor the timing reveals
     /// the difference.
     fn decoy_secret(&self, name: &str, mechanism: Mechanism) -> Option<Secret> {
-        let names = &self.scram.names[mechanism as usize];
-        let (choice, bytes) = self.scram.derive_decoy_bytes(name);
-        let model = u64::from_le_bytes(choice).checked_rem(names.len() as u64)?;
-        let model = self.users.get(&names[model as usize])?;
+        let names = &self.file.scram.names[mechanism as usize];
+        let (choice, bytes) = self.file.scram.derive_decoy_bytes(name);
+        let Some(model) = u64::from_le_bytes(choice).checked_rem(names.len() as u64) else {
+            let salt = bytes.into_iter().take(SALT_BYTES).collect();
+            return self
+                .has_managed_users()
+                .then(|| Secret::Stored(Verifier::decoy(mechanism, salt)));
+        };
+        let model = self.file.users.get(&names[model as usize])?;
         let mut secret = self.secret(name, model, mechanism)?;
         if let Secret::Stored(verifier) = &mut secret {
             let len = verifier.salt.len();

@@ -13,6 +13,7 @@ fn user(name: &str, credential: Credential, account: &str) -> UserConfig {
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
         admin_role: None,
+        quota: crate::config::Quota::default(),
     }
 }
 
@@ -153,10 +154,10 @@ fn verified_password_hash_is_cached() {
     // The cache is per user, even for the same hash.
     assert!(matches!(users.check(&presented("b")), Verdict::NeedsHash { .. }));
     // The cache survives a reload, but not a password change.
-    let same = Authenticator::new(&config, &accounts).with_cache_from(&users);
+    let same = Authenticator::new(&config, &accounts).inheriting(&users);
     assert!(accepted(&same, &presented("a")).is_some());
     let changed = with_passwords(&[("a", &hashes[1])]);
-    let changed = Authenticator::new(&changed, &accounts).with_cache_from(&same);
+    let changed = Authenticator::new(&changed, &accounts).inheriting(&same);
     assert!(matches!(
         changed.check(&presented("a")),
         Verdict::NeedsHash { .. }
@@ -227,7 +228,7 @@ fn principals_are_rechecked_after_a_reload() {
         ..Default::default()
     }));
     let after = Authenticator::new(&config, &accounts);
-    let renewed = |user: &str| after.renew(&before.principal(user, "A", None)?).ok();
+    let renewed = |user: &str| after.renew(&before.owner_principal(user, "A", None)?).ok();
     let rights = renewed("a").and_then(|identity| identity.permissions);
     assert!(rights.is_some_and(|rights| !rights.may_publish(b"secret")));
     // User `b` has a new password, and `c` was removed.
@@ -270,7 +271,7 @@ fn placeholders_expand_to_one_token() {
         (Some(">"), "c.id", false),
     ] {
         let principal = users
-            .principal("a.b", "A", client_id.map(Arc::from))
+            .owner_principal("a.b", "A", client_id.map(Arc::from))
             .expect("a user");
         assert_eq!(
             principal.may_publish(subject.as_bytes()),
@@ -283,7 +284,7 @@ fn placeholders_expand_to_one_token() {
 #[test]
 fn deny_rules_and_internal_subjects_have_no_aliases() {
     let users = restricted("a", &[">"], &["door.open", "$QUEUE.pay"]);
-    let principal = users.principal("a", "A", None).expect("a user");
+    let principal = users.owner_principal("a", "A", None).expect("a user");
     for subject in [
         "door.open\0",
         "$QUEUE.pay.priority.2",

@@ -35,7 +35,7 @@ pub struct AdminRequest {
     pub account: AccountId,
     /// The requester, if it is a client of this node to which permissions apply.
     pub principal: Option<Principal>,
-    /// The requester's name, if it is a configured user connected to this node.
+    /// The requester's [grant](Principal::owner), if it is a user connected to this node.
     pub user: Option<Box<str>>,
     /// The request came directly from a client of this node. Otherwise `principal` and `user` are meaningless.
     pub is_from_client: bool,
@@ -116,7 +116,7 @@ impl<C: AdminHandler> Tap for AdminTap<C> {
                 verb,
                 account: source.account,
                 principal: conn.as_ref().and_then(|conn| conn.restricted_principal()),
-                user: conn.as_ref().and_then(|conn| conn.user()),
+                user: conn.as_ref().and_then(|conn| conn.owner()),
                 is_from_client: conn.is_some(),
                 reply: run.reply(entry).into(),
                 body: Bytes::copy_from_slice(body),

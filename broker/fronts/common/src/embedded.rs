@@ -23,7 +23,7 @@ pub struct Embedded {
 impl Embedded {
     pub fn new(principal: &Principal) -> Self {
         Self {
-            principal: principal.clone(),
+            principal: principal.clone().without_expiry(),
             keeps_expiry: false,
             message_id: Mutex::default(),
         }

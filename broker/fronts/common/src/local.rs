@@ -119,6 +119,7 @@ async fn watch_timers<S: Session>(local: Rc<Local<S>>) {
     loop {
         let id = local.timers.next().await;
         if let Some(ConnectionPair { conn, connection }) = local.pair(id) {
+            connection.check_expiry(&conn);
             S::on_timer(&connection, &conn);
             local.worker.finish_batch();
         }

@@ -112,6 +112,11 @@ impl<F: FrontLifecycle> Serving<F> {
         self.front.reload(prepared.config).await;
     }
 
+    /// Rechecks the clients after a change of the managed users. `config` is the current configuration.
+    pub async fn recheck_clients(&self, config: &F::Config) {
+        self.front.reload(config.clone()).await;
+    }
+
     /// Moves a listener without a configured host to loopback, or to all interfaces. Open connections are not affected.
     pub async fn rebind(&mut self, config: &F::Config, loopback: bool) {
         let ports = F::ports(config).filter(|ports| ports.host.is_none());

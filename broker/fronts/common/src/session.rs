@@ -152,6 +152,9 @@ pub trait Session: Sized + 'static {
     /// Called when a timer of this connection fires. The session checks its deadlines to find out which.
     fn on_timer(connection: &Connection<Self>, conn: &Rc<Conn>);
 
+    /// The close reason for a client whose token has expired.
+    fn expired_reason() -> Self::Close;
+
     /// Appends the final message to the client, such as an error.
     fn write_close_message(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use front_clients::Kind;
 use front_http_common::{ForwardError, Rejection};
@@ -84,10 +83,8 @@ impl From<mainstem_core::auth::AuthError> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let retry = matches!(self.status, 429 | 503).then_some([(RETRY_AFTER, "1")]);
         (
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY),
-            retry,
             Json(self),
         )
             .into_response()

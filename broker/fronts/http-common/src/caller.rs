@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::FromRequestParts;
@@ -19,6 +19,10 @@ use crate::app::Rejection;
 use crate::body::poll_chunk;
 use crate::config::HttpConfig;
 use crate::front::{Front, Lifecycle};
+use crate::login::sleep_until_expiry;
+
+/// A paused request body checks this often whether its quota has changed.
+const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub struct Caller {
@@ -43,10 +47,15 @@ impl Caller {
     /// Renews the principal if there was a reload. A long response calls this before each delivery.
     ///
     /// # Errors
-    /// The user was deleted or its credentials changed.
+    /// The user was deleted, or its credentials have changed or expired.
     pub fn refresh(&mut self) -> Result<(), Rejection> {
         let generation = self.front.access.generation();
-        if generation != self.generation {
+        if generation != self.generation
+            || self
+                .principal
+                .expires()
+                .is_some_and(|expires| expires <= Instant::now())
+        {
             self.principal = self.front.access.renew(&self.principal)?;
             self.generation = generation;
         }
@@ -58,8 +67,40 @@ impl Caller {
     /// # Errors
     /// [`refresh`](Self::refresh) fails, or the node is draining. The response must then end.
     pub async fn wait_for_reload(&mut self) -> Result<(), Rejection> {
-        self.lifecycle.reloaded().await?;
+        tokio::select! {
+            reloaded = self.lifecycle.reloaded() => reloaded?,
+            () = sleep_until_expiry(self.principal.expires()) => {}
+        }
         self.refresh()
+    }
+
+    /// Charges messages to the quotas of the user and its account, before they are published.
+    ///
+    /// # Errors
+    /// Status 429: earlier messages are not paid for yet. These are then not charged, and must not be published.
+    pub fn admit_messages(&self, count: usize, bytes: usize) -> Result<(), Rejection> {
+        let throttle = self.principal.throttle();
+        let debt = throttle.debt();
+        if !debt.is_zero() {
+            let message = format!("quota exceeded: retry in {} ms", debt.as_millis() + 1);
+            return Err(Rejection::new(StatusCode::TOO_MANY_REQUESTS, message));
+        }
+        throttle.charge(count as u64, bytes as u64);
+        Ok(())
+    }
+
+    /// Like [`admit_messages`](Self::admit_messages) for the later parts of a streamed body, which wait instead of being refused.
+    ///
+    /// # Errors
+    /// As [`refresh`](Self::refresh).
+    pub async fn pace_messages(&mut self, count: usize, bytes: usize) -> Result<(), Rejection> {
+        let throttle = self.principal.throttle().clone();
+        let until = Instant::now() + throttle.charge(count as u64, bytes as u64);
+        while Instant::now() < until && *self.principal.throttle() == throttle {
+            tokio::time::sleep_until(until.min(Instant::now() + THROTTLE_POLL_INTERVAL).into()).await;
+            self.refresh()?;
+        }
+        Ok(())
     }
 
     pub fn config(&self) -> Arc<HttpConfig> {

@@ -22,6 +22,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Charge;
 use mainstem_net::{Accepted, disconnects};
 use parking_lot::Mutex;
@@ -60,6 +61,7 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
         tls: accepted.tls.take().map(Box::new),
         lifecycle: front.lifecycle(),
         connected: Mutex::default(),
+        expiry_changed: Notify::new(),
     };
     let config = front.config.load();
     let mut open = front.connections.subscribe();
@@ -145,6 +147,10 @@ async fn serve(
                     break;
                 },
                 ended = connection.as_mut() => return ended,
+                () = client.wait_for_expiry() => {
+                    log_disconnect(client, AuthError::Expired);
+                    break;
+                }
                 () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
                     log_disconnect(client, "timed out waiting for a request (read_timeout)");
                     return Ok(());
@@ -222,6 +228,13 @@ async fn respond(
     let is_unread = has_body && handled.is_err();
     let mut response = handled.unwrap_or_else(app.render_error);
     let status = response.status();
+    if status == StatusCode::TOO_MANY_REQUESTS {
+        let seconds = client.quota_debt().as_secs() + 1;
+        response
+            .headers_mut()
+            .entry(RETRY_AFTER)
+            .or_insert(seconds.into());
+    }
     let mut default = |name, value| {
         response
             .headers_mut()
@@ -241,7 +254,7 @@ async fn respond(
             default(WWW_AUTHENTICATE, r#"Bearer realm="mainstem""#)
         }
         StatusCode::UNAUTHORIZED => default(WWW_AUTHENTICATE, r#"Basic realm="mainstem", charset="UTF-8""#),
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => default(RETRY_AFTER, "1"),
+        StatusCode::SERVICE_UNAVAILABLE => default(RETRY_AFTER, "1"),
         _ => {}
     }
     if is_unread {
@@ -262,7 +275,7 @@ async fn respond(
 }
 
 fn interrupted_rejection(is_safe: bool) -> Rejection {
-    const REASON: &str = "a shutdown or reload interrupted the request";
+    const REASON: &str = "a shutdown, a reload or an expired token interrupted the request";
     if is_safe {
         Rejection::unavailable(format!("{REASON}: retry it"))
     } else {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use base64::Engine as _;
@@ -11,6 +12,7 @@ use front_common::login::Endpoint;
 use mainstem_core::auth::{AuthError, Connected, Credentials, Principal};
 use mainstem_net::tls::TlsInfo;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::app::Rejection;
 use crate::caller::Caller;
@@ -24,6 +26,8 @@ pub(crate) struct Client {
     pub(crate) tls: Option<Box<TlsInfo>>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) connected: Mutex<Option<Connected>>,
+    /// Notified when a request brings a token with another expiry.
+    pub(crate) expiry_changed: Notify,
 }
 
 impl From<AuthError> for Rejection {
@@ -75,10 +79,21 @@ impl Client {
         generation: u64,
     ) -> Result<Caller, Rejection> {
         let mut connected = self.connected.lock();
-        let is_same = |before: &Connected| {
-            before.user() == principal.user() && before.account().id == principal.account().id
+        let has_same_expiry = connected.as_ref().and_then(|before| before.expires()) == principal.expires();
+        if !has_same_expiry {
+            self.expiry_changed.notify_one();
+        }
+        let is_same = |before: &mut Connected| {
+            before.user() == principal.user()
+                && before.account().id == principal.account().id
+                && (has_same_expiry
+                    || self
+                        .front
+                        .access
+                        .reauthenticate(before, principal.clone())
+                        .is_ok())
         };
-        if !connected.as_ref().is_some_and(is_same) {
+        if !connected.as_mut().is_some_and(is_same) {
             *connected = None;
             self.registration.identify(&principal, config.api.section());
             // Administration APIs are exempt from the connection limit, so that an account at its limit stays manageable.
@@ -98,6 +113,30 @@ impl Client {
         })
     }
 
+    /// Resolves when the token of the latest request expires. Cancel safe.
+    pub(crate) async fn wait_for_expiry(&self) {
+        loop {
+            let expires = self
+                .connected
+                .lock()
+                .as_ref()
+                .and_then(|connected| connected.expires());
+            tokio::select! {
+                biased;
+                () = self.expiry_changed.notified() => {}
+                () = sleep_until_expiry(expires) => return,
+            }
+        }
+    }
+
+    /// The time until the latest request's user may publish again.
+    pub(crate) fn quota_debt(&self) -> Duration {
+        let connected = self.connected.lock();
+        connected
+            .as_ref()
+            .map_or(Duration::ZERO, |connected| connected.throttle().debt())
+    }
+
     /// Whether the connection may stay open after a reload.
     pub(crate) fn recheck(&self) -> bool {
         let config = self.front.config.load();
@@ -112,6 +151,15 @@ impl Client {
         config
             .ports()
             .tcp_endpoint(config.api.section(), self.peer, self.tls.as_deref())
+    }
+}
+
+/// Never resolves without an expiry.
+pub(crate) async fn sleep_until_expiry(expires: Option<Instant>) {
+    match expires {
+        // Boxed, so that the futures of connections without tokens stay small.
+        Some(expires) => Box::pin(tokio::time::sleep_until(expires.into())).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Adds the user's name to requests that are forwarded to another node, and authorizes pulls and gets on the node that serves
+//! Adds the user's grant to requests that are forwarded to another node, and authorizes pulls and gets on the node that serves
 //! them.
 //!
 //! A client gains nothing by sending these headers: the broker's come first, and local requests use the connection's user.
@@ -31,12 +31,12 @@ pub(super) fn format_version(jetstream: &JetStream) -> u32 {
         })
 }
 
-/// The user who sent a request, or empty if unknown. Must be called on the publisher's worker.
+/// The grant of the user who sent a request, or empty if unknown. Must be called on the publisher's worker.
 pub(super) fn requesting_user(source: Source, block: &[u8]) -> Box<str> {
     if source.node == 0
         && let Some(conn) = front_common::local_conn(source.conn)
     {
-        return conn.user().unwrap_or_default();
+        return conn.owner().unwrap_or_default();
     }
     let mut user = Vec::new();
     if let Some(token) = headers::value(block, USER_HEADER) {
@@ -144,7 +144,7 @@ impl<'a> AttributedRun<'a> {
         if names == [None, None] {
             return None;
         }
-        let prefix = user_header_block(&conn.user()?, names.into_iter().flatten());
+        let prefix = user_header_block(&conn.owner()?, names.into_iter().flatten());
         let mut buffer = Vec::new();
         let mut entries = Vec::new();
         for entry in run.entries {
@@ -223,10 +223,13 @@ pub(super) fn authorize(
         return Some(Reader::default());
     }
     let account = jetstream.account(&to.account);
-    let principal = jetstream.front.access.owner_principal(user, &account, None);
-    let Some(principal) = principal.filter(|principal| principal.is_restricted()) else {
-        return Some(Reader::default());
+    let Some(principal) = jetstream.front.access.owner_principal(user, &account, None) else {
+        send_refusal(jetstream, &account, &to.subject);
+        return None;
     };
+    if !principal.is_restricted() {
+        return Some(Reader::default());
+    }
     if !principal.may_reply_to(&to.subject) {
         return None;
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Reader;
+use mainstem_core::auth::{Reader, owner_name};
 use mainstem_core::subject::is_inbox;
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{ConsumerRef, Target};
@@ -29,7 +29,10 @@ pub(super) fn authorize_push(
     if let Some(owner) = config.owner()
         && principal(owner).is_some_and(|owner| !owner.may_reply_to(&to.subject))
     {
-        return Err(format!("its owner {owner:?} is denied the deliver subject"));
+        return Err(format!(
+            "its owner {:?} is denied the deliver subject",
+            owner_name(owner)
+        ));
     }
     let stream = consumer.stream().name();
     if config.deliver_group.is_empty() || !guard::can_lose_withheld_messages(stream, config) {
@@ -38,7 +41,9 @@ pub(super) fn authorize_push(
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let members = account().restricted_members(&to.subject, config.deliver_group.as_bytes());
     let mut readers = Vec::new();
-    for member in members.iter().filter_map(|user| principal(user)) {
+    for grant in &members {
+        let member = principal(grant)
+            .ok_or_else(|| format!("group member {:?} is unknown on this node", owner_name(grant)))?;
         if !guard::may_share_consumer(&member, stream, config, &catalog) {
             return Err(format!(
                 "group member {:?} is denied some of its messages, which would be lost",

@@ -124,6 +124,10 @@ impl front_common::Session for Session {
         ops::ping::on_timer(connection, conn);
     }
 
+    fn expired_reason() -> CloseReason {
+        CloseReason::AuthenticationExpired
+    }
+
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         if let Some(text) = reason.client_text() {
             connection

@@ -33,6 +33,8 @@ pub enum CloseReason {
     OutOfService,
     /// A reload revoked the user's credentials.
     CredentialsChanged,
+    /// The client's token has expired.
+    AuthenticationExpired,
     /// An operator closed the connection.
     Kicked,
 }
@@ -52,6 +54,7 @@ impl CloseReason {
             Self::StaleConnection => "Stale Connection",
             Self::OutOfService => "server is out of service",
             Self::CredentialsChanged => "Authorization Violation",
+            Self::AuthenticationExpired => "User Authentication Expired",
             _ => return None,
         })
     }
@@ -79,6 +82,7 @@ impl CloseReason {
             Self::ServerShutdown => "Server Shutdown",
             Self::OutOfService => "Server Out Of Service",
             Self::CredentialsChanged => "Credentials Revoked",
+            Self::AuthenticationExpired => "Authentication Expired",
             Self::Kicked => "Kicked",
         }
     }
@@ -109,6 +113,7 @@ impl CloseReason {
             | Self::MaxSubscriptions
             | Self::StaleConnection
             | Self::CredentialsChanged
+            | Self::AuthenticationExpired
             | Self::Kicked => 1008,
             Self::Protocol(ProtocolError::Payload { .. }) => 1009,
             Self::Protocol(ProtocolError::ControlLine) => 1009,

@@ -208,9 +208,14 @@ impl Serving {
         }
         encoder::set_max_line(prepared.config.max_control_line_bytes);
         self.front.config.store(Arc::new(prepared.config));
-        self.front.node.query_workers(|_| reload_worker()).await;
+        self.recheck_clients().await;
         self.close_excess().await;
         self.front.broadcast_info().await;
+    }
+
+    /// Applies the current users and limits to all connections.
+    pub async fn recheck_clients(&self) {
+        self.front.node.query_workers(|_| reload_worker()).await;
     }
 
     /// Closes connections in excess of `max_connections`.
@@ -291,6 +296,7 @@ fn reload_worker() {
                 pair.connection.close(CloseReason::ClientClosed);
             }
             Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
+            Err(AuthError::Expired) => pair.connection.close(CloseReason::AuthenticationExpired),
             Err(_) => pair.connection.close(CloseReason::CredentialsChanged),
             Ok(_) if exceeds_subscription_limit => pair.connection.close(CloseReason::MaxSubscriptions),
             Ok(principal) => ops::sub::apply_permissions(&pair.connection, &pair.conn, &principal),

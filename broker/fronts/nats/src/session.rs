@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use front_common::Progress;
-use mainstem_core::auth::{Connected, PendingLogin};
+use mainstem_core::auth::{Connected, MAX_TOKEN_BYTES, PendingLogin};
 use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::nats;
@@ -33,8 +33,10 @@ pub struct Session {
     /// Whether the client must still authenticate. Until then, only CONNECT is allowed.
     pub(crate) awaits_auth: bool,
     pub(crate) identity: Option<Connected>,
+    /// Room for a token in CONNECT, beyond `max_control_line`.
+    token_bytes: usize,
     pub(crate) nonce: String,
-    /// A password verification running on another thread. Commands are paused until it completes.
+    /// A verification that waits for a password hash or a provider's keys. Commands are paused until it completes.
     pub(crate) pending_verification: Option<PendingLogin>,
     pub(crate) pings_out: u32,
     pub(crate) last_ping: Option<Instant>,
@@ -49,10 +51,16 @@ impl Session {
     pub fn new(front: &Front, nonce: Option<String>) -> Self {
         let config = front.config.load();
         let now = Instant::now();
+        let token_bytes = if front.access.users().accepts_tokens() {
+            MAX_TOKEN_BYTES
+        } else {
+            0
+        };
         Self {
+            token_bytes,
             options: Box::default(),
             limits: Limits {
-                max_control_line: config.max_control_line_bytes,
+                max_control_line: config.max_control_line_bytes.saturating_add(token_bytes),
                 max_payload: config.max_payload_bytes,
                 headers: false,
             },
@@ -77,7 +85,8 @@ impl Session {
 
     /// Applies the configured limits, using the account's payload limit if it is lower.
     pub(crate) fn apply_limits(&mut self, config: &NatsConfig) {
-        self.limits.max_control_line = config.max_control_line_bytes;
+        let token_bytes = if self.awaits_auth { self.token_bytes } else { 0 };
+        self.limits.max_control_line = config.max_control_line_bytes.saturating_add(token_bytes);
         let account = self
             .identity
             .as_ref()

@@ -13,4 +13,4 @@ mod unconfirmed;
 
 pub use front::{Counts, Front, count};
 pub use reader::{MAX_PULL_BATCH, Reader};
-pub use serve::Protocol;
+pub use serve::{Protocol, recheck};

@@ -8,7 +8,7 @@ use front_common::accept::{close_all, open_pairs, wait_until_closed};
 use front_common::login::Endpoint;
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
-use front_common::{Connection, ConnectionInfo, ConnectionPair, Local, Session};
+use front_common::{Connection, ConnectionInfo, Local, Session};
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Connected, Principal};
 
@@ -66,17 +66,27 @@ fn reload_worker<P: Protocol>() {
         return;
     };
     for pair in open_pairs::<P>() {
-        if let Err(reason) = recheck(&pair) {
-            // Nothing may be delivered while the connection closes.
-            local.worker.unsubscribe_all(&pair.conn);
-            pair.connection.close(P::revoked_reason(reason));
+        if let Err(reason) = recheck(&pair.connection, &pair.conn) {
+            pair.connection.close(reason);
         }
     }
     local.worker.invalidate_routes();
     local.worker.finish_batch();
 }
 
-fn recheck<P: Protocol>(ConnectionPair { connection, conn }: &ConnectionPair<P>) -> Result<(), String> {
+/// Applies the user's current permissions to a connection and its subscriptions. The caller invalidates the worker's routes.
+///
+/// # Errors
+/// The connection must be closed.
+pub fn recheck<P: Protocol>(connection: &Connection<P>, conn: &Rc<Conn>) -> Result<(), P::Close> {
+    reauthorize(connection, conn).map_err(|reason| {
+        // Nothing may be delivered while the connection closes.
+        connection.local.worker.unsubscribe_all(conn);
+        P::revoked_reason(reason)
+    })
+}
+
+fn reauthorize<P: Protocol>(connection: &Connection<P>, conn: &Rc<Conn>) -> Result<(), String> {
     let local = &connection.local;
     let config = connection.local.front.config.load();
     let endpoint = P::endpoint(&config, &connection.info);

@@ -36,9 +36,15 @@ pub(crate) fn limits(front: &Front, is_authenticated: bool) -> Limits {
     } else {
         MAX_UNAUTHENTICATED_BYTES
     };
+    let may_have_token = !is_authenticated && front.access.users().accepts_tokens();
+    let token_bytes = if may_have_token {
+        mainstem_core::auth::MAX_TOKEN_BYTES
+    } else {
+        0
+    };
     Limits {
-        max_frame_bytes: config.max_frame_bytes.min(max_bytes),
-        max_line_bytes: config.max_header_bytes,
+        max_frame_bytes: config.max_frame_bytes.saturating_add(token_bytes).min(max_bytes),
+        max_line_bytes: config.max_header_bytes.saturating_add(token_bytes),
         max_headers: config.max_headers,
     }
 }

@@ -32,6 +32,7 @@ pub fn check(options: &Options) -> Result<(), StartError> {
         let dir = streams::store_dir(options);
         check_creatable_dir(&dir).map_err(|source| not_writable("the data directory", &dir, source))?;
     }
+    mainstem_identity::PreparedIssuers::load(&options.auth.issuers).map_err(StartError::Issuer)?;
     super::fixtures::check(options)
 }
 

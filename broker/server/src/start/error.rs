@@ -31,6 +31,8 @@ pub enum StartError {
     Streams(String),
     #[error("{0}")]
     Fixtures(String),
+    #[error("{0}")]
+    Issuer(String),
     /// A cluster node has lost part of its data, and must not participate with the remainder.
     #[error("{} is damaged: {what}", .directory.display())]
     Damaged { what: String, directory: PathBuf },
@@ -45,7 +47,9 @@ impl StartError {
             Self::Front(front_nats::StartError::Listen { source, .. })
             | Self::Ports(ports::StartError::Listen { source, .. })
             | Self::ListenForNodes { source, .. } => Exit::from_bind_error(source),
-            Self::Front(_) | Self::Ports(_) | Self::Tls(_) | Self::Fixtures(_) => Exit::Config,
+            Self::Front(_) | Self::Ports(_) | Self::Tls(_) | Self::Fixtures(_) | Self::Issuer(_) => {
+                Exit::Config
+            }
             Self::Admin(_) => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
             Self::Threads(_) => Exit::OsError,

@@ -18,11 +18,14 @@ use mainstem_management::{Service, ServiceParts};
 use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
+use super::identity::Identity;
+use super::monitoring::identity_metrics::IdentityMetrics;
 use super::monitoring::traffic_metrics::TrafficMetrics;
 use super::{NOTIFY_TIMEOUT, announce};
 
 pub(super) struct Frontends {
     pub(super) clients: Arc<Clients>,
+    pub(super) identity: Identity,
     pub(super) management: Arc<Service>,
     operator_subjects: OnceLock<OperatorSubjects>,
     pub(super) mqtt: Serving<front_mqtt::Front>,
@@ -87,6 +90,8 @@ impl Frontends {
             access(),
             rack,
         ));
+        let identity = Identity::new(nats);
+        kafka.front.set_directory(Arc::clone(&identity.directory));
         let mut connections = vec![
             (Protocol::Nats, front_nats::Local::source()),
             (Protocol::Mqtt, front_mqtt::Local::source()),
@@ -112,11 +117,14 @@ impl Frontends {
             max_memory_bytes: super::process::memory::available(),
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),
+            directory: Arc::clone(&identity.directory),
+            oidc: Arc::clone(&identity.oidc),
             mqtt: Arc::<front_mqtt::Front>::clone(&mqtt.front),
             connections,
         });
         Self {
             clients,
+            identity,
             management,
             operator_subjects: OnceLock::new(),
             mqtt,
@@ -175,6 +183,10 @@ impl Frontends {
             node: Arc::clone(&nats.node),
             fixtures: Arc::clone(&self.fixture_stats),
         }));
+        registry.add_metric_source(Arc::new(IdentityMetrics {
+            access: Arc::clone(&nats.access),
+            oidc: Arc::clone(&self.identity.oidc),
+        }));
         front_stomp::register(registry, &self.stomp.front);
         front_amqp::register(registry, &self.amqp.front, nats.server_name());
         front_kafka::register(registry, &self.kafka.front);
@@ -222,6 +234,20 @@ impl Frontends {
         self.kafka.reload(prepared.kafka).await;
         for (http, prepared) in self.http.iter().zip(prepared.http) {
             http.reload(prepared).await;
+        }
+    }
+
+    /// Applies a change of the managed users to all clients, and serves new accounts.
+    pub(super) async fn recheck_clients(&self, options: &Options) {
+        if let Some(subjects) = self.operator_subjects.get() {
+            subjects.reload();
+        }
+        self.mqtt.recheck_clients(&options.mqtt).await;
+        self.stomp.recheck_clients(&options.stomp).await;
+        self.amqp.recheck_clients(&options.amqp).await;
+        self.kafka.recheck_clients(&options.kafka).await;
+        for (http, config) in self.http.iter().zip(&options.http) {
+            http.recheck_clients(config).await;
         }
     }
 

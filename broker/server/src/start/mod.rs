@@ -10,6 +10,7 @@ mod error;
 mod fixtures;
 mod fronts;
 mod http;
+mod identity;
 mod monitoring;
 mod process;
 mod reload;
@@ -29,6 +30,7 @@ use mainstem_bridge::Bridges;
 use mainstem_config::options::{Options, Personality};
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_identity::PreparedIssuers;
 use mainstem_net::tls::ServerConfig;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -187,6 +189,7 @@ impl Broker {
         check(&options)?;
         let open_files = OpenFiles::raise(&options);
         open_files.cap_connections(&mut options.nats);
+        let issuers = PreparedIssuers::load(&options.auth.issuers).map_err(StartError::Issuer)?;
         let node = Node::new(options.limits.clone());
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
@@ -222,6 +225,7 @@ impl Broker {
             Some(_) => None,
             None => streams::start_client_only(&options, cluster.as_ref(), &front, &frontends),
         };
+        frontends.identity.set_issuers(issuers, &options);
         let bound = early.map_or_else(bind, Ok)?;
         let admits_anonymous = access.users().admits_anonymous();
         frontends.bind(&options, admits_anonymous, &permits)?;

@@ -1,6 +1,7 @@
 //! Configuration reload: applies the settings that can change at run time, and logs those that need a restart.
 
 use mainstem_config::options::Options;
+use mainstem_identity::PreparedIssuers;
 use tokio::time::timeout;
 
 use super::process::{files, systemd};
@@ -39,9 +40,11 @@ impl Broker {
             .frontends
             .prepare_reload(&new)
             .map_err(|error| error.to_string())?;
+        let issuers = PreparedIssuers::load(&new.auth.issuers)?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();
         front.access.reload(&new.auth, &front.node.accounts);
+        self.frontends.identity.set_issuers(issuers, &new);
         self.serving.reload(nats).await;
         self.frontends.reload(frontends).await;
         if let Some(running) = &self.streams {

@@ -1,6 +1,7 @@
 //! Signal handling of a running broker, and its three ways of stopping: drain, lame duck mode, or immediately.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use front_nats::CloseReason;
@@ -22,8 +23,13 @@ impl Broker {
         reload: &Reload,
     ) -> ExitCode {
         let mut service_states = ServiceStates::of(self.streams.as_ref());
+        let directory = Arc::clone(&self.frontends.identity.directory);
         loop {
             let trapped = tokio::select! {
+                revision = directory.next_unenforced() => {
+                    self.enforce_directory(revision).await;
+                    continue;
+                }
                 state = service_states.next() => {
                     self.apply_service_state(state).await;
                     continue;

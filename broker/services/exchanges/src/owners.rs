@@ -66,7 +66,10 @@ impl Owners {
 
     /// Logs that `what`, which these users own, was suspended or resumed.
     pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
-        let owners: Vec<String> = self.names().collect();
+        let owners: Vec<String> = self
+            .names()
+            .map(|owner| mainstem_core::auth::owner_name(&owner).into_owned())
+            .collect();
         if is_suspended {
             tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
         } else {

@@ -21,7 +21,7 @@ pub struct InFlightDelivery {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// The session's owner. Empty for an anonymous client.
+    /// The [grant](mainstem_core::auth::Principal::owner) of the session's owner. Empty for an anonymous client.
     pub user: Box<str>,
     pub expiry_s: u32,
     /// The ID of the process that the client is connected to, or 0 if it is offline.
@@ -110,6 +110,11 @@ impl Extension {
 }
 
 impl Record {
+    /// Whether the session is this user's, whatever roles its token had.
+    pub fn belongs_to(&self, user: &str) -> bool {
+        mainstem_core::auth::owner_name(&self.user) == user
+    }
+
     /// The subject filters of the unshared QoS 1 and 2 subscriptions.
     pub fn stored_filters(&self) -> impl Iterator<Item = Vec<u8>> {
         let stored = self

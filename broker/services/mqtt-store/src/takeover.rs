@@ -60,7 +60,11 @@ impl Store {
         client_id: &str,
         user: &str,
     ) -> Result<(Arc<AccountStreams>, Option<StoredSession>), Error> {
-        let account_streams = self.account_streams(account).await?;
+        let account_streams = match self.account_streams(account).await {
+            // A replica does not have a stream that was just created yet.
+            Err(Error::StreamNotFound) => return Err(Error::NotAvailable),
+            opened => opened?,
+        };
         // Record extensions, fences and the writers of retained values need format 5. A session also works without them.
         let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, self.streams.require_format_5()).await;
         match self.take_over_session(&account_streams, client_id, user).await {
@@ -89,7 +93,7 @@ impl Store {
     ) -> Result<Option<StoredSession>, Error> {
         let started = Instant::now();
         let stored = self.load_session(account_streams, client_id).await?;
-        let same_user = stored.as_ref().filter(|stored| *stored.record.user == *user);
+        let same_user = stored.as_ref().filter(|stored| stored.record.belongs_to(user));
         let Some(attachment) = same_user.map(|stored| (stored.record.attached_process, stored.record.conn))
         else {
             return Ok(stored);

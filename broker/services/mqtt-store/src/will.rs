@@ -116,8 +116,9 @@ impl Will {
             return Some(AuthorizedWill(self));
         }
         tracing::info!(
-            "MQTT will to {:?} discarded: user {user:?} may no longer publish it",
-            self.topic
+            "MQTT will to {:?} discarded: user {:?} may no longer publish it",
+            self.topic,
+            mainstem_core::auth::owner_name(user)
         );
         None
     }

@@ -43,7 +43,10 @@ impl Queues {
             .wait(account, Some(&declaration.name))
             .await;
         let queue = match denied {
-            None => self.get_or_create(account, declaration, principal.user()).await?,
+            None => {
+                self.get_or_create(account, declaration, principal.owner())
+                    .await?
+            }
             Some(denied) if declaration.arguments.is_some() => return Err(denied.into()),
             Some(denied) => {
                 let existing = QueueDeclaration {
@@ -65,7 +68,7 @@ impl Queues {
             .as_ref()
             .is_some_and(|arguments| arguments.text(DEAD_LETTER_EXCHANGE).is_some());
         if declaration.create_if_missing && (dead_letters || !declaration.topics.is_empty()) {
-            self.add_owner(&queue, principal.user()).await?;
+            self.add_owner(&queue, principal.owner()).await?;
         }
         if !declaration.topics.is_empty() {
             self.enforce_subscription(&queue).await?;
@@ -173,7 +176,7 @@ impl Queues {
     ) -> Result<(), QueueError> {
         permissions::declare_exchange(principal, name, exchange.alternate())?;
         let topology = self.topology(&principal.account().name).await?;
-        Ok(topology.declare(name, exchange, principal.user()).await?)
+        Ok(topology.declare(name, exchange, principal.owner()).await?)
     }
 
     #[crate::boxed]
@@ -197,7 +200,7 @@ impl Queues {
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
         permissions::bind(principal, link)?;
-        self.add_binding(&principal.account().name, link, arguments, principal.user())
+        self.add_binding(&principal.account().name, link, arguments, principal.owner())
             .await
     }
 
@@ -213,7 +216,7 @@ impl Queues {
             return Ok(());
         };
         // An exclusive queue needs no owner: losing the permission closes its connection.
-        let owner = principal.user().filter(|_| declaration.lifetime.owner.is_none());
+        let owner = principal.owner().filter(|_| declaration.lifetime.owner.is_none());
         self.add_binding(&principal.account().name, link, &Table::default(), owner)
             .await
     }

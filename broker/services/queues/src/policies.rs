@@ -325,7 +325,7 @@ impl Queues {
         };
         let stream = self.streams()?.get_or_create(account, &config).await?;
         let policy = &Policy {
-            owner: principal.user().map(Box::from),
+            owner: principal.owner().map(Box::from),
             ..policy.clone()
         };
         // Strings and numbers always serialize.

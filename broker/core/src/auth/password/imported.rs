@@ -57,6 +57,13 @@ pub(super) struct ImportedHash {
 }
 
 impl ImportedHash {
+    pub(super) fn iterations(&self) -> u32 {
+        match self.algorithm {
+            Algorithm::MosquittoPbkdf2 { iterations } => iterations,
+            _ => 1,
+        }
+    }
+
     /// Returns `Ok(None)` for text that does not look like another program's hash.
     pub(super) fn parse(stored: &str) -> Result<Option<Self>, BadHash> {
         let fields: Vec<&str> = stored.splitn(6, '$').collect();

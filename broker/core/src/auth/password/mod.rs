@@ -69,6 +69,23 @@ pub fn check_stored(stored: &str) -> Result<(), BadHash> {
     ImportedHash::parse(stored).map(drop)
 }
 
+/// Whether checking a password against the hash takes about a second or more. All accounts share the hash threads, so their
+/// administrators may not store such hashes.
+pub fn is_too_slow(stored: &str) -> bool {
+    const MAX_BCRYPT_COST: u32 = 14;
+    const MAX_MANAGED_ITERATIONS: u32 = 1_000_000;
+    let iterations = match ImportedHash::parse(stored) {
+        Ok(Some(hash)) => hash.iterations(),
+        _ => stored
+            .parse::<Verifier>()
+            .map_or(1, |verifier| verifier.iterations),
+    };
+    iterations > MAX_MANAGED_ITERATIONS
+        || stored
+            .parse::<bcrypt::HashParts>()
+            .is_ok_and(|hash| hash.get_cost() > MAX_BCRYPT_COST)
+}
+
 fn is_bcrypt(stored: &str) -> bool {
     ["$2a$", "$2b$", "$2x$", "$2y$"]
         .iter()

@@ -102,10 +102,33 @@ impl Verifier {
     /// Derives the verifier of a password. Takes about a millisecond with [`MIN_ITERATIONS`].
     pub fn derive(mechanism: Mechanism, password: &str, salt: Vec<u8>, iterations: u32) -> Self {
         let salted = mechanism.stretch(password, &salt, iterations);
-        let client_key = mechanism.hmac(&salted, b"Client Key");
+        Self::from_salted(mechanism, &salted, salt, iterations)
+    }
+
+    /// Builds the verifier from a password that the client has already salted, as Kafka's tools send it. `None` if a length or
+    /// the iteration count is invalid.
+    pub fn from_salted_password(
+        mechanism: Mechanism,
+        salted: &[u8],
+        salt: Vec<u8>,
+        iterations: u32,
+    ) -> Option<Self> {
+        let is_valid = salted.len() == mechanism.hash(b"").len()
+            && (1..=MAX_SALT_BYTES).contains(&salt.len())
+            && (1..=MAX_ITERATIONS).contains(&iterations);
+        is_valid.then(|| Self::from_salted(mechanism, salted, salt, iterations))
+    }
+
+    /// A verifier that no password matches.
+    pub(super) fn decoy(mechanism: Mechanism, salt: Vec<u8>) -> Self {
+        Self::from_salted(mechanism, &rand::random::<[u8; 32]>(), salt, MIN_ITERATIONS)
+    }
+
+    fn from_salted(mechanism: Mechanism, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Self {
+        let client_key = mechanism.hmac(salted, b"Client Key");
         Self {
             stored_key: mechanism.hash(&client_key),
-            server_key: mechanism.hmac(&salted, b"Server Key"),
+            server_key: mechanism.hmac(salted, b"Server Key"),
             mechanism,
             iterations,
             salt,

@@ -243,8 +243,15 @@ pub(crate) fn update_secret(
     let user = user.flatten();
     let login = Login::with_new_secret(user.as_deref().unwrap_or_default(), update.new_secret);
     sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
-        let is_same = principal.is_some_and(|principal| principal.user() == user.as_deref());
-        if !is_same {
+        let access = &connection.local.front.access;
+        let is_renewed = principal.is_some_and(|principal| match user {
+            Some(_) => {
+                connection.with_client(|client| access.reauthenticate(&mut client.principal, principal))
+                    == Some(Ok(()))
+            }
+            None => principal.user().is_none(),
+        });
+        if !is_renewed {
             let method = MethodId {
                 class: 10,
                 method: 70,
@@ -252,6 +259,8 @@ pub(crate) fn update_secret(
             let text = "New secret was refused by one of the backends";
             return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(method));
         }
+        front_queues::recheck(connection, conn)?;
+        connection.local.worker.invalidate_routes();
         send_method(connection, conn, 0, ConnectionUpdateSecretOk {});
         Ok(())
     })

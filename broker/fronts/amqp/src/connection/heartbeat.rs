@@ -45,7 +45,11 @@ pub(crate) fn check_liveness(connection: &Connection, conn: &Rc<Conn>, now: Inst
         let session = connection.session.borrow();
         // The client's heartbeats are not read while the session is paused.
         let is_waiting = session.is_busy();
-        let last_inbound = if is_waiting { now } else { session.last_inbound };
+        let last_inbound = if is_waiting {
+            now
+        } else {
+            connection.last_heard(conn, session.last_inbound)
+        };
         let is_open = session.client.is_some();
         (
             is_open,

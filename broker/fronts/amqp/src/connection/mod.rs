@@ -158,6 +158,10 @@ impl front_common::Session for Session {
         heartbeat::on_timer(connection, conn);
     }
 
+    fn expired_reason() -> CloseReason {
+        <Self as front_queues::Protocol>::revoked_reason(mainstem_core::auth::AuthError::Expired.to_string())
+    }
+
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         dispatch::write_close_message(connection, conn, reason);
     }

@@ -90,7 +90,7 @@ impl Client {
         let reloads = clients.access.reloads();
         let principal = clients
             .access
-            .renew(principal)
+            .renew(&principal.clone().without_expiry())
             .unwrap_or_else(|_| Principal::unauthenticated(Arc::clone(principal.account())));
         let handle = ConnHandle {
             node: Arc::clone(node),

@@ -1,5 +1,6 @@
 //! A client connection from accept to close. All socket I/O happens here; the session interprets the bytes.
 
+mod limits;
 mod read;
 mod write;
 
@@ -71,6 +72,12 @@ pub struct Connection<S: Session> {
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
     own_traffic: Cell<Traffic>,
+    /// The number of received messages that quotas have been charged for, if there were any.
+    charged_messages: Cell<u64>,
+    /// The time at which the latest pause for a quota was to be checked again.
+    throttle_check_at: Cell<Option<Instant>>,
+    /// The time of the scheduled check of the token's expiry.
+    expiry_check_at: Cell<Option<Instant>>,
 }
 
 impl<S: Session> Connection<S> {
@@ -137,6 +144,9 @@ impl<S: Session> Connection<S> {
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
             own_traffic: Cell::default(),
+            charged_messages: Cell::new(0),
+            throttle_check_at: Cell::new(None),
+            expiry_check_at: Cell::new(None),
         });
         let account = node.accounts.global();
         let io = Box::new(IoHandle(Rc::downgrade(&connection)));
@@ -220,6 +230,9 @@ impl<S: Session> Connection<S> {
             if self.is_closing() {
                 return Poll::Ready(());
             }
+            if conn.has_limits() {
+                self.schedule_expiry(conn);
+            }
             if self.blocked_since.get().is_some() {
                 self.poll_writable(conn, cx);
             }
@@ -235,6 +248,9 @@ impl<S: Session> Connection<S> {
                 ready!(S::poll_resume(self, conn, cx));
                 self.process_buffered_input(conn);
                 continue;
+            }
+            if conn.has_limits() {
+                ready!(self.poll_throttle(conn, stall, cx));
             }
             if self.local.worker.is_stalled(conn) {
                 return self.poll_stall(stall, cx);

@@ -64,6 +64,7 @@ impl<S: Session> Connection<S> {
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
         let progress = S::process(self, conn, data, shared)?;
         self.count_traffic(|traffic| traffic.in_bytes += progress.used as u64);
+        self.charge_input(conn, progress.used);
         self.has_unprocessed_input
             .set(progress.used < data.len() && self.session.borrow().is_paused());
         Ok(progress)
@@ -90,7 +91,8 @@ impl<S: Session> Connection<S> {
             }
             _ => 0,
         };
-        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..]);
+        let end = kept.saturating_add(self.read_limit(conn)).min(buffer.len());
+        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..end]);
         let Poll::Ready(read) = read else {
             *self.input.borrow_mut() = input;
             return Poll::Pending;
@@ -143,9 +145,10 @@ impl<S: Session> Connection<S> {
         let kept = plain.len();
         let read = {
             let mut scratch = self.local.read_buffer.borrow_mut();
+            let end = self.read_limit(conn).min(scratch.len());
             self.transport
                 .borrow_mut()
-                .poll_read_layered(cx, &mut scratch, &mut plain)
+                .poll_read_layered(cx, &mut scratch[..end], &mut plain)
         };
         let result = match read {
             Poll::Pending => Poll::Pending,

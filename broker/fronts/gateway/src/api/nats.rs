@@ -187,6 +187,7 @@ struct RequestParams {
     responses((status = 200, description = "The response, with `X-Header-*`", content_type = "*/*"))
 )]
 pub(super) async fn request(Path(subject): Path<String>, call: Call) -> Result {
+    call.caller.admit_messages(1, call.body.len())?;
     let timeout = parse_duration_param(
         "timeout",
         call.query::<RequestParams>()?.timeout.as_deref(),

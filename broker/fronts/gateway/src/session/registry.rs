@@ -17,8 +17,9 @@ const MAX_RETIRED: usize = 100_000;
 
 type Owner = (AccountId, Option<String>);
 
+/// A token with other roles is another owner, because a subscription keeps the permissions that it was created with.
 fn owner(principal: &Principal) -> Owner {
-    (principal.account().id, principal.user().map(str::to_owned))
+    (principal.account().id, principal.owner().map(str::to_owned))
 }
 
 pub(crate) struct Registry<T>(Mutex<State<T>>);

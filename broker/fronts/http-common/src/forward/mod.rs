@@ -43,7 +43,7 @@ impl From<ForwardError> for Rejection {
 pub fn identity(principal: &Principal) -> Identity {
     Identity {
         account: principal.account().name.clone(),
-        user: principal.user().map(str::to_owned),
+        user: principal.owner().map(str::to_owned),
     }
 }
 

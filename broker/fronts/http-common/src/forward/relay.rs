@@ -78,7 +78,7 @@ impl Relay {
         match identity.user {
             Some(_) => principal,
             // The shared token has no restrictions, and the authenticating node checks it again after a reload.
-            None if self.access.users().is_required() => Some(Principal::service("http", account, None)),
+            None if self.access.users().has_shared_token() => Some(Principal::service("http", account, None)),
             None => principal,
         }
     }

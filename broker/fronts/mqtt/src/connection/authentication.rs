@@ -76,6 +76,10 @@ pub(crate) fn count_refusal(connection: &Connection, error: AuthError) -> CloseR
     close_reason(connection, error)
 }
 
+pub(crate) fn expired_reason() -> CloseReason {
+    CloseReason::with_text(ReasonCode::MAXIMUM_CONNECT_TIME, AuthError::Expired.to_string())
+}
+
 fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
     match error {
         AuthError::Busy => CloseReason::code(ReasonCode::SERVER_BUSY),
@@ -84,6 +88,7 @@ fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
         AuthError::Credentials if !connection.session.borrow().is_connack_sent => {
             CloseReason::code(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
         }
+        AuthError::Expired if connection.session.borrow().is_connack_sent => expired_reason(),
         _ => CloseReason::with_text(ReasonCode::NOT_AUTHORIZED, error.to_string()),
     }
 }

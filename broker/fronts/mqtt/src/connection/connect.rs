@@ -21,8 +21,8 @@ use crate::connection::authentication::{self, count_refusal, owner_name};
 use crate::connection::dispatch::{Continuation, Registration, Step};
 use crate::connection::in_process::is_in_process;
 use crate::connection::options::{ConnectOptions, connect_options};
-use crate::connection::scram;
 use crate::connection::{Connection, Local, WithClient};
+use crate::connection::{bearer, scram};
 use crate::consume::outbox::{self, FeedState, Outbox};
 use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
@@ -81,6 +81,9 @@ pub(crate) fn connect(
     conn.set_encoder(encoder::for_version(packet.version));
     conn.set_filters_runs(true);
     let connect_options = connect_options(connection, packet)?;
+    if bearer::is_selected(connection, packet) {
+        return bearer::connect(connection, conn, packet, connect_options);
+    }
     if packet.authentication_method.is_some() {
         return scram::connect(connection, conn, packet, connect_options);
     }
@@ -281,7 +284,7 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
                             }
                             Ok((account_streams, Some(mut stored)))
                                 if !clean_start
-                                    && *stored.record.user == *user
+                                    && stored.record.belongs_to(user)
                                     && can_resume(&stored.record) =>
                             {
                                 let claimed =
@@ -332,7 +335,7 @@ fn attach_session(
         (Some(account_streams), stored)
     });
     if stored.as_ref().is_some_and(|stored| {
-        !is_expired(&stored.record) && !stored.record.extension.has_ended && *stored.record.user != *user
+        !is_expired(&stored.record) && !stored.record.extension.has_ended && !stored.record.belongs_to(user)
     }) {
         return Err(foreign_session_error());
     }
@@ -345,7 +348,7 @@ fn attach_session(
     let resends = stored
         .as_ref()
         .map(|stored| &stored.record)
-        .filter(|record| *record.user == *user && is_within_resend_window(record))
+        .filter(|record| record.belongs_to(user) && is_within_resend_window(record))
         .map(|record| record.extension.resends.clone());
     let stored = stored.filter(|stored| !connect_options.clean_start && can_resume(&stored.record));
     if let (Some(stored), Some(embedded)) = (&stored, &connection.info.embedded)

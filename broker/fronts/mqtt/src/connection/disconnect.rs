@@ -82,7 +82,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     let delayed =
         will.take_if(|will| storage.is_some() && (is_stopping || will.delay_s.min(client.expiry_s) > 0));
     let account = client.principal.account();
-    let user = client.principal.user().unwrap_or_default();
+    let user = client.principal.owner().unwrap_or_default();
     let will = will.and_then(|will| will.authorize(&front.access, account, user, Some(&client.id)));
     if will.is_some() {
         count(&front.counts.wills);

@@ -47,6 +47,8 @@ pub struct Session {
     pub(crate) step: Option<Step>,
     /// Set if CONNECT named an authentication method.
     pub(crate) scram: Option<Box<Scram>>,
+    /// CONNECT named the [`bearer`](super::bearer) method.
+    pub(crate) uses_bearer: bool,
     /// Set once the client is authenticated.
     pub(crate) registration: Option<Registration>,
     /// The client's slot in the account's connection limit, taken after any takeover.
@@ -75,6 +77,7 @@ impl Session {
             pending_connect: None,
             step: None,
             scram: None,
+            uses_bearer: false,
             registration: None,
             connected: None,
             last_inbound: Instant::now(),
@@ -384,7 +387,7 @@ pub(crate) fn check_keep_alive(connection: &Connection, conn: &Rc<Conn>, now: In
         let last_inbound = if session.has_barrier() {
             now
         } else {
-            session.last_inbound
+            connection.last_heard(conn, session.last_inbound)
         };
         (session.step.is_some(), last_inbound, timeout)
     };

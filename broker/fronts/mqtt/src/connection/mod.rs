@@ -1,6 +1,7 @@
 //! Adapts MQTT sessions to the connection driver that all frontends share.
 
 pub(crate) mod authentication;
+pub(crate) mod bearer;
 pub(crate) mod connect;
 pub(crate) mod disconnect;
 pub(crate) mod dispatch;
@@ -169,6 +170,10 @@ impl front_common::Session for Session {
 
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         dispatch::on_timer(connection, conn);
+    }
+
+    fn expired_reason() -> CloseReason {
+        authentication::expired_reason()
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {

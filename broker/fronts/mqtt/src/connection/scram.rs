@@ -10,7 +10,7 @@ use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 use crate::connection::authentication::{complete, count_refusal, endpoint};
 use crate::connection::connect::admit;
 use crate::connection::options::ConnectOptions;
-use crate::connection::{Connection, WithClient};
+use crate::connection::{Connection, WithClient, bearer};
 use crate::error::CloseReason;
 
 /// The SCRAM state of a client that named an authentication method in CONNECT.
@@ -62,6 +62,9 @@ pub(crate) fn connect(
 }
 
 pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) -> Result<(), CloseReason> {
+    if connection.session.borrow().uses_bearer {
+        return bearer::auth(connection, conn, packet);
+    }
     let scram = connection.session.borrow_mut().scram.take();
     let scram = scram.filter(|scram| scram.mechanism.name() == packet.method);
     let Some(scram) = scram else {
@@ -176,6 +179,9 @@ fn on_verified(
 /// Takes the method name and the server's proof, for CONNACK.
 pub(crate) fn take_connack_data(connection: &Connection) -> Option<(&'static str, String)> {
     let mut session = connection.session.borrow_mut();
+    if session.uses_bearer {
+        return Some((bearer::METHOD, String::new()));
+    }
     let scram = session.scram.as_deref_mut()?;
     match std::mem::replace(&mut scram.stage, Stage::Authenticated) {
         Stage::Verified(server_final) => Some((scram.mechanism.name(), server_final)),

@@ -263,7 +263,12 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
     let store = connection.local.front.store();
     let format = store.and_then(|store| store.streams.try_format_5());
     Record {
-        user: owner_name(&client.principal).unwrap_or_default().into(),
+        user: client
+            .principal
+            .owner()
+            .or(owner_name(&client.principal))
+            .unwrap_or_default()
+            .into(),
         expiry_s: client.expiry_s,
         cursor: client.outbox.resume_at(position),
         in_flight: in_flight

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
+use mainstem_core::auth::{AuthError, Credentials, Login, Principal, UserSource, is_jwt};
 use wire_nats::encode;
 
 use crate::connect::ConnectOptions;
@@ -214,7 +214,7 @@ impl crate::session::Session {
         let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let library = parts.join(":");
         let options = &self.options;
-        let user = match (options.nkey.as_str(), options.user.as_str()) {
+        let user = match (options.nkey.as_str(), self.token_user().unwrap_or(&options.user)) {
             ("", "") if options.auth_token.is_empty() => None,
             ("", "") => Some("token".to_owned()),
             ("", user) => Some(format!("user:{user}")),
@@ -228,12 +228,24 @@ impl crate::session::Session {
             .collect()
     }
 
+    /// The user of an OIDC token, which replaces any name that the client sent with it.
+    fn token_user(&self) -> Option<&str> {
+        self.identity
+            .as_ref()
+            .filter(|identity| identity.source() == Some(UserSource::Oidc))?
+            .user()
+    }
+
     /// The user name for logs and monitoring. Never contains a secret.
     pub fn display_user(&self) -> Option<String> {
         let options = &self.options;
         let identity = self.identity.as_ref().and_then(|identity| identity.user());
-        if !options.nkey.is_empty() {
+        if let Some(user) = self.token_user() {
+            Some(user.to_owned())
+        } else if !options.nkey.is_empty() {
             Some(options.nkey.clone())
+        } else if is_jwt(&options.user) {
+            Some("[REDACTED]".to_owned())
         } else if !options.user.is_empty() {
             Some(options.user.clone())
         } else if !options.auth_token.is_empty() {

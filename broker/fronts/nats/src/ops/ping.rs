@@ -86,7 +86,9 @@ fn on_ping_time(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
         || session
             .last_ping
             .is_none_or(|sent| now - sent > RTT_REFRESH_INTERVAL);
-    if needs_rtt || now - session.last_inbound >= interval {
+    if needs_rtt
+        || now.saturating_duration_since(connection.last_heard(conn, session.last_inbound)) >= interval
+    {
         if session.pings_out + 1 > config.max_pings_out {
             drop(session);
             return connection.close(CloseReason::StaleConnection);

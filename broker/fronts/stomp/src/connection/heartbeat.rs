@@ -48,7 +48,11 @@ pub(crate) fn check_deadlines(connection: &Connection, conn: &Rc<Conn>, now: Ins
             .map(|client| (client.heartbeat_timeout, client.heartbeat_interval));
         // A paused connection is not read, so its silence does not count.
         let is_paused = session.is_busy();
-        let last_inbound = if is_paused { now } else { session.last_inbound };
+        let last_inbound = if is_paused {
+            now
+        } else {
+            connection.last_heard(conn, session.last_inbound)
+        };
         (is_paused, last_inbound, session.next_heartbeat, heartbeats)
     };
     let next = match heartbeats {

@@ -131,6 +131,10 @@ impl front_common::Session for Session {
         heartbeat::on_timer(connection, conn);
     }
 
+    fn expired_reason() -> CloseReason {
+        <Self as front_queues::Protocol>::revoked_reason(mainstem_core::auth::AuthError::Expired.to_string())
+    }
+
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         dispatch::send_error_frame(connection, conn, reason);
     }

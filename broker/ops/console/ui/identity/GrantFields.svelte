@@ -23,7 +23,7 @@
     {#each granting as side (side.side)}<RuleFields {...side} {permissions} />{/each}
     <small>
       One subject filter per line. A user may do what its own rules or any of its roles allow, unless one of them denies
-      it. Rules without an allow list for configuring, groups or transactional IDs allow all of those.
+      it. Configuring, groups and transactional IDs are unrestricted until one of them has an allow list for those.
     </small>
     <details open={permissions?.allow_responses || restricting.some(({ side }) => permissions?.[side])}>
       <summary>More permissions</summary>

@@ -129,7 +129,12 @@ impl Service {
         streams: Option<Vec<Box<str>>>,
     ) -> Result<(), DirectoryError> {
         let is_configured = is_configured(&self.access.users(), name);
-        if is_configured || !rows.accounts.contains_key(name) {
+        if is_configured && rows.accounts.contains_key(name) {
+            return Err(DirectoryError::Conflict(format!(
+                "account {name:?} is named in auth.issuers or auth.accounts: remove it there first"
+            )));
+        }
+        if !rows.accounts.contains_key(name) {
             return Err(not_managed("account", name, is_configured));
         }
         let Some(streams) = streams else { return Ok(()) };

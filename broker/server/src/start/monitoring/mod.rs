@@ -1,6 +1,7 @@
 //! Starts the monitoring port, with the routes and metrics of all components.
 
 mod apply_stalls;
+pub(super) mod identity_metrics;
 pub(super) mod limits;
 pub(super) mod readiness;
 mod store_metrics;

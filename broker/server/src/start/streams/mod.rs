@@ -98,6 +98,7 @@ pub(super) struct RunningStreams {
     kafka: Arc<front_kafka::Front>,
     http: http::Fronts,
     management: Arc<mainstem_management::Service>,
+    directory: Arc<mainstem_identity::Directory>,
     /// A dedicated runtime, so that streams neither delay nor are delayed by handshakes and monitoring.
     runtime: Option<Runtime>,
 }
@@ -219,6 +220,8 @@ pub(super) async fn start(
             source,
         })?;
     }
+    let directory = Arc::clone(&frontends.identity.directory);
+    directory.attach(&streams).await;
     router.open(&streams);
     runtime_guard
         .handle()
@@ -280,6 +283,7 @@ pub(super) async fn start(
     Ok(Some(RunningStreams {
         store,
         management: Arc::clone(&frontends.management),
+        directory,
         streams,
         router,
         republisher,
@@ -378,6 +382,7 @@ pub(super) fn start_client_only(
         .client_only
         .store(Some(Arc::clone(&client_only)));
     frontends.management.serve_as_client_only(&client_only);
+    frontends.identity.directory.attach_client_only(&client_only);
     client_only_front.open(client_only);
     Some(client_only_front)
 }
@@ -412,6 +417,7 @@ impl RunningStreams {
         self.amqp.set_store(None);
         http::detach(&self.http);
         self.management.set_store(None);
+        self.directory.detach();
         self.kafka.set_streams(None);
         self.store.fail_blocked_writes();
         let streams = Arc::clone(&self.streams);
@@ -441,6 +447,11 @@ impl RunningStreams {
         }
         self.streams
             .set_account_limits(default_limits(options), &account_limits(options));
+    }
+
+    /// Serves JetStream in accounts that were created since the last call.
+    pub(super) fn tap_accounts(&self, options: &StreamsOptions) {
+        self.jetstream.tap_accounts(&enabled_accounts(options));
     }
 
     fn set_bounds(&self, bounds: &StorageLimits) {

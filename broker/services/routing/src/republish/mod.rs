@@ -125,7 +125,7 @@ impl Republisher {
         if !stream.suspend_transform(is_denied) && is_denied {
             tracing::warn!(
                 ?stream,
-                owner = config.owner(),
+                owner = config.owner().map(mainstem_core::auth::owner_name).as_deref(),
                 "subject transform is suspended: its owner lacks permission"
             );
         }

@@ -50,6 +50,14 @@ where
     Arc::new(decoding)
 }
 
+pub(crate) fn set_handler(handlers: &Handlers, number: u8, handler: Handler) {
+    handlers.rcu(|handlers| {
+        let mut handlers = HashMap::clone(handlers);
+        handlers.insert(number, Arc::clone(&handler));
+        handlers
+    });
+}
+
 impl Streams {
     /// Handles a service's requests for as long as `owner` lives. The handler gets the whole request. It returns `None` if this node
     /// cannot answer and nothing took effect.
@@ -59,7 +67,8 @@ impl Streams {
         F: Future<Output = Option<Bytes>> + Send + 'static,
     {
         let owner = Arc::downgrade(owner);
-        self.set_handler(
+        set_handler(
+            &self.handlers,
             service as u8,
             Arc::new(move |request| Some(Box::pin(handler(owner.upgrade()?, request)) as CallResponse)),
         );
@@ -72,15 +81,7 @@ impl Streams {
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        self.set_handler(C::NUMBER, protobuf_handler(owner, handler));
-    }
-
-    fn set_handler(&self, number: u8, handler: Handler) {
-        self.handlers.rcu(|handlers| {
-            let mut handlers = HashMap::clone(handlers);
-            handlers.insert(number, Arc::clone(&handler));
-            handlers
-        });
+        set_handler(&self.handlers, C::NUMBER, protobuf_handler(owner, handler));
     }
 
     pub(crate) fn dispatch(&self, request: Bytes) -> OptionFuture<CallResponse> {

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mainstem_rpc::Call;
+use mainstem_rpc::{Call, Message};
 use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout;
@@ -67,7 +67,7 @@ pub struct ClientOnlyNode {
     remote_streams: ArcSwap<RemoteStreams>,
     configured_peers: usize,
     started: Instant,
-    call_handler: OnceLock<(u8, calls::Handler)>,
+    handlers: calls::Handlers,
 }
 
 /// This node's knowledge of which accounts have streams on other nodes.
@@ -103,7 +103,7 @@ impl ClientOnlyNode {
             remote_streams: ArcSwap::from_pointee(RemoteStreams::Unknown),
             configured_peers,
             started: Instant::now(),
-            call_handler: OnceLock::new(),
+            handlers: ArcSwap::default(),
         })
     }
 
@@ -122,15 +122,24 @@ impl ClientOnlyNode {
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
     }
 
-    /// Like [`Streams::serve_call`](crate::Streams::serve_call), but a client-only node serves only one call type.
+    /// Like [`Streams::serve_call`](crate::Streams::serve_call).
     pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
     where
         C: Call,
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        self.call_handler
-            .get_or_init(|| (C::NUMBER, calls::protobuf_handler(owner, handler)));
+        calls::set_handler(&self.handlers, C::NUMBER, calls::protobuf_handler(owner, handler));
+    }
+
+    /// Makes a call without effects on the host. `None`: there is no host, or it did not answer.
+    pub async fn read_from_host<C: Call>(&self, request: &C) -> Option<C::Response> {
+        let bytes = [vec![C::NUMBER], request.encode_to_vec()].concat();
+        let request = PeerRequest::Front(bytes.into());
+        match send_request::<Bytes>(&self.transport, self.host()?, &request, RESPONSE_TIMEOUT).await {
+            PeerResponse::Done(response) => C::Response::decode(response).ok(),
+            _ => None,
+        }
     }
 
     /// The format version that the host supports.
@@ -365,8 +374,9 @@ impl Handler for ClientOnlyService {
             return serve::send::<u64>(responder, &PeerResponse::Refused(Error::StreamNotFound));
         }
         if let (Some(client_only), Ok(PeerRequest::Front(request))) = (self.0.upgrade(), &peer_request)
-            && let Some((number, handler)) = client_only.call_handler.get()
-            && request.first() == Some(number)
+            && let Some(handler) = request
+                .first()
+                .and_then(|number| client_only.handlers.load().get(number).cloned())
             && let Some(response) = handler(request.clone())
         {
             tokio::spawn(async move {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
+use mainstem_rpc::directory::Row;
 
 use super::RestoreCommand;
 use super::catalog::StreamRecord;
@@ -29,6 +30,7 @@ const ACTIVATE_FORMAT: u8 = 36;
 const UPDATE_IF: u8 = 37;
 const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
+const CHANGE_DIRECTORY: u8 = 41;
 
 /// A change to the metadata. The leader puts timestamps and limits into the command, so that applying it is deterministic.
 #[derive(Clone, Debug, PartialEq)]
@@ -98,6 +100,11 @@ pub enum MetaCommand {
     ActivateFormat(u32),
     /// Requires format 5.
     Restore(RestoreCommand),
+    /// Writes and removes rows of the directory, unless its revision has changed. Requires format 6.
+    ChangeDirectory {
+        revision: u64,
+        rows: Vec<Row>,
+    },
 }
 
 /// The result of applying a metadata command.
@@ -202,6 +209,16 @@ impl MetaCommand {
                 out.put_u8(RESTORE);
                 command.encode(&mut out);
             }
+            Self::ChangeDirectory { revision, rows } => {
+                out.put_u8(CHANGE_DIRECTORY);
+                out.put_varint(*revision);
+                out.put_varint(rows.len() as u64);
+                for row in rows {
+                    out.put_bytes(row.key.as_bytes());
+                    out.put_u8(row.value.is_some().into());
+                    out.put_bytes(row.value.as_deref().unwrap_or_default());
+                }
+            }
             Self::ActivateFormat(version) => {
                 out.put_u8(ACTIVATE_FORMAT);
                 out.put_u32(*version);
@@ -275,6 +292,20 @@ impl MetaCommand {
                 start: StartId::decode(&mut bytes)?,
             }),
             RESTORE => RestoreCommand::decode(&mut bytes).map(Self::Restore),
+            CHANGE_DIRECTORY => {
+                let revision = bytes.varint()?;
+                let mut rows = Vec::new();
+                for _ in 0..bytes.varint()? {
+                    let key = read_name(&mut bytes)?.to_owned();
+                    let exists = bytes.u8()? != 0;
+                    let value = Bytes::copy_from_slice(bytes.bytes()?);
+                    rows.push(Row {
+                        key,
+                        value: exists.then_some(value),
+                    });
+                }
+                Ok(Self::ChangeDirectory { revision, rows })
+            }
             ACTIVATE_FORMAT => Ok(Self::ActivateFormat(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,
@@ -340,6 +371,15 @@ mod tests {
             },
             MetaCommand::RemoveGroup { group: 300 },
             MetaCommand::ActivateFormat(2),
+            MetaCommand::ChangeDirectory {
+                revision: 300,
+                rows: [None, Some(Bytes::new()), Some(Bytes::from("{}"))]
+                    .map(|value| Row {
+                        key: "k".into(),
+                        value,
+                    })
+                    .into(),
+            },
             MetaCommand::Started {
                 node: 7,
                 start: StartId {

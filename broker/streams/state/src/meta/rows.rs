@@ -7,10 +7,13 @@
 //! - `[group u32][5]`: the active format version, unless it is 1
 //! - `[group u32][6][stream id u64]`: a staged stream
 //! - `[group u32][7]`: the move ID of the last cluster restore
+//! - `[group u32][8]`: the revision of the directory, unless it is 0
+//! - `[group u32][9][key]`: a row of the directory
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_storage::{GroupId, StorageError};
 
@@ -34,6 +37,8 @@ const GROUP: u8 = 4;
 const ACTIVE_FORMAT: u8 = 5;
 const STAGED: u8 = 6;
 const LAST_RESTORE: u8 = 7;
+const DIRECTORY_REVISION: u8 = 8;
+const DIRECTORY: u8 = 9;
 
 /// A decoded row.
 #[derive(Debug, PartialEq)]
@@ -46,6 +51,8 @@ pub(super) enum Row {
     ActiveFormat(u32),
     Staged(StagedStream),
     LastRestore(u64),
+    DirectoryRevision(u64),
+    Directory(Arc<str>, Bytes),
 }
 
 /// Error from decoding a row or command of the metadata group.
@@ -128,6 +135,22 @@ pub(super) fn last_restore_row(group: GroupId, number: u64) -> (Vec<u8>, Vec<u8>
     let mut value = vec![VERSION];
     value.put_varint(number);
     (key(group, LAST_RESTORE), value)
+}
+
+pub(super) fn directory_revision_row(group: GroupId, revision: u64) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_varint(revision);
+    (key(group, DIRECTORY_REVISION), value)
+}
+
+pub(super) fn directory_key(group: GroupId, name: &str) -> Vec<u8> {
+    [&key(group, DIRECTORY)[..], name.as_bytes()].concat()
+}
+
+pub(super) fn encode_directory_value(bytes: &[u8]) -> Vec<u8> {
+    let mut value = vec![VERSION];
+    value.put_bytes(bytes);
+    value
 }
 
 pub(super) fn encode_next(stream: u64, group: u32) -> Vec<u8> {
@@ -240,6 +263,14 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
         ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),
         STAGED => StagedStream::decode(&mut value).map(Row::Staged),
         LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
+        DIRECTORY_REVISION => Ok(Row::DirectoryRevision(value.varint()?)),
+        DIRECTORY => {
+            let name = std::str::from_utf8(rest).map_err(|_| InvalidMetadata::Name)?;
+            Ok(Row::Directory(
+                name.into(),
+                Bytes::copy_from_slice(value.bytes()?),
+            ))
+        }
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
         GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
         other => Err(InvalidMetadata::Kind(other)),
@@ -287,6 +318,14 @@ mod tests {
             prop_assert_eq!(decode(&key, &encode(&placed)).unwrap(), Row::Stream(placed));
             let next = decode(&next_id_key(GroupId(0)), &encode_next(id, group)).unwrap();
             prop_assert_eq!(next, Row::Next(id, group));
+        }
+
+        #[test]
+        fn directory_rows_round_trip(revision: u64, name: String, value: Vec<u8>) {
+            let (key, row) = directory_revision_row(GroupId(0), revision);
+            prop_assert_eq!(decode(&key, &row).unwrap(), Row::DirectoryRevision(revision));
+            let row = decode(&directory_key(GroupId(0), &name), &encode_directory_value(&value)).unwrap();
+            prop_assert_eq!(row, Row::Directory(name.into(), value.into()));
         }
 
         #[test]

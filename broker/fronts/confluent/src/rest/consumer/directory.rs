@@ -55,11 +55,12 @@ impl Drop for InstanceGuard {
 
 /// Returns the instance named in the request's path, after checking its owner.
 pub(crate) async fn find(context: &Context) -> Result<InstanceGuard> {
+    context.scope().check_group(&context.path.group)?;
     let instance = AccountInstances::open(context)
         .await?
         .get(&context.path.group, &context.path.consumer)
         .ok_or_else(not_found)?;
-    if instance.definition.owner.as_deref() != context.caller.principal.user() {
+    if instance.definition.user().as_deref() != context.caller.principal.user() {
         return Err(Code::FORBIDDEN.with_message("the consumer instance belongs to another user"));
     }
     let instance = InstanceGuard::new(instance);
@@ -68,11 +69,12 @@ pub(crate) async fn find(context: &Context) -> Result<InstanceGuard> {
 }
 
 pub(crate) async fn create(context: &Context, definition: Definition, protocol: Protocol) -> Result<()> {
+    context.scope().check_group(&definition.group)?;
     let account = AccountInstances::open(context).await?;
     // Clients written for Confluent's proxy expect a restart to have deleted their instances.
     if let Some(old) = account
         .get(&definition.group, &definition.name)
-        .filter(|old| old.definition.owner == definition.owner)
+        .filter(|old| old.definition.user() == definition.user())
         && old.lock().await.is_ok_and(|state| !state.is_active)
     {
         old.delete().await?;

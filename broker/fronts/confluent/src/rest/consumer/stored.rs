@@ -22,13 +22,19 @@ pub(crate) struct Definition {
     pub(crate) name: String,
     /// The `group.instance.id`, under which a resumed instance replaces its earlier membership.
     pub(crate) member: String,
-    /// The only user who may use the instance.
+    /// The grant of the only user who may use the instance.
     pub(crate) owner: Option<String>,
     pub(crate) format: Format,
     pub(crate) reset: Reset,
     pub(crate) auto_commit: bool,
     pub(crate) min_bytes: usize,
     pub(crate) timeout_ms: u64,
+}
+
+impl Definition {
+    pub(crate) fn user(&self) -> Option<std::borrow::Cow<'_, str>> {
+        self.owner.as_deref().map(mainstem_core::auth::owner_name)
+    }
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -72,7 +72,7 @@ pub(super) async fn create(context: Context, body: Bytes) -> Result<Json<Value>>
         group,
         name,
         member,
-        owner: context.caller.principal.user().map(str::to_owned),
+        owner: context.caller.principal.owner().map(str::to_owned),
         format,
         reset: request.reset.unwrap_or_default(),
         auto_commit: request.auto_commit.is_none_or(|enabled| enabled.0),

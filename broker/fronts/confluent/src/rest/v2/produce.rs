@@ -78,6 +78,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
         return Err(Code::TOO_MANY_REQUESTS.with_message(error));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
+    context.caller.admit_messages(records.len(), body.len())?;
     let keys = resolve_encoder(&context, keys).await?;
     let values = resolve_encoder(&context, values).await?;
     let mut data = Vec::with_capacity(2 * records.len());

@@ -144,7 +144,7 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Sub
         kept_until,
         next_progress_ack: None,
         access: Arc::clone(access),
-        principal,
+        principal: principal.without_expiry(),
         generation,
         unchecked_messages: None,
     };

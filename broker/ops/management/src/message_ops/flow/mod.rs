@@ -50,7 +50,8 @@ impl Service {
         observations
             .into_iter()
             .for_each(|observation| all.extend(observation));
-        all.groups.retain(|found| actor.principal().may_use_group(&found.group));
+        all.groups
+            .retain(|found| actor.principal().may_use_group(&found.group));
         let mut positions = BTreeSet::new();
         for group in &all.groups {
             positions.extend(group_positions(&partitions, group).flatten());

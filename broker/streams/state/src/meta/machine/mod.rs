@@ -9,10 +9,11 @@ use bytes::Bytes;
 use mainstem_raft::{Machine, Reply};
 use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::catalog::{Moves, StreamCatalog, StreamRecord};
 use super::command::{MetaChange, MetaCommand, MetaOutcome};
+use super::directory::DirectoryRows;
 use super::members::{FIRST_CLUSTER_GROUP, GroupRecord, Members, NodeState};
 use super::rows;
 use crate::command::StreamId;
@@ -25,12 +26,14 @@ pub struct MetaMachine {
     store: Arc<dyn StateStore>,
     state: Mutex<State>,
     changed: Notify,
+    directory_changed: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
     catalog: StreamCatalog,
     members: Members,
+    directory: DirectoryRows,
     next_id: u64,
     dirty: Dirty,
     /// Streams that changed since the last `take_changed`.
@@ -44,6 +47,7 @@ struct Dirty {
     staged: BTreeSet<StreamId>,
     nodes: BTreeSet<u64>,
     groups: BTreeSet<u32>,
+    directory: BTreeSet<String>,
     bytes: usize,
 }
 
@@ -54,6 +58,7 @@ impl MetaMachine {
             state: Mutex::new(State::open(group, &*store)?),
             store,
             changed: Notify::new(),
+            directory_changed: watch::Sender::new(()),
         }))
     }
 
@@ -76,6 +81,16 @@ impl MetaMachine {
     pub fn with_all<R>(&self, query: impl FnOnce(&StreamCatalog, &Members) -> R) -> R {
         let state = self.lock();
         query(&state.catalog, &state.members)
+    }
+
+    /// Runs `query` on the directory.
+    pub fn with_directory<R>(&self, query: impl FnOnce(&DirectoryRows) -> R) -> R {
+        query(&self.lock().directory)
+    }
+
+    /// Signals each change of the directory.
+    pub fn directory_changes(&self) -> watch::Receiver<()> {
+        self.directory_changed.subscribe()
     }
 
     /// Takes the IDs of the streams whose records changed since the last call. Changes to nodes and groups are not listed.
@@ -115,6 +130,8 @@ impl State {
                 rows::Row::Staged(staged) => state.catalog.stage(staged),
                 rows::Row::LastRestore(restore_id) => state.catalog.last_restore_move_id = restore_id,
                 rows::Row::ActiveFormat(version) => state.members.format_version = version,
+                rows::Row::DirectoryRevision(revision) => state.directory.load_revision(revision),
+                rows::Row::Directory(key, value) => state.directory.load(key, value),
                 rows::Row::Group(group) => state.members.put_group(group),
                 rows::Row::Stream(record) => {
                     state.next_id = state.next_id.max(record.id.0 + 1);
@@ -261,6 +278,14 @@ impl State {
                 self.dirty.bytes += 16;
                 Ok(MetaChange::Members)
             }
+            MetaCommand::ChangeDirectory { revision, rows } => {
+                self.directory.change(revision, &rows)?;
+                for row in rows {
+                    self.dirty.bytes += row.key.len() + row.value.map_or(0, |value| value.len());
+                    self.dirty.directory.insert(row.key);
+                }
+                Ok(MetaChange::Members)
+            }
             MetaCommand::Restore(command) => self.restore(command),
             MetaCommand::BeginMove { id, to } => self.begin_move(id, to),
             MetaCommand::EndMove { id, move_id, moved } => self.end_move(id, move_id, moved),
@@ -336,8 +361,13 @@ impl State {
 impl Machine for MetaMachine {
     fn apply(&self, _index: u64, data: &Bytes) -> Result<Reply, StorageError> {
         let command = MetaCommand::decode(data)?;
+        let is_directory = matches!(command, MetaCommand::ChangeDirectory { .. });
         let outcome = self.lock().apply(command);
-        self.changed.notify_one();
+        if is_directory {
+            self.directory_changed.send_replace(());
+        } else {
+            self.changed.notify_one();
+        }
         Ok(Box::new(outcome))
     }
 
@@ -370,6 +400,17 @@ impl Machine for MetaMachine {
                 None => batch.delete(rows::staged_key(self.group, id)),
             }
         }
+        for name in &state.dirty.directory {
+            let key = rows::directory_key(self.group, name);
+            match state.directory.get(name) {
+                Some(value) => batch.put(key, rows::encode_directory_value(value)),
+                None => batch.delete(key),
+            }
+        }
+        if state.directory.revision() > 0 {
+            let (key, row) = rows::directory_revision_row(self.group, state.directory.revision());
+            batch.put(key, row);
+        }
         if state.catalog.last_restore_move_id > 0 {
             let (key, row) = rows::last_restore_row(self.group, state.catalog.last_restore_move_id);
             batch.put(key, row);
@@ -394,6 +435,7 @@ impl Machine for MetaMachine {
     fn restored(&self) -> Result<(), StorageError> {
         let state = State::open(self.group, &*self.store)?;
         self.lock().replace(state);
+        self.directory_changed.send_replace(());
         self.changed.notify_one();
         Ok(())
     }

@@ -71,6 +71,18 @@ impl RecordStreamReader {
         }
     }
 
+    /// Like [`next`](Self::next), but waits for the quota.
+    async fn next_paced(&mut self) -> Result<Vec<Bytes>> {
+        let objects = self.next().await?;
+        if !objects.is_empty() {
+            self.context
+                .caller
+                .pace_messages(objects.len(), total_bytes(&objects))
+                .await?;
+        }
+        Ok(objects)
+    }
+
     fn split_next_object(&mut self) -> Result<Option<Bytes>> {
         self.buffer
             .advance(self.buffer.len() - self.buffer.trim_ascii_start().len());
@@ -105,10 +117,14 @@ pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResp
     if first.is_empty() {
         return Err(Code::INVALID_PAYLOAD.with_message("the request body is empty"));
     }
+    input
+        .context
+        .caller
+        .admit_messages(first.len(), total_bytes(&first))?;
     let first = submit(&input.context, first).await;
     let rest = stream::unfold(Some(input), |input| async move {
         let mut input = input?;
-        match input.next().await {
+        match input.next_paced().await {
             Ok(objects) if objects.is_empty() => None,
             Ok(objects) => Some((submit(&input.context, objects).await, Some(input))),
             Err(error) => Some((PendingReceipts::failed(&error, 1), None)),
@@ -119,6 +135,10 @@ pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResp
         .map(render_outcome_lines)
         .buffered(MAX_PENDING_BATCHES);
     Ok(([(CONTENT_TYPE, super::JSON)], Body::from_stream(lines)))
+}
+
+fn total_bytes(objects: &[Bytes]) -> usize {
+    objects.iter().map(Bytes::len).sum()
 }
 
 async fn render_outcome_lines(pending: PendingReceipts) -> serde_json::Result<Vec<u8>> {
@@ -184,6 +204,7 @@ pub(super) async fn batch(context: Context, body: Bytes) -> Result<impl IntoResp
         return Err(Code::INVALID_BATCH
             .with_message("a batch needs at least one entry, and each entry a distinct id"));
     }
+    context.caller.admit_messages(entries.len(), body.len())?;
     let mut response = BatchResponse::default();
     for (outcome, id) in submit(&context, entries)
         .await

@@ -1,7 +1,15 @@
 //! A user's permissions, compiled for fast checks.
 
+mod merge;
+mod names;
+mod pattern;
+mod subject_set;
+
+pub(crate) use self::merge::merge;
+use self::names::NameRules;
+pub use self::pattern::{Pattern, PatternRule, Side};
+use self::subject_set::SubjectSet;
 use crate::config::{Permissions as Config, ResponsePermission};
-use crate::interest::{Trie, Value};
 use crate::subject;
 
 /// Compiled permissions of one user; shared by its connections.
@@ -12,6 +20,8 @@ pub struct Permissions {
     subscribe_deny: Option<SubjectSet>,
     configure_allow: Option<SubjectSet>,
     configure_deny: Option<SubjectSet>,
+    groups: NameRules,
+    transactional_ids: NameRules,
     deny_filters: Vec<String>,
     /// The publish deny rules except `>`, which is the usual way to allow nothing but responses.
     response_deny: Option<SubjectSet>,
@@ -20,25 +30,29 @@ pub struct Permissions {
 
 impl Permissions {
     pub fn compile(config: &Config) -> Self {
-        let publish = &config.publish;
-        // As in nats-server, `allow_responses` without an allow list permits only responses.
-        let only_responses = config.allow_responses.is_some() && publish.allow.is_none();
-        let allow = if only_responses {
-            Some(&[][..])
-        } else {
-            publish.allow.as_deref()
+        Self::with_patterns(config, &[])
+    }
+
+    /// An allow pattern has no effect on a side without an allow list, which allows everything already.
+    pub(crate) fn with_patterns(config: &Config, rules: &[PatternRule]) -> Self {
+        let allow = |side, entries: Option<&[String]>| {
+            entries.map(|entries| SubjectSet::new(entries, pattern::select(rules, side, false)))
         };
+        let deny =
+            |side, entries: &[String]| SubjectSet::unless_empty(entries, pattern::select(rules, side, true));
         let response_deny = config.allow_responses.and_then(|_| {
-            let rules = publish.deny.iter().filter(|rule| *rule != ">");
-            SubjectSet::unless_empty(rules.cloned().collect::<Vec<_>>())
+            let rules = config.publish.deny.iter().filter(|rule| *rule != ">");
+            deny(Side::Publish, &rules.cloned().collect::<Vec<_>>())
         });
         Self {
-            publish_allow: allow.map(SubjectSet::new),
-            publish_deny: SubjectSet::unless_empty(&config.publish.deny),
-            subscribe_allow: config.subscribe.allow.as_deref().map(SubjectSet::new),
-            subscribe_deny: SubjectSet::unless_empty(&config.subscribe.deny),
-            configure_allow: config.configure.allow.as_deref().map(SubjectSet::new),
-            configure_deny: SubjectSet::unless_empty(&config.configure.deny),
+            publish_allow: allow(Side::Publish, publish_allow_list(config)),
+            publish_deny: deny(Side::Publish, &config.publish.deny),
+            subscribe_allow: allow(Side::Subscribe, config.subscribe.allow.as_deref()),
+            subscribe_deny: deny(Side::Subscribe, &config.subscribe.deny),
+            configure_allow: allow(Side::Configure, config.configure.allow.as_deref()),
+            configure_deny: deny(Side::Configure, &config.configure.deny),
+            groups: NameRules::new(&config.groups, rules, Side::Group),
+            transactional_ids: NameRules::new(&config.transactional_ids, rules, Side::TransactionalId),
             deny_filters: config
                 .subscribe
                 .deny
@@ -48,6 +62,42 @@ impl Permissions {
             response_deny,
             responses: config.allow_responses,
         }
+    }
+
+    /// Whether these permissions allow everything that `other` allows. False if that cannot be proved.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let mut sides = self.subject_sides().into_iter().zip(other.subject_sides());
+        sides.all(|(own, other)| subject_set::includes(own, other))
+            && self.groups.includes(&other.groups)
+            && self.transactional_ids.includes(&other.transactional_ids)
+            && (other.responses.is_none()
+                || !self.restricts_publish()
+                || (self.responses.is_some() && self.publish_deny.is_none()))
+    }
+
+    fn subject_sides(&self) -> [[Option<&SubjectSet>; 2]; 3] {
+        [
+            [self.publish_allow.as_ref(), self.publish_deny.as_ref()],
+            [self.subscribe_allow.as_ref(), self.subscribe_deny.as_ref()],
+            [self.configure_allow.as_ref(), self.configure_deny.as_ref()],
+        ]
+    }
+
+    pub(crate) fn may_use_group(&self, name: &str) -> bool {
+        self.groups.allows(name)
+    }
+
+    pub(crate) fn may_use_all_groups(&self) -> bool {
+        !self.groups.is_restricted()
+    }
+
+    pub(crate) fn may_use_transactional_id(&self, name: &str) -> bool {
+        self.transactional_ids.allows(name)
+    }
+
+    /// Whether some Kafka group or transactional ID may be denied.
+    pub(crate) fn restricts_kafka_names(&self) -> bool {
+        self.groups.is_restricted() || self.transactional_ids.is_restricted()
     }
 
     /// Whether any publish rule exists.
@@ -147,10 +197,11 @@ impl Permissions {
     /// Whether each delivery to this subscription must be checked, because its filter can match a denied subject.
     pub fn needs_delivery_check(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         (queue.is_some() || !subject::is_literal(filter))
-            && self
-                .deny_filters
-                .iter()
-                .any(|deny| subject::collide(deny.as_bytes(), filter) || is_below_queue(filter, deny))
+            && (self.denies_any(filter, WildcardScope::All)
+                || self
+                    .deny_filters
+                    .iter()
+                    .any(|deny| subject::collide(deny.as_bytes(), filter) || is_below_queue(filter, deny)))
     }
 
     /// Returns the limits of `allow_responses`, if the user has it.
@@ -180,6 +231,12 @@ pub enum WildcardScope {
     Topics,
 }
 
+/// As in nats-server, `allow_responses` without an allow list permits only responses.
+fn publish_allow_list(config: &Config) -> Option<&[String]> {
+    let only_responses = config.allow_responses.map(|_| &[][..]);
+    config.publish.allow.as_deref().or(only_responses)
+}
+
 /// Whether `filter` can match a subject below a queue that `rule` names.
 fn is_below_queue(filter: &[u8], rule: &str) -> bool {
     subject::collide(rule.as_bytes(), b"$QUEUE.*") && subject::collide(filter, b"$QUEUE.*.>")
@@ -197,115 +254,6 @@ fn matches_queue(queue: &[u8], patterns: &[&str]) -> bool {
     patterns
         .iter()
         .any(|pattern| queue == pattern.as_bytes() || subject::is_subset(queue, pattern.as_bytes()))
-}
-
-/// Whether the subject has an empty token, in which case no rule matches it.
-fn has_empty_token(subject: &[u8]) -> bool {
-    subject::tokens(subject).any(<[u8]>::is_empty)
-}
-
-/// A set of filters, some of them for queue groups only.
-struct SubjectSet {
-    trie: Trie<Entries>,
-    filters: Vec<(String, Option<String>)>,
-}
-
-#[derive(Clone, Default)]
-struct Entries {
-    plain: bool,
-    queues: Vec<String>,
-}
-
-impl Value for Entries {
-    fn is_empty(&self) -> bool {
-        !self.plain && self.queues.is_empty()
-    }
-}
-
-/// The entries of a set that match a subject: a plain one, and those for queue groups.
-#[derive(Default)]
-struct Lookup<'a> {
-    plain: bool,
-    queues: Vec<&'a str>,
-}
-
-impl SubjectSet {
-    fn new(entries: &[String]) -> Self {
-        let mut trie = Trie::default();
-        let mut filters = Vec::new();
-        for (subject, queue) in entries.iter().filter_map(|entry| split_queue(entry)) {
-            if !subject::is_insertable(subject.as_bytes()) {
-                continue;
-            }
-            trie.update(subject.as_bytes(), |rules: &mut Entries| match queue {
-                Some(queue) => rules.queues.push(queue.to_owned()),
-                None => rules.plain = true,
-            });
-            filters.push((subject.to_owned(), queue.map(str::to_owned)));
-        }
-        Self { trie, filters }
-    }
-
-    fn unless_empty(entries: impl AsRef<[String]>) -> Option<Self> {
-        let entries = entries.as_ref();
-        (!entries.is_empty()).then(|| Self::new(entries))
-    }
-
-    fn overlaps(&self, filter: &[u8], scope: WildcardScope) -> bool {
-        let skips_system = scope == WildcardScope::Topics && !filter.starts_with(b"$");
-        self.filters.iter().any(|(rule, queue)| {
-            queue.is_none()
-                && !(skips_system && rule.starts_with('$'))
-                && subject::collide(rule.as_bytes(), filter)
-        })
-    }
-
-    /// Whether these deny rules match a publish subject. A subject with a NUL byte always matches, because a client written in C
-    /// would truncate it to a different subject.
-    fn forbids(&self, subject: &[u8]) -> bool {
-        self.matches(subject)
-            || subject.contains(&0)
-            || subject::split_at_queue(subject).is_some_and(|(queue, _)| self.matches(queue))
-    }
-
-    fn matches(&self, subject: &[u8]) -> bool {
-        if has_empty_token(subject) {
-            return false;
-        }
-        let mut found = false;
-        self.trie.visit(subject, &mut |entries| found |= entries.plain);
-        found
-    }
-
-    fn lookup(&self, subject: &[u8]) -> Lookup<'_> {
-        let mut found = Lookup::default();
-        if has_empty_token(subject) {
-            return found;
-        }
-        self.trie.visit(subject, &mut |entries: &Entries| {
-            found.plain |= entries.plain;
-            found.queues.extend(entries.queues.iter().map(String::as_str));
-        });
-        found
-    }
-
-    /// Like `lookup`, for a filter: an entry counts only if it covers everything that the filter matches. The trie would treat
-    /// `>` as a token, so that `a.*` would allow `a.>`.
-    fn covering(&self, filter: &[u8]) -> Lookup<'_> {
-        if !filter.ends_with(b">") {
-            return self.lookup(filter);
-        }
-        let mut found = Lookup::default();
-        for (entry, queue) in &self.filters {
-            if subject::is_subset(filter, entry.as_bytes()) {
-                match queue {
-                    Some(queue) => found.queues.push(queue),
-                    None => found.plain = true,
-                }
-            }
-        }
-        found
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,140 @@
+//! OIDC tokens: the interface to their verifier, and the grant that a verified token leaves behind.
+
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::time::Instant;
+
+/// Larger tokens are refused.
+pub const MAX_TOKEN_BYTES: usize = 16 << 10;
+
+/// Shorter text with two dots is more likely a name or a password, such as `eye.of.newt`.
+const MIN_TOKEN_BYTES: usize = 40;
+
+/// Starts an encoded grant. No user name does: those of tokens start with their issuer's, and managed ones never with `$`.
+const GRANT_PREFIX: &str = "$oidc?";
+
+/// Checks the signature, issuer, audience and validity period of tokens.
+pub trait TokenVerifier: Send + Sync {
+    /// Must not block.
+    fn verify(&self, token: &str) -> Verification;
+}
+
+/// The claims of a token, or the reason for refusing it. The reason is logged, so it must not contain the token.
+pub enum Verification {
+    Done(Result<TokenClaims, String>),
+    /// Waits for the issuer's keys.
+    Pending(Pin<Box<dyn Future<Output = Result<TokenClaims, String>> + Send>>),
+}
+
+/// The claims of a verified token that its issuer's configuration selects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenClaims {
+    /// The issuer's configured name.
+    pub issuer: String,
+    pub user: String,
+    pub account: String,
+    /// The values of the roles claim.
+    pub roles: Vec<String>,
+    /// Unix time in seconds.
+    pub issued_at: Option<u64>,
+    pub expires: Instant,
+}
+
+/// Whether a secret has the form of a signed JWT.
+pub fn is_jwt(secret: &str) -> bool {
+    secret.starts_with("ey")
+        && secret.len() >= MIN_TOKEN_BYTES
+        && secret.bytes().filter(|byte| *byte == b'.').count() == 2
+}
+
+/// The name of the user whose [grant](super::Principal::owner) this is.
+pub fn owner_name(owner: &str) -> Cow<'_, str> {
+    TokenGrant::decode(owner).map_or(owner.into(), |grant| grant.user.into())
+}
+
+/// What a token's user was granted. It is the same for all of the user's tokens until its roles change or it is revoked.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TokenGrant {
+    /// `ISSUER:NAME`.
+    pub(super) user: String,
+    pub(super) account: String,
+    /// The values of the roles claim that mapped to a role at login.
+    pub(super) roles: Vec<String>,
+    /// The user's revocation that the token was issued after, or 0. A later revocation ends the grant.
+    pub(super) after: u64,
+    encoded: String,
+}
+
+impl TokenGrant {
+    pub(super) fn new(user: String, account: String, roles: Vec<String>, after: u64) -> Self {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.append_pair("user", &user).append_pair("account", &account);
+        query.extend_pairs(roles.iter().map(|role| ("role", role)));
+        if after > 0 {
+            query.append_pair("after", &after.to_string());
+        }
+        Self {
+            encoded: format!("{GRANT_PREFIX}{}", query.finish()),
+            user,
+            account,
+            roles,
+            after,
+        }
+    }
+
+    pub(super) fn decode(owner: &str) -> Option<Self> {
+        let mut user = None;
+        let mut account = None;
+        let mut roles = Vec::new();
+        let mut after = 0;
+        for (key, value) in form_urlencoded::parse(owner.strip_prefix(GRANT_PREFIX)?.as_bytes()) {
+            match &*key {
+                "user" => user = Some(value.into_owned()),
+                "account" => account = Some(value.into_owned()),
+                "role" => roles.push(value.into_owned()),
+                "after" => after = value.parse().ok()?,
+                // It could be a restriction that this release cannot enforce.
+                _ => return None,
+            }
+        }
+        Some(Self {
+            user: user?,
+            account: account?,
+            roles,
+            after,
+            encoded: owner.to_owned(),
+        })
+    }
+
+    pub(super) fn encoded(&self) -> &str {
+        &self.encoded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn grants_round_trip(user: String, account: String, roles: Vec<String>, after: u64) {
+            let grant = TokenGrant::new(user, account, roles, after);
+            prop_assert!(grant.encoded().bytes().all(|byte| byte.is_ascii_graphic()));
+            prop_assert_eq!(TokenGrant::decode(grant.encoded()), Some(grant));
+        }
+    }
+
+    #[test]
+    fn the_stored_form_of_a_grant_is_stable() {
+        let grant = TokenGrant::new("corp:ann".into(), "$G".into(), vec!["a b".into(), "c".into()], 7);
+        assert_eq!(
+            grant.encoded(),
+            "$oidc?user=corp%3Aann&account=%24G&role=a+b&role=c&after=7"
+        );
+        assert_eq!(owner_name(grant.encoded()), "corp:ann");
+        assert_eq!(owner_name("ann"), "ann");
+        assert_eq!(TokenGrant::decode("$oidc?user=a&account=b&until=1"), None);
+    }
+}

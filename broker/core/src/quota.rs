@@ -1,0 +1,321 @@
+//! Quotas: rate limits of users and accounts on this node.
+//!
+//! A client is charged after its input is read, and may go into debt. It then waits until the debt up to its own charge is
+//! paid, so that the connections that share a quota take turns.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::config::Quota;
+
+const NS_PER_SECOND: u64 = 1_000_000_000;
+/// Unused quota accumulates for this long.
+const BURST_NS: u64 = NS_PER_SECOND;
+/// Minimum time between log lines for one quota.
+const LOG_INTERVAL_NS: u64 = 60 * NS_PER_SECOND;
+/// A read takes at most this fraction of a second's quota, which keeps pauses short.
+const READS_PER_SECOND: u64 = 20;
+const MIN_READ_BYTES: u64 = 128;
+/// Unused meters are removed once there are this many, and then whenever their number has doubled.
+const MIN_PRUNE_AT: usize = 1_024;
+
+/// Monotonic time. It starts after a full burst, so that 0 means "never charged".
+fn now_ns() -> u64 {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    BURST_NS + START.elapsed().as_nanos() as u64
+}
+
+/// One rate, as the time at which everything charged so far is paid.
+#[derive(Default)]
+struct Bucket(AtomicU64);
+
+impl Bucket {
+    /// Returns the nanoseconds until the charge is paid. Charging nothing returns the current debt.
+    fn charge(&self, now: u64, amount: u64, rate: Option<u64>) -> u64 {
+        let Some(rate) = rate else { return 0 };
+        let cost = u128::from(amount) * u128::from(NS_PER_SECOND) / u128::from(rate.max(1));
+        let cost = u64::try_from(cost).unwrap_or(u64::MAX);
+        let paid_at = |before: u64| before.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
+        let (Ok(before) | Err(before)) = self
+            .0
+            .fetch_update(Relaxed, Relaxed, |before| Some(paid_at(before)));
+        paid_at(before).saturating_sub(now)
+    }
+}
+
+/// The use of one user's or account's quota.
+pub(crate) struct Meter {
+    key: MeterKey,
+    quota: Quota,
+    messages: Bucket,
+    bytes: Bucket,
+    fetched: Bucket,
+    /// The end of the latest pause.
+    throttled_until: AtomicU64,
+    throttled_ns: AtomicU64,
+    account_throttled_ns: Arc<AtomicU64>,
+    next_log: AtomicU64,
+}
+
+/// The account, and the user unless the quota is the account's.
+type MeterKey = (String, Option<String>);
+
+impl Meter {
+    /// Counts a pause, without the part that an earlier one covers.
+    fn record(&self, now: u64, delay: u64) -> u64 {
+        if delay == 0 {
+            return 0;
+        }
+        let until = now.saturating_add(delay);
+        let added = until.saturating_sub(self.throttled_until.fetch_max(until, Relaxed).max(now));
+        self.throttled_ns.fetch_add(added, Relaxed);
+        self.account_throttled_ns.fetch_add(added, Relaxed);
+        let is_due = |next| (next <= now).then_some(now + LOG_INTERVAL_NS);
+        if self.next_log.fetch_update(Relaxed, Relaxed, is_due).is_ok() {
+            match &self.key {
+                (account, Some(user)) => {
+                    tracing::info!("user {user:?} of account {account:?} is throttled by its quota")
+                }
+                (account, None) => tracing::info!("account {account:?} is throttled by its quota"),
+            }
+        }
+        delay
+    }
+
+    /// The part of the recorded pauses that is still to come.
+    fn pause_ahead(&self, now: u64) -> u64 {
+        self.throttled_until.load(Relaxed).saturating_sub(now)
+    }
+
+    /// Whether a new meter would behave the same.
+    fn is_rested(&self, now: u64) -> bool {
+        let buckets = [&self.messages, &self.bytes, &self.fetched];
+        buckets
+            .iter()
+            .all(|bucket| bucket.0.load(Relaxed) <= now - BURST_NS)
+    }
+}
+
+/// The quotas that apply to a principal: its user's and its account's.
+#[derive(Clone, Default)]
+pub struct Throttle([Option<Arc<Meter>>; 2]);
+
+impl PartialEq for Throttle {
+    fn eq(&self, other: &Self) -> bool {
+        self.meters().map(Arc::as_ptr).eq(other.meters().map(Arc::as_ptr))
+    }
+}
+
+impl Throttle {
+    pub(crate) fn new(user: Option<Arc<Meter>>, account: Option<Arc<Meter>>) -> Self {
+        Self([user, account])
+    }
+
+    #[inline]
+    pub fn is_unlimited(&self) -> bool {
+        self.meters().next().is_none()
+    }
+
+    /// Charges what a client has sent. Returns how long it must wait before it sends more.
+    pub fn charge(&self, messages: u64, bytes: u64) -> Duration {
+        self.longest(|meter, now| {
+            // Input without messages, such as a ping, does not wait for the messages of other connections.
+            let rate = meter.quota.messages_per_second.filter(|_| messages > 0);
+            let delay = meter.messages.charge(now, messages, rate);
+            meter.record(
+                now,
+                delay.max(meter.bytes.charge(now, bytes, meter.quota.bytes_per_second)),
+            )
+        })
+    }
+
+    /// Charges what a Kafka client has fetched. Returns how long it must wait before its next request.
+    pub fn charge_fetch(&self, bytes: u64) -> Duration {
+        self.longest(|meter, now| {
+            meter.record(
+                now,
+                meter
+                    .fetched
+                    .charge(now, bytes, meter.quota.fetch_bytes_per_second),
+            )
+        })
+    }
+
+    /// The time until all messages and bytes that were sent so far are paid.
+    pub fn debt(&self) -> Duration {
+        self.longest(|meter, now| {
+            meter
+                .messages
+                .0
+                .load(Relaxed)
+                .max(meter.bytes.0.load(Relaxed))
+                .saturating_sub(now)
+        })
+    }
+
+    /// The most bytes to read at once from a client whose messages have about `message_bytes` each.
+    pub fn read_limit(&self, message_bytes: u64) -> usize {
+        let rates = self.meters().flat_map(|meter| {
+            let of_messages = meter
+                .quota
+                .messages_per_second
+                .map(|rate| rate.saturating_mul(message_bytes));
+            [of_messages, meter.quota.bytes_per_second]
+        });
+        rates.flatten().min().map_or(usize::MAX, |rate| {
+            usize::try_from((rate / READS_PER_SECOND).max(MIN_READ_BYTES)).unwrap_or(usize::MAX)
+        })
+    }
+
+    /// The lower of the user's and the account's value of one rate.
+    pub fn lowest(&self, rate: fn(&Quota) -> Option<u64>) -> Option<u64> {
+        self.meters().filter_map(|meter| rate(&meter.quota)).min()
+    }
+
+    fn meters(&self) -> impl Iterator<Item = &Arc<Meter>> {
+        self.0.iter().flatten()
+    }
+
+    fn longest(&self, delay_ns: impl Fn(&Meter, u64) -> u64) -> Duration {
+        let delays = self.meters().map(|meter| delay_ns(meter, now_ns()));
+        Duration::from_nanos(delays.max().unwrap_or(0))
+    }
+}
+
+/// The state of one quota on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaUsage {
+    pub account: String,
+    /// `None` for the account's own quota.
+    pub user: Option<String>,
+    pub quota: Quota,
+    /// A client was paused within the last second.
+    pub is_throttled: bool,
+    /// The total time for which clients were paused, since the quota was set.
+    pub throttled: Duration,
+}
+
+/// A node's meters. They outlive connections, so that reconnecting does not clear a debt.
+#[derive(Default)]
+pub(crate) struct Meters(Mutex<MeterTable>);
+
+#[derive(Default)]
+struct MeterTable {
+    meters: HashMap<MeterKey, Arc<Meter>>,
+    throttled_ns: HashMap<String, Arc<AtomicU64>>,
+    prune_at: usize,
+}
+
+impl Meters {
+    /// A changed quota gets a new meter, without the old debt.
+    pub(crate) fn get(&self, account: &str, user: Option<&str>, quota: Quota) -> Arc<Meter> {
+        let key = (account.to_owned(), user.map(str::to_owned));
+        let mut table = self.0.lock();
+        if let Some(meter) = table.meters.get(&key).filter(|meter| meter.quota == quota) {
+            return Arc::clone(meter);
+        }
+        if table.meters.len() >= table.prune_at.max(MIN_PRUNE_AT) {
+            let now = now_ns();
+            table
+                .meters
+                .retain(|_, meter| Arc::strong_count(meter) > 1 || !meter.is_rested(now));
+            table.prune_at = 2 * table.meters.len();
+        }
+        let meter = Arc::new(Meter {
+            key: key.clone(),
+            quota,
+            messages: Bucket::default(),
+            bytes: Bucket::default(),
+            fetched: Bucket::default(),
+            throttled_until: AtomicU64::new(0),
+            throttled_ns: AtomicU64::new(0),
+            account_throttled_ns: Arc::clone(table.throttled_ns.entry(key.0.clone()).or_default()),
+            next_log: AtomicU64::new(0),
+        });
+        if let Some(replaced) = table.meters.insert(key, Arc::clone(&meter)) {
+            replaced
+                .account_throttled_ns
+                .fetch_sub(replaced.pause_ahead(now_ns()), Relaxed);
+        }
+        meter
+    }
+
+    pub(crate) fn usage(&self) -> Vec<QuotaUsage> {
+        let now = now_ns();
+        let usage = |meter: &Arc<Meter>| QuotaUsage {
+            account: meter.key.0.clone(),
+            user: meter.key.1.clone(),
+            quota: meter.quota,
+            is_throttled: meter.throttled_until.load(Relaxed) > now - NS_PER_SECOND,
+            throttled: Duration::from_nanos(
+                meter
+                    .throttled_ns
+                    .load(Relaxed)
+                    .saturating_sub(meter.pause_ahead(now)),
+            ),
+        };
+        self.0.lock().meters.values().map(usage).collect()
+    }
+
+    pub(crate) fn throttled_time(&self) -> Vec<(String, Duration)> {
+        let table = self.0.lock();
+        let now = now_ns();
+        let totals = table.throttled_ns.iter();
+        let mut totals: HashMap<_, _> = totals.map(|(account, ns)| (account, ns.load(Relaxed))).collect();
+        for meter in table.meters.values() {
+            if let Some(total) = totals.get_mut(&meter.key.0) {
+                *total = total.saturating_sub(meter.pause_ahead(now));
+            }
+        }
+        let totals = totals.into_iter();
+        totals
+            .map(|(account, ns)| (account.clone(), Duration::from_nanos(ns)))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = NS_PER_SECOND;
+
+    #[test]
+    fn a_bucket_allows_one_second_of_burst_and_then_its_rate() {
+        let bucket = Bucket::default();
+        let now = 100 * SECOND;
+        assert_eq!(bucket.charge(now, 10, Some(10)), 0);
+        assert_eq!(bucket.charge(now, 5, Some(10)), SECOND / 2);
+        assert_eq!(bucket.charge(now, 5, Some(10)), SECOND);
+        assert_eq!(bucket.charge(now + SECOND, 1, Some(10)), SECOND / 10);
+        // Idle time beyond the burst is lost.
+        assert_eq!(bucket.charge(now + 60 * SECOND, 20, Some(10)), SECOND);
+        assert_eq!(bucket.charge(now, u64::MAX, None), 0);
+    }
+
+    #[test]
+    fn debt_outlives_its_holders_but_not_a_change_of_the_quota() {
+        let meters = Meters::default();
+        let throttle = |rate| {
+            let quota = Quota {
+                messages_per_second: Some(rate),
+                ..Quota::default()
+            };
+            Throttle::new(Some(meters.get("A", Some("ann"), quota)), None)
+        };
+        assert!(!throttle(1).charge(1_000_000, 0).is_zero());
+        for number in 0..2 * MIN_PRUNE_AT {
+            meters.get("A", Some(&number.to_string()), Quota::default());
+        }
+        assert!(meters.usage().len() <= MIN_PRUNE_AT);
+        assert!(!throttle(1).debt().is_zero());
+        assert!(throttle(1).charge(0, 100).is_zero());
+        assert!(throttle(2).debt().is_zero());
+        // Only the part of the pause of eleven days that has passed is counted.
+        assert!((1..86_400 * u128::from(SECOND)).contains(&meters.throttled_time()[0].1.as_nanos()));
+    }
+}

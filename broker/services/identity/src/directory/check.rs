@@ -1,0 +1,381 @@
+//! Decides whether an actor may make a change, and whether its result is valid.
+
+use std::collections::BTreeSet;
+
+use mainstem_core::account::Accounts;
+use mainstem_core::auth::{self, AccountAccess, Actor, Authenticator, Denied, QuotaKey};
+use mainstem_core::config::CONNECTION_TYPES;
+use mainstem_core::subject;
+
+use super::{Change, Rows};
+use crate::model::{Permissions, Quota, User};
+use crate::{Error, Result, acl};
+
+const MAX_NAME_BYTES: usize = 255;
+/// Accounts keep their memory until a restart, also after they are deleted.
+const MAX_ACCOUNTS: usize = 4_096;
+const MAX_HASHES: usize = 3;
+
+pub(super) struct Checker<'a> {
+    pub(super) actor: &'a Actor,
+    pub(super) configured: &'a Authenticator,
+    pub(super) accounts: &'a Accounts,
+}
+
+impl Checker<'_> {
+    /// Returns the changes that have an effect, if all are allowed and valid. `rows` end up unchanged.
+    pub(super) fn check(&self, rows: &mut Rows, changes: Vec<Change>) -> Result<Vec<Change>> {
+        let changes: Vec<_> = changes.into_iter().map(Change::normalized).collect();
+        // Authorizing the old state too keeps an actor from taking over a user that has more than it does.
+        changes
+            .iter()
+            .try_for_each(|change| self.authorize(rows, change))?;
+        let undo: Vec<_> = changes.iter().map(|change| rows.apply(change.clone())).collect();
+        let effective = changes
+            .into_iter()
+            .zip(&undo)
+            .filter(|(change, undo)| change != *undo);
+        let effective: Vec<_> = effective.map(|(change, _)| change).collect();
+        let outcome = effective.iter().try_for_each(|change| {
+            self.authorize(rows, change)
+                .and_then(|()| self.validate(rows, change))
+        });
+        for change in undo.into_iter().rev() {
+            rows.apply(change);
+        }
+        outcome.map(|()| effective)
+    }
+
+    /// Checks the actor against the row that `change` names, as it is in `rows`.
+    fn authorize(&self, rows: &Rows, change: &Change) -> Result<()> {
+        match change {
+            Change::User(name, _) => rows
+                .users
+                .get(name)
+                .map_or(Ok(()), |user| self.authorize_user(rows, name, user)),
+            Change::Account(..) | Change::Quota(QuotaKey::Account { .. }, _)
+                if self.actor.sees_all_accounts() =>
+            {
+                self.require_unrestricted(self.actor)
+            }
+            Change::Account(..) | Change::Quota(QuotaKey::Account { .. }, _) => Err(denied(
+                "accounts and their quotas are managed from the system account",
+            )),
+            // Removing a user removes these rows too, whether or not they exist.
+            Change::Acls(key, None) if !rows.acls.contains_key(key) => self.enter(&key.0).map(drop),
+            Change::Quota(key, None) if !rows.quotas.contains_key(key) => self.enter(key.account()).map(drop),
+            Change::Role((account, _), _)
+            | Change::Acls((account, _), _)
+            | Change::Revocation((account, _), _) => self.require_unrestricted(&self.enter(account)?),
+            Change::Quota(key, _) => self.require_unrestricted(&self.enter(key.account())?),
+        }
+    }
+
+    fn authorize_user(&self, rows: &Rows, name: &str, user: &User) -> Result<()> {
+        for account in user.accounts().collect::<BTreeSet<_>>() {
+            let granter = self.enter(account).map_err(|_| {
+                denied(format!(
+                    "user {name:?} would have or has access to an account that you have not"
+                ))
+            })?;
+            // An invalid grant is reported by the validation.
+            let access = rows.account_access(name, user, account).unwrap_or_default();
+            if !self.configured.is_within(name, &access, granter.principal()) {
+                return Err(denied(format!(
+                    "user {name:?} would have or has permissions in account {account:?} that you have not"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The actor in another account. A system account user also enters one that this change creates.
+    fn enter(&self, account: &str) -> Result<Actor> {
+        match self.actor.in_account(self.accounts, account) {
+            Err(_) if self.actor.sees_all_accounts() => Ok(self.actor.clone()),
+            entered => Ok(entered?),
+        }
+    }
+
+    /// Roles, ACLs, quotas and revocations affect users whose other permissions the actor does not choose.
+    fn require_unrestricted(&self, actor: &Actor) -> Result<()> {
+        if actor.principal().is_restricted() {
+            return Err(denied(
+                "an administrator with restricted permissions can manage only users",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks a change that `rows` already include.
+    fn validate(&self, rows: &Rows, change: &Change) -> Result<()> {
+        match change {
+            Change::User(name, Some(user)) => self.validate_user(rows, name, user),
+            Change::Role((account, name), Some(role)) => {
+                self.require_account(rows, account)?;
+                check_name("role", name)?;
+                if self.is_configured_role(name) {
+                    return Err(configured("role", name));
+                }
+                if role.full_access && role.permissions != Permissions::default() {
+                    return Err(invalid("a role has either full_access or permissions"));
+                }
+                check_permissions(&role.permissions).and_then(|()| check_quota(&role.quota))
+            }
+            Change::Role((account, name), None) if !self.is_configured_role(name) => {
+                let has_it = |user: &User| {
+                    user.access
+                        .get(account)
+                        .is_some_and(|access| access.roles.contains(name))
+                };
+                require_unused(rows, "role", name, has_it)
+            }
+            Change::Account(name, Some(_)) => {
+                check_name("account", name)?;
+                if self.configured.is_configured_account(name) {
+                    return Err(configured("account", name));
+                }
+                let all = self.accounts.all();
+                if all.len().max(rows.accounts.len()) >= MAX_ACCOUNTS
+                    && all.iter().all(|account| account.name != *name)
+                {
+                    return Err(invalid(format!("too many accounts: the limit is {MAX_ACCOUNTS}")));
+                }
+                Ok(())
+            }
+            Change::Account(name, None) if !self.configured.is_configured_account(name) => {
+                require_unused(rows, "account", name, |user| {
+                    user.accounts().any(|account| account == name)
+                })?;
+                if !rows.clear_account(name).is_empty() {
+                    return Err(Error::Conflict(format!(
+                        "account {name:?} still has roles, ACLs, quotas or revocations"
+                    )));
+                }
+                Ok(())
+            }
+            Change::Acls((account, name), Some(acls)) => {
+                self.require_account(rows, account)?;
+                self.check_user_name(name)?;
+                if rows
+                    .users
+                    .get(name)
+                    .is_some_and(|user| user.accounts().all(|own| own != account))
+                {
+                    return Err(invalid(format!(
+                        "user {name:?} has no access to account {account:?}"
+                    )));
+                }
+                let acls: Vec<_> = acls.iter().cloned().collect();
+                acl::translate(&acls, &mut AccountAccess::default()).map_err(Error::Invalid)
+            }
+            Change::Quota(key, Some(quota)) => {
+                self.validate_quota(rows, key).and_then(|()| check_quota(quota))
+            }
+            Change::Revocation((account, name), Some(_)) => {
+                self.require_account(rows, account)?;
+                if self.configured.issuer_of(name).is_none() || name.contains(char::is_control) {
+                    return Err(invalid(format!(
+                        "{name:?} is not a token's user: expected ISSUER:NAME, with an issuer of auth.issuers"
+                    )));
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn validate_user(&self, rows: &Rows, name: &str, user: &User) -> Result<()> {
+        self.check_user_name(name)?;
+        if user.hashes.len() > MAX_HASHES || !user.hashes.iter().all(|hash| auth::is_hashed(hash)) {
+            return Err(invalid(
+                "a password hash must be bcrypt, SCRAM, mosquitto's or RabbitMQ's",
+            ));
+        }
+        for hash in &user.hashes {
+            auth::check_stored(hash).map_err(|error| invalid(error.to_string()))?;
+            if auth::is_too_slow(hash) {
+                return Err(invalid(
+                    "the password hash is too slow: the limit is bcrypt's cost 14, or 1,000,000 iterations",
+                ));
+            }
+        }
+        let mut types = user.allowed_connection_types.iter().flatten();
+        if let Some(kind) = types.find(|kind| !CONNECTION_TYPES.contains(&kind.as_str())) {
+            return Err(invalid(format!(
+                "unknown connection type {kind:?}; allowed: {}",
+                CONNECTION_TYPES.join(", ")
+            )));
+        }
+        for account in user.accounts() {
+            self.require_account(rows, account)?;
+        }
+        for (account, access) in &user.access {
+            for role in &access.roles {
+                if !self.is_configured_role(role)
+                    && !rows.roles.contains_key(&(account.clone(), role.clone()))
+                {
+                    return Err(invalid(format!("account {account:?} has no role {role:?}")));
+                }
+            }
+            access.permissions.iter().try_for_each(check_permissions)?;
+            rows.account_access(name, user, account).map_err(Error::Invalid)?;
+        }
+        Ok(())
+    }
+
+    fn validate_quota(&self, rows: &Rows, key: &QuotaKey) -> Result<()> {
+        self.require_account(rows, key.account())?;
+        match key {
+            QuotaKey::Account { account } => {
+                let mut accounts = self.configured.configured_accounts().iter();
+                if accounts.any(|config| config.name == *account && !config.quota.is_unlimited()) {
+                    return Err(configured("the quota of account", account));
+                }
+            }
+            QuotaKey::User { user, .. } => {
+                if user.is_empty() || user.len() > 4 * MAX_NAME_BYTES || user.contains(char::is_control) {
+                    return Err(invalid(format!("invalid user name {user:?}")));
+                }
+                if self
+                    .configured
+                    .configured_user(user)
+                    .is_some_and(|config| !config.quota.is_unlimited())
+                {
+                    return Err(configured("the quota of user", user));
+                }
+            }
+            QuotaKey::DefaultUser { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn check_user_name(&self, name: &str) -> Result<()> {
+        check_name("user", name)?;
+        if self.configured.configured_user(name).is_some() {
+            return Err(configured("user", name));
+        }
+        match self.configured.issuer_of(name) {
+            Some(issuer) => Err(invalid(format!(
+                "{name:?} is a user of issuer {:?}, and gets its permissions from roles",
+                issuer.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn is_configured_role(&self, name: &str) -> bool {
+        self.configured.configured_roles().any(|role| role.name == name)
+    }
+
+    fn require_account(&self, rows: &Rows, name: &str) -> Result<()> {
+        let mut issuers = self.configured.issuers().iter();
+        let exists = rows.accounts.contains_key(name)
+            || self.configured.is_configured_account(name)
+            || issuers.any(|issuer| {
+                issuer.account == name || issuer.accounts.iter().any(|account| account == name)
+            });
+        exists
+            .then_some(())
+            .ok_or_else(|| Error::NotFound(format!("account {name:?} not found")))
+    }
+}
+
+fn require_unused(rows: &Rows, noun: &str, name: &str, uses: impl Fn(&User) -> bool) -> Result<()> {
+    match rows.users.iter().find(|(_, user)| uses(user)) {
+        Some((user, _)) => Err(Error::Conflict(format!(
+            "{noun} {name:?} is still used by user {user:?}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn check_name(noun: &str, name: &str) -> Result<()> {
+    let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len())
+        && !name.starts_with('$')
+        && !["*", ".", "..", "/"].contains(&name)
+        && !name.contains(char::is_control)
+        && name.trim() == name;
+    is_valid.then_some(()).ok_or_else(|| {
+        invalid(format!(
+            "invalid {noun} name: expected 1 to {MAX_NAME_BYTES} bytes without control characters, surrounding spaces or a \
+             leading $, and not *, ., .. or /"
+        ))
+    })
+}
+
+fn check_permissions(permissions: &Permissions) -> Result<()> {
+    let sides = [
+        ("publish", &permissions.publish, 1),
+        ("subscribe", &permissions.subscribe, 2),
+        ("configure", &permissions.configure, 1),
+    ];
+    for (side, rules, max_words) in sides {
+        for rule in rules.allow.iter().flatten().chain(&rules.deny) {
+            let words: Vec<_> = rule.split_ascii_whitespace().collect();
+            let is_valid = (1..=max_words).contains(&words.len())
+                && words.iter().all(|word| {
+                    subject::is_valid_filter(word.as_bytes()) && !word.contains(char::is_control)
+                });
+            if !is_valid {
+                return Err(invalid(format!("{side}: {rule:?} is not a subject filter")));
+            }
+            // As a deny rule, an MQTT filter would protect nothing.
+            if words[0]
+                .split(['.', '/'])
+                .any(|token| ["+", "#"].contains(&token))
+            {
+                return Err(invalid(format!(
+                    "{side}: {rule:?} is an MQTT filter; write subjects, such as a.*.b or a.>"
+                )));
+            }
+        }
+        if let Some(rule) = rules.deny.iter().find(|rule| rule.contains('/')) {
+            return Err(invalid(format!(
+                "{side}: {rule:?} is an MQTT topic; write subjects, with dots"
+            )));
+        }
+    }
+    for (side, rules) in [
+        ("groups", &permissions.groups),
+        ("transactional_ids", &permissions.transactional_ids),
+    ] {
+        let is_malformed =
+            |rule: &&String| rule.is_empty() || rule.strip_suffix('*').unwrap_or(rule).contains('*');
+        if let Some(rule) = rules.allow.iter().flatten().chain(&rules.deny).find(is_malformed) {
+            return Err(invalid(format!(
+                "{side}: {rule:?} is neither a name nor a prefix that ends in *"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_quota(quota: &Quota) -> Result<()> {
+    if [
+        quota.messages_per_second,
+        quota.bytes_per_second,
+        quota.fetch_bytes_per_second,
+    ]
+    .contains(&Some(0))
+    {
+        return Err(invalid(
+            "a quota's rates must be at least 1; omit one for no limit",
+        ));
+    }
+    Ok(())
+}
+
+fn invalid(reason: impl Into<String>) -> Error {
+    Error::Invalid(reason.into())
+}
+
+fn denied(reason: impl Into<String>) -> Error {
+    Denied(reason.into()).into()
+}
+
+fn configured(noun: &str, name: &str) -> Error {
+    Error::Conflict(format!(
+        "{noun} {name:?} is defined in the configuration, and can be changed only there"
+    ))
+}

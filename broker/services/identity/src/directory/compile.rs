@@ -1,0 +1,96 @@
+//! Converts rows to the form in which the core evaluates logins.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mainstem_core::auth::{AccountAccess, Managed, ManagedUser};
+use mainstem_core::config::{self, AccountConfig, RoleConfig};
+
+use super::{Change, Rows};
+use crate::model::User;
+use crate::{acl, rabbitmq};
+
+impl Rows {
+    /// Everything that the user is granted in one of its accounts.
+    ///
+    /// # Errors
+    /// The reason why a RabbitMQ permission or an ACL cannot be enforced.
+    pub(super) fn account_access(
+        &self,
+        name: &str,
+        user: &User,
+        account: &str,
+    ) -> Result<AccountAccess, String> {
+        let mut compiled = AccountAccess {
+            account: account.to_owned(),
+            ..AccountAccess::default()
+        };
+        if let Some(access) = user.access.get(account) {
+            compiled.roles.clone_from(&access.roles);
+            compiled
+                .permissions
+                .extend(access.full_access.then(config::Permissions::default));
+            compiled
+                .permissions
+                .extend(access.permissions.as_ref().map(Into::into));
+            rabbitmq::translate(name, user, &access.rabbitmq, &mut compiled)?;
+        }
+        if let Some(acls) = self.acls.get(&(account.to_owned(), name.to_owned())) {
+            acl::translate(&acls.iter().cloned().collect::<Vec<_>>(), &mut compiled)?;
+        }
+        Ok(compiled)
+    }
+
+    /// Brings the core's copy of the row that `change` names up to date.
+    pub(super) fn update(&self, managed: &mut Managed, change: &Change) {
+        match change {
+            Change::User(name, _) | Change::Acls((_, name), _) => match self.users.get(name) {
+                Some(user) => managed.put_user(self.managed_user(name, user)),
+                None => managed.remove_user(name),
+            },
+            Change::Role(key, _) => {
+                let role = self.roles.get(key).map(|role| RoleConfig {
+                    name: key.1.clone(),
+                    admin_role: role.admin_role.map(Into::into),
+                    permissions: (!role.full_access).then(|| Arc::new((&role.permissions).into())),
+                    quota: role.quota.into(),
+                });
+                managed.set_role(&key.0, &key.1, role);
+            }
+            Change::Account(name, _) => {
+                let account = self.accounts.get(name).map(|account| AccountConfig {
+                    name: name.clone(),
+                    max_connections: account.max_connections,
+                    max_subscriptions: account.max_subscriptions,
+                    max_payload_bytes: account.max_payload,
+                    ..AccountConfig::default()
+                });
+                managed.set_account(name, account);
+            }
+            Change::Quota(key, _) => {
+                managed.set_quota(key.clone(), self.quotas.get(key).map(|quota| (*quota).into()))
+            }
+            Change::Revocation(key, _) => {
+                managed.set_revocation(&key.0, &key.1, self.revocations.get(key).copied())
+            }
+        }
+    }
+
+    fn managed_user(&self, name: &str, user: &User) -> ManagedUser {
+        let mut managed = ManagedUser::new(name.to_owned(), user.account.clone());
+        managed.hashes.clone_from(&user.hashes);
+        managed.admin_role = user.admin_role.map(Into::into);
+        managed
+            .allowed_connection_types
+            .clone_from(&user.allowed_connection_types);
+        for account in user.accounts().collect::<BTreeSet<_>>() {
+            match self.account_access(name, user, account) {
+                Ok(access) => managed.access.push(access),
+                Err(reason) => {
+                    tracing::error!("user {name:?} has no permissions in account {account:?}: {reason}")
+                }
+            }
+        }
+        managed
+    }
+}

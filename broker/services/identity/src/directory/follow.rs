@@ -1,0 +1,209 @@
+//! Keeps this node's `Access` current: from its replica of the metadata group, or on a node without streams from a peer.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_rpc::directory::{ConfirmRequest, ConfirmResponse, Page, ReadRequest, Row};
+use mainstem_streams::{ClientOnlyNode, Streams};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::{Change, Directory, Rows};
+
+/// How often a node without streams asks for changes that it was not told about, as after a partition.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Applies instead until the first response.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first format with grants and the directory.
+const FORMAT: u32 = 6;
+
+impl Directory {
+    /// Loads the local replica's rows, and follows them on the current runtime.
+    pub async fn attach(self: &Arc<Self>, streams: &Arc<Streams>) {
+        *self.streams.lock() = Arc::downgrade(streams);
+        streams.serve_call(self, Self::serve_confirm);
+        streams.serve_call(self, Self::serve_read);
+        streams
+            .backups()
+            .set_directory_owner(Arc::<Self>::downgrade(self));
+        let mut changes = streams.directory_changes();
+        self.load_from(|request| std::future::ready(Some(streams.read_directory(&request))))
+            .await;
+        let directory = Arc::clone(self);
+        let streams = Arc::downgrade(streams);
+        self.set_follower(&tokio::spawn(async move {
+            while changes.changed().await.is_ok()
+                && let Some(streams) = streams.upgrade()
+            {
+                directory
+                    .load_from(|request| read_durably(&streams, request))
+                    .await;
+            }
+        }));
+    }
+
+    /// Stops following. The users that are loaded stay in force.
+    pub fn detach(&self) {
+        *self.streams.lock() = Weak::new();
+        self.follower.lock().take().inspect(|task| task.abort());
+    }
+
+    /// Follows a peer's rows on the current runtime.
+    pub fn attach_client_only(self: &Arc<Self>, node: &Arc<ClientOnlyNode>) {
+        node.serve_call(self, Self::serve_confirm);
+        let directory = Arc::clone(self);
+        let node = Arc::downgrade(node);
+        self.set_follower(&tokio::spawn(async move {
+            let mut interval = STARTUP_POLL_INTERVAL;
+            while let Some(node) = node.upgrade() {
+                match node.host_format_version() {
+                    0 => interval = POLL_INTERVAL.min(interval + STARTUP_POLL_INTERVAL / 5),
+                    1..FORMAT => directory.is_upgrading.store(true, Relaxed),
+                    _ => {
+                        let read = |request: ReadRequest| {
+                            let node = &node;
+                            async move { node.read_from_host(&request).await }
+                        };
+                        if let Some(format) = directory.load_from(read).await {
+                            directory.is_upgrading.store(format < FORMAT, Relaxed);
+                        }
+                        interval = POLL_INTERVAL;
+                    }
+                }
+                drop(node);
+                let _ = timeout(interval, directory.is_behind.notified()).await;
+            }
+        }));
+    }
+
+    /// Waits until a revision is loaded that open connections have not been rechecked against, and returns it. The caller
+    /// rechecks them, and then calls [`mark_enforced`](Self::mark_enforced). Cancel safe.
+    pub async fn next_unenforced(&self) -> u64 {
+        let mut progress = self.progress.subscribe();
+        let pending = progress
+            .wait_for(|progress| progress.loaded != progress.enforced)
+            .await;
+        pending.map_or(0, |progress| progress.loaded)
+    }
+
+    pub fn mark_enforced(&self, revision: u64) {
+        self.progress.send_modify(|progress| progress.enforced = revision);
+    }
+
+    /// Whether every node can evaluate a token's grant. An older one would take it for an unknown user, and allow some of what
+    /// that user does. The first call on a standalone node starts to activate the format.
+    pub(crate) fn supports_grants(&self, runtime: &tokio::runtime::Handle) -> bool {
+        let streams = self.streams.lock().upgrade();
+        let _runtime = runtime.enter();
+        match streams {
+            Some(streams) => streams.try_format_6().is_some() || !streams.is_clustered(),
+            None => !self.is_upgrading.load(Relaxed),
+        }
+    }
+
+    /// Like [`supports_grants`](Self::supports_grants), but waits for a new cluster to activate the format.
+    pub(crate) async fn await_grant_support(&self) -> bool {
+        let streams = self.streams.lock().upgrade();
+        match streams {
+            Some(streams) => matches!(streams.require_format_6().await, Ok(Some(_))),
+            None => !self.is_upgrading.load(Relaxed),
+        }
+    }
+
+    fn set_follower(&self, task: &JoinHandle<()>) {
+        self.follower
+            .lock()
+            .replace(task.abort_handle())
+            .inspect(|before| before.abort());
+    }
+
+    async fn serve_confirm(self: Arc<Self>, request: ConfirmRequest) -> Option<ConfirmResponse> {
+        self.is_behind.notify_one();
+        let is_enforced = self
+            .reaches(|progress| progress.enforced >= request.revision)
+            .await;
+        is_enforced.then_some(ConfirmResponse {})
+    }
+
+    async fn serve_read(self: Arc<Self>, request: ReadRequest) -> Option<Page> {
+        let streams = self.streams.lock().upgrade()?;
+        // A reader learns of a change before this replica may have it. Without a quorum it can still catch up, but never go back.
+        let is_current = matches!(timeout(POLL_INTERVAL, streams.refresh()).await, Ok(Ok(())));
+        let page = streams.read_directory(&request);
+        (is_current || page.revision >= request.revision).then_some(page)
+    }
+
+    /// Loads changes until there are none, and returns the source's format version. Rows that change during a listing are
+    /// read again afterwards.
+    async fn load_from<F: Future<Output = Option<Page>>>(
+        &self,
+        read: impl Fn(ReadRequest) -> F,
+    ) -> Option<u32> {
+        loop {
+            let revision = self.progress.borrow().loaded;
+            let mut page = read(ReadRequest {
+                revision,
+                after: None,
+            })
+            .await?;
+            if page.revision == revision && !page.is_listing {
+                return Some(page.format);
+            }
+            while page.has_more {
+                let after = Some(page.rows.last()?.key.clone());
+                let next = read(ReadRequest {
+                    revision: page.revision,
+                    after,
+                })
+                .await?;
+                page.rows.extend(next.rows);
+                page.has_more = next.has_more;
+            }
+            self.load(page);
+        }
+    }
+
+    fn load(&self, page: Page) {
+        let mut changes: Vec<_> = page.rows.iter().filter_map(decode).collect();
+        if page.is_listing {
+            let mut listed = Rows::default();
+            for change in changes {
+                listed.apply(change);
+            }
+            changes = self.rows.read().changes_to(&listed);
+        }
+        let mut rows = self.rows.write();
+        // Only the keys of the undoing changes are used.
+        let changed: Vec<_> = changes.into_iter().map(|change| rows.apply(change)).collect();
+        self.access.update_managed(&self.node.accounts, |managed| {
+            changed.iter().for_each(|change| rows.update(managed, change));
+        });
+        self.progress
+            .send_modify(|progress| progress.loaded = page.revision);
+    }
+}
+
+/// Reads the local replica, and makes sure that a restart without a quorum cannot undo what was read.
+async fn read_durably(streams: &Streams, request: ReadRequest) -> Option<Page> {
+    let page = streams.read_directory(&request);
+    // A full or slow disk must not hold up a revocation.
+    if page.revision != request.revision
+        && !matches!(
+            timeout(PERSIST_TIMEOUT, streams.persist_directory()).await,
+            Ok(Ok(()))
+        )
+    {
+        tracing::warn!("the latest change of the managed users is not on this node's disk yet");
+    }
+    Some(page)
+}
+
+fn decode(row: &Row) -> Option<Change> {
+    let change = Change::decode(row);
+    if change.is_none() {
+        tracing::error!("ignoring the malformed row {:?} of the managed users", row.key);
+    }
+    change
+}

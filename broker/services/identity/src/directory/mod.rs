@@ -1,0 +1,236 @@
+//! The directory: managed users, roles, accounts, ACLs, quotas and revocations.
+//!
+//! Its rows are in the metadata group. A change is planned against one revision, and is planned again if another node commits
+//! first. Every node [follows](follow) the rows into its `Access`, so logins need no quorum.
+
+mod check;
+mod compile;
+mod follow;
+mod restore;
+mod rows;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_core::Node;
+use mainstem_core::auth::{Access, Actor, Denied, Role};
+use mainstem_rpc::directory::{ConfirmRequest, Row};
+use mainstem_streams::{NodeState, Streams};
+use parking_lot::{Mutex, RwLock};
+use send_sync::SendSync;
+use tokio::sync::{Notify, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
+
+use self::check::Checker;
+pub use self::rows::{Change, Rows};
+use crate::{Error, Result};
+
+const MAX_ROW_BYTES: usize = 256 << 10;
+/// One change is one log entry.
+const MAX_CHANGE_BYTES: usize = 8 << 20;
+/// Every node holds the directory in memory, at several times this size.
+const MAX_DIRECTORY_BYTES: usize = 256 << 20;
+/// Time limit for waiting behind other changes, and for planning again after conflicts.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that takes longer to enforce a change is reported as missing.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The outcome of a committed change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The nodes that did not confirm the change. They apply it when they return.
+    pub missing: Vec<String>,
+}
+
+/// The revisions that this node has loaded into its `Access`, and rechecked its connections against.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    loaded: u64,
+    enforced: u64,
+}
+
+#[derive(SendSync)]
+pub struct Directory {
+    access: Arc<Access>,
+    node: Arc<Node>,
+    /// `progress.loaded` changes only under the write lock.
+    rows: RwLock<Rows>,
+    progress: watch::Sender<Progress>,
+    streams: Mutex<Weak<Streams>>,
+    /// The task that follows the rows.
+    follower: Mutex<Option<AbortHandle>>,
+    /// Wakes the follower of a node without streams.
+    is_behind: Notify,
+    /// On a node without streams: its cluster has not activated the format of grants.
+    is_upgrading: AtomicBool,
+    /// Lets this node's changes take turns, instead of conflicting.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl Directory {
+    pub fn new(node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
+        Arc::new(Self {
+            access: Arc::clone(access),
+            node: Arc::clone(node),
+            rows: RwLock::default(),
+            progress: watch::Sender::default(),
+            streams: Mutex::default(),
+            follower: Mutex::default(),
+            is_behind: Notify::new(),
+            is_upgrading: AtomicBool::new(false),
+            changing: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Runs `query` on this node's copy, which has every change that this node confirmed. It holds password hashes and all
+    /// accounts' rows, so the caller must show only what its actor may see.
+    pub fn read<R>(&self, query: impl FnOnce(&Rows) -> R) -> R {
+        query(&self.rows.read())
+    }
+
+    /// Makes the changes that `plan` returns, all or none, and waits until the reachable nodes enforce them on their open
+    /// connections. `plan` sees the latest rows, and may run more than once. `action` and `target` go to the audit log.
+    ///
+    /// # Errors
+    /// The actor is no administrator or would grant more than it has, the result is invalid, or there is no quorum.
+    pub async fn change(
+        &self,
+        actor: &Actor,
+        action: &str,
+        target: &str,
+        plan: impl Fn(&Rows) -> Result<Vec<Change>> + Send + Sync,
+    ) -> Result<Applied> {
+        actor
+            .change(
+                Role::Administrator,
+                action,
+                target,
+                Box::pin(self.commit(actor, &plan)),
+            )
+            .await
+    }
+
+    /// As [`change`](Self::change), for one step of an operation that the caller audits as a whole with [`Actor::change`].
+    ///
+    /// # Errors
+    /// As [`change`](Self::change).
+    pub async fn commit(
+        &self,
+        actor: &Actor,
+        plan: &(dyn Fn(&Rows) -> Result<Vec<Change>> + Send + Sync),
+    ) -> Result<Applied> {
+        if actor.lacks_role() {
+            return Err(Denied("requires the administrator role".to_owned()).into());
+        }
+        if !self.access.users().has_users() {
+            return Err(Error::Invalid(
+                "managed users need authentication: configure an administrator in auth.users, or an issuer"
+                    .to_owned(),
+            ));
+        }
+        let streams = self.streams.lock().upgrade();
+        let streams = streams.ok_or_else(|| unavailable("this node has no streams (streams.enabled)"))?;
+        let format = streams.require_format_6().await?;
+        let format = format.ok_or_else(|| unavailable("managed users require all nodes to be upgraded"))?;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let busy = || unavailable("too many concurrent changes: try again");
+        let turn = timeout(CHANGE_TIMEOUT, self.changing.lock())
+            .await
+            .map_err(|_| busy())?;
+        let revision = loop {
+            streams.refresh().await?;
+            let latest = streams.directory_revision();
+            let is_loaded = self.reaches(|progress| progress.loaded >= latest).await;
+            if !is_loaded || Instant::now() > deadline {
+                return Err(busy());
+            }
+            let (revision, rows) = self.plan(actor, plan)?;
+            if rows.is_empty() {
+                break revision;
+            }
+            check_size(&rows, streams.directory_bytes())?;
+            match streams.change_directory(format, revision, rows).await {
+                Ok(()) => break revision + 1,
+                Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
+        drop(turn);
+        Ok(self.confirm(&streams, revision).await)
+    }
+
+    /// Returns the rows to write, and the revision that they are valid for.
+    fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<(u64, Vec<Row>)> {
+        let mut rows = self.rows.write();
+        // An earlier change may have taken the actor's own rights.
+        let actor = actor.renew()?;
+        actor.require(Role::Administrator)?;
+        let checker = Checker {
+            actor: &actor,
+            configured: &self.access.users(),
+            accounts: &self.node.accounts,
+        };
+        let changes = plan(&rows)?;
+        let changes = checker.check(&mut rows, changes)?;
+        let encoded: serde_json::Result<_> = changes.iter().map(Change::encode).collect();
+        let encoded = encoded.map_err(|error| Error::Invalid(error.to_string()))?;
+        Ok((self.progress.borrow().loaded, encoded))
+    }
+
+    /// Waits until every node that can be reached enforces `revision`.
+    async fn confirm(&self, streams: &Streams, revision: u64) -> Applied {
+        let nodes = streams
+            .roster()
+            .into_iter()
+            .filter(|node| node.state != Some(NodeState::Gone));
+        let confirmations = nodes.map(|node| async move {
+            let is_confirmed = if node.id == streams.node_id() {
+                self.reaches(|progress| progress.enforced >= revision).await
+            } else {
+                let request = ConfirmRequest { revision };
+                let call = streams.call_if_upgraded(node.id, &request);
+                node.is_connected && matches!(timeout(CONFIRM_TIMEOUT, call).await, Ok(Ok(_)))
+            };
+            (!is_confirmed).then_some(node.name)
+        });
+        Applied {
+            missing: join_all(confirmations).await.into_iter().flatten().collect(),
+        }
+    }
+
+    /// Whether the condition becomes true within [`CONFIRM_TIMEOUT`].
+    async fn reaches(&self, condition: impl Fn(&Progress) -> bool) -> bool {
+        let mut progress = self.progress.subscribe();
+        matches!(
+            timeout(CONFIRM_TIMEOUT, progress.wait_for(condition)).await,
+            Ok(Ok(_))
+        )
+    }
+}
+
+/// Changes that only remove rows are always allowed, so that a full directory can be emptied.
+fn check_size(rows: &[Row], stored_bytes: usize) -> Result<()> {
+    let value_bytes = |row: &Row| row.value.as_ref().map_or(0, bytes::Bytes::len);
+    let written: usize = rows.iter().map(value_bytes).sum();
+    let keys: usize = rows.iter().map(|row| row.key.len()).sum();
+    let (what, limit) = if rows.iter().any(|row| value_bytes(row) > MAX_ROW_BYTES) {
+        ("a user, a role or one user's ACLs", MAX_ROW_BYTES)
+    } else if keys + written > MAX_CHANGE_BYTES {
+        ("one change", MAX_CHANGE_BYTES)
+    } else if written > 0 && stored_bytes + written > MAX_DIRECTORY_BYTES {
+        ("all managed users, roles and ACLs together", MAX_DIRECTORY_BYTES)
+    } else {
+        return Ok(());
+    };
+    Err(Error::Invalid(format!(
+        "{what} can have at most {} KiB",
+        limit >> 10
+    )))
+}
+
+fn unavailable(reason: &str) -> Error {
+    Error::Unavailable(reason.to_owned())
+}

@@ -1,0 +1,16 @@
+//! Identity beyond the configuration file: the replicated [`Directory`] of managed users, roles, accounts and quotas, and the
+//! verification of [OIDC](Oidc) tokens.
+//!
+//! Both feed `mainstem_core::auth::Access`, which evaluates every login. The admin API, RabbitMQ's routes and Kafka's calls are
+//! adapters: validation, authorization, auditing and replication of a change all happen in [`Directory::change`].
+
+pub mod acl;
+mod directory;
+mod error;
+pub mod model;
+mod oidc;
+pub mod rabbitmq;
+
+pub use directory::{Applied, Change, Directory, Rows};
+pub use error::{Error, Result};
+pub use oidc::{AuthorizationRequest, IssuerStatus, Oidc, PreparedIssuers};

@@ -1,0 +1,264 @@
+//! The values of the directory's rows. They are stored as JSON, so a field is never renamed, and a new one needs a new format.
+
+use std::collections::BTreeMap;
+
+use mainstem_core::auth::scram::{MIN_ITERATIONS, Mechanism, Verifier};
+use mainstem_core::auth::{self, MAX_PASSWORD_BYTES};
+use mainstem_core::config;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{Error, Result, rabbitmq};
+
+const SALT_BYTES: usize = 16;
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// A managed user. Its name is unique across accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct User {
+    /// The account that its connections use, unless they select a virtual host.
+    pub account: String,
+    /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
+    pub hashes: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub admin_role: Option<AdminRole>,
+    /// `None` allows all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allowed_connection_types: Option<Vec<String>>,
+    /// RabbitMQ's tags, kept to be read back. Only `admin_role` has an effect.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tags: Vec<String>,
+    /// By account.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: BTreeMap<String, Access>,
+}
+
+impl User {
+    /// Its own account, and those that it has access to. One may appear twice.
+    pub fn accounts(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.account)
+            .chain(self.access.keys())
+            .map(String::as_str)
+    }
+}
+
+/// What a user may do in one account: the union of these and its ACLs, in which any deny rule wins.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Access {
+    #[serde(skip_serializing_if = "is_default")]
+    pub roles: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub full_access: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub permissions: Option<Permissions>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub rabbitmq: rabbitmq::Grants,
+}
+
+/// A named set of permissions in one account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Role {
+    #[serde(skip_serializing_if = "is_default")]
+    pub admin_role: Option<AdminRole>,
+    /// Allows everything, and excludes `permissions`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub full_access: bool,
+    pub permissions: Permissions,
+    /// Applies to each user of the role separately.
+    #[serde(skip_serializing_if = "is_default")]
+    pub quota: Quota,
+}
+
+/// A managed account. Its quota is a row of its own, because configured accounts can have one too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Account {
+    pub description: String,
+    /// RabbitMQ's tags of a virtual host, kept to be read back.
+    pub tags: Vec<String>,
+    pub max_connections: Option<u32>,
+    pub max_subscriptions: Option<u32>,
+    pub max_payload: Option<u32>,
+}
+
+/// A role in the console and the administration APIs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AdminRole {
+    Viewer,
+    Operator,
+    Administrator,
+}
+
+/// Unlike in the configuration, `publish` and `subscribe` allow nothing without an allow list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Permissions {
+    #[serde(skip_serializing_if = "is_default")]
+    pub publish: Rules,
+    #[serde(skip_serializing_if = "is_default")]
+    pub subscribe: Rules,
+    /// Restricts which queues and exchanges can be declared, changed and deleted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub configure: Rules,
+    /// Restricts Kafka consumer groups, to names or prefixes that end in `*`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub groups: Rules,
+    /// Restricts Kafka transactional IDs in the same way.
+    #[serde(skip_serializing_if = "is_default")]
+    pub transactional_ids: Rules,
+    /// Allows one response to each received request, within two minutes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_responses: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Rules {
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub deny: Vec<String>,
+}
+
+/// Rate limits on each node. An absent rate is unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Quota {
+    #[serde(skip_serializing_if = "is_default")]
+    pub messages_per_second: Option<u64>,
+    /// Bytes that clients send.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bytes_per_second: Option<u64>,
+    /// Bytes that Kafka clients fetch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub fetch_bytes_per_second: Option<u64>,
+}
+
+/// Hashes a password for both SCRAM mechanisms, on the node's hash threads. Returns `current` if it already holds that
+/// password, so that setting it again closes no connection.
+///
+/// # Errors
+/// The password is empty or too long, or the hash threads are overloaded.
+pub async fn hash_password(
+    access: &auth::Access,
+    password: String,
+    current: Vec<String>,
+) -> Result<Vec<String>> {
+    if !(1..=MAX_PASSWORD_BYTES).contains(&password.len()) {
+        return Err(Error::Invalid(format!(
+            "a password must have 1 to {MAX_PASSWORD_BYTES} bytes"
+        )));
+    }
+    let hash = move || {
+        let matches = |hash: &String| {
+            hash.parse::<Verifier>()
+                .is_ok_and(|hash| hash.matches_password(&password))
+        };
+        if current.len() == Mechanism::ALL.len() && current.iter().all(matches) {
+            return current;
+        }
+        let salt = || rand::random::<[u8; SALT_BYTES]>().to_vec();
+        let derive = |mechanism| Verifier::derive(mechanism, &password, salt(), MIN_ITERATIONS).to_string();
+        Mechanism::ALL.map(derive).into()
+    };
+    access
+        .run_slow(hash)
+        .await
+        .map_err(|error| Error::Unavailable(error.to_string()))
+}
+
+impl From<AdminRole> for auth::Role {
+    fn from(role: AdminRole) -> Self {
+        match role {
+            AdminRole::Viewer => Self::Viewer,
+            AdminRole::Operator => Self::Operator,
+            AdminRole::Administrator => Self::Administrator,
+        }
+    }
+}
+
+impl From<auth::Role> for AdminRole {
+    fn from(role: auth::Role) -> Self {
+        match role {
+            auth::Role::Viewer => Self::Viewer,
+            auth::Role::Operator => Self::Operator,
+            auth::Role::Administrator => Self::Administrator,
+        }
+    }
+}
+
+impl From<Quota> for config::Quota {
+    fn from(quota: Quota) -> Self {
+        Self {
+            messages_per_second: quota.messages_per_second,
+            bytes_per_second: quota.bytes_per_second,
+            fetch_bytes_per_second: quota.fetch_bytes_per_second,
+        }
+    }
+}
+
+impl From<config::Quota> for Quota {
+    fn from(quota: config::Quota) -> Self {
+        Self {
+            messages_per_second: quota.messages_per_second,
+            bytes_per_second: quota.bytes_per_second,
+            fetch_bytes_per_second: quota.fetch_bytes_per_second,
+        }
+    }
+}
+
+impl From<&Permissions> for config::Permissions {
+    fn from(permissions: &Permissions) -> Self {
+        let restricting = |rules: &Rules| config::SubjectPermission {
+            allow: rules.allow.clone(),
+            deny: rules.deny.clone(),
+        };
+        let granting = |rules: &Rules| config::SubjectPermission {
+            allow: Some(rules.allow.clone().unwrap_or_default()),
+            deny: rules.deny.clone(),
+        };
+        Self {
+            publish: granting(&permissions.publish),
+            subscribe: granting(&permissions.subscribe),
+            configure: restricting(&permissions.configure),
+            groups: restricting(&permissions.groups),
+            transactional_ids: restricting(&permissions.transactional_ids),
+            allow_responses: permissions
+                .allow_responses
+                .then(config::ResponsePermission::default),
+        }
+    }
+}
+
+/// Shows configured permissions in the managed form.
+impl From<&config::Permissions> for Permissions {
+    fn from(permissions: &config::Permissions) -> Self {
+        let rules = |side: &config::SubjectPermission, default: Option<&[&str]>| Rules {
+            allow: side
+                .allow
+                .clone()
+                .or_else(|| Some(default?.iter().map(|rule| (*rule).to_owned()).collect())),
+            deny: side.deny.clone(),
+        };
+        let allow_responses = permissions.allow_responses.is_some();
+        let everything: &[&str] = &[">"];
+        Self {
+            publish: rules(
+                &permissions.publish,
+                Some(if allow_responses { &[] } else { everything }),
+            ),
+            subscribe: rules(&permissions.subscribe, Some(everything)),
+            configure: rules(&permissions.configure, None),
+            groups: rules(&permissions.groups, None),
+            transactional_ids: rules(&permissions.transactional_ids, None),
+            allow_responses,
+        }
+    }
+}

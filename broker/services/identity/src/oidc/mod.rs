@@ -1,0 +1,206 @@
+//! OpenID Connect: verifies the tokens of the configured issuers against their keys.
+//!
+//! A token with a known key is verified on the caller's thread. Only an unknown key waits, for a refresh that all such tokens share.
+
+mod http;
+mod keys;
+mod provider;
+mod sign_on;
+mod token;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use mainstem_core::auth::{TokenVerifier, Verification};
+use mainstem_core::config::IssuerConfig;
+use mainstem_streams::trusted_time;
+use parking_lot::Mutex;
+use send_sync::SendSync;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use self::provider::Provider;
+pub use self::sign_on::AuthorizationRequest;
+use self::token::{Token, quoted};
+use crate::Directory;
+
+/// Tokens that wait for keys. Each holds about twice its size.
+const MAX_WAITING_TOKENS: usize = 4_096;
+/// Requests to token endpoints, which anyone can cause.
+const MAX_CONCURRENT_SIGN_ONS: usize = 16;
+
+const NOT_UPGRADED: &str = "tokens require all nodes to be upgraded";
+
+#[derive(SendSync)]
+pub struct Oidc {
+    providers: ArcSwap<Vec<Arc<Provider>>>,
+    /// The tasks that refresh the providers' keys.
+    tasks: Mutex<JoinSet<()>>,
+    directory: Arc<Directory>,
+    runtime: Handle,
+    waiting: Arc<Semaphore>,
+    sign_ons: Semaphore,
+}
+
+/// Issuers whose key and CA files are loaded.
+pub struct PreparedIssuers(Vec<Provider>);
+
+/// The state of one issuer's keys on this node.
+pub struct IssuerStatus {
+    pub name: String,
+    /// The last refresh succeeded, or the first one has not finished.
+    pub is_up: bool,
+    pub failed_refreshes: u64,
+}
+
+impl PreparedIssuers {
+    /// # Errors
+    /// A key or CA file is unusable.
+    pub fn load(issuers: &[IssuerConfig]) -> Result<Self, String> {
+        let load = |config: &IssuerConfig| {
+            Provider::new(config).map_err(|error| format!("issuer {}: {error}", config.name))
+        };
+        issuers.iter().map(load).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl Oidc {
+    /// Has no issuers until it is [configured](Self::configure). Its requests run on the current runtime.
+    pub fn new(directory: &Arc<Directory>) -> Arc<Self> {
+        Arc::new(Self {
+            providers: ArcSwap::default(),
+            tasks: Mutex::default(),
+            directory: Arc::clone(directory),
+            runtime: Handle::current(),
+            waiting: Arc::new(Semaphore::new(MAX_WAITING_TOKENS)),
+            sign_ons: Semaphore::new(MAX_CONCURRENT_SIGN_ONS),
+        })
+    }
+
+    /// Replaces the issuers, and refreshes their keys in the background. The last good keys are kept in `cache_directory`.
+    pub fn configure(&self, prepared: PreparedIssuers, cache_directory: Option<&Path>) {
+        let before = self.providers.load();
+        let providers: Vec<_> = prepared.0.into_iter().map(Arc::new).collect();
+        let mut tasks = JoinSet::new();
+        for provider in &providers {
+            let name = &provider.config.name;
+            let cache = cache_directory.map(|directory| directory.join(format!("{name}.json")));
+            let replaced = before.iter().find(|other| other.config.name == *name);
+            provider.inherit_keys(replaced.map(|other| &**other), cache.as_deref());
+            tasks.spawn_on(Arc::clone(provider).run(cache), &self.runtime);
+        }
+        self.providers.store(Arc::new(providers));
+        *self.tasks.lock() = tasks;
+    }
+
+    pub fn status(&self) -> Vec<IssuerStatus> {
+        let status = |provider: &Arc<Provider>| {
+            let refreshes = *provider.refreshes.borrow();
+            IssuerStatus {
+                name: provider.config.name.clone(),
+                is_up: !refreshes.has_last_failed,
+                failed_refreshes: refreshes.failed,
+            }
+        };
+        self.providers.load().iter().map(status).collect()
+    }
+
+    /// The first issuer with the token's `iss` and one of its audiences.
+    fn provider_of(&self, token: &Token) -> Result<Arc<Provider>, String> {
+        let providers = self.providers.load();
+        for provider in providers.iter() {
+            if provider.is_addressee(token)? {
+                return Ok(Arc::clone(provider));
+            }
+        }
+        let issuer = token.text("iss")?;
+        Err(
+            match providers.iter().find(|provider| provider.config.url == issuer) {
+                Some(provider) => format!("wrong audience: expected one of {:?}", provider.config.audiences),
+                None => format!("unknown issuer {}", quoted(issuer)),
+            },
+        )
+    }
+
+    fn try_verify(&self, token: &str) -> Result<Verification, String> {
+        let token = Token::parse(token)?;
+        let provider = self.provider_of(&token)?;
+        let refresh = provider.check_or_demand(&token)?;
+        let supports_grants = self.directory.supports_grants(&self.runtime);
+        if refresh.is_none() && supports_grants {
+            return Ok(Verification::Done(token.claims(&provider.config, now())));
+        }
+        let directory = Arc::clone(&self.directory);
+        let permit = Arc::clone(&self.waiting).try_acquire_owned();
+        let permit = permit.map_err(|_| "too many tokens wait for their keys")?;
+        Ok(Verification::Pending(Box::pin(async move {
+            let _permit = permit;
+            if let Some(number) = refresh {
+                provider.check_after(number, &token).await?;
+            }
+            if !supports_grants && !directory.await_grant_support().await {
+                return Err(NOT_UPGRADED.to_owned());
+            }
+            token.claims(&provider.config, now())
+        })))
+    }
+}
+
+impl TokenVerifier for Oidc {
+    fn verify(&self, token: &str) -> Verification {
+        self.try_verify(token)
+            .unwrap_or_else(|reason| Verification::Done(Err(reason)))
+    }
+}
+
+impl Provider {
+    /// Whether the token claims to be of this issuer, and for the broker.
+    fn is_addressee(&self, token: &Token) -> Result<bool, String> {
+        Ok(token.text("iss")? == self.config.url && token.has_audience(&self.config.audiences)?)
+    }
+
+    /// Verifies the signature with the present keys. If newer ones might help, returns the refresh to wait for.
+    fn check_or_demand(&self, token: &Token) -> Result<Option<u64>, String> {
+        let Err(mismatch) = token.verify_signature(&self.keys.load()) else {
+            return Ok(None);
+        };
+        match token.may_need_new_keys(&mismatch).then(|| self.demand_refresh()) {
+            Some(Some(number)) => Ok(Some(number)),
+            // A refresh may have finished just now.
+            Some(None) => self.check(token).map(|()| None),
+            None => Err(token.describe(&mismatch)),
+        }
+    }
+
+    fn check(&self, token: &Token) -> Result<(), String> {
+        let keys = self.keys.load();
+        if keys.is_empty() {
+            return Err(format!(
+                "the keys of issuer {} are not available",
+                self.config.name
+            ));
+        }
+        token
+            .verify_signature(&keys)
+            .map_err(|mismatch| token.describe(&mismatch))
+    }
+
+    async fn check_after(&self, refresh: u64, token: &Token) -> Result<(), String> {
+        self.wait_for_refresh(refresh).await;
+        self.check(token)
+    }
+
+    async fn verify_signature(&self, token: &Token) -> Result<(), String> {
+        match self.check_or_demand(token)? {
+            Some(number) => self.check_after(number, token).await,
+            None => Ok(()),
+        }
+    }
+}
+
+fn now() -> Duration {
+    Duration::from_nanos(trusted_time::now_ns())
+}

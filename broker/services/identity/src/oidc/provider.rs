@@ -1,0 +1,256 @@
+//! One issuer's keys and endpoints: discovery, rotation, and the copy on disk that covers a restart during an outage.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use mainstem_core::config::IssuerConfig;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use super::http::HttpClient;
+use super::keys::KeySet;
+
+/// A key that the provider has withdrawn is accepted for this long.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// After a failure, the delay starts at this and doubles.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Tokens with unknown keys cause at most one refresh in this time.
+const MIN_DEMAND_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The part of the discovery document that is used.
+#[derive(Deserialize)]
+pub(super) struct Endpoints {
+    issuer: String,
+    jwks_uri: String,
+    pub(super) authorization_endpoint: Option<String>,
+    pub(super) token_endpoint: Option<String>,
+}
+
+/// The last good keys, and the settings that they were fetched with.
+#[derive(Serialize, Deserialize)]
+struct CachedKeys<'a> {
+    issuer: String,
+    jwks_url: Option<String>,
+    #[serde(borrow)]
+    jwks: &'a RawValue,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Refreshes {
+    started: u64,
+    pub(super) finished: u64,
+    pub(super) failed: u64,
+    pub(super) has_last_failed: bool,
+}
+
+pub(super) struct Provider {
+    pub(super) config: IssuerConfig,
+    pub(super) keys: ArcSwap<KeySet>,
+    /// For discovery and the endpoints that it names.
+    pub(super) client: HttpClient,
+    /// For `jwks_url`, whose scheme may differ.
+    keys_client: Option<HttpClient>,
+    endpoints: ArcSwapOption<Endpoints>,
+    pub(super) refreshes: watch::Sender<Refreshes>,
+    /// When a token last demanded a refresh, and that refresh's number.
+    demand: Mutex<Option<(Instant, u64)>>,
+    is_demanded: Notify,
+}
+
+impl Provider {
+    /// # Errors
+    /// The key file or the CA file is unusable.
+    pub(super) fn new(config: &IssuerConfig) -> Result<Self, String> {
+        let client = |url: &str| HttpClient::new(url, config.ca_file.as_deref());
+        let needs_discovery =
+            config.client_id.is_some() || (config.jwks_file.is_none() && config.jwks_url.is_none());
+        let keys = config.jwks_file.as_deref().map(read_key_file).transpose()?;
+        Ok(Self {
+            config: config.clone(),
+            keys: ArcSwap::from_pointee(keys.unwrap_or_default()),
+            client: client(if needs_discovery { &config.url } else { "" })?,
+            keys_client: config.jwks_url.as_deref().map(client).transpose()?,
+            endpoints: ArcSwapOption::empty(),
+            refreshes: watch::Sender::default(),
+            demand: Mutex::default(),
+            is_demanded: Notify::new(),
+        })
+    }
+
+    /// Starts with the keys of the provider that this one replaces, or with those on disk.
+    pub(super) fn inherit_keys(&self, before: Option<&Self>, cache: Option<&Path>) {
+        if self.config.jwks_file.is_some() {
+            return;
+        }
+        let has_same_source = |url: &str, jwks_url: &Option<String>| {
+            url == self.config.url && *jwks_url == self.config.jwks_url
+        };
+        if let Some(before) = before
+            && before.config.jwks_file.is_none()
+            && has_same_source(&before.config.url, &before.config.jwks_url)
+        {
+            self.keys.store(before.keys.load_full());
+        } else if let Some(bytes) = cache.and_then(|path| fs::read(path).ok())
+            && let Ok(cached) = serde_json::from_slice::<CachedKeys<'_>>(&bytes)
+            && has_same_source(&cached.issuer, &cached.jwks_url)
+            && let Ok(keys) = KeySet::parse(cached.jwks.get().as_bytes())
+        {
+            self.keys.store(Arc::new(keys));
+        }
+    }
+
+    /// Refreshes the keys now, periodically, and on demand.
+    pub(super) async fn run(self: Arc<Self>, cache: Option<PathBuf>) {
+        let name = &self.config.name;
+        let mut retry_delay = RETRY_DELAY;
+        loop {
+            self.refreshes.send_modify(|refreshes| refreshes.started += 1);
+            let outcome = self.refresh(cache.as_deref()).await;
+            match &outcome {
+                Ok(()) if retry_delay > RETRY_DELAY => {
+                    tracing::info!("issuer {name}: the keys are available again")
+                }
+                Ok(()) => {}
+                Err(error) if self.keys.load().is_empty() => {
+                    tracing::warn!("issuer {name}: cannot get the keys, so its tokens are refused: {error}");
+                }
+                Err(error) => tracing::warn!(
+                    "issuer {name}: cannot refresh the keys, so the last ones stay in use: {error}"
+                ),
+            }
+            self.refreshes.send_modify(|refreshes| {
+                refreshes.finished += 1;
+                refreshes.failed += u64::from(outcome.is_err());
+                refreshes.has_last_failed = outcome.is_err();
+            });
+            let delay = if outcome.is_ok() {
+                REFRESH_INTERVAL
+            } else {
+                retry_delay
+            };
+            retry_delay = if outcome.is_ok() {
+                RETRY_DELAY
+            } else {
+                REFRESH_INTERVAL.min(2 * retry_delay)
+            };
+            let _ = timeout(delay, self.is_demanded.notified()).await;
+        }
+    }
+
+    /// Asks for a refresh, unless one was asked for recently. Returns the number of the refresh to wait for, if it is not finished.
+    pub(super) fn demand_refresh(&self) -> Option<u64> {
+        let refreshes = *self.refreshes.borrow();
+        let mut demand = self.demand.lock();
+        let number = match *demand {
+            _ if refreshes.finished == 0 => 1,
+            Some((at, number)) if at.elapsed() < MIN_DEMAND_INTERVAL => number,
+            _ => {
+                *demand = Some((Instant::now(), refreshes.started + 1));
+                self.is_demanded.notify_one();
+                refreshes.started + 1
+            }
+        };
+        (refreshes.finished < number).then_some(number)
+    }
+
+    /// The endpoints of the last discovery, which a refresh repeats.
+    pub(super) async fn endpoints(&self) -> Result<Arc<Endpoints>, String> {
+        if self.endpoints.load().is_none()
+            && let Some(number) = self.demand_refresh()
+        {
+            self.wait_for_refresh(number).await;
+        }
+        self.endpoints
+            .load_full()
+            .ok_or_else(|| "the provider is unreachable".to_owned())
+    }
+
+    /// Also returns after a while if a reload has replaced this provider.
+    pub(super) async fn wait_for_refresh(&self, number: u64) {
+        let mut refreshes = self.refreshes.subscribe();
+        let _ = timeout(
+            2 * RETRY_DELAY,
+            refreshes.wait_for(|refreshes| refreshes.finished >= number),
+        )
+        .await;
+    }
+
+    async fn refresh(&self, cache: Option<&Path>) -> Result<(), String> {
+        let config = &self.config;
+        let jwks = match (
+            &config.jwks_file,
+            self.keys_client.as_ref().zip(config.jwks_url.as_ref()),
+        ) {
+            (Some(path), _) => {
+                self.keys.store(Arc::new(read_key_file(path)?));
+                None
+            }
+            (None, Some((client, url))) => Some(client.get(url).await?),
+            (None, None) => Some(self.client.get(&self.discover().await?.jwks_uri).await?),
+        };
+        if let Some(jwks) = jwks {
+            self.keys.store(Arc::new(KeySet::parse(&jwks)?));
+            if let Some(path) = cache
+                && let Err(error) = self.save(path, &jwks)
+            {
+                tracing::warn!(
+                    "issuer {}: cannot save the keys in {}: {error}",
+                    config.name,
+                    path.display()
+                );
+            }
+        }
+        if config.client_id.is_some() && (config.jwks_file.is_some() || config.jwks_url.is_some()) {
+            self.discover().await?;
+        }
+        Ok(())
+    }
+
+    async fn discover(&self) -> Result<Arc<Endpoints>, String> {
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            self.config.url.trim_end_matches('/')
+        );
+        let document = self.client.get(&url).await?;
+        let endpoints: Endpoints =
+            serde_json::from_slice(&document).map_err(|error| format!("{url:?}: {error}"))?;
+        if endpoints.issuer != self.config.url {
+            return Err(format!(
+                "{url:?} names the issuer {:?}, which differs from the configured one",
+                endpoints.issuer
+            ));
+        }
+        let endpoints = Arc::new(endpoints);
+        self.endpoints.store(Some(Arc::clone(&endpoints)));
+        Ok(endpoints)
+    }
+
+    /// A torn file is ignored at startup, so it is not synced.
+    fn save(&self, path: &Path, jwks: &[u8]) -> io::Result<()> {
+        let bytes = serde_json::to_vec(&CachedKeys {
+            issuer: self.config.url.clone(),
+            jwks_url: self.config.jwks_url.clone(),
+            jwks: serde_json::from_slice(jwks)?,
+        })?;
+        if fs::read(path).is_ok_and(|saved| saved == bytes) {
+            return Ok(());
+        }
+        let temporary = path.with_extension("new");
+        path.parent().map(fs::create_dir_all).transpose()?;
+        fs::write(&temporary, bytes)?;
+        fs::rename(&temporary, path)
+    }
+}
+
+fn read_key_file(path: &Path) -> Result<KeySet, String> {
+    let keys = fs::read(path)
+        .map_err(|error| error.to_string())
+        .and_then(|bytes| KeySet::parse(&bytes));
+    keys.map_err(|error| format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,152 @@
+//! The provider's side of the console's single sign-on: the authorization code flow with PKCE (RFC 7636).
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use form_urlencoded::{Serializer, byte_serialize};
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use mainstem_core::auth::{MAX_TOKEN_BYTES, TokenClaims};
+use serde::Deserialize;
+
+use super::token::{Token, quoted};
+use super::{NOT_UPGRADED, Oidc, Provider, now};
+
+/// One attempt to sign on. The caller generates the random values, and keeps them until the browser returns.
+pub struct AuthorizationRequest<'a> {
+    /// The issuer's configured name.
+    pub issuer: &'a str,
+    pub redirect_uri: &'a str,
+    pub state: &'a str,
+    pub nonce: &'a str,
+    /// 43 to 128 URL-safe characters.
+    pub code_verifier: &'a str,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenResponse {
+    id_token: String,
+    access_token: String,
+    error: String,
+}
+
+impl Oidc {
+    /// The URL to send the browser to.
+    ///
+    /// # Errors
+    /// The issuer has no single sign-on, or is unreachable.
+    pub async fn authorization_url(&self, request: &AuthorizationRequest<'_>) -> Result<String, String> {
+        let (provider, client_id) = self.sign_on_provider(request.issuer)?;
+        let endpoints = provider.endpoints().await?;
+        let endpoint = endpoints.authorization_endpoint.as_deref();
+        let endpoint = endpoint.filter(|url| url.starts_with("https://") || url.starts_with("http://"));
+        let endpoint = endpoint.ok_or("the provider has no authorization endpoint")?;
+        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, request.code_verifier.as_bytes()));
+        let query = encode(&[
+            ("response_type", "code"),
+            ("client_id", &client_id),
+            ("redirect_uri", request.redirect_uri),
+            ("scope", &provider.config.scopes.join(" ")),
+            ("state", request.state),
+            ("nonce", request.nonce),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(format!(
+            "{endpoint}{}{query}",
+            if endpoint.contains('?') { '&' } else { '?' }
+        ))
+    }
+
+    /// Exchanges the code that the browser brought back. Returns the claims of the access token if the broker accepts it and it is
+    /// the same user's, because some providers put roles only there. Otherwise returns those of the ID token.
+    ///
+    /// # Errors
+    /// The reason for the log. It contains no token.
+    pub async fn redeem_code(
+        &self,
+        request: &AuthorizationRequest<'_>,
+        code: &str,
+    ) -> Result<TokenClaims, String> {
+        let (provider, client_id) = self.sign_on_provider(request.issuer)?;
+        if !self.directory.supports_grants(&self.runtime) && !self.directory.await_grant_support().await {
+            return Err(NOT_UPGRADED.to_owned());
+        }
+        let _permit = self
+            .sign_ons
+            .try_acquire()
+            .map_err(|_| "too many concurrent sign-ons")?;
+        let tokens = request_tokens(&provider, &client_id, request, code).await?;
+        if tokens.id_token.len().max(tokens.access_token.len()) > MAX_TOKEN_BYTES {
+            return Err(format!("larger than {MAX_TOKEN_BYTES} bytes"));
+        }
+        let id = Token::parse(&tokens.id_token)?;
+        provider.verify_signature(&id).await?;
+        let is_for_others = id.text("azp").is_ok_and(|party| party != client_id);
+        if id.text("iss")? != provider.config.url || !id.has_audience(&[client_id])? || is_for_others {
+            return Err("the ID token is of another issuer or for another client".to_owned());
+        }
+        if id.text("nonce")? != request.nonce {
+            return Err("the ID token has the wrong nonce".to_owned());
+        }
+        if let Ok(access) = Token::parse(&tokens.access_token)
+            && provider.is_addressee(&access) == Ok(true)
+            && access.text("sub") == Ok(id.text("sub")?)
+            && provider.verify_signature(&access).await.is_ok()
+            && let Ok(claims) = access.claims(&provider.config, now())
+        {
+            return Ok(claims);
+        }
+        id.claims(&provider.config, now())
+    }
+
+    fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), String> {
+        let providers = self.providers.load();
+        let provider = providers.iter().find(|provider| provider.config.name == name);
+        provider
+            .and_then(|provider| Some((provider.clone(), provider.config.client_id.clone()?)))
+            .ok_or_else(|| format!("issuer {} has no single sign-on", quoted(name)))
+    }
+}
+
+async fn request_tokens(
+    provider: &Provider,
+    client_id: &str,
+    request: &AuthorizationRequest<'_>,
+    code: &str,
+) -> Result<TokenResponse, String> {
+    let endpoints = provider.endpoints().await?;
+    let endpoint = endpoints
+        .token_endpoint
+        .as_deref()
+        .ok_or("the provider has no token endpoint")?;
+    let mut post = Request::post(endpoint).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    if let Some(secret) = &provider.config.client_secret {
+        let parts = [client_id, secret].map(|part| byte_serialize(part.as_bytes()).collect::<String>());
+        post = post.header(
+            AUTHORIZATION,
+            format!("Basic {}", STANDARD.encode(parts.join(":"))),
+        );
+    }
+    let form = encode(&[
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("redirect_uri", request.redirect_uri),
+        ("client_id", client_id),
+        ("code_verifier", request.code_verifier),
+    ]);
+    let (status, body) = provider.client.send(post, form.into()).await?;
+    let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
+    if !status.is_success() {
+        return Err(format!(
+            "the provider refused the code: status {status}, error {}",
+            quoted(&response.error)
+        ));
+    }
+    Ok(response)
+}
+
+fn encode(pairs: &[(&str, &str)]) -> String {
+    Serializer::new(String::new()).extend_pairs(pairs).finish()
+}

@@ -1,0 +1,53 @@
+//! Reads and changes the directory's rows in the metadata group, for `mainstem-identity`.
+
+use mainstem_rpc::directory::{Page, ReadRequest, Row};
+use tokio::sync::watch;
+
+use crate::error::Error;
+use crate::meta::MetaCommand;
+use crate::{Format6, Streams, from_storage};
+
+impl Streams {
+    /// Reads the local replica, which needs no quorum.
+    pub fn read_directory(&self, request: &ReadRequest) -> Page {
+        Page {
+            format: self.load_format_version(),
+            ..self.meta.with_directory(|rows| rows.read(request))
+        }
+    }
+
+    pub fn directory_revision(&self) -> u64 {
+        self.meta.with_directory(|rows| rows.revision())
+    }
+
+    /// The total size of the directory's keys and values.
+    pub fn directory_bytes(&self) -> usize {
+        self.meta.with_directory(|rows| rows.bytes())
+    }
+
+    /// Signals each change of the local replica.
+    pub fn directory_changes(&self) -> watch::Receiver<()> {
+        self.meta.directory_changes()
+    }
+
+    /// Writes and removes rows atomically, which raises the revision by one.
+    ///
+    /// # Errors
+    /// [`Error::WrongLastSequence`]: the directory is no longer at `revision`.
+    #[crate::boxed]
+    pub async fn change_directory(
+        &self,
+        _format: Format6,
+        revision: u64,
+        rows: Vec<Row>,
+    ) -> Result<(), Error> {
+        let command = MetaCommand::ChangeDirectory { revision, rows };
+        self.change_metadata(&command).await.map(drop)
+    }
+
+    /// Makes sure that the local replica has its present rows after a restart, even without a quorum.
+    #[crate::boxed]
+    pub async fn persist_directory(&self) -> Result<(), Error> {
+        self.meta_group.persist_committed().await.map_err(from_storage)
+    }
+}
