@@ -46,11 +46,7 @@ def errors(futures):
 def send(producer, topic, value=b"x"):
     """The name of the delivery's error, or None."""
     reports = []
-    refused = error_of(
-        lambda: producer.produce(
-            topic, value, on_delivery=lambda error, _: reports.append(error)
-        )
-    )
+    refused = error_of(lambda: producer.produce(topic, value, on_delivery=lambda error, _: reports.append(error)))
     producer.flush(TIMEOUT_S)
     return refused or (reports[0] and reports[0].name())
 
@@ -83,16 +79,12 @@ def acls():
     admin, ann = AdminClient(login("root")), login("ann")
     scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 8192)
     expect_equal(
-        errors(
-            admin.create_topics([NewTopic(name) for name in ("app-a", "app-secret")])
-        ),
+        errors(admin.create_topics([NewTopic(name) for name in ("app-a", "app-secret")])),
         [None] * 2,
         "topics",
     )
     upsertion = UserScramCredentialUpsertion("ann", scram, b"ann")
-    expect_equal(
-        errors(admin.alter_user_scram_credentials([upsertion])), [None], "a new user"
-    )
+    expect_equal(errors(admin.alter_user_scram_credentials([upsertion])), [None], "a new user")
     described = admin.describe_user_scram_credentials().result()
     expect_equal(
         [info.iterations for info in described["ann"].scram_credential_infos],
@@ -121,12 +113,8 @@ def acls():
         acl("TOPIC", "b", "DESCRIBE"),
         acl("TOPIC", "app-a", "DESCRIBE", "DENY"),
     ):
-        expect_equal(
-            errors(admin.create_acls([refused])), ["INVALID_REQUEST"], repr(refused)
-        )
-    expect_equal(
-        sorted(admin.describe_acls(acl_filter()).result()), sorted(granted), "ACLs"
-    )
+        expect_equal(errors(admin.create_acls([refused])), ["INVALID_REQUEST"], repr(refused))
+    expect_equal(sorted(admin.describe_acls(acl_filter()).result()), sorted(granted), "ACLs")
     expect_equal(
         len(admin.describe_acls(acl_filter("app-secret")).result()),
         4,
@@ -150,22 +138,16 @@ def acls():
         "a denied topic",
     )
     expect_equal(consume(ann, "app-old", "app-a"), b"x", "an allowed group")
-    expect_equal(
-        consume(ann, "other", "app-a"), "GROUP_AUTHORIZATION_FAILED", "another group"
-    )
+    expect_equal(consume(ann, "other", "app-a"), "GROUP_AUTHORIZATION_FAILED", "another group")
 
     own = AdminClient(ann)
-    expect_equal(
-        errors(own.delete_consumer_groups(["app-old"])), [None], "deleting a group"
-    )
+    expect_equal(errors(own.delete_consumer_groups(["app-old"])), [None], "deleting a group")
     expect_equal(
         errors(own.delete_consumer_groups(["app-new"])),
         ["GROUP_AUTHORIZATION_FAILED"],
         "a group to read",
     )
-    expect_equal(
-        errors(own.create_topics([NewTopic("app-b")])), [None], "creating a topic"
-    )
+    expect_equal(errors(own.create_topics([NewTopic("app-b")])), [None], "creating a topic")
     expect_equal(
         errors(own.delete_topics(["app-b", "app-secret"])),
         [None, "TOPIC_AUTHORIZATION_FAILED"],
@@ -181,9 +163,7 @@ def acls():
     expect_equal(send(producer, "app-a"), None, "before the removal")
     (removal,) = admin.delete_acls([acl_filter("app-a", "ALL")]).values()
     expect_equal(removal.result(), granted[:1], "removed ACLs")
-    expect_equal(
-        send(producer, "app-a"), "TOPIC_AUTHORIZATION_FAILED", "an open connection"
-    )
+    expect_equal(send(producer, "app-a"), "TOPIC_AUTHORIZATION_FAILED", "an open connection")
     deletion = UserScramCredentialDeletion("ann", ScramMechanism.SCRAM_SHA_512)
     for expected in (None, "RESOURCE_NOT_FOUND"):
         expect_equal(
@@ -198,19 +178,10 @@ def tokens(short, long, expiry):
     remaining, connects, problems = [short], [], []
 
     def next_token(_):
-        return (
-            (remaining.pop(), time.time() + 2)
-            if remaining
-            else (long, time.time() + 600)
-        )
+        return (remaining.pop(), time.time() + 2) if remaining else (long, time.time() + 600)
 
     def note_connects(statistics):
-        connects.append(
-            sum(
-                broker["connects"]
-                for broker in json.loads(statistics)["brokers"].values()
-            )
-        )
+        connects.append(sum(broker["connects"] for broker in json.loads(statistics)["brokers"].values()))
 
     config = CLIENT | {"sasl.mechanism": "OAUTHBEARER", "error_cb": problems.append}
     producer = Producer(
@@ -231,24 +202,17 @@ def tokens(short, long, expiry):
     producer = Producer(config | {"oauth_cb": lambda _: (short, time.time() + 600)})
     until(
         "a refusal",
-        lambda: (
-            producer.poll(0.1)
-            and any("invalid_token" in error.str() for error in problems)
-        ),
+        lambda: producer.poll(0.1) and any("invalid_token" in error.str() for error in problems),
     )
 
 
 def quotas():
     """The user may produce and fetch 100 kB per second."""
     throttled = []
-    config = login("slow") | {
-        "throttle_cb": lambda event: throttled.append(event.throttle_time)
-    }
+    config = login("slow") | {"throttle_cb": lambda event: throttled.append(event.throttle_time)}
     producer = Producer(config)
     for _ in range(4):
-        expect_equal(
-            send(producer, "slow", bytes(60_000)), None, "a throttled producer"
-        )
+        expect_equal(send(producer, "slow", bytes(60_000)), None, "a throttled producer")
     producer.poll(0)
     expect(any(throttled), "the producer was not throttled")
 
@@ -257,10 +221,7 @@ def quotas():
     consumer.assign([TopicPartition("slow", 0, 0)])
     until(
         "all records",
-        lambda: (
-            offsets.extend(found.offset() for found in consumer.consume(4, 0.1))
-            or 3 in offsets
-        ),
+        lambda: offsets.extend(found.offset() for found in consumer.consume(4, 0.1)) or 3 in offsets,
     )
     expect_equal(offsets, [0, 1, 2, 3], "offsets")
     expect(any(throttled), "the consumer was not throttled")
