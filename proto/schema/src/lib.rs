@@ -7,6 +7,7 @@ mod avro;
 mod budget;
 mod json;
 mod protobuf;
+mod readable;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -236,7 +237,7 @@ impl Schema {
         let budget = Budget::for_value(value)?;
         let mut out = wire::header(id);
         let outcome = match &self.parsed {
-            Parsed::Avro(schema) => avro::encode(schema, value, &budget, &mut out),
+            Parsed::Avro(schema) => avro::encode(schema, value, &Value::Null, &budget, &mut out),
             Parsed::Json(schema) => json::encode(schema, value, &budget, &mut out),
             Parsed::Protobuf(file) => protobuf::encode(file, message, value, &budget, &mut out),
         };
@@ -250,8 +251,50 @@ impl Schema {
         budget.finish(match &self.parsed {
             Parsed::Avro(schema) => avro::decode(schema, body, &budget),
             Parsed::Json(_) => json::decode(body, &budget),
-            Parsed::Protobuf(file) => protobuf::decode(file, body, &budget),
+            Parsed::Protobuf(file) => protobuf::decode(file, body, &budget).map(|(_, value)| value),
         })
+    }
+
+    /// Like [`decode`](Self::decode), as JSON text with fields in the schema's order. Avro's decimals are exact numbers, and its
+    /// dates, times and UUIDs are strings.
+    pub fn decode_readable(&self, framed: &[u8]) -> Result<String, Error> {
+        let (_, body) = SchemaId::split(framed)?;
+        let budget = Budget::for_input(body.len());
+        let mut out = String::new();
+        let outcome = match &self.parsed {
+            Parsed::Avro(schema) => {
+                readable::print(Some(schema.shape()), &self.decode(framed)?, &budget, &mut out)
+            }
+            // Use the original text: parsing rounds any number beyond 64 bits.
+            Parsed::Json(_) => {
+                return self
+                    .decode(framed)
+                    .map(|_| String::from_utf8_lossy(body).into_owned());
+            }
+            Parsed::Protobuf(file) => {
+                let decoding = Budget::for_input(body.len());
+                let (message, value) = decoding.finish(protobuf::decode(file, body, &decoding))?;
+                readable::print(Some(message), &value, &budget, &mut out)
+            }
+        };
+        budget.finish(outcome).map(|()| out)
+    }
+
+    /// Like [`encode`](Self::encode), but also accepts what [`decode_readable`](Self::decode_readable) returns. `text` is the
+    /// JSON that `value` was parsed from, whose numbers have not been rounded.
+    pub fn encode_readable(&self, id: u32, value: &Value, text: &[u8]) -> Result<Vec<u8>, Error> {
+        match &self.parsed {
+            Parsed::Avro(schema) if schema.has_logical_types() => {
+                let budget = Budget::for_value(value)?;
+                let literal =
+                    readable::parse_literals(text).map_err(|error| Error::InvalidData(error.to_string()))?;
+                let mut out = wire::header(id);
+                let outcome = avro::encode(schema, value, &literal, &budget, &mut out);
+                budget.finish(outcome).map(|()| out)
+            }
+            Parsed::Json(_) => self.encode(id, value).map(|_| [&wire::header(id), text].concat()),
+            _ => self.encode(id, value),
+        }
     }
 }
 

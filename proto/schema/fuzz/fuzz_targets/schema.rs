@@ -25,7 +25,14 @@ fn exercise(format: Format, text: &str, data: &[u8]) {
         schema.normalized(),
         schema.serialized(),
     );
-    let decoded = schema.decode(&[&[0; 5], data].concat());
+    let framed = [&[0; 5], data].concat();
+    let shown = schema.decode_readable(&framed).unwrap_or_default();
+    for text in [shown.as_bytes(), data] {
+        if let Ok(value) = serde_json::from_slice(text) {
+            let _ = schema.encode_readable(1, &value, text);
+        }
+    }
+    let decoded = schema.decode(&framed);
     for value in decoded
         .into_iter()
         .chain(serde_json::from_slice::<serde_json::Value>(data))

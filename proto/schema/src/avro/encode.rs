@@ -7,33 +7,51 @@ use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 use crate::wire::put_zigzag;
 
 struct Encoder<'a> {
-    types: &'a [Type],
+    schema: &'a Schema,
     budget: &'a Budget,
     out: &'a mut Vec<u8>,
 }
 
-pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>) -> Outcome {
-    match (&schema.types[schema.root], value) {
+/// `literal` is `value` with its numbers as written. Where it is null, logical types take only their underlying types.
+pub fn encode(
+    schema: &Schema,
+    value: &Value,
+    literal: &Value,
+    budget: &Budget,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    let underlying = to_underlying(schema, schema.root, value, literal, budget)?;
+    match (&schema.types[schema.root], underlying.as_ref().unwrap_or(value)) {
         // Confluent's serializers omit the length of top-level bytes.
         (Type::Bytes, Value::String(text)) => latin1_bytes(text).map(|bytes| out.extend(bytes)),
-        _ => Encoder {
-            types: &schema.types,
-            budget,
-            out,
-        }
-        .value(schema.root, value),
+        _ => Encoder { schema, budget, out }.value(schema.root, value, literal),
     }
 }
 
+/// Converts the readable form of a logical type. Returns `None` for any other value.
+fn to_underlying(
+    schema: &Schema,
+    id: TypeId,
+    value: &Value,
+    literal: &Value,
+    budget: &Budget,
+) -> Outcome<Option<Value>> {
+    let logical = (!literal.is_null()).then(|| schema.logical.get(&id)).flatten();
+    logical.map_or(Ok(None), |logical| logical.read(value, literal, budget))
+}
+
 impl Encoder<'_> {
-    fn value(&mut self, id: TypeId, value: &Value) -> Outcome {
+    fn value(&mut self, id: TypeId, value: &Value, literal: &Value) -> Outcome {
         let budget = self.budget;
-        let types = self.types;
+        let schema = self.schema;
         budget.spend(value.as_str().map_or(0, str::len))?;
-        budget.descend(|| self.encode_typed(&types[id], value))
+        budget.descend(|| {
+            let underlying = to_underlying(schema, id, value, literal, budget)?;
+            self.encode_typed(&schema.types[id], underlying.as_ref().unwrap_or(value), literal)
+        })
     }
 
-    fn encode_typed(&mut self, expected: &Type, value: &Value) -> Outcome {
+    fn encode_typed(&mut self, expected: &Type, value: &Value, literal: &Value) -> Outcome {
         let wrong = || mismatch(format_args!("expected {}", expected.name()));
         match (expected, value) {
             (Type::Null, Value::Null) => {}
@@ -69,7 +87,7 @@ impl Encoder<'_> {
             (Type::Array(inner), Value::Array(items)) => {
                 self.put_size(items.len());
                 for (index, item) in items.iter().enumerate() {
-                    self.value(*inner, item).at(index)?;
+                    self.value(*inner, item, &literal[index]).at(index)?;
                 }
                 self.out.extend((!items.is_empty()).then_some(0));
             }
@@ -78,18 +96,18 @@ impl Encoder<'_> {
                 for (key, item) in entries {
                     self.budget.spend(key.len())?;
                     self.put_bytes(key.as_bytes());
-                    self.value(*inner, item).at(key)?;
+                    self.value(*inner, item, &literal[key]).at(key)?;
                 }
                 self.out.extend((!entries.is_empty()).then_some(0));
             }
-            (Type::Record(_, fields), Value::Object(object)) => self.record(fields, object)?,
-            (Type::Union(branches), _) => self.union(branches, value)?,
+            (Type::Record(_, fields), Value::Object(object)) => self.record(fields, object, literal)?,
+            (Type::Union(branches), _) => self.union(branches, value, literal)?,
             _ => return Err(wrong()),
         }
         Ok(())
     }
 
-    fn record(&mut self, fields: &[Field], object: &Map<String, Value>) -> Outcome {
+    fn record(&mut self, fields: &[Field], object: &Map<String, Value>, literal: &Value) -> Outcome {
         let mut used = 0;
         for field in fields {
             let value = object
@@ -98,7 +116,7 @@ impl Encoder<'_> {
                 .or(field.default.as_ref());
             let value = value.ok_or_else(|| mismatch("missing field"));
             value
-                .and_then(|value| self.value(field.type_id, value))
+                .and_then(|value| self.value(field.type_id, value, &literal[&field.name]))
                 .at(&field.name)?;
         }
         if used < object.len() {
@@ -110,9 +128,10 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
-    fn union(&mut self, branches: &[TypeId], value: &Value) -> Outcome {
-        let types = self.types;
+    /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value:
+    /// first as an underlying type, so that 1.5 is a `double` rather than a decimal.
+    fn union(&mut self, branches: &[TypeId], value: &Value, literal: &Value) -> Outcome {
+        let types = &self.schema.types;
         let budget = self.budget;
         let start = self.out.len();
         budget.spend(STEP_COST * branches.len())?;
@@ -126,15 +145,23 @@ impl Encoder<'_> {
                 Some((
                     index.or_else(|| names().position(|name| split_name(name, "").1 == label))?,
                     inner,
+                    &literal[label],
                 ))
             });
-        let candidates = wrapped
+        let literals = [&Value::Null]
             .into_iter()
-            .chain((0..branches.len()).map(|index| (index, value)));
-        let attempts = candidates.map(|(index, value)| {
+            .chain((!literal.is_null()).then_some(literal));
+        let bare = literals.flat_map(|literal| (0..branches.len()).map(move |index| (index, value, literal)));
+        let attempts = wrapped.into_iter().chain(bare).map(|(index, value, literal)| {
             self.out.truncate(start);
             self.put_size(index);
-            self.value(branches[index], value)
+            let branch = branches[index];
+            let outcome = self.value(branch, value, literal);
+            // A path makes this the failure that is reported.
+            if !literal.is_null() && self.schema.logical.contains_key(&branch) {
+                return outcome.at(types[branch].name());
+            }
+            outcome
         });
         budget.first_success(attempts, "value matches no branch of the union")
     }
@@ -156,7 +183,7 @@ fn float_from_json(value: &Value) -> Option<f64> {
     }
 }
 
-fn latin1_bytes(text: &str) -> Outcome<Vec<u8>> {
+pub(super) fn latin1_bytes(text: &str) -> Outcome<Vec<u8>> {
     let bytes: Result<_, _> = text.chars().map(u8::try_from).collect();
     bytes.map_err(|_| mismatch("expected bytes: one character from U+0000 to U+00FF for each"))
 }

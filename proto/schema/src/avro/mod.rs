@@ -1,16 +1,23 @@
-//! Avro schemas, as a graph of types. Logical types are converted as their underlying types, as in Avro's JSON encoding.
+//! Avro schemas, as a graph of types. Avro's JSON encoding treats logical types as their underlying types.
 
 mod compare;
+mod decimal;
 mod decode;
 mod encode;
+mod logical;
 mod parse;
+
+use std::collections::HashMap;
 
 use serde_json::Value;
 
 pub use self::compare::compare;
 pub use self::decode::decode;
 pub use self::encode::encode;
+use self::logical::Logical;
 pub use self::parse::parse;
+use crate::budget::Budget;
+use crate::readable::Shape;
 use crate::{Error, invalid};
 
 /// An index into [`Schema::types`].
@@ -19,6 +26,7 @@ type TypeId = usize;
 #[derive(Debug)]
 pub struct Schema {
     types: Vec<Type>,
+    logical: HashMap<TypeId, Logical>,
     root: TypeId,
     /// The first name in the schema's own text that the specification forbids.
     illegal_name: Option<String>,
@@ -66,10 +74,45 @@ impl Schema {
         self.types[self.root].name()
     }
 
+    pub fn has_logical_types(&self) -> bool {
+        !self.logical.is_empty()
+    }
+
+    pub fn shape(&self) -> impl Shape {
+        (self, self.root)
+    }
+
     pub fn check_names(&self) -> Result<(), Error> {
         match &self.illegal_name {
             Some(name) => Err(invalid(format!("illegal character in the name {name:?}"))),
             None => Ok(()),
+        }
+    }
+}
+
+impl Shape for (&Schema, TypeId) {
+    fn replacement(&self, value: &Value, budget: &Budget) -> Option<String> {
+        self.0.logical.get(&self.1)?.show(value, budget)
+    }
+
+    fn item(&self) -> Option<Self> {
+        match self.0.types[self.1] {
+            Type::Array(inner) | Type::Map(inner) => Some((self.0, inner)),
+            _ => None,
+        }
+    }
+
+    fn members(&self) -> Vec<(String, Option<Self>)> {
+        let (schema, id) = *self;
+        let member = |name: &str, id| (name.to_owned(), Some((schema, id)));
+        match &schema.types[id] {
+            Type::Record(_, fields) => {
+                Vec::from_iter(fields.iter().map(|field| member(&field.name, field.type_id)))
+            }
+            Type::Union(branches) => {
+                Vec::from_iter(branches.iter().map(|id| member(schema.types[*id].name(), *id)))
+            }
+            _ => Vec::new(),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::{Field, Name, Schema, Type, TypeId, split_name};
+use super::{Field, Logical, Name, Schema, Type, TypeId, split_name};
 use crate::{Dependency, Error, MAX_NAME_BYTES, invalid, parse_json};
 
 type Object = Map<String, Value>;
@@ -24,6 +24,7 @@ const PRIMITIVES: [Type; 8] = [
 #[derive(Default)]
 struct Parser {
     types: Vec<Type>,
+    logical: HashMap<TypeId, Logical>,
     named: HashMap<String, TypeId>,
     /// First type ID of the current document. Earlier types belong to dependencies, and may be redefined.
     first_own: TypeId,
@@ -42,6 +43,7 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(Schema, String)
     Ok((
         Schema {
             types: parser.types,
+            logical: parser.logical,
             root,
             illegal_name: parser.illegal_name,
         },
@@ -69,7 +71,7 @@ impl Parser {
         };
         let kind = string(object, "type")?;
         let mut leading = vec![("type", quote(kind))];
-        let id = match kind {
+        let mut id = match kind {
             "record" | "error" | "enum" | "fixed" => {
                 self.named_type(kind, object, namespace, &mut leading)?
             }
@@ -88,6 +90,13 @@ impl Parser {
                 named => return Ok(named),
             },
         };
+        if let Some(logical) = Logical::of(object, &self.types[id]) {
+            // A primitive type is shared by all its uses, so annotate a copy.
+            if let Some(primitive) = PRIMITIVES.into_iter().nth(id) {
+                id = self.add(primitive);
+            }
+            self.logical.insert(id, logical);
+        }
         let mut attributes = with_properties(leading, object, &["name", "namespace", "doc", "aliases"]);
         if let Type::Fixed(name, _) | Type::Enum { name, .. } | Type::Record(name, _) = &self.types[id] {
             attributes.extend(print_aliases(&name.aliases));

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::MAX_NAME_BYTES;
 use crate::budget::{Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, WithPath, ensure, mismatch};
+use crate::readable::Shape;
 use crate::wire::{put_zigzag, take, take_size};
 
 pub fn encode(
@@ -44,7 +45,12 @@ pub fn encode(
     message.encode(out).map_err(mismatch)
 }
 
-pub fn decode(file: &FileDescriptor, mut data: &[u8], budget: &Budget) -> Outcome<Value> {
+/// Returns the message that the indexes select, and its data as JSON.
+pub fn decode(
+    file: &FileDescriptor,
+    mut data: &[u8],
+    budget: &Budget,
+) -> Outcome<(MessageDescriptor, Value)> {
     let unknown = || mismatch("message index is out of range");
     let count = take_size(&mut data)?;
     let first = if count == 0 { 0 } else { take_size(&mut data)? };
@@ -61,7 +67,30 @@ pub fn decode(file: &FileDescriptor, mut data: &[u8], budget: &Budget) -> Outcom
     message
         .serialize_with_options(&mut serializer, &options)
         .map_err(mismatch)?;
-    serde_json::from_slice(&serializer.into_inner()).map_err(mismatch)
+    let value = serde_json::from_slice(&serializer.into_inner()).map_err(mismatch)?;
+    Ok((message.descriptor(), value))
+}
+
+/// A message describes an object, or a list of them. A map's entry describes the map.
+impl Shape for MessageDescriptor {
+    fn item(&self) -> Option<Self> {
+        if self.is_map_entry() {
+            return self.map_entry_value_field().kind().as_message().cloned();
+        }
+        Some(self.clone())
+    }
+
+    fn members(&self) -> Vec<(String, Option<Self>)> {
+        // Well-known types have JSON forms of their own.
+        if self.is_map_entry() || self.package_name() == "google.protobuf" {
+            return Vec::new();
+        }
+        let declared = self.descriptor_proto().field.iter();
+        declared
+            .filter_map(|field| self.get_field(field.number() as u32))
+            .map(|field| (field.json_name().to_owned(), field.kind().as_message().cloned()))
+            .collect()
+    }
 }
 
 pub fn decode_message(

@@ -3,6 +3,7 @@
 mod avro;
 mod json;
 mod protobuf;
+mod readable;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -51,16 +51,9 @@ impl Service {
             front_http_common::charge_json(&mut charge, &bytes)?;
             let value: serde_json::Value =
                 front_http_common::parse_json(&bytes).map_err(|error| Kind::Invalid.with(error))?;
-            let mut framed = schema
-                .encode(id, &value)
-                .map_err(|error| Kind::Invalid.with(error))?;
-            // For a JSON schema, keep the original text after the magic byte and schema ID, so that numbers keep their
-            // precision.
-            if schema.format() == mainstem_schema_registry::Format::Json {
-                framed.truncate(1 + size_of_val(&id));
-                framed.extend(bytes);
-            }
-            Ok(framed)
+            schema
+                .encode_readable(id, &value, &bytes)
+                .map_err(|error| Kind::Invalid.with(error))
         };
         mainstem_schema_registry::compute(encode).await?.map(Some)
     }
