@@ -210,7 +210,9 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
                 ..
             }) => {
                 report.record_origin(&path, &child.origin);
-                read_leaf(leaf, child, &path, into, report);
+                let is_aliased_size = aliased.is_some() && matches!(leaf.kind, Kind::Size { .. });
+                let size = is_aliased_size.then(|| super::aliases::with_byte_unit(child));
+                read_leaf(leaf, size.as_ref().unwrap_or(child), &path, into, report);
             }
         }
     }

@@ -313,6 +313,31 @@ messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret },
 }
 
 #[test]
+fn a_frontends_directory_may_appear_later() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let later = directory.path().join("fixtures/kafka");
+    let check = |option: &str| run_mainstem(&format!("serve --check-config {option}={}", later.display()));
+    check("--set kafka.fixtures_dir")?;
+    assert!(check("--fixtures").is_err());
+
+    let config = json!({"auth": {"users": [user(ADMIN)]}, "kafka": {"fixtures_dir": later}});
+    let setup = FixtureSetup {
+        brokers: Brokers::start(1, &config)?,
+        directory,
+    };
+    setup
+        .brokers
+        .server(0)
+        .await_log("fixtures/kafka does not exist")?;
+    std::fs::create_dir_all(&later)?;
+    std::fs::write(
+        later.join("a.yaml"),
+        "topics: [{ name: t, messages: [{ value: 7, auto_produce: { enabled: true, rate_per_second: 9, total_count: 2 } }] }]",
+    )?;
+    setup.await_numbers(0, "t", [7, 7])
+}
+
+#[test]
 fn mockforge_keys_are_aliases() -> Result<()> {
     let print = |[a, b, c, d]: [&str; 4]| {
         run_mainstem(&format!(
@@ -327,6 +352,10 @@ fn mockforge_keys_are_aliases() -> Result<()> {
             "heartbeat_interval"
         ])?,
         print(["auto_create", "partitions", "max_keep_alive", "heartbeat"])?
+    );
+    assert_eq!(
+        run_mainstem("serve --print-config --set mqtt.max_packet_size=2048")?,
+        run_mainstem("serve --print-config --set mqtt.max_packet=2KiB")?
     );
     Ok(())
 }

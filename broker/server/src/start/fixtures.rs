@@ -1,6 +1,6 @@
 //! Starts and stops fixtures, with the configured directories and user.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstem_config::options::Options;
 use mainstem_core::auth::Principal;
 use mainstem_core::config::GLOBAL_ACCOUNT;
-use mainstem_fixtures::{Backend, Fixtures, RUNAWAY};
+use mainstem_fixtures::{Backend, Fixtures, RUNAWAY, missing_directory_warning};
 
 use super::{Broker, StartError};
 
@@ -40,11 +40,25 @@ fn directories(
     .collect()
 }
 
+/// The warnings about fixtures that a started broker would log first.
+pub fn fixture_warnings(options: &Options) -> Vec<String> {
+    let directories = directories(options).into_iter();
+    directories
+        .filter_map(|directory| awaited(options, &directory))
+        .collect()
+}
+
+/// Returns a warning if `directory` is a frontend's `fixtures_dir` that does not exist yet. `fixtures.dir` must exist.
+fn awaited(options: &Options, directory: &Path) -> Option<String> {
+    missing_directory_warning(directory).filter(|_| options.fixtures.dir.as_deref() != Some(directory))
+}
+
 pub(super) fn check(options: &Options) -> Result<(), StartError> {
-    let directories = directories(options);
+    let mut directories = directories(options);
     if directories.is_empty() {
         return Ok(());
     }
+    directories.retain(|directory| awaited(options, directory).is_none());
     let mut errors = mainstem_fixtures::load(&directories).errors();
     errors.extend(account(options).err());
     if !options.streams.enabled && options.cluster.listen.is_none() {
