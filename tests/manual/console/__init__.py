@@ -11,12 +11,13 @@ from pathlib import Path
 from playwright.sync_api import expect
 from shell import ROOT, Job
 
-from . import access, changes, identity, views
+from . import access, changes, clients, editing, history, identity, search, values, views
 from .driver import BIG, MARKUP, Console, launch
 
 HERE = Path(__file__).parent
 CLIENTS = Path(sys.prefix).parents[1]
-STEPS = [*views.STEPS, *changes.STEPS]
+STEPS = [*views.STEPS, *values.STEPS, *changes.STEPS, *clients.STEPS, *editing.STEPS, *history.STEPS]
+STEPS += search.STEPS
 
 
 def smoke() -> None:
@@ -85,4 +86,7 @@ def cluster() -> None:
     with launch("http://127.0.0.1:14900/ops/", "cluster", {"nats": 14000, "mqtt": 14200, "kafka": 14500}) as console:
         console.run([access.login, kill_node, *STEPS, views.overview])
         console.run([identity.role_and_user, identity.users_on_degraded_cluster])
-        console.run([access.viewer, access.accounts, identity.accounts, access.session_ends])
+        console.run([access.viewer, values.readable_values])
+        console.run([history.viewer_sees_charts, clients.viewer, editing.viewer_cannot_edit])
+        console.run([search.viewer_finds_only_permitted_messages])
+        console.run([access.accounts, identity.accounts, access.session_ends])

@@ -1,4 +1,4 @@
-//! Lists and deletes JetStream consumers. Each node reports the consumers of the streams that it leads.
+//! Lists, pauses and deletes JetStream consumers. Each node reports the consumers of the streams that it leads.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use futures_util::future::join_all;
 use mainstem_core::auth::{Actor, Role};
 use mainstem_streams::ConsumerInfo;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
+use crate::message_ops::parse_time;
 use crate::model::{Consumer, ListQuery, Page, U64, time};
 use crate::{Kind, Result, Service};
 
@@ -61,20 +62,48 @@ impl Service {
         found.ok_or_else(|| cluster.not_found("consumer", name))
     }
 
-    pub async fn delete_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
+    /// Stops deliveries until an RFC 3339 time, or else until the consumer is resumed.
+    pub async fn pause_consumer(
+        &self,
+        actor: &Actor,
+        stream: &str,
+        name: &str,
+        until: Option<&str>,
+    ) -> Result<()> {
         let work = async {
-            let config = self.store()?.streams.config(&actor.account().name, stream);
-            if config.is_some_and(|config| {
-                matches!(EntryClass::of(&config), EntryClass::Queue | EntryClass::Internal)
-            }) {
-                return Err(
-                    Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}"))
-                );
+            // The JetStream API shortens a later deadline to the latest that it can store.
+            let until_ns = until.map_or(Ok(u64::MAX), parse_time)?;
+            if until_ns <= self.store()?.streams.wall_ns() {
+                return Err(Kind::Invalid.with("the pause must end in the future"));
             }
-            self.call_jetstream(actor, "CONSUMER.DELETE", &[stream, name], &Value::Null)
+            let body = json!({ "pause_until": time(until_ns) });
+            self.call_consumer(actor, "CONSUMER.PAUSE", stream, name, &body)
                 .await
-                .map(drop)
         };
+        actor
+            .change(
+                Role::Operator,
+                "consumer.pause",
+                &format!("{stream} {name}"),
+                work,
+            )
+            .await
+    }
+
+    pub async fn resume_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
+        let work = self.call_consumer(actor, "CONSUMER.PAUSE", stream, name, &Value::Null);
+        actor
+            .change(
+                Role::Operator,
+                "consumer.resume",
+                &format!("{stream} {name}"),
+                work,
+            )
+            .await
+    }
+
+    pub async fn delete_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
+        let work = self.call_consumer(actor, "CONSUMER.DELETE", stream, name, &Value::Null);
         actor
             .change(
                 Role::Administrator,
@@ -83,6 +112,26 @@ impl Service {
                 work,
             )
             .await
+    }
+
+    /// Changes a consumer through the JetStream API, unless it is one of the broker's own.
+    async fn call_consumer(
+        &self,
+        actor: &Actor,
+        operation: &str,
+        stream: &str,
+        name: &str,
+        body: &Value,
+    ) -> Result<()> {
+        let config = self.store()?.streams.config(&actor.account().name, stream);
+        if config
+            .is_some_and(|config| matches!(EntryClass::of(&config), EntryClass::Queue | EntryClass::Internal))
+        {
+            return Err(Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}")));
+        }
+        self.call_jetstream(actor, operation, &[stream, name], body)
+            .await
+            .map(drop)
     }
 }
 
@@ -165,13 +214,15 @@ impl NodeCall for ListConsumers {
 }
 
 fn consumer(info: &ConsumerInfo, now_ns: u64) -> Consumer {
+    let paused = info.config.pause_until_ns > now_ns;
     Consumer {
         stream: info.stream.to_string(),
         name: info.name.to_string(),
         durable: !info.config.durable.is_empty(),
         push: !info.config.deliver_subject.is_empty(),
         active: info.push_bound || info.num_waiting > 0,
-        paused: info.config.pause_until_ns > now_ns,
+        paused,
+        paused_until: paused.then(|| time(info.config.pause_until_ns)),
         filters: info.config.filters().map(str::to_owned).collect(),
         lag: info.num_pending,
         unacknowledged: info.num_ack_pending as u64,

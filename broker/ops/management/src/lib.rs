@@ -1,9 +1,10 @@
 //! The administration service: what operators see and change, for all protocols and the whole cluster.
 //!
 //! Each feature is a module that adds typed methods to [`Service`]. [`http`] and [`operator`] are adapters and hold no rules.
-//! The service changes things through the same layers as clients do, and samples nothing in the background.
+//! The service changes things through the same layers as clients do. In the background, it only records the history of what changes.
 
 mod access;
+mod bridges;
 mod cache;
 mod calls;
 mod catalog;
@@ -11,7 +12,9 @@ mod connections;
 mod consumers;
 mod error;
 mod exchanges;
+mod group_members;
 mod groups;
+mod history;
 pub mod http;
 mod identity;
 mod large_replies;
@@ -20,9 +23,11 @@ pub mod model;
 pub mod operator;
 mod overview;
 mod paging;
+mod policies;
 mod queues;
 pub mod rabbitmq;
 mod service;
+mod session_backlogs;
 mod sessions;
 mod streams;
 mod table;

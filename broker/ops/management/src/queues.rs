@@ -1,18 +1,14 @@
-//! Queues, policies and virtual hosts.
-
-use std::sync::Arc;
+//! Queues and virtual hosts.
 
 use mainstem_core::auth::{Actor, Role};
 use mainstem_queues::operations::{self, QueueRequester};
-use mainstem_queues::{
-    Arguments, Lifetime, Policy, PolicyError, QueueDeclaration, Value as Argument, VhostError, permissions,
-};
+use mainstem_queues::{Arguments, Lifetime, QueueDeclaration, Value as Argument, VhostError, permissions};
 use mainstem_streams::config::StreamConfig;
 use serde_json::Value;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewQueue, Page, Queue};
-use crate::{Error, Kind, Result, Service};
+use crate::{Kind, Result, Service};
 
 impl Service {
     pub async fn queues(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Queue>> {
@@ -32,6 +28,20 @@ impl Service {
             queue,
         )
         .await
+    }
+
+    /// Lists the queues that a policy applies to.
+    pub async fn queues_of_policy(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        policy: &str,
+    ) -> Result<Page<Queue>> {
+        let is_wanted = |entry: &CatalogEntry| {
+            entry.class == EntryClass::Queue
+                && mainstem_queues::applied_policy(&entry.stream.config.metadata).as_deref() == Some(policy)
+        };
+        self.list_entries(actor, query, is_wanted, queue).await
     }
 
     pub async fn queue(&self, actor: &Actor, name: &str) -> Result<Queue> {
@@ -95,35 +105,6 @@ impl Service {
             .await
     }
 
-    pub fn policies(&self, actor: &Actor) -> Result<Vec<Policy>> {
-        Ok(self.store()?.queues.policies(&actor.account().name))
-    }
-
-    pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
-        let name = policy.name.clone();
-        let work = async {
-            let queues = Arc::clone(&self.store()?.queues);
-            let principal = actor.principal().clone();
-            run_detached(async move { queues.set_policy(&principal, &policy).await }).await
-        };
-        actor.change(Role::Administrator, "policy.set", &name, work).await
-    }
-
-    pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
-        let work = async {
-            let queues = Arc::clone(&self.store()?.queues);
-            let principal = actor.principal().clone();
-            let owned = require_name(name)?.to_owned();
-            let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
-            existed
-                .then_some(())
-                .ok_or_else(|| Error::not_found("policy", name))
-        };
-        actor
-            .change(Role::Administrator, "policy.delete", name, work)
-            .await
-    }
-
     /// Creates a virtual host. Has no effect on a broker with users, whose accounts come from the configuration.
     pub async fn create_vhost(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
@@ -143,20 +124,6 @@ impl Service {
             .change(Role::Administrator, "vhost.create", name, work)
             .await
     }
-}
-
-/// Runs a policy change in its own task, so that it reaches all its queues even if the request times out.
-async fn run_detached<T: Send + 'static>(
-    work: impl Future<Output = Result<T, PolicyError>> + Send + 'static,
-) -> Result<T> {
-    tokio::spawn(work)
-        .await
-        .map_err(|panic| Kind::Unavailable.with(panic))?
-        .map_err(|error| match error {
-            PolicyError::Streams(error) => error.into(),
-            PolicyError::Denied(denied) => denied.into(),
-            error => Kind::Invalid.with(error),
-        })
 }
 
 pub(crate) fn require_name(name: &str) -> Result<&str> {

@@ -2,11 +2,13 @@
 
 use front_clients::nats::Client;
 use mainstem_core::auth::{Actor, Role};
-use mainstem_streams::config::{Retention, Storage, StreamConfig};
+use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
-use crate::model::{Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, U64, time};
+use crate::model::{
+    Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, StreamChange, U64, time,
+};
 use crate::{Error, Kind, Result, Service};
 
 const MAX_HISTORY: u8 = 64;
@@ -64,6 +66,26 @@ impl Service {
         };
         actor
             .change(Role::Administrator, "stream.create", &new.name, work)
+            .await
+    }
+
+    /// Reads the stream's configuration, and writes it back with the fields of `change`.
+    pub async fn update_stream(&self, actor: &Actor, name: &str, change: &StreamChange) -> Result<()> {
+        let work = async {
+            self.require_class(actor, EntryClass::Stream, name).await?;
+            let mut info = self
+                .call_jetstream(actor, "STREAM.INFO", &[name], &Value::Null)
+                .await?;
+            let config = &mut info["config"];
+            for (key, value) in changed_fields(change) {
+                config[key] = value;
+            }
+            self.call_jetstream(actor, "STREAM.UPDATE", &[name], config)
+                .await
+                .map(drop)
+        };
+        actor
+            .change(Role::Administrator, "stream.update", name, work)
             .await
     }
 
@@ -190,19 +212,44 @@ impl Service {
             .map(drop)
     }
 
-    /// Purges or deletes a stream. Fails if it is not of `class`, because that would damage a topic, a queue or the broker's own
-    /// state.
-    async fn purge_or_delete(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
+    /// Fails if a stream is not of `class`, because changing it would damage a topic, a queue or the broker's own state.
+    async fn require_class(&self, actor: &Actor, class: EntryClass, name: &str) -> Result<()> {
         if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
             return Err(Kind::Conflict.with(format!(
                 "stream {name:?} is internal, or belongs to a queue, topic or bucket"
             )));
         }
+        Ok(())
+    }
+
+    async fn purge_or_delete(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
+        self.require_class(actor, class, name).await?;
         let response = self
             .call_jetstream(actor, &format!("STREAM.{verb}"), &[name], &Value::Null)
             .await?;
         Ok(response["purged"].as_u64().unwrap_or_default())
     }
+}
+
+/// The fields that a change sets, as the JetStream API names them.
+fn changed_fields(change: &StreamChange) -> impl Iterator<Item = (&'static str, Value)> {
+    let limit = |field: Option<Option<U64>>| Some(field?.map_or(json!(-1), |limit| json!(limit.0)));
+    let duration = |field: Option<Option<f64>>| Some(json!((field?.unwrap_or(0.0) * 1e9).round() as i64));
+    let fields = [
+        ("description", change.description.as_deref().map(Value::from)),
+        ("subjects", change.subjects.as_deref().map(Value::from)),
+        ("retention", change.retention.as_deref().map(Value::from)),
+        ("discard", change.discard.as_deref().map(Value::from)),
+        ("num_replicas", change.replicas.map(Value::from)),
+        ("max_msgs", limit(change.max_messages)),
+        ("max_msgs_per_subject", limit(change.max_messages_per_subject)),
+        ("max_bytes", limit(change.max_bytes)),
+        ("max_msg_size", limit(change.max_message_bytes)),
+        ("max_consumers", limit(change.max_consumers)),
+        ("max_age", duration(change.max_age_seconds)),
+        ("duplicate_window", duration(change.duplicate_window_seconds)),
+    ];
+    fields.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }
 
 /// The stream configuration that NATS clients expect of a bucket.
@@ -260,6 +307,16 @@ fn stream(entry: &CatalogEntry, by_stream: &StatsByStream) -> Stream {
         max_messages: positive_limit(config.max_msgs).map(U64),
         max_bytes: positive_limit(config.max_bytes).map(U64),
         max_age_seconds: positive_limit(config.max_age_ns).map(|ns| ns as f64 / 1e9),
+        max_messages_per_subject: positive_limit(config.max_msgs_per_subject).map(U64),
+        max_message_bytes: positive_limit(config.max_msg_size.into()).map(U64),
+        max_consumers: positive_limit(config.max_consumers).map(U64),
+        duplicate_window_seconds: positive_limit(config.duplicate_window_ns).map(|ns| ns as f64 / 1e9),
+        discard: if config.discard == Discard::Old {
+            "old"
+        } else {
+            "new"
+        }
+        .to_owned(),
         created: time(entry.stream.created_ns),
         stats: by_stream.stats(entry.stream.id).cloned(),
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use wire_kafka::ErrorCode;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
-use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, U64};
+use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, U64};
 use crate::{Error, Result, Service};
 
 /// Kafka's config source code for a setting that the topic overrides.
@@ -43,8 +43,16 @@ impl Service {
                 end_offset: stats.map(|stats| stats.last_sequence),
                 stats: stats.cloned(),
             });
+        let defaults = self
+            .store()?
+            .topics
+            .default_settings(&entry.stream.config)
+            .into_iter();
         Ok(Topic {
             name: name.to_owned(),
+            defaults: defaults
+                .filter_map(|setting| Some((setting.name, setting.value?)))
+                .collect(),
             partition_list: partitions.collect(),
             ..topic(&entry, &by_stream)
         })
@@ -77,6 +85,16 @@ impl Service {
         actor
             .change(Role::Administrator, "topic.create", spec.name, work)
             .await
+    }
+
+    pub async fn change_topic(&self, actor: &Actor, name: &str, change: TopicChange) -> Result<()> {
+        let spec = TopicSpec {
+            name,
+            partitions: change.partitions,
+            replicas: None,
+            settings: change.settings.into_iter().collect(),
+        };
+        self.update_topic(actor, &spec).await
     }
 
     /// Changes settings, and adds partitions. Both are validated before either takes effect.
@@ -146,7 +164,7 @@ impl Service {
             .await
     }
 
-    async fn topic_entry(&self, actor: &Actor, name: &str) -> Result<CatalogEntry> {
+    pub(crate) async fn topic_entry(&self, actor: &Actor, name: &str) -> Result<CatalogEntry> {
         let store = self.store()?;
         let entry = store.entry(actor, &stream_of(name, 0), ("topic", name)).await?;
         let scope = store.topics.scope(actor.principal());
@@ -182,6 +200,6 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
         produced: sum(|stats| stats.last_sequence.0).map(U64),
-        partition_list: Vec::new(),
+        ..Topic::default()
     }
 }

@@ -26,6 +26,15 @@ impl Scope {
         .await
     }
 
+    /// Makes a subject inherit its compatibility level, and keeps its other settings.
+    pub async fn inherit_compatibility(&self, subject: &str) -> Result<(), Error> {
+        self.configure(subject, |state, name, subject| {
+            subject.config.compatibility = None;
+            state.check_writable(name)
+        })
+        .await
+    }
+
     /// Removes a subject's configuration, and returns the one that applied before.
     pub async fn delete_config(&self, subject: &str) -> Result<Config, Error> {
         self.configure(subject, |state, name, subject| {

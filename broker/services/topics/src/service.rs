@@ -7,15 +7,17 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use mainstem_core::auth::Principal;
 use mainstem_schema_registry::Registry;
+use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Published, Streams};
 use send_sync::SendSync;
 use tokio::task::JoinSet;
+use wire_kafka::messages::DescribedConfig;
 
 use crate::commands::StripedLock;
 use crate::records::{backlog, compaction, reader, retention, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
-use crate::{groups, transactions};
+use crate::{groups, settings, transactions};
 
 const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,6 +83,7 @@ pub struct Topics {
     pub(crate) options: ArcSwap<Options>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) groups: groups::Coordinator,
+    pub(crate) offset_changes: parking_lot::Mutex<groups::progress::OffsetChanges>,
     pub(crate) transactions: transactions::Coordinator,
     pub(crate) tickets: Tickets,
     pub(crate) config_locks: StripedLock,
@@ -102,6 +105,7 @@ impl Topics {
             options: ArcSwap::from_pointee(options),
             counts,
             groups: groups::Coordinator::default(),
+            offset_changes: parking_lot::Mutex::default(),
             transactions: transactions::Coordinator::default(),
             tickets: Tickets::default(),
             config_locks: StripedLock::default(),
@@ -162,6 +166,13 @@ impl Topics {
     pub fn reload(&self, options: Options) {
         self.options.store(Arc::new(options));
         self.routes.reauthorize();
+    }
+
+    /// The values that a topic's settings have when they are not set.
+    pub fn default_settings(&self, config: &StreamConfig) -> Vec<DescribedConfig> {
+        let mut config = config.clone();
+        settings::reset(&mut config);
+        settings::describe(&config, self.options.load().max_batch_bytes)
     }
 
     pub fn auto_creates(&self) -> bool {

@@ -12,6 +12,16 @@ export interface Messages {
   more: boolean;
   previous: string | null;
   restricted: boolean;
+  /** Present for a search. */
+  scan?: Scan;
+}
+
+export interface Scan {
+  messages: number;
+  bytes: number;
+  undecoded: number;
+  positions: U64;
+  remaining: U64;
 }
 
 export interface Message {
@@ -26,6 +36,14 @@ export interface Message {
   dead_letter: { queue: string; reason: string; count: number } | null;
   amqp_properties?: string;
   header_block?: string;
+}
+
+export interface LiveBatch {
+  items: Message[];
+  skipped: number;
+  gap: boolean;
+  missing: string[];
+  restricted: boolean;
 }
 
 export interface Imported {
@@ -70,6 +88,14 @@ export interface Schema {
   id: number;
   versions: number[];
   compatibility: string;
+  inherits_compatibility: boolean;
+}
+
+export interface SchemaCheck {
+  compatible: boolean;
+  compatibility: string;
+  reasons: string[];
+  existing_version: number | null;
 }
 
 export interface SchemaVersion extends Schema {

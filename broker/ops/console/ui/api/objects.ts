@@ -34,6 +34,12 @@ export interface Stream {
   max_messages: U64 | null;
   max_bytes: U64 | null;
   max_age_seconds: number | null;
+  max_messages_per_subject: U64 | null;
+  max_message_bytes: U64 | null;
+  max_consumers: U64 | null;
+  duplicate_window_seconds: number | null;
+  discard: string;
+  replicas: number;
   created: string;
   stats: Stats | null;
 }
@@ -53,6 +59,7 @@ export interface Topic {
   partitions: number;
   replicas: number;
   settings: Record<string, string>;
+  defaults: Record<string, string>;
   messages: number | null;
   bytes: number | null;
   produced: U64 | null;
@@ -76,6 +83,15 @@ export interface Queue {
   policy: string | null;
   stats: Stats | null;
   counts: { ready: number; unacknowledged: number; consumers: number; published: number; delivered: number } | null;
+}
+
+export interface Policy {
+  name: string;
+  pattern: string;
+  apply_to: string;
+  priority: number;
+  definition: Arguments;
+  queues: number;
 }
 
 export interface Exchange {
@@ -116,7 +132,7 @@ export interface Connection {
   messages_out: number;
   bytes_in: number;
   bytes_out: number;
-  subscription_list: { target: string; queue: boolean; id: string; group: string | null }[];
+  subscription_list: { target: string; queue: boolean; id: string; group: string | null; partitions: number[] }[];
 }
 
 export interface MqttSession {
@@ -143,6 +159,7 @@ export interface Consumer {
   push: boolean;
   active: boolean;
   paused: boolean;
+  paused_until: string | null;
   filters: string[];
   lag: number;
   unacknowledged: number;
@@ -153,6 +170,34 @@ export interface Consumer {
   last_delivery: string | null;
 }
 
+export interface Bridge {
+  name: string;
+  address: string;
+  state: "connecting" | "connected" | "waiting" | "given_up" | "elsewhere";
+  node: string | null;
+  since_ms: number;
+  error: string | null;
+  waiting: number | null;
+  in: BridgeCounts;
+  out: BridgeCounts;
+  refused_filters: { filter: string; by: string; reason: string }[];
+}
+
+interface BridgeCounts {
+  messages: number;
+  undeliverable: number;
+  stalled: boolean;
+}
+
+export interface GroupMember {
+  id: string;
+  instance_id: string | null;
+  client_id: string;
+  host: string;
+  connection: string | null;
+  assignments: { topic: string; partitions: number[] }[];
+}
+
 export interface Group {
   name: string;
   protocol: string;
@@ -161,7 +206,9 @@ export interface Group {
   topics: string[];
   lag: number | null;
   consumed: U64;
+  member_list: GroupMember[];
   partitions: {
+    owner: string | null;
     topic: string;
     partition: number;
     offset: U64;

@@ -7,7 +7,7 @@
 </script>
 
 <div class="notice row" role={tone === "critical" ? "alert" : "note"} style:--color="var(--{tone})">
-  <Icon name="alert" />
+  <Icon name={tone === "good" ? "check" : "alert"} />
   <p class="grow">{@render children()}</p>
 </div>
 

@@ -1,10 +1,23 @@
 <!-- @component Edits a list of names and values. Read it with `Form.pairs` or `Form.arguments`. -->
+<script lang="ts" module>
+  export interface Pair {
+    name: string;
+    value: string;
+  }
+</script>
+
 <script lang="ts">
+  import { untrack } from "svelte";
   import Icon from "./Icon.svelte";
 
-  const { name, noun, suggestions = [] }: { name: string; noun: string; suggestions?: string[] } = $props();
+  interface Props {
+    name: string;
+    noun: string;
+    suggestions?: string[];
+    rows?: Pair[];
+  }
+  let { name, noun, suggestions = [], rows = $bindable([]) }: Props = $props();
   const id = $props.id();
-  const rows = $state<symbol[]>([]);
 </script>
 
 <div class="stack tight">
@@ -17,15 +30,22 @@
         placeholder="Name"
         list={id}
         required
-        {@attach (input) => input.focus()}
+        bind:value={row.name}
+        {@attach (input) => {
+          if (!untrack(() => row.name)) input.focus();
+        }}
       />
-      <input class="grow" name="{name}.value" aria-label="{noun} value" placeholder="Value" />
-      <button type="button" class="quiet" aria-label="Remove {noun}" onclick={() => rows.splice(index, 1)}>
+      <input class="grow" name="{name}.value" aria-label="{noun} value" placeholder="Value" bind:value={row.value} />
+      <button type="button" class="quiet" aria-label="Remove {noun}" onclick={() => (rows = rows.toSpliced(index, 1))}>
         <Icon name="close" />
       </button>
     </div>
   {/each}
-  <p><button type="button" onclick={() => rows.push(Symbol())}><Icon name="plus" />Add {noun}</button></p>
+  <p>
+    <button type="button" onclick={() => (rows = [...rows, { name: "", value: "" }])}>
+      <Icon name="plus" />Add {noun}
+    </button>
+  </p>
   <datalist {id}>
     {#each suggestions as value (value)}<option {value}></option>{/each}
   </datalist>

@@ -1,9 +1,9 @@
 <script lang="ts">
+  import Edit from "../actions/Edit.svelte";
   import type { Account } from "../api/identity";
   import Field from "../components/Field.svelte";
   import type { Form } from "../lib/form";
   import { change, itemUrl } from "./change.svelte";
-  import Edit from "./Edit.svelte";
   import QuotaFields from "./QuotaFields.svelte";
   import { readQuota } from "./values";
 

@@ -1,11 +1,11 @@
 <script lang="ts">
+  import Edit from "../actions/Edit.svelte";
   import type { NamedRole } from "../api/identity";
   import Field from "../components/Field.svelte";
   import type { Form } from "../lib/form";
   import { navigate } from "../lib/route.svelte";
   import AccountField from "./AccountField.svelte";
   import { change, itemUrl } from "./change.svelte";
-  import Edit from "./Edit.svelte";
   import GrantFields from "./GrantFields.svelte";
   import { ADMIN_ROLES, readGrant } from "./values";
 

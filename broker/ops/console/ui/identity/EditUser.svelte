@@ -1,9 +1,9 @@
 <script lang="ts">
+  import Edit from "../actions/Edit.svelte";
   import type { User } from "../api/identity";
   import type { Form } from "../lib/form";
   import { navigate } from "../lib/route.svelte";
   import { change, itemUrl } from "./change.svelte";
-  import Edit from "./Edit.svelte";
   import UserFields from "./UserFields.svelte";
   import { readGrant } from "./values";
 

@@ -1,4 +1,5 @@
 import type { Arguments } from "../api/objects";
+import { time } from "./format";
 import { preferences } from "./preferences.svelte";
 
 /** The values of a submitted form. Empty fields are undefined, so that requests omit them. */
@@ -40,6 +41,14 @@ export class Form {
     return Object.fromEntries(this.pairs(name).map(([key, value]) => [key, typed(value)]));
   }
 }
+
+/** An argument as `Form.arguments` reads it. */
+export function argumentText(value: unknown): string {
+  return typeof value === "string" && !/^(true|false|-?\d+|".*")$/.test(value) ? value : JSON.stringify(value);
+}
+
+/** The value of a `datetime-local` input, in the chosen time zone. */
+export const inputTime = (value?: string | number) => (value ? time(value).replace(" ", "T") : undefined);
 
 function typed(text: string): string | number | boolean {
   if (text === "true" || text === "false") return text === "true";

@@ -4,6 +4,8 @@
   import { badge, link, replicas, type Column } from "../lib/cells";
   import { bytes } from "../lib/format";
 
+  const { policy }: { policy?: string } = $props();
+
   const columns: Column<Queue>[] = [
     { label: "Name", sort: "name", cell: (row) => link("queue", row.name) },
     { label: "Type", cell: (row) => badge(row.type) },
@@ -22,5 +24,8 @@
   icon="queue"
   {columns}
   key={(row) => row.name}
-  hint="A queue hands each message to one consumer. Create one, or declare it from an AMQP or STOMP client."
+  filter={{ policy }}
+  hint={policy
+    ? "No queue matches this policy, or those that do have one with a higher priority."
+    : "A queue hands each message to one consumer. Create one, or declare it from an AMQP or STOMP client."}
 />

@@ -8,6 +8,7 @@
   import Figures from "../components/Figures.svelte";
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
+  import PauseConsumer from "../editing/PauseConsumer.svelte";
   import { code, link } from "../lib/cells";
   import { perSecond, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
@@ -23,6 +24,7 @@
     <Heading title={name} about={["JetStream consumer", consumerState(consumer)]}>
       <Delete noun="consumer" {name} params={{ stream }} list="lag" loses="position in the stream" />
       <ResetOffsets target={{ stream, consumer: name }} />
+      <PauseConsumer {consumer} />
     </Heading>
     <Figures
       figures={{

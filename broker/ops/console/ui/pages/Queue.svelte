@@ -10,7 +10,8 @@
   import Loaded from "../components/Loaded.svelte";
   import Tabs from "../components/Tabs.svelte";
   import TraceLink from "../flow/TraceLink.svelte";
-  import { badge, flags, replicas, settings } from "../lib/cells";
+  import Charts from "../history/Charts.svelte";
+  import { badge, flags, link, replicas, settings } from "../lib/cells";
   import { bytes, perSecond, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
@@ -30,6 +31,7 @@
         "Queue",
         badge(queue.type),
         flags({ durable: queue.durable, exclusive: queue.exclusive, "auto-delete": queue.auto_delete }),
+        queue.policy && link("policy", `Policy: ${queue.policy}`, { name: queue.policy }),
       ]}
     >
       <Purge noun="queue" {name} /><Delete noun="queue" {name} loses="messages and bindings" /><TraceLink
@@ -47,6 +49,7 @@
         Size: bytes(stats?.bytes),
       }}
     />
+    <Charts kind="queue" {name} />
     <Tabs tabs={["Messages", "Consumers", "Bindings", "Details"]}>
       {#snippet panel(tab)}
         {#if tab === "Messages"}<Browser kind="queue" {name} />
@@ -56,7 +59,7 @@
             <Facts
               facts={{
                 Arguments: settings(queue.arguments),
-                Policy: queue.policy,
+                Policy: queue.policy && link("policy", queue.policy),
                 Replicas: replicas(stats),
                 Published: counts?.published,
                 Delivered: counts?.delivered,

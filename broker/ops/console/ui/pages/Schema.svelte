@@ -7,6 +7,9 @@
   import Filter from "../components/Filter.svelte";
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
+  import DeleteSchema from "../editing/DeleteSchema.svelte";
+  import RegisterSchema from "../editing/RegisterSchema.svelte";
+  import SetCompatibility from "../editing/SetCompatibility.svelte";
   import { badge, link } from "../lib/cells";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
@@ -19,10 +22,14 @@
 </script>
 
 <Loaded {resource}>
-  {#snippet content({ id, format, compatibility, version, versions, schema, references })}
-    <Heading title={name} about={[`Schema ${id}`, badge(format, "accent"), badge(compatibility)]} />
+  {#snippet content(shown)}
+    {const { id, format, compatibility, version, versions, schema, references } = $derived(shown)}
+    <Heading title={name} about={[`Schema ${id}`, badge(format, "accent"), badge(compatibility)]}>
+      <DeleteSchema subject={name} /><SetCompatibility schema={shown} /><RegisterSchema base={shown} />
+    </Heading>
     <Card title="Version {version}">
       {#snippet tools()}
+        {#if versions.length > 1}<DeleteSchema subject={name} {version} />{/if}
         <Filter
           param="version"
           label="Version"

@@ -2,6 +2,7 @@
   import type { Schema } from "../api/data";
   import Heading from "../components/Heading.svelte";
   import List from "../components/List.svelte";
+  import RegisterSchema from "../editing/RegisterSchema.svelte";
   import { badge, link, type Column } from "../lib/cells";
 
   const columns: Column<Schema>[] = [
@@ -13,11 +14,11 @@
   ];
 </script>
 
-<Heading title="Schemas" about="Avro, Protobuf and JSON schemas in the registry." />
+<Heading title="Schemas" about="Avro, Protobuf and JSON schemas in the registry."><RegisterSchema /></Heading>
 <List
   path="schemas"
   icon="schema"
   {columns}
   key={(row) => row.subject}
-  hint="Register a schema through the Confluent-compatible registry API. The message browser then decodes the records that use it."
+  hint="Register a schema here, or through the Confluent-compatible registry API. The message browser then decodes the records that use it."
 />

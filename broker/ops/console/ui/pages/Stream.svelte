@@ -10,7 +10,9 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Tabs from "../components/Tabs.svelte";
+  import EditStream from "../editing/EditStream.svelte";
   import TraceLink from "../flow/TraceLink.svelte";
+  import Charts from "../history/Charts.svelte";
   import { badge, code, flags, link, replicas } from "../lib/cells";
   import { bytes, count, duration, perSecond, time } from "../lib/format";
   import { exampleSubject } from "../lib/protocols";
@@ -21,6 +23,7 @@
 
   const { name = "" } = route.params;
   const resource = new Resource<Stream>(() => api("stream", { name }));
+  const limit = (value: string | null) => (value ? count(value) : "Unlimited");
 </script>
 
 <Loaded {resource}>
@@ -32,6 +35,7 @@
     >
       {#if !stream.internal}
         <Purge noun="stream" {name} /><Delete noun="stream" {name} loses="messages and consumers" />
+        <EditStream {stream} />
         {#if subject}<TraceLink kind="subject" name={subject} /><Publish name={subject} />{/if}
       {/if}
     </Heading>
@@ -44,6 +48,7 @@
         Consumers: stats?.consumers,
       }}
     />
+    <Charts kind="stream" {name} />
     <Tabs tabs={["Messages", "Consumers", "Details"]}>
       {#snippet panel(tab)}
         {#if tab === "Messages"}<Browser kind="stream" {name} />
@@ -56,9 +61,14 @@
                   Subjects: stream.subjects.map(code),
                   Sources: stream.sources.map((source) => link("stream", source)),
                   Retention: stream.retention,
-                  "Max messages": stream.max_messages ? count(stream.max_messages) : "Unlimited",
-                  "Max bytes": stream.max_bytes ? count(stream.max_bytes) : "Unlimited",
+                  "Max messages": limit(stream.max_messages),
+                  "Max bytes": limit(stream.max_bytes),
                   "Max age": stream.max_age_seconds ? duration(stream.max_age_seconds) : "Unlimited",
+                  "Max per subject": limit(stream.max_messages_per_subject),
+                  "Max message bytes": limit(stream.max_message_bytes),
+                  "Max consumers": limit(stream.max_consumers),
+                  "At a limit": stream.discard === "old" ? "Remove the oldest" : "Refuse new ones",
+                  "Duplicate window": stream.duplicate_window_seconds && duration(stream.duplicate_window_seconds),
                 }}
               />
             </Card>

@@ -12,7 +12,10 @@
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
   import Tabs from "../components/Tabs.svelte";
+  import AddPartitions from "../editing/AddPartitions.svelte";
+  import EditTopic from "../editing/EditTopic.svelte";
   import TraceLink from "../flow/TraceLink.svelte";
+  import Charts from "../history/Charts.svelte";
   import { replicas, type Column } from "../lib/cells";
   import { bytes, perSecond, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
@@ -36,11 +39,9 @@
 <Loaded {resource}>
   {#snippet content(topic)}
     <Heading title={name} about="Kafka topic">
-      <Purge noun="topic" {name} /><Delete noun="topic" {name} loses="partitions and records" /><TraceLink
-        kind="topic"
-        {name}
-        key="example"
-      /><Publish kind="topic" {name} />
+      <Purge noun="topic" {name} /><Delete noun="topic" {name} loses="partitions and records" /><EditTopic
+        {topic}
+      /><TraceLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
     </Heading>
     <Figures
       figures={{
@@ -51,10 +52,13 @@
         Replicas: topic.replicas,
       }}
     />
+    <Charts kind="topic" {name} />
     <Tabs tabs={["Messages", "Partitions", "Groups", "Settings"]}>
       {#snippet panel(tab)}
         {#if tab === "Messages"}<Browser kind="topic" {name} />
-        {:else if tab === "Partitions"}<div class="card"><Table rows={topic.partition_list} {columns} /></div>
+        {:else if tab === "Partitions"}<Card title="Partitions">
+            {#snippet tools()}<AddPartitions {topic} />{/snippet}<Table rows={topic.partition_list} {columns} />
+          </Card>
         {:else if tab === "Groups"}<GroupList topic={name} />
         {:else if Object.keys(topic.settings).length}<Card title="Changed from the defaults">
             <Facts facts={topic.settings} />

@@ -3,6 +3,7 @@ import type { IconName } from "../components/icons";
 import AccessCheck from "../pages/AccessCheck.svelte";
 import Accounts from "../pages/Accounts.svelte";
 import Audit from "../pages/Audit.svelte";
+import Bridges from "../pages/Bridges.svelte";
 import Bucket from "../pages/Bucket.svelte";
 import Buckets from "../pages/Buckets.svelte";
 import Connection from "../pages/Connection.svelte";
@@ -13,8 +14,11 @@ import Exchanges from "../pages/Exchanges.svelte";
 import Flow from "../pages/Flow.svelte";
 import Group from "../pages/Group.svelte";
 import Lag from "../pages/Lag.svelte";
+import Live from "../pages/Live.svelte";
 import Messages from "../pages/Messages.svelte";
 import Overview from "../pages/Overview.svelte";
+import Policies from "../pages/Policies.svelte";
+import Policy from "../pages/Policy.svelte";
 import Queue from "../pages/Queue.svelte";
 import Queues from "../pages/Queues.svelte";
 import Quotas from "../pages/Quotas.svelte";
@@ -39,6 +43,8 @@ interface Section {
   page: Component;
   /** Only administrators see it in the navigation. */
   admin?: boolean;
+  /** Only users who see all accounts see it in the navigation. */
+  system?: boolean;
   /** The pages of single items. */
   details?: Record<string, Component>;
 }
@@ -48,6 +54,7 @@ export const NAVIGATION: Record<string, Section[]> = {
     { id: "overview", label: "Overview", icon: "overview", page: Overview },
     { id: "flow", label: "Flow", icon: "flow", page: Flow },
     { id: "messages", label: "Messages", icon: "message", page: Messages },
+    { id: "live", label: "Live view", icon: "live", page: Live },
     { id: "audit", label: "Audit log", icon: "audit", page: Audit, admin: true },
   ],
   Data: [
@@ -55,6 +62,7 @@ export const NAVIGATION: Record<string, Section[]> = {
     { id: "topics", label: "Topics", icon: "topic", page: Topics, details: { topic: Topic } },
     { id: "queues", label: "Queues", icon: "queue", page: Queues, details: { queue: Queue } },
     { id: "exchanges", label: "Exchanges", icon: "exchange", page: Exchanges, details: { exchange: Exchange } },
+    { id: "policies", label: "Policies", icon: "policy", page: Policies, details: { policy: Policy } },
     { id: "buckets", label: "Buckets", icon: "bucket", page: Buckets, details: { bucket: Bucket } },
     { id: "retained", label: "Retained", icon: "tree", page: Retained },
     { id: "schemas", label: "Schemas", icon: "schema", page: Schemas, details: { schema: Schema } },
@@ -68,6 +76,7 @@ export const NAVIGATION: Record<string, Section[]> = {
       details: { connection: Connection },
     },
     { id: "sessions", label: "MQTT sessions", icon: "session", page: Sessions, details: { session: Session } },
+    { id: "bridges", label: "MQTT bridges", icon: "bridge", page: Bridges, system: true },
     { id: "lag", label: "Consumer lag", icon: "consumer", page: Lag, details: { consumer: Consumer, group: Group } },
   ],
   Access: [

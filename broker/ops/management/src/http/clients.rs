@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 
 use super::{Admin, Id, Json, List, Name, Routes};
 use crate::Result;
-use crate::model::{Connection, ConnectionFilter, Consumer, Group, ListQuery, MqttSession, Page};
+use crate::model::{Bridge, Connection, ConnectionFilter, Consumer, Group, ListQuery, MqttSession, Page};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -17,8 +17,11 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(connection, disconnect))
         .routes(routes!(mqtt_sessions))
         .routes(routes!(mqtt_session, delete_mqtt_session))
+        .routes(routes!(bridges))
         .routes(routes!(consumers))
         .routes(routes!(consumer, delete_consumer))
+        .routes(routes!(pause_consumer))
+        .routes(routes!(resume_consumer))
         .routes(routes!(groups))
         .routes(routes!(group, delete_group))
 }
@@ -40,6 +43,13 @@ struct ConsumerFilter {
 struct ConsumerName {
     stream: String,
     name: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct PauseEnd {
+    /// An RFC 3339 time. Without it, the pause lasts until the consumer is resumed.
+    until: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -90,7 +100,7 @@ async fn disconnect(
 
 /// List MQTT sessions
 ///
-/// Sort keys: `name`.
+/// Sort keys: `name`, `backlog`.
 #[utoipa::path(
     get, path = "/api/v1/mqtt/sessions", tag = "mqtt_sessions", params(ListQuery, SessionFilter),
     responses((status = 200, body = Page<MqttSession>))
@@ -133,6 +143,21 @@ async fn delete_mqtt_session(
         .map(|_| NoContent)
 }
 
+/// List MQTT bridges
+///
+/// For users of the system account. Sort keys: `name`, `waiting`.
+#[utoipa::path(
+    get, path = "/api/v1/mqtt/bridges", tag = "mqtt_bridges", params(ListQuery),
+    responses((status = 200, body = Page<Bridge>))
+)]
+async fn bridges(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Bridge>>> {
+    service.bridges(&actor, &query).await.map(Json)
+}
+
 /// List JetStream consumers
 ///
 /// Sort keys: `name`, `lag`, `unacknowledged`.
@@ -166,6 +191,33 @@ async fn consumer(
         .consumer(&actor, &params.stream, &params.name)
         .await
         .map(Json)
+}
+
+/// Pause a JetStream consumer
+#[utoipa::path(post, path = "/api/v1/consumer/pause", tag = "consumers", params(ConsumerName, PauseEnd), responses((status = 204)))]
+async fn pause_consumer(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<ConsumerName>,
+    Query(end): Query<PauseEnd>,
+) -> Result<NoContent> {
+    service
+        .pause_consumer(&actor, &params.stream, &params.name, end.until.as_deref())
+        .await
+        .map(|_| NoContent)
+}
+
+/// Resume a paused JetStream consumer
+#[utoipa::path(post, path = "/api/v1/consumer/resume", tag = "consumers", params(ConsumerName), responses((status = 204)))]
+async fn resume_consumer(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<ConsumerName>,
+) -> Result<NoContent> {
+    service
+        .resume_consumer(&actor, &params.stream, &params.name)
+        .await
+        .map(|_| NoContent)
 }
 
 /// Delete a JetStream consumer

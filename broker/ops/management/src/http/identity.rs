@@ -63,13 +63,13 @@ impl FromRequestParts<Arc<Service>> for AccountActor {
 #[derive(Default, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
-struct Creation {
+pub(super) struct Creation {
     /// Fail with 409 instead of replacing what exists.
     create_only: bool,
 }
 
 impl Creation {
-    fn mode(&self) -> WriteMode {
+    pub(super) fn mode(&self) -> WriteMode {
         if self.create_only {
             WriteMode::Create
         } else {

@@ -5,8 +5,11 @@
 mod clients;
 mod identity;
 mod json;
+mod policies;
 mod queues;
+mod schemas;
 mod streams;
+mod warnings;
 
 use std::sync::Arc;
 
@@ -14,6 +17,7 @@ use axum::Router;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
@@ -26,7 +30,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub(crate) use self::json::Json;
-use crate::model::{ListQuery, Overview};
+use crate::model::{History, HistoryQuery, ListQuery, Overview};
 use crate::paging::MAX_LIMIT;
 use crate::{Error, Kind, Result, Service};
 
@@ -71,15 +75,22 @@ struct Problem {
 pub fn router(service: Arc<Service>) -> Router {
     let (router, api) = Routes::new()
         .routes(routes!(overview))
+        .routes(routes!(history))
         .merge(streams::routes())
         .merge(queues::routes())
+        .merge(policies::routes())
+        .merge(schemas::routes())
         .merge(clients::routes())
         .merge(identity::routes())
         .merge(crate::message_ops::routes())
+        .merge(crate::message_ops::live::routes())
         .merge(crate::access::routes())
         .split_for_parts();
-    let document = Bytes::from(add_shared_openapi_fields(json!(api)).to_string());
+    let document = add_shared_openapi_fields(json!(api));
+    let parameters = Arc::new(warnings::Parameters::from_openapi(&document));
+    let document = Bytes::from(document.to_string());
     router
+        .route_layer(from_fn_with_state(parameters, warnings::warn))
         .route(
             "/api/v1/openapi.json",
             get(([(CONTENT_TYPE, "application/json")], document)),
@@ -117,6 +128,9 @@ impl IntoResponse for Error {
 fn add_shared_openapi_fields(mut document: Value) -> Value {
     let scheme = |name| json!({ "type": "http", "scheme": name });
     document["info"] = json!({ "title": "Mainstem admin API", "version": env!("CARGO_PKG_VERSION") });
+    document["info"]["description"] = json!(
+        "An unknown query parameter is ignored, and named in the header `Mainstem-Warning` and in a response object's `warnings`."
+    );
     // The URL is relative to the document, so that it also works under a path prefix.
     document["servers"] = json!([{ "url": "../.." }]);
     document["security"] = json!([{}, { "basic": [] }, { "bearer": [] }]);
@@ -137,4 +151,14 @@ fn add_shared_openapi_fields(mut document: Value) -> Value {
 #[utoipa::path(get, path = "/api/v1/overview", tag = "cluster", responses((status = 200, body = Overview)))]
 async fn overview(service: Admin, RequestActor(actor): RequestActor) -> Result<Json<Overview>> {
     service.overview(&actor).await.map(Json)
+}
+
+/// Traffic, or a resource's rates and backlog, over the last hour
+#[utoipa::path(get, path = "/api/v1/history", tag = "cluster", params(HistoryQuery), responses((status = 200, body = History)))]
+async fn history(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(query): Query<HistoryQuery>,
+) -> Result<Json<History>> {
+    service.history(&actor, &query).await.map(Json)
 }

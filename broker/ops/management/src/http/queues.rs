@@ -24,6 +24,13 @@ pub(super) fn routes() -> Routes {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+struct QueueFilter {
+    /// Only the queues that this policy applies to.
+    policy: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct QueueDeletion {
     name: String,
     /// Only if it has no consumers.
@@ -47,15 +54,20 @@ struct ExchangeDeletion {
 ///
 /// Sort keys: `name`, `messages`, `bytes`.
 #[utoipa::path(
-    get, path = "/api/v1/queues", tag = "queues", params(ListQuery),
+    get, path = "/api/v1/queues", tag = "queues", params(ListQuery, QueueFilter),
     responses((status = 200, body = Page<Queue>))
 )]
 async fn queues(
     service: Admin,
     RequestActor(actor): RequestActor,
     List(query): List,
+    Query(filter): Query<QueueFilter>,
 ) -> Result<Json<Page<Queue>>> {
-    service.queues(&actor, &query).await.map(Json)
+    match &filter.policy {
+        Some(policy) => service.queues_of_policy(&actor, &query, policy).await,
+        None => service.queues(&actor, &query).await,
+    }
+    .map(Json)
 }
 
 /// Create a queue

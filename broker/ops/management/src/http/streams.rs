@@ -10,19 +10,20 @@ use utoipa_axum::routes;
 use super::{Admin, Json, List, Name, Routes};
 use crate::Result;
 use crate::model::{
-    Bucket, BucketKind, ListQuery, NewBucket, NewStream, NewTopic, Page, Removed, Stream, Topic,
+    Bucket, BucketKind, ListQuery, NewBucket, NewStream, NewTopic, Page, Removed, Stream, StreamChange,
+    Topic, TopicChange,
 };
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(streams, create_stream))
-        .routes(routes!(stream, delete_stream))
+        .routes(routes!(stream, update_stream, delete_stream))
         .routes(routes!(purge_stream))
         .routes(routes!(buckets, create_bucket))
         .routes(routes!(bucket, delete_bucket))
         .routes(routes!(purge_bucket))
         .routes(routes!(topics, create_topic))
-        .routes(routes!(topic, delete_topic))
+        .routes(routes!(topic, update_topic, delete_topic))
         .routes(routes!(purge_topic))
 }
 
@@ -76,6 +77,20 @@ async fn stream(
     Query(params): Query<Name>,
 ) -> Result<Json<Stream>> {
     service.stream(&actor, &params.name).await.map(Json)
+}
+
+/// Change the settings of a stream
+#[utoipa::path(patch, path = "/api/v1/stream", tag = "streams", params(Name), request_body = StreamChange, responses((status = 204)))]
+async fn update_stream(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+    Json(change): Json<StreamChange>,
+) -> Result<NoContent> {
+    service
+        .update_stream(&actor, &params.name, &change)
+        .await
+        .map(|_| NoContent)
 }
 
 /// Delete a stream
@@ -204,6 +219,20 @@ async fn topic(
     Query(params): Query<Name>,
 ) -> Result<Json<Topic>> {
     service.topic(&actor, &params.name).await.map(Json)
+}
+
+/// Change the settings of a topic, or add partitions
+#[utoipa::path(patch, path = "/api/v1/topic", tag = "topics", params(Name), request_body = TopicChange, responses((status = 204)))]
+async fn update_topic(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+    Json(change): Json<TopicChange>,
+) -> Result<NoContent> {
+    service
+        .change_topic(&actor, &params.name, change)
+        .await
+        .map(|_| NoContent)
 }
 
 /// Delete a topic

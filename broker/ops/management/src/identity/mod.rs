@@ -28,7 +28,7 @@ pub enum WriteMode {
 }
 
 impl WriteMode {
-    fn check(self, exists: bool, noun: &str, name: &str) -> Result<(), DirectoryError> {
+    pub(crate) fn check(self, exists: bool, noun: &str, name: &str) -> Result<(), DirectoryError> {
         if exists && self == Self::Create {
             return Err(DirectoryError::Conflict(format!(
                 "{noun} {name:?} already exists"
@@ -72,7 +72,7 @@ impl Service {
 }
 
 /// Searches and sorts `keys` by name, and describes only those of the requested page.
-fn page<K: Ord, T>(
+pub(crate) fn page<K: Ord, T>(
     query: &ListQuery,
     keys: impl Iterator<Item = K>,
     name: impl Fn(&K) -> &str,

@@ -10,12 +10,10 @@ use utoipa_axum::routes;
 use super::browse::Export;
 use super::model::{
     ExportedMessage, Flow, FlowQuery, ImportQuery, Imported, Message, MessagePage, MessageQuery, NewMessage,
-    OffsetChanges, Published, Replay, Replayed, Reset, RetainedPage, RetainedQuery, SchemaQuery,
-    SchemaSubject, SchemaVersion,
+    OffsetChanges, Published, Replay, Replayed, Reset, RetainedPage, RetainedQuery,
 };
 use crate::Result;
-use crate::http::{Admin, Json, List, Routes};
-use crate::model::{ListQuery, Page};
+use crate::http::{Admin, Json, Routes};
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
@@ -25,8 +23,6 @@ pub(crate) fn routes() -> Routes {
         .routes(routes!(replay_dead_letters))
         .routes(routes!(reset_offsets))
         .routes(routes!(list_retained))
-        .routes(routes!(list_schemas))
-        .routes(routes!(get_schema))
         .routes(routes!(get_flow))
 }
 
@@ -49,7 +45,8 @@ async fn export_messages(
     RequestActor(actor): RequestActor,
     Query(query): Query<MessageQuery>,
 ) -> Result<Response> {
-    let lines = futures_util::stream::try_unfold(service.export_messages(&actor, query).await?, next_lines);
+    let export = service.export_messages(&actor, query).await?;
+    let lines = futures_util::stream::try_unfold((export, false), next_lines);
     let headers = [
         (CONTENT_TYPE, "application/x-ndjson"),
         (CONTENT_DISPOSITION, "attachment; filename=\"messages.ndjson\""),
@@ -58,17 +55,27 @@ async fn export_messages(
 }
 
 /// Encodes the next messages as JSON lines. An error aborts the response, so that a partial download does not look complete.
-async fn next_lines(mut export: Export) -> Result<Option<(Vec<u8>, Export)>, axum::BoxError> {
+///
+/// Only a write notices that the client has gone, so a search that finds nothing writes spaces. It keeps its last line open for them.
+async fn next_lines(
+    (mut export, mut is_line_open): (Export, bool),
+) -> Result<Option<(Vec<u8>, (Export, bool))>, axum::BoxError> {
     let mut lines = Vec::new();
     for message in export
         .read()
         .await
         .inspect_err(|error| tracing::warn!(%error, "message export was aborted"))?
     {
+        lines.extend(is_line_open.then_some(b'\n'));
         serde_json::to_writer(&mut lines, &message)?;
-        lines.push(b'\n');
+        is_line_open = true;
     }
-    Ok((!lines.is_empty()).then_some((lines, export)))
+    if !export.is_search() || export.is_finished() {
+        lines.extend(std::mem::take(&mut is_line_open).then_some(b'\n'));
+    } else if lines.is_empty() {
+        lines.push(b' ');
+    }
+    Ok((!lines.is_empty()).then_some((lines, (export, is_line_open))))
 }
 
 /// Store one line of an export in a stream, topic, queue or bucket, or as a retained message
@@ -125,28 +132,6 @@ async fn list_retained(
     Query(query): Query<RetainedQuery>,
 ) -> Result<Json<RetainedPage>> {
     service.retained_levels(&actor, &query).await.map(Json)
-}
-
-/// The schema registry's subjects
-#[utoipa::path(get, path = "/api/v1/schemas", tag = "schemas",
-    params(ListQuery), responses((status = 200, body = Page<SchemaSubject>)))]
-async fn list_schemas(
-    service: Admin,
-    RequestActor(actor): RequestActor,
-    List(query): List,
-) -> Result<Json<Page<SchemaSubject>>> {
-    service.schemas(&actor, query).await.map(Json)
-}
-
-/// One version of a schema
-#[utoipa::path(get, path = "/api/v1/schemas/version", tag = "schemas",
-    params(SchemaQuery), responses((status = 200, body = SchemaVersion)))]
-async fn get_schema(
-    service: Admin,
-    RequestActor(actor): RequestActor,
-    Query(query): Query<SchemaQuery>,
-) -> Result<Json<SchemaVersion>> {
-    service.schema_version(&actor, &query).await.map(Json)
 }
 
 /// Every destination and consumer that a message would reach

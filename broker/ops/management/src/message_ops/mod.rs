@@ -8,6 +8,7 @@ mod exported;
 mod flow;
 mod http;
 mod import;
+pub(crate) mod live;
 mod log;
 pub mod model;
 mod offsets;
@@ -16,6 +17,7 @@ mod publish;
 mod replay;
 mod retained;
 mod schemas;
+mod search;
 mod stream_calls;
 mod window;
 
@@ -23,6 +25,7 @@ pub use self::browse::Export;
 pub(crate) use self::flow::ObserveFlow;
 pub(crate) use self::http::routes;
 pub(crate) use self::offsets::CommitOffsets;
+pub(crate) use self::search::ScanMessages;
 pub(crate) use self::stream_calls::{GetBounds, ReadMessages, RemoveMessages, WaitForMessages};
 use crate::{Kind, Result};
 
@@ -31,7 +34,7 @@ fn lossy_text(bytes: &[u8]) -> String {
 }
 
 /// Parses an RFC 3339 time as nanoseconds since the Unix epoch. Earlier times are clamped to 0.
-fn parse_time(text: &str) -> Result<u64> {
+pub(crate) fn parse_time(text: &str) -> Result<u64> {
     let time: jiff::Timestamp = text.parse().map_err(|_| {
         Kind::Invalid.with(format!(
             "invalid time {text:?}: expected RFC 3339, such as 2026-01-31T12:00:00Z"

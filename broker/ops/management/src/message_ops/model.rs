@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::model::{Protocol, U64};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SourceKind {
     #[default]
@@ -30,6 +30,18 @@ pub struct MessageQuery {
     pub partition: Option<u16>,
     /// A subject filter for a stream, a key filter for a bucket, or a topic filter for retained messages.
     pub filter: Option<String>,
+    /// Only messages that contain this text, in any case: in the decoded value or key, the address, or a header's value.
+    pub search: Option<String>,
+    /// Only messages with exactly this key or address.
+    pub key: Option<String>,
+    /// `NAME` or `NAME=VALUE`: only messages with this header or property.
+    pub header: Option<String>,
+    /// `PATH` or `PATH=VALUE`, such as `customer.id=42`: only messages whose decoded value has this field.
+    pub field: Option<String>,
+    /// Only messages from this RFC 3339 time on. Unlike `time`, it combines with a cursor.
+    pub since: Option<String>,
+    /// Only messages from before this RFC 3339 time.
+    pub until: Option<String>,
     /// Start at this sequence or offset.
     pub position: Option<u64>,
     /// Start at this RFC 3339 time.
@@ -44,6 +56,8 @@ pub struct MessageQuery {
     pub max_bytes: Option<usize>,
     /// Use the schema registry; true by default.
     pub decode: Option<bool>,
+    /// Show Avro's logical types as such, and fields in the schema's order. By default, true for a page and false for an export.
+    pub readable: Option<bool>,
     /// How long to wait for a first message, up to 5,000.
     #[serde(default)]
     pub wait_ms: u64,
@@ -60,6 +74,39 @@ pub struct MessagePage {
     pub previous: Option<String>,
     /// The user's permissions may hide some messages.
     pub restricted: bool,
+    /// Present for a search.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan: Option<ScanProgress>,
+}
+
+/// What one request of a search has covered.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ScanProgress {
+    #[serde(flatten)]
+    pub counts: ScanCounts,
+    /// The sequences or offsets that the cursor has advanced by.
+    pub positions: U64,
+    /// Those that are left in the direction of the search. Unless it is 0, there can be further matches.
+    pub remaining: U64,
+}
+
+/// Messages that the user may not read are not counted.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct ScanCounts {
+    /// Messages that were examined.
+    pub messages: u64,
+    /// The size of their keys, values and headers.
+    pub bytes: u64,
+    /// Messages that could not be decoded with their schema, and were compared as stored; and unreadable records.
+    pub undecoded: u64,
+}
+
+impl std::ops::AddAssign for ScanCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+        self.undecoded += other.undecoded;
+    }
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -354,6 +401,8 @@ pub struct SchemaSubject {
     pub versions: Vec<u32>,
     #[schema(value_type = String)]
     pub compatibility: mainstem_schema_registry::Compatibility,
+    /// The subject has no level of its own, and follows that of its context or the registry.
+    pub inherits_compatibility: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -364,6 +413,55 @@ pub struct SchemaVersion {
     /// Each has a `name`, a `subject` and a `version`.
     #[schema(value_type = Vec<Object>)]
     pub references: Vec<mainstem_schema_registry::Reference>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSchema {
+    pub subject: String,
+    /// `AVRO` (the default), `JSON` or `PROTOBUF`.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub format: mainstem_schema_registry::Format,
+    pub schema: String,
+    /// Each has a `name`, a `subject` and a `version`, which is -1 for the latest.
+    #[serde(default)]
+    #[schema(value_type = Vec<Object>)]
+    pub references: Vec<mainstem_schema_registry::Reference>,
+}
+
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+pub struct RegisteredSchema {
+    pub subject: String,
+    pub version: u32,
+    pub id: u32,
+}
+
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+pub struct SchemaCheck {
+    pub compatible: bool,
+    /// The level that was checked.
+    #[schema(value_type = String)]
+    pub compatibility: mainstem_schema_registry::Compatibility,
+    /// Why the schema is not compatible.
+    pub reasons: Vec<String>,
+    /// The version that already has this schema. Registering it again adds none.
+    pub existing_version: Option<u32>,
+}
+
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SchemaCompatibility {
+    /// Empty for the registry's default.
+    pub subject: String,
+    /// `NONE`; or `BACKWARD`, `FORWARD` or `FULL`, each also with `_TRANSITIVE`. Null to inherit the level.
+    #[schema(value_type = Option<String>)]
+    pub compatibility: Option<mainstem_schema_registry::Compatibility>,
+}
+
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+pub struct DeletedSchemas {
+    pub versions: Vec<u32>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

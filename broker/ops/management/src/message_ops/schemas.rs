@@ -1,9 +1,14 @@
-//! Lists the schema registry subjects that the actor may read.
+//! Reads and changes the schema registry, under the actor's permissions.
 
-use mainstem_core::auth::Actor;
-use mainstem_schema_registry::{self as registry, Deleted, Version, VersionId, View};
+use mainstem_core::auth::{Actor, Role};
+use mainstem_schema_registry::{
+    self as registry, Code, Config, Definition, Deleted, Submission, Version, VersionId, View,
+};
 
-use super::model::{SchemaQuery, SchemaSubject, SchemaVersion};
+use super::model::{
+    DeletedSchemas, NewSchema, RegisteredSchema, SchemaCheck, SchemaCompatibility, SchemaQuery,
+    SchemaSubject, SchemaVersion,
+};
 use crate::model::{ListQuery, Page};
 use crate::{Error, Kind, Result, Service};
 
@@ -52,6 +57,134 @@ impl Service {
             references: version.definition.references.clone(),
         })
     }
+
+    /// Adds a version, and creates the subject if it is new. If a version already has this schema, returns that one.
+    pub async fn register_schema(&self, actor: &Actor, new: &NewSchema) -> Result<RegisteredSchema> {
+        let work = async {
+            let scope = self.schema_registry(actor)?;
+            let Version {
+                subject, version, id, ..
+            } = scope
+                .register(&new.subject, submission(new))
+                .await
+                .map_err(change_error)?;
+            Ok(RegisteredSchema { subject, version, id })
+        };
+        actor
+            .change(Role::Administrator, "schema.register", &new.subject, work)
+            .await
+    }
+
+    /// Checks a schema against the subject's compatibility level, and changes nothing. An invalid schema is an error.
+    pub async fn check_schema(&self, actor: &Actor, new: &NewSchema) -> Result<SchemaCheck> {
+        let subject = new.subject.clone();
+        let submission = submission(new);
+        let check = move |view: &View| {
+            let existing = view.lookup(&subject, &submission, false).ok();
+            let reasons = match existing {
+                Some(_) => Vec::new(),
+                None => view.conflicts(&subject, None, &submission)?,
+            };
+            Ok(SchemaCheck {
+                compatible: reasons.is_empty(),
+                compatibility: view.config(&subject, true)?.compatibility.unwrap_or_default(),
+                reasons,
+                existing_version: existing.map(|found| found.version),
+            })
+        };
+        Ok(self.schema_registry(actor)?.read(check).await?)
+    }
+
+    pub async fn set_schema_compatibility(&self, actor: &Actor, change: &SchemaCompatibility) -> Result<()> {
+        let SchemaCompatibility {
+            subject,
+            compatibility,
+        } = change;
+        let work = async {
+            let scope = self.schema_registry(actor)?;
+            let config = Config {
+                compatibility: *compatibility,
+                ..Config::default()
+            };
+            match compatibility {
+                Some(_) => scope.set_config(subject, config).await,
+                None => scope.inherit_compatibility(subject).await,
+            }
+            .map_err(change_error)
+        };
+        actor
+            .change(Role::Administrator, "schema.configure", subject, work)
+            .await
+    }
+
+    /// Deletes one version, or without `version` the subject. Its schemas can still be read by ID, unless the delete is `permanent`.
+    pub async fn delete_schema(
+        &self,
+        actor: &Actor,
+        subject: &str,
+        version: Option<u32>,
+        permanent: bool,
+    ) -> Result<DeletedSchemas> {
+        let work = async {
+            let scope = self.schema_registry(actor)?;
+            let mut deleted = delete(&scope, subject, version, false).await;
+            // The registry erases only what was soft-deleted before.
+            let is_soft_deleted = deleted.as_ref().err().is_none_or(|error| {
+                matches!(error.code, Code::SubjectSoftDeleted | Code::VersionSoftDeleted)
+            });
+            if permanent && is_soft_deleted {
+                deleted = delete(&scope, subject, version, true).await;
+            }
+            Ok(DeletedSchemas {
+                versions: deleted.map_err(change_error)?,
+            })
+        };
+        let action = if permanent {
+            "schema.erase"
+        } else {
+            "schema.delete"
+        };
+        let target = version.map_or_else(
+            || subject.to_owned(),
+            |version| format!("{subject} version {version}"),
+        );
+        actor.change(Role::Administrator, action, &target, work).await
+    }
+}
+
+async fn delete(
+    scope: &registry::Scope,
+    subject: &str,
+    version: Option<u32>,
+    permanent: bool,
+) -> Result<Vec<u32>, registry::Error> {
+    match version {
+        Some(version) => Ok(vec![
+            scope
+                .delete_version(subject, VersionId::Number(version), permanent)
+                .await?,
+        ]),
+        None => scope.delete_subject(subject, permanent).await,
+    }
+}
+
+fn submission(new: &NewSchema) -> Submission {
+    Definition {
+        references: new.references.clone(),
+        ..Definition::new(new.format, &new.schema)
+    }
+    .into()
+}
+
+fn change_error(error: registry::Error) -> Error {
+    match error.code {
+        Code::Incompatible => Kind::Conflict.with(error),
+        Code::Referenced => {
+            Kind::Conflict.with("another schema refers to this one: delete that schema first")
+        }
+        Code::Timeout => Kind::Timeout.with(error),
+        _ => error.into(),
+    }
 }
 
 fn summarize(view: &View, version: &Version) -> Result<SchemaSubject, registry::Error> {
@@ -69,6 +202,9 @@ fn summarize(view: &View, version: &Version) -> Result<SchemaSubject, registry::
             .config(&version.subject, true)?
             .compatibility
             .unwrap_or_default(),
+        inherits_compatibility: !view
+            .config(&version.subject, false)
+            .is_ok_and(|own| own.compatibility.is_some()),
     })
 }
 

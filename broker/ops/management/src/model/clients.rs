@@ -77,11 +77,11 @@ pub struct ChannelState {
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct ClientSubscription {
-    /// The subject, topic filter or queue.
+    /// The subject, topic filter, queue or Kafka topic. Empty for a member of a Kafka group that holds no partition.
     pub target: String,
     /// `target` is a queue.
     pub queue: bool,
-    /// The subscription ID or consumer tag.
+    /// The subscription ID, consumer tag or Kafka member ID.
     pub id: String,
     pub group: Option<String>,
     pub channel: u16,
@@ -92,6 +92,9 @@ pub struct ClientSubscription {
     /// No other consumer may read the queue.
     #[serde(default)]
     pub exclusive: bool,
+    /// The partitions of a Kafka topic.
+    #[serde(default)]
+    pub partitions: Vec<i32>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, IntoParams)]
@@ -147,6 +150,8 @@ pub struct Consumer {
     /// A client is pulling or subscribed.
     pub active: bool,
     pub paused: bool,
+    /// When the pause ends. That of an indefinite one is in the year 2262.
+    pub paused_until: Option<String>,
     pub filters: Vec<String>,
     /// Messages that were not delivered yet.
     pub lag: u64,
@@ -175,6 +180,27 @@ pub struct Group {
     pub consumed: U64,
     /// Empty in lists.
     pub partitions: Vec<GroupPartition>,
+    /// Empty in lists, and while a node of an earlier release coordinates the group.
+    #[serde(default)]
+    pub member_list: Vec<GroupMember>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct GroupMember {
+    pub id: String,
+    /// The `group.instance.id` of a static member.
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub host: String,
+    /// The ID of the connection that sends its heartbeats; null if that has closed, or for a consumer of the REST proxy.
+    pub connection: Option<String>,
+    pub assignments: Vec<GroupAssignment>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct GroupAssignment {
+    pub topic: String,
+    pub partitions: Vec<i32>,
 }
 
 /// Nodes of earlier releases report only partitions with a committed offset.
@@ -194,4 +220,7 @@ pub struct GroupPartition {
     pub end_offset: Option<U64>,
     /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers.
     pub lag: Option<u64>,
+    /// The `id` of the member that holds it.
+    #[serde(default)]
+    pub owner: Option<String>,
 }

@@ -1,7 +1,10 @@
 //! The service's request and response types, which are also the admin API's JSON.
 
+mod changes;
+mod bridges;
 mod clients;
 mod cluster;
+mod history;
 mod identity;
 mod routing;
 mod stored;
@@ -9,8 +12,11 @@ mod stored;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+pub use self::changes::*;
+pub use self::bridges::*;
 pub use self::clients::*;
 pub use self::cluster::*;
+pub use self::history::*;
 pub use self::identity::*;
 pub use self::routing::*;
 pub use self::stored::*;

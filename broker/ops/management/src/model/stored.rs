@@ -48,6 +48,12 @@ pub struct Stream {
     pub max_messages: Option<U64>,
     pub max_bytes: Option<U64>,
     pub max_age_seconds: Option<f64>,
+    pub max_messages_per_subject: Option<U64>,
+    pub max_message_bytes: Option<U64>,
+    pub max_consumers: Option<U64>,
+    pub duplicate_window_seconds: Option<f64>,
+    /// `old` or `new`: the messages that give way at a limit.
+    pub discard: String,
     pub created: String,
     pub stats: Option<Stats>,
 }
@@ -112,6 +118,8 @@ pub struct Topic {
     pub replicas: i32,
     /// The settings that differ from the defaults.
     pub settings: BTreeMap<String, String>,
+    /// The value that each setting has when it is not set. Empty in lists.
+    pub defaults: BTreeMap<String, String>,
     pub messages: Option<u64>,
     pub bytes: Option<u64>,
     /// The sum of the end offsets.

@@ -1,8 +1,8 @@
 <!-- @component Creates an item, or edits one. The form keeps the item as it was when it opened, while the page refreshes. -->
 <script lang="ts" generics="T">
   import type { Snippet } from "svelte";
-  import Action from "../actions/Action.svelte";
   import type { Form } from "../lib/form";
+  import Action from "./Action.svelte";
 
   interface Props {
     noun: string;

@@ -1,0 +1,108 @@
+<script lang="ts">
+  import Action from "../actions/Action.svelte";
+  import { api, request } from "../api/client";
+  import type { Stream } from "../api/objects";
+  import Field from "../components/Field.svelte";
+  import Notice from "../components/Notice.svelte";
+  import { duration } from "../lib/format";
+  import DataLoss from "./DataLoss.svelte";
+  import Editing from "./Editing.svelte";
+  import { difference, limitOf } from "./limits";
+
+  const { stream }: { stream: Omit<Stream, "stats"> } = $props();
+  const LIMITS = [
+    { name: "max_messages", label: "Max messages", removes: "the message limit" },
+    { name: "max_bytes", label: "Max bytes", removes: "the size limit" },
+    { name: "max_age_seconds", label: "Max age (seconds)", removes: "the maximum age" },
+    { name: "max_messages_per_subject", label: "Max per subject", removes: "the limit per subject" },
+    { name: "max_message_bytes", label: "Max message bytes" },
+    { name: "max_consumers", label: "Max consumers" },
+  ] as const;
+  const OTHERS = ["description", "subjects", "retention", "discard", "replicas", "duplicate_window_seconds"] as const;
+  const SECONDS = { inputmode: "decimal", pattern: "[0-9]+(\\.[0-9]+)?", title: "A number of seconds" } as const;
+
+  let before = $state.raw<Record<string, string>>({});
+  let values = $state<Record<string, string>>({});
+
+  const subjects = (text = ""): string[] => text.match(/\S+/g) ?? [];
+  // JetStream reads a limit of 0 as none.
+  const isLowered = (name: string) => (limitOf(values[name]) || Infinity) < limitOf(before[name]);
+  const lowered = $derived(
+    LIMITS.flatMap((limit) => ("removes" in limit && isLowered(limit.name) ? limit.removes : [])),
+  );
+  const dropped = $derived(subjects(before.subjects).filter((subject) => !subjects(values.subjects).includes(subject)));
+  const becomes = (name: string, value: string) => values[name] === value && before[name] !== value;
+  const spelled = (text?: string) =>
+    limitOf(text) >= 60 && limitOf(text) < Infinity ? duration(Number(text)) : undefined;
+
+  function open() {
+    const names = [...OTHERS, ...LIMITS.map(({ name }) => name)];
+    before = Object.fromEntries(names.map((name) => [name, [stream[name] ?? ""].flat().join("\n")]));
+    values = { ...before };
+  }
+
+  function typed(name: string, text: string | null) {
+    if (name === "subjects") return subjects(text ?? "");
+    if (name === "description") return text ?? "";
+    return text && (name === "replicas" || name.endsWith("_seconds")) ? Number(text) : text;
+  }
+
+  async function run() {
+    const changes = Object.entries(difference(before, values)).map(([name, text]) => [name, typed(name, text)]);
+    await request("PATCH", api("stream", { name: stream.name }), Object.fromEntries(changes));
+    return `Saved stream ${stream.name}`;
+  }
+</script>
+
+<Editing>
+  <Action label="Edit" title="Edit stream {stream.name}" confirm="Save" needs="administrator" {run} onopen={open}>
+    <Field name="description" label="Description" bind:value={values.description} />
+    <Field name="subjects" label="Subjects" placeholder="One per line" multiline bind:value={values.subjects} />
+    <div class="fields">
+      <Field
+        name="retention"
+        label="Retention"
+        options={before.retention === "workqueue"
+          ? { workqueue: "Work queue" }
+          : { limits: "Limits", interest: "Interest" }}
+        bind:value={values.retention}
+      />
+      <Field
+        name="discard"
+        label="At a limit"
+        options={{ old: "Remove old", new: "Refuse new" }}
+        bind:value={values.discard}
+      />
+      <Field name="replicas" label="Replicas" integer required bind:value={values.replicas} />
+      {#each LIMITS as { name, label } (name)}
+        <Field
+          {name}
+          {label}
+          placeholder="Unlimited"
+          {...name === "max_age_seconds" ? { ...SECONDS, hint: spelled(values[name]) } : { integer: true }}
+          bind:value={values[name]}
+        />
+      {/each}
+    </div>
+    <Field
+      name="duplicate_window_seconds"
+      label="Duplicate window (seconds)"
+      placeholder="Default"
+      hint="How long a message ID is remembered. At most the maximum age."
+      {...SECONDS}
+      bind:value={values.duplicate_window_seconds}
+    />
+    <DataLoss
+      reasons={[
+        lowered.length > 0 &&
+          `You lowered ${new Intl.ListFormat("en").format(lowered)}, so the oldest messages may be removed at once.`,
+        becomes("retention", "interest") && "With interest retention, messages that no consumer waits for are removed.",
+        becomes("discard", "old") && "At a limit, new messages will displace the oldest.",
+      ]}
+    />
+    {#if dropped.length}<Notice>
+        The stream stops storing {dropped.join(", ")}, unless another subject covers that.
+      </Notice>{/if}
+    {#if isLowered("replicas")}<Notice>With fewer replicas, the stream survives fewer node failures.</Notice>{/if}
+  </Action>
+</Editing>

@@ -1,0 +1,100 @@
+<script lang="ts">
+  import Action from "../actions/Action.svelte";
+  import { api, request } from "../api/client";
+  import type { Topic } from "../api/objects";
+  import Field from "../components/Field.svelte";
+  import Pairs, { type Pair } from "../components/Pairs.svelte";
+  import { bytes, duration } from "../lib/format";
+  import DataLoss from "./DataLoss.svelte";
+  import Editing from "./Editing.svelte";
+  import { difference, limitOf } from "./limits";
+
+  const { topic }: { topic: Topic } = $props();
+  const NUMBERS = {
+    "retention.ms": (ms: number) => duration(ms / 1000),
+    "retention.bytes": bytes,
+    "max.message.bytes": bytes,
+  };
+  const POLICY = "cleanup.policy";
+  const COMMON = [...Object.keys(NUMBERS), POLICY];
+  const UNLISTED = [
+    "mainstem.from",
+    "mainstem.to",
+    "mainstem.partitioner",
+    "confluent.key.schema.validation",
+    "confluent.value.schema.validation",
+  ];
+  const COMPACTION_DELAYS = ["min.compaction.lag.ms", "max.compaction.lag.ms", "delete.retention.ms"];
+
+  let before = $state.raw<Record<string, string>>({});
+  let common = $state<Record<string, string>>({});
+  let others = $state<Pair[]>([]);
+  const after = $derived({ ...common, ...Object.fromEntries(others.map(({ name, value }) => [name.trim(), value])) });
+
+  const effective = (settings: Record<string, string>, name: string) => settings[name] || (topic.defaults[name] ?? "");
+  const cleans = (settings: Record<string, string>, policy: string) => effective(settings, POLICY).includes(policy);
+  /** A setting's limit, which counts only under its cleanup policy. */
+  const limit = (settings: Record<string, string>, policy: string, name: string) =>
+    cleans(settings, policy) ? limitOf(effective(settings, name)) : Infinity;
+  const isLowered = (policy: string, name: string) => limit(after, policy, name) < limit(before, policy, name);
+  const spelled = (name: keyof typeof NUMBERS) =>
+    limitOf(effective(after, name)) < Infinity
+      ? NUMBERS[name](Number(effective(after, name)))
+      : effective(after, name) === "-1"
+        ? "No limit"
+        : undefined;
+
+  function open() {
+    before = topic.settings;
+    common = Object.fromEntries(COMMON.map((name) => [name, before[name] ?? ""]));
+    others = Object.entries(before).flatMap(([name, value]) => (COMMON.includes(name) ? [] : { name, value }));
+  }
+
+  async function run() {
+    await request("PATCH", api("topic", { name: topic.name }), { settings: difference(before, after) });
+    return `Saved topic ${topic.name}`;
+  }
+</script>
+
+<Editing>
+  <Action label="Edit" title="Edit topic {topic.name}" confirm="Save" needs="administrator" {run} onopen={open}>
+    <p class="muted">Empty a field, or remove a setting, to restore its default.</p>
+    <div class="fields">
+      {#each Object.keys(NUMBERS) as (keyof typeof NUMBERS)[] as name (name)}
+        <Field {name} label={name} placeholder="Default" hint={spelled(name)} bind:value={common[name]} />
+      {/each}
+    </div>
+    <Field
+      name={POLICY}
+      label={POLICY}
+      options={{
+        ...(before[POLICY] && { [before[POLICY]]: before[POLICY] }),
+        "": "Default (delete)",
+        delete: "delete",
+        compact: "compact",
+        "compact,delete": "compact,delete",
+      }}
+      bind:value={common[POLICY]}
+    />
+    <fieldset>
+      <legend>Other settings</legend>
+      <Pairs
+        name="settings"
+        noun="setting"
+        suggestions={[...UNLISTED, ...Object.keys(topic.defaults).filter((name) => !COMMON.includes(name))]}
+        bind:rows={others}
+      />
+    </fieldset>
+    <DataLoss
+      reasons={[
+        isLowered("delete", "retention.ms") && `Records older than ${spelled("retention.ms")} will be removed.`,
+        isLowered("delete", "retention.bytes") &&
+          `Each partition will be trimmed to about ${spelled("retention.bytes")}.`,
+        COMPACTION_DELAYS.some((name) => isLowered("compact", name)) &&
+          (cleans(before, "compact")
+            ? "Compaction will remove records sooner."
+            : "Compaction keeps only the latest record of each key."),
+      ]}
+    />
+  </Action>
+</Editing>

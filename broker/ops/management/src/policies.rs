@@ -1,0 +1,129 @@
+//! Queue policies.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_queues::{Policy, PolicyError, applied_policy};
+
+use crate::catalog::EntryClass;
+use crate::model::{ListQuery, Page, PolicySettings, QueuePolicy};
+use crate::queues::require_name;
+use crate::{Error, Kind, Result, Service, WriteMode, identity};
+
+impl Service {
+    /// The policies in RabbitMQ's definitions format.
+    pub fn policies(&self, actor: &Actor) -> Result<Vec<Policy>> {
+        Ok(self.store()?.queues.policies(&actor.account().name))
+    }
+
+    pub async fn queue_policies(&self, actor: &Actor, query: &ListQuery) -> Result<Page<QueuePolicy>> {
+        let all = self.describe_policies(actor).await?;
+        let names = all.keys().map(String::as_str);
+        identity::page(query, names, |name| name, |name| all.get(name).cloned())
+    }
+
+    pub async fn queue_policy(&self, actor: &Actor, name: &str) -> Result<QueuePolicy> {
+        let found = self.describe_policies(actor).await?.remove(name);
+        found.ok_or_else(|| Error::not_found("policy", name))
+    }
+
+    pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
+        self.write_policy(actor, policy, WriteMode::CreateOrReplace).await
+    }
+
+    pub async fn put_policy(
+        &self,
+        actor: &Actor,
+        name: &str,
+        settings: PolicySettings,
+        mode: WriteMode,
+    ) -> Result<()> {
+        let mut policy = Policy::default();
+        policy.name = name.into();
+        policy.pattern = settings.pattern.into();
+        policy.apply_to = settings.apply_to.into();
+        policy.priority = settings.priority;
+        policy.definition = settings.definition;
+        self.write_policy(actor, policy, mode).await
+    }
+
+    pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
+        let work = async {
+            let queues = Arc::clone(&self.store()?.queues);
+            let principal = actor.principal().clone();
+            let owned = require_name(name)?.to_owned();
+            let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
+            existed
+                .then_some(())
+                .ok_or_else(|| Error::not_found("policy", name))
+        };
+        actor
+            .change(Role::Administrator, "policy.delete", name, work)
+            .await
+    }
+
+    async fn write_policy(&self, actor: &Actor, policy: Policy, mode: WriteMode) -> Result<()> {
+        let name = policy.name.clone();
+        let work = async {
+            let store = self.store()?;
+            if mode == WriteMode::Create {
+                store.streams.refresh().await?;
+                let exists = self.policies(actor)?.iter().any(|other| other.name == name);
+                mode.check(exists, "policy", &name)?;
+            }
+            let queues = Arc::clone(&store.queues);
+            let principal = actor.principal().clone();
+            run_detached(async move { queues.set_policy(&principal, &policy).await }).await
+        };
+        actor.change(Role::Administrator, "policy.set", &name, work).await
+    }
+
+    /// The account's policies by name, with the number of queues of each.
+    async fn describe_policies(&self, actor: &Actor) -> Result<HashMap<String, QueuePolicy>> {
+        let store = self.store()?;
+        store.refresh().await;
+        let policies = self.policies(actor)?.into_iter();
+        let mut all: HashMap<_, _> = policies
+            .map(|policy| (policy.name.to_string(), describe(policy)))
+            .collect();
+        let catalog = self.catalog(&store, &actor.account().name).await;
+        for entry in catalog
+            .entries
+            .iter()
+            .filter(|entry| entry.class == EntryClass::Queue)
+        {
+            if let Some(policy) =
+                applied_policy(&entry.stream.config.metadata).and_then(|name| all.get_mut(&*name))
+            {
+                policy.queues += 1;
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn describe(policy: Policy) -> QueuePolicy {
+    QueuePolicy {
+        name: policy.name.into(),
+        pattern: policy.pattern.into(),
+        apply_to: policy.apply_to.into(),
+        priority: policy.priority,
+        definition: policy.definition,
+        queues: 0,
+    }
+}
+
+/// Runs a policy change in its own task, so that it reaches all its queues even if the request times out.
+async fn run_detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, PolicyError>> + Send + 'static,
+) -> Result<T> {
+    tokio::spawn(work)
+        .await
+        .map_err(|panic| Kind::Unavailable.with(panic))?
+        .map_err(|error| match error {
+            PolicyError::Streams(error) => error.into(),
+            PolicyError::Denied(denied) => denied.into(),
+            error => Kind::Invalid.with(error),
+        })
+}
