@@ -1,5 +1,6 @@
 //! The core's view of a client connection: its pending output, subscriptions and permissions.
 
+use std::any::TypeId;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -10,9 +11,10 @@ use crate::account::AccountId;
 use crate::auth::{Guards, Principal, Proof};
 use crate::config::ResponsePermission;
 use crate::message::{Entry, Run, Span};
+use crate::meter::Meter;
 use crate::outbound::{BufferPool, Outbound};
 use crate::permissions::Permissions;
-use crate::quota::Throttle;
+use crate::quota::Pacer;
 use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Tap;
@@ -50,6 +52,12 @@ pub trait ConnIo {
     fn select(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
         RunSelection::All
     }
+    /// Identifies the frontend in [meters](crate::meter). `None` for an in-process client.
+    fn frontend(&self) -> Option<TypeId> {
+        None
+    }
+    /// Passes the meter of the connection's account, for the traffic that the frontend counts itself.
+    fn set_meter(&self, _meter: &Rc<Meter>) {}
 }
 
 /// The messages of a run that a connection accepts.
@@ -119,6 +127,7 @@ pub struct Conn {
     /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
     pub(crate) traffic: Cell<Traffic>,
+    pub(crate) meter: RefCell<Option<Rc<Meter>>>,
     proof: RefCell<Proof>,
     /// Whether `limits` is set. Frontends check it for each read.
     has_limits: Cell<bool>,
@@ -129,10 +138,8 @@ pub struct Conn {
 
 /// The quotas and the token expiry of a connection that has either.
 struct Limits {
-    throttle: Throttle,
+    pacer: Pacer,
     expires: Option<Instant>,
-    /// The end of the pause that its last read has incurred.
-    throttled_until: Option<Instant>,
 }
 
 /// A restricted connection's permissions, and its temporary permissions to respond.
@@ -162,6 +169,7 @@ impl Conn {
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
+            meter: RefCell::default(),
             proof: RefCell::new(Proof::Anonymous),
             has_limits: Cell::new(false),
             limits: RefCell::default(),
@@ -275,13 +283,15 @@ impl Conn {
     fn set_limits(&self, principal: &Principal) {
         let throttle = principal.throttle();
         let has_limits = !throttle.is_unlimited() || principal.expires().is_some();
-        let before = self.limits.take().filter(|before| before.throttle == *throttle);
+        let before = self
+            .limits
+            .take()
+            .filter(|before| before.pacer.throttle() == throttle);
         self.has_limits.set(has_limits);
         self.limits.replace(has_limits.then(|| {
             Box::new(Limits {
-                throttle: throttle.clone(),
+                pacer: before.map_or_else(|| Pacer::new(throttle.clone()), |before| before.pacer),
                 expires: principal.expires(),
-                throttled_until: before.and_then(|before| before.throttled_until),
             })
         }));
     }
@@ -297,27 +307,15 @@ impl Conn {
         self.limits.borrow().as_ref()?.expires
     }
 
-    /// Charges input to the connection's quotas, which may [pause](Self::throttled_until) it.
-    pub fn charge(&self, messages: u64, bytes: u64) {
-        if let Some(limits) = &mut *self.limits.borrow_mut() {
-            let delay = limits.throttle.charge(messages, bytes);
-            if !delay.is_zero() {
-                limits.throttled_until = Some(Instant::now() + delay);
-            }
-        }
+    /// Returns `None` unless the connection [has limits](Self::has_limits).
+    pub fn with_pacer<T>(&self, access: impl FnOnce(&mut Pacer) -> T) -> Option<T> {
+        let mut limits = self.limits.borrow_mut();
+        limits.as_mut().map(|limits| access(&mut limits.pacer))
     }
 
-    /// The end of the connection's latest pause for a quota. The frontend must not read before it.
+    /// As [`Pacer::paused_until`].
     pub fn throttled_until(&self) -> Option<Instant> {
-        self.limits.borrow().as_ref()?.throttled_until
-    }
-
-    /// As [`Throttle::read_limit`].
-    pub fn read_limit(&self, message_bytes: u64) -> usize {
-        let limits = self.limits.borrow();
-        limits
-            .as_ref()
-            .map_or(usize::MAX, |limits| limits.throttle.read_limit(message_bytes))
+        self.limits.borrow().as_ref()?.pacer.paused_until()
     }
 
     /// Returns the connection's principal, if any permissions apply to it.
@@ -484,6 +482,12 @@ impl Conn {
         traffic.out_msgs += msgs;
         traffic.out_bytes += bytes;
         self.traffic.set(traffic);
+        if let Some(meter) = &*self.meter.borrow() {
+            meter.count(|metered| {
+                metered.core.out_msgs += msgs;
+                metered.core.out_bytes += bytes;
+            });
+        }
     }
 
     #[inline]
@@ -492,6 +496,12 @@ impl Conn {
         traffic.in_msgs += msgs;
         traffic.in_bytes += bytes;
         self.traffic.set(traffic);
+        if let Some(meter) = &*self.meter.borrow() {
+            meter.count(|metered| {
+                metered.core.in_msgs += msgs;
+                metered.core.in_bytes += bytes;
+            });
+        }
     }
 }
 

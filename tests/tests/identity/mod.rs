@@ -6,5 +6,6 @@ mod kafka;
 mod managed;
 mod oidc;
 mod permissions;
+mod quota_turns;
 mod quotas;
 mod rabbitmq;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Reader, WildcardScope};
+use mainstem_core::auth::{Reader, WildcardScope, owner_name};
 use mainstem_core::{Entry, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};
@@ -204,7 +204,7 @@ pub(super) fn refuse_if_denied(
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let is_refused = !principal.is_some_and(|principal| guard::may_pull(&principal, target, &catalog));
     if is_refused && !entry.reply.is_empty() {
-        send_refusal(jetstream, account, run.reply(entry));
+        send_refusal(jetstream, account, &user, run.reply(entry));
     }
     is_refused
 }
@@ -224,7 +224,7 @@ pub(super) fn authorize(
     }
     let account = jetstream.account(&to.account);
     let Some(principal) = jetstream.front.access.owner_principal(user, &account, None) else {
-        send_refusal(jetstream, &account, &to.subject);
+        send_refusal(jetstream, &account, user, &to.subject);
         return None;
     };
     if !principal.is_restricted() {
@@ -236,7 +236,7 @@ pub(super) fn authorize(
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let stream = consumer.stream().name();
     if !guard::may_keep_pulling(&principal, stream, config, &catalog) {
-        send_refusal(jetstream, &account, &to.subject);
+        send_refusal(jetstream, &account, user, &to.subject);
         return None;
     }
     // If the consumer redelivers indefinitely, no read check is needed here: the core withholds a denied message, and the
@@ -248,6 +248,11 @@ pub(super) fn authorize(
     })
 }
 
-fn send_refusal(jetstream: &JetStream, account: &Arc<Account>, reply: &[u8]) {
+fn send_refusal(jetstream: &JetStream, account: &Arc<Account>, grant: &str, reply: &[u8]) {
+    let user = owner_name(grant);
+    tracing::warn!(
+        account = account.name,
+        "refused a pull: user {user:?} is unknown or lacks permission"
+    );
     jetstream.send(account, reply, &status::denied(), b"");
 }

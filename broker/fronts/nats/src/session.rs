@@ -142,7 +142,7 @@ pub(crate) fn process(
 ) -> Result<Progress, CloseReason> {
     let worker = &connection.local.worker;
     let mut publisher = Publisher::new(worker, conn, data, shared);
-    let mut flags = SessionFlags::new(connection);
+    let mut flags = SessionFlags::new(connection, conn);
     let mut used = 0;
     let mut needs = 0;
     let mut is_active = false;
@@ -150,7 +150,7 @@ pub(crate) fn process(
         if flags.awaits_auth && !matches!(data[used], b'C' | b'c') {
             ops::connect::authenticate_without_connect(connection, conn)?;
             publisher.identity_changed();
-            flags = SessionFlags::new(connection);
+            flags = SessionFlags::new(connection, conn);
         }
         let (command, len) = match parse(&data[used..], &flags.limits) {
             Ok(Parsed::Command(command, len)) => (command, len),
@@ -163,6 +163,10 @@ pub(crate) fn process(
                 return Err(error.into());
             }
         };
+        if flags.has_limits && matches!(command, Command::Publish(_)) && !connection.admit_message(conn, len)
+        {
+            break;
+        }
         used += len;
         // PONG does not count as activity. Otherwise every second PING to an idle client would be skipped.
         is_active |= !matches!(command, Command::Pong);
@@ -176,7 +180,7 @@ pub(crate) fn process(
                 publisher.end_run();
                 ops::connect::connect(connection, conn, json)?;
                 publisher.identity_changed();
-                flags = SessionFlags::new(connection);
+                flags = SessionFlags::new(connection, conn);
                 if connection.session.borrow().pending_verification.is_some() {
                     break;
                 }
@@ -197,6 +201,7 @@ pub(crate) fn process(
 /// Session fields cached for the command loop.
 struct SessionFlags {
     limits: Limits,
+    has_limits: bool,
     awaits_auth: bool,
     verbose: bool,
     pedantic: bool,
@@ -204,10 +209,11 @@ struct SessionFlags {
 }
 
 impl SessionFlags {
-    fn new(connection: &Connection) -> Self {
+    fn new(connection: &Connection, conn: &Conn) -> Self {
         let session = connection.session.borrow();
         Self {
             limits: session.limits,
+            has_limits: conn.has_limits(),
             awaits_auth: session.awaits_auth,
             verbose: session.options.verbose,
             pedantic: session.options.pedantic,

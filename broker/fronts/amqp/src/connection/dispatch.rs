@@ -129,12 +129,29 @@ fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Resul
                 break;
             }
             Parsed::Frame(frame, len) => {
+                if conn.has_limits()
+                    && frame.kind == FrameKind::Header
+                    && !connection.admit_message(conn, len + body_frame_bytes(connection, &frame))
+                {
+                    break;
+                }
                 used += len;
                 handle_frame(connection, conn, &frame)?;
             }
         }
     }
     Ok(Progress { used, needs })
+}
+
+/// The size of the body frames that a content header announces, or 0 if the message will be refused.
+fn body_frame_bytes(connection: &Connection, header: &Frame<'_>) -> usize {
+    const FRAMING_BYTES: usize = 8;
+    let max_bytes = connection.local.front.config.load().max_message_bytes;
+    let size = header.payload.get(4..).and_then(<[u8]>::first_chunk);
+    let size = size.map(|size| u64::from_be_bytes(*size));
+    let body = size.filter(|size| *size <= max_bytes as u64).unwrap_or(0) as usize;
+    let max_frame_bytes = connection.session.borrow().max_frame_bytes;
+    body + FRAMING_BYTES * body.div_ceil(max_frame_bytes.saturating_sub(FRAMING_BYTES).max(1))
 }
 
 /// Reports a frame that exceeds `amqp.max_frame`, as opposed to the handshake's maximum or a lower one that the client chose.

@@ -6,10 +6,12 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_core::quota::Pacer;
 use tokio::time::{Sleep, sleep_until};
 
 use super::Connection;
-use crate::session::Session;
+use crate::local::READ_BYTES;
+use crate::session::{Progress, Session};
 
 /// A paused connection checks this often whether its quota has changed.
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,32 +26,51 @@ impl<S: Session> Connection<S> {
         until.map_or(last_inbound, |until| until.min(Instant::now()).max(last_inbound))
     }
 
-    /// Charges `bytes` of input, and the messages since the last call.
+    /// Charges a message of `bytes` to the connection's quotas. If this returns false, the session must stop before the message,
+    /// and gets it again when its turn has come.
     #[inline]
-    pub(super) fn charge_input(&self, conn: &Conn, bytes: usize) {
-        // NATS counts its messages in the core, and the other protocols count their own.
-        let messages = self.own_traffic.get().in_msgs.max(conn.traffic().in_msgs);
-        let charged = self.charged_messages.replace(messages);
+    pub fn admit_message(&self, conn: &Conn, bytes: usize) -> bool {
+        !conn.has_limits() || self.admit_limited_message(conn, bytes)
+    }
+
+    fn admit_limited_message(&self, conn: &Conn, bytes: usize) -> bool {
+        let is_due = self.reserve_message(conn, bytes);
+        if is_due {
+            self.pace(conn, |pacer| pacer.admit(bytes as u64));
+        }
+        is_due
+    }
+
+    /// Like [`admit_message`](Self::admit_message), but leaves the charge for a later call of either.
+    pub fn reserve_message(&self, conn: &Conn, bytes: usize) -> bool {
+        // A closing connection cannot wait, and its last messages are not dropped for a quota.
+        let is_due = self.pace(conn, |pacer| pacer.reserve(bytes as u64)) != Some(false) || self.is_closing();
+        self.is_message_waiting.set(!is_due);
+        is_due
+    }
+
+    /// Charges the input that the session has handled.
+    #[inline]
+    pub(super) fn charge_input(&self, conn: &Conn, progress: &Progress) {
+        self.pace(conn, |pacer| {
+            pacer.charge_input(progress.used as u64, self.is_message_waiting.get());
+            // A large message waits before it is read, so that it does not hold the node's memory budget meanwhile.
+            if progress.needs > READ_BYTES && !pacer.is_within_message() {
+                pacer.reserve(progress.needs as u64);
+            }
+        });
+    }
+
+    #[inline]
+    fn pace<T>(&self, conn: &Conn, access: impl FnOnce(&mut Pacer) -> T) -> Option<T> {
         if conn.has_limits() && self.info.embedded.is_none() {
-            conn.charge(messages - charged, bytes as u64);
+            conn.with_pacer(access)
+        } else {
+            None
         }
     }
 
-    /// The most bytes to read at once.
-    #[inline]
-    pub(super) fn read_limit(&self, conn: &Conn) -> usize {
-        if !conn.has_limits() || self.info.embedded.is_some() {
-            return usize::MAX;
-        }
-        let average = self
-            .own_traffic
-            .get()
-            .in_bytes
-            .checked_div(self.charged_messages.get());
-        conn.read_limit(average.unwrap_or(0))
-    }
-
-    /// Ready once the connection has paid for its input.
+    /// Ready once the connection's pause has ended.
     pub(super) fn poll_throttle(
         &self,
         conn: &Conn,
@@ -57,6 +78,7 @@ impl<S: Session> Connection<S> {
         cx: &mut Context<'_>,
     ) -> Poll<()> {
         while let Some(until) = conn.throttled_until().filter(|until| *until > Instant::now()) {
+            self.update_budget();
             let wake_at = || until.min(Instant::now() + THROTTLE_POLL_INTERVAL);
             let sleep = pause.get_or_insert_with(|| Box::pin(sleep_until(wake_at().into())));
             self.throttle_check_at.set(Some(sleep.deadline().into_std()));

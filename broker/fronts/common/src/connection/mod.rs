@@ -14,7 +14,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
+use mainstem_core::meter::Meter;
 use mainstem_core::{Conn, Traffic};
+use mainstem_net::disconnects::{self, Level};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
 use mainstem_net::{Accepted, SocketPermit, Transport, linger};
@@ -72,8 +74,11 @@ pub struct Connection<S: Session> {
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
     own_traffic: Cell<Traffic>,
-    /// The number of received messages that quotas have been charged for, if there were any.
-    charged_messages: Cell<u64>,
+    meter: RefCell<Option<Rc<Meter>>>,
+    /// The session stopped before a message that waits for a quota.
+    is_message_waiting: Cell<bool>,
+    /// TLS or WebSocket reported the end of the input together with messages that have yet to be handled.
+    has_input_ended: Cell<bool>,
     /// The time at which the latest pause for a quota was to be checked again.
     throttle_check_at: Cell<Option<Instant>>,
     /// The time of the scheduled check of the token's expiry.
@@ -144,7 +149,9 @@ impl<S: Session> Connection<S> {
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
             own_traffic: Cell::default(),
-            charged_messages: Cell::new(0),
+            meter: RefCell::default(),
+            is_message_waiting: Cell::new(false),
+            has_input_ended: Cell::new(false),
             throttle_check_at: Cell::new(None),
             expiry_check_at: Cell::new(None),
         });
@@ -196,7 +203,10 @@ impl<S: Session> Connection<S> {
     /// Updates the connection's traffic counters. Sessions call it for the messages that their client publishes, and for
     /// deliveries that bypass the core.
     #[inline]
-    pub fn count_traffic(&self, add: impl FnOnce(&mut Traffic)) {
+    pub fn count_traffic(&self, add: impl Fn(&mut Traffic)) {
+        if let Some(meter) = &*self.meter.borrow() {
+            meter.count(|metered| add(&mut metered.own));
+        }
         let mut own_traffic = self.own_traffic.get();
         add(&mut own_traffic);
         self.own_traffic.set(own_traffic);
@@ -384,6 +394,10 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, cx));
     // Input that is not processed before the timeout is discarded.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
+    if connection.is_message_waiting.get() {
+        let text = "the connection ended while unacknowledged messages waited for a quota";
+        disconnects::log_as(Level::WARN, connection.label(&conn), text);
+    }
     connection.write_close_and_detach(&conn);
     // The timeout keeps a peer that does not read from holding the connection open.
     let _ = tokio::time::timeout(

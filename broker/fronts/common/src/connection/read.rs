@@ -36,6 +36,9 @@ impl<S: Session> Connection<S> {
             self.process_buffered_input(conn);
             return Poll::Ready(Ok(()));
         }
+        if self.has_input_ended.get() {
+            return Poll::Ready(Err(CommonClose::Closed.into()));
+        }
         ready!(self.poll_budget(conn, cx))?;
         if self.transport.borrow().is_layered() {
             return self.poll_read_layered(conn, cx);
@@ -47,26 +50,34 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    fn poll_budget(&self, conn: &Conn, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+    /// Charges what is buffered now to the node's memory budget.
+    #[inline]
+    pub(super) fn update_budget(&self) {
         let input = match &*self.input.borrow() {
             Input::Empty => 0,
             Input::Small(bytes) => bytes.len(),
             Input::Large { buffer, .. } => buffer.len(),
         };
-        let mut charge = self.charge.borrow_mut();
-        charge.set(input + self.session.borrow().buffered_bytes());
-        charge.poll_ready(cx).map_err(|error| {
+        let buffered = input + self.session.borrow().buffered_bytes();
+        self.charge.borrow_mut().set(buffered);
+    }
+
+    fn poll_budget(&self, conn: &Conn, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+        self.update_budget();
+        self.charge.borrow_mut().poll_ready(cx).map_err(|error| {
             disconnects::log_as(Level::WARN, self.label(conn), error);
             error.into()
         })
     }
 
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
+        self.is_message_waiting.set(false);
         let progress = S::process(self, conn, data, shared)?;
         self.count_traffic(|traffic| traffic.in_bytes += progress.used as u64);
-        self.charge_input(conn, progress.used);
+        self.charge_input(conn, &progress);
+        let has_stopped = || self.is_message_waiting.get() || self.session.borrow().is_paused();
         self.has_unprocessed_input
-            .set(progress.used < data.len() && self.session.borrow().is_paused());
+            .set(progress.used < data.len() && has_stopped());
         Ok(progress)
     }
 
@@ -91,8 +102,7 @@ impl<S: Session> Connection<S> {
             }
             _ => 0,
         };
-        let end = kept.saturating_add(self.read_limit(conn)).min(buffer.len());
-        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..end]);
+        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..]);
         let Poll::Ready(read) = read else {
             *self.input.borrow_mut() = input;
             return Poll::Pending;
@@ -145,10 +155,9 @@ impl<S: Session> Connection<S> {
         let kept = plain.len();
         let read = {
             let mut scratch = self.local.read_buffer.borrow_mut();
-            let end = self.read_limit(conn).min(scratch.len());
             self.transport
                 .borrow_mut()
-                .poll_read_layered(cx, &mut scratch[..end], &mut plain)
+                .poll_read_layered(cx, &mut scratch[..], &mut plain)
         };
         let result = match read {
             Poll::Pending => Poll::Pending,
@@ -187,6 +196,10 @@ impl<S: Session> Connection<S> {
         }
         match decoded {
             Decoded::Open | Decoded::More => Ok(()),
+            Decoded::Closed if conn.has_limits() && self.has_unprocessed_input.get() => {
+                self.has_input_ended.set(true);
+                Ok(())
+            }
             Decoded::Closed => Err(CommonClose::Closed.into()),
         }
     }

@@ -31,6 +31,9 @@ use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
 use crate::session::persistence::{self, AfterSave, SaveState};
 
+/// The longest that a quota delays CONNACK. It is below the clients' connect timeouts.
+const MAX_QUOTA_DELAY: Duration = Duration::from_secs(1);
+
 /// Time limit and retry interval for opening a session while the account's streams have no leader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -122,8 +125,14 @@ pub(crate) fn admit(
     });
     let node = Arc::clone(&connection.local.front.node);
     let id = conn.id();
+    let is_limited = connection.info.embedded.is_none();
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let is_free = take_over(&node, key, id, user).await;
+        // A takeover handles the old connection's waiting messages at once, so the new one waits for the quota instead.
+        let debt = principal.throttle().debt();
+        if is_limited && !debt.is_zero() {
+            tokio::time::sleep(debt.min(MAX_QUOTA_DELAY)).await;
+        }
         let then: Continuation = Box::new(move |connection, _| {
             if is_free {
                 start_lookup(connection, connect_options, &principal)

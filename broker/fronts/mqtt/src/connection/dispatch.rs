@@ -189,6 +189,7 @@ fn handle_packets(
                 let text = "only AUTH is allowed before CONNACK";
                 return Err(CloseReason::with_text(ReasonCode::PROTOCOL_ERROR, text));
             }
+            (Packet::Publish(_), _) if !connection.admit_message(conn, len) => break,
             (Packet::Publish(message), Some(version))
                 if !has_barrier && publish::is_plain(message, max_payload) =>
             {

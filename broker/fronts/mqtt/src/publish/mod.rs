@@ -116,7 +116,9 @@ pub(crate) fn publish_run(
         at += len;
         match parse(&data[at..], Some(version), max_packet_bytes) {
             Ok(Parsed::Packet(Packet::Publish(next), next_len))
-                if is_plain(&next, max_payload) && next.topic == first.topic =>
+                if is_plain(&next, max_payload)
+                    && next.topic == first.topic
+                    && connection.admit_message(conn, next_len) =>
             {
                 (payload, len) = (next.payload, next_len);
                 messages += 1;

@@ -101,10 +101,19 @@ fn process_frames(
                 needs = total;
                 break;
             }
-            Parsed::Frame(frame, len) => match handle_frame(connection, conn, &frame, buffer)? {
-                FrameStatus::Done => used += len,
-                FrameStatus::Retry => break,
-            },
+            Parsed::Frame(frame, len) => {
+                let is_limited = conn.has_limits() && matches!(frame.command, Command::Send);
+                if is_limited && !connection.reserve_message(conn, len) {
+                    break;
+                }
+                match handle_frame(connection, conn, &frame, buffer)? {
+                    FrameStatus::Done => used += len,
+                    FrameStatus::Retry => break,
+                }
+                if is_limited {
+                    connection.admit_message(conn, len);
+                }
+            }
         }
     }
     Ok(Progress { used, needs })

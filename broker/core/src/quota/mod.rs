@@ -1,7 +1,9 @@
 //! Quotas: rate limits of users and accounts on this node.
 //!
-//! A client is charged after its input is read, and may go into debt. It then waits until the debt up to its own charge is
-//! paid, so that the connections that share a quota take turns.
+//! A charge may put a quota into debt. Later ones wait until the debt is paid, so that the connections that share a quota take
+//! turns.
+
+mod pacer;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+pub use self::pacer::Pacer;
 use crate::config::Quota;
 
 const NS_PER_SECOND: u64 = 1_000_000_000;
@@ -17,9 +20,6 @@ const NS_PER_SECOND: u64 = 1_000_000_000;
 const BURST_NS: u64 = NS_PER_SECOND;
 /// Minimum time between log lines for one quota.
 const LOG_INTERVAL_NS: u64 = 60 * NS_PER_SECOND;
-/// A read takes at most this fraction of a second's quota, which keeps pauses short.
-const READS_PER_SECOND: u64 = 20;
-const MIN_READ_BYTES: u64 = 128;
 /// Unused meters are removed once there are this many, and then whenever their number has doubled.
 const MIN_PRUNE_AT: usize = 1_024;
 
@@ -34,17 +34,27 @@ fn now_ns() -> u64 {
 struct Bucket(AtomicU64);
 
 impl Bucket {
-    /// Returns the nanoseconds until the charge is paid. Charging nothing returns the current debt.
-    fn charge(&self, now: u64, amount: u64, rate: Option<u64>) -> u64 {
-        let Some(rate) = rate else { return 0 };
+    /// Charging nothing returns the current debt.
+    fn charge(&self, now: u64, amount: u64, rate: Option<u64>) -> Debt {
+        let Some(rate) = rate else { return Debt::default() };
         let cost = u128::from(amount) * u128::from(NS_PER_SECOND) / u128::from(rate.max(1));
         let cost = u64::try_from(cost).unwrap_or(u64::MAX);
         let paid_at = |before: u64| before.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
         let (Ok(before) | Err(before)) = self
             .0
             .fetch_update(Relaxed, Relaxed, |before| Some(paid_at(before)));
-        paid_at(before).saturating_sub(now)
+        Debt {
+            before: before.saturating_sub(now),
+            after: paid_at(before).saturating_sub(now),
+        }
     }
+}
+
+/// The nanoseconds until everything is paid, without and with a charge.
+#[derive(Default)]
+struct Debt {
+    before: u64,
+    after: u64,
 }
 
 /// The use of one user's or account's quota.
@@ -65,6 +75,18 @@ pub(crate) struct Meter {
 type MeterKey = (String, Option<String>);
 
 impl Meter {
+    /// A rate that is charged nothing adds no debt, so that a ping does not wait for the messages of other connections.
+    fn charge(&self, now: u64, messages: u64, bytes: u64) -> Debt {
+        let message_rate = self.quota.messages_per_second.filter(|_| messages > 0);
+        let byte_rate = self.quota.bytes_per_second.filter(|_| bytes > 0);
+        let messages = self.messages.charge(now, messages, message_rate);
+        let bytes = self.bytes.charge(now, bytes, byte_rate);
+        Debt {
+            before: messages.before.max(bytes.before),
+            after: self.record(now, messages.after.max(bytes.after)),
+        }
+    }
+
     /// Counts a pause, without the part that an earlier one covers.
     fn record(&self, now: u64, delay: u64) -> u64 {
         if delay == 0 {
@@ -122,26 +144,19 @@ impl Throttle {
 
     /// Charges what a client has sent. Returns how long it must wait before it sends more.
     pub fn charge(&self, messages: u64, bytes: u64) -> Duration {
-        self.longest(|meter, now| {
-            // Input without messages, such as a ping, does not wait for the messages of other connections.
-            let rate = meter.quota.messages_per_second.filter(|_| messages > 0);
-            let delay = meter.messages.charge(now, messages, rate);
-            meter.record(
-                now,
-                delay.max(meter.bytes.charge(now, bytes, meter.quota.bytes_per_second)),
-            )
-        })
+        self.longest(|meter, now| meter.charge(now, messages, bytes).after)
+    }
+
+    /// Charges messages before they are handled. Returns how long they must wait for earlier charges.
+    fn take_turn(&self, messages: u64, bytes: u64) -> Duration {
+        self.longest(|meter, now| meter.charge(now, messages, bytes).before)
     }
 
     /// Charges what a Kafka client has fetched. Returns how long it must wait before its next request.
     pub fn charge_fetch(&self, bytes: u64) -> Duration {
         self.longest(|meter, now| {
-            meter.record(
-                now,
-                meter
-                    .fetched
-                    .charge(now, bytes, meter.quota.fetch_bytes_per_second),
-            )
+            let rate = meter.quota.fetch_bytes_per_second;
+            meter.record(now, meter.fetched.charge(now, bytes, rate).after)
         })
     }
 
@@ -154,20 +169,6 @@ impl Throttle {
                 .load(Relaxed)
                 .max(meter.bytes.0.load(Relaxed))
                 .saturating_sub(now)
-        })
-    }
-
-    /// The most bytes to read at once from a client whose messages have about `message_bytes` each.
-    pub fn read_limit(&self, message_bytes: u64) -> usize {
-        let rates = self.meters().flat_map(|meter| {
-            let of_messages = meter
-                .quota
-                .messages_per_second
-                .map(|rate| rate.saturating_mul(message_bytes));
-            [of_messages, meter.quota.bytes_per_second]
-        });
-        rates.flatten().min().map_or(usize::MAX, |rate| {
-            usize::try_from((rate / READS_PER_SECOND).max(MIN_READ_BYTES)).unwrap_or(usize::MAX)
         })
     }
 
@@ -288,13 +289,13 @@ mod tests {
     fn a_bucket_allows_one_second_of_burst_and_then_its_rate() {
         let bucket = Bucket::default();
         let now = 100 * SECOND;
-        assert_eq!(bucket.charge(now, 10, Some(10)), 0);
-        assert_eq!(bucket.charge(now, 5, Some(10)), SECOND / 2);
-        assert_eq!(bucket.charge(now, 5, Some(10)), SECOND);
-        assert_eq!(bucket.charge(now + SECOND, 1, Some(10)), SECOND / 10);
+        assert_eq!(bucket.charge(now, 10, Some(10)).after, 0);
+        assert_eq!(bucket.charge(now, 5, Some(10)).after, SECOND / 2);
+        assert_eq!(bucket.charge(now, 5, Some(10)).after, SECOND);
+        assert_eq!(bucket.charge(now + SECOND, 1, Some(10)).after, SECOND / 10);
         // Idle time beyond the burst is lost.
-        assert_eq!(bucket.charge(now + 60 * SECOND, 20, Some(10)), SECOND);
-        assert_eq!(bucket.charge(now, u64::MAX, None), 0);
+        assert_eq!(bucket.charge(now + 60 * SECOND, 20, Some(10)).after, SECOND);
+        assert_eq!(bucket.charge(now, u64::MAX, None).after, 0);
     }
 
     #[test]
