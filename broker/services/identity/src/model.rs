@@ -54,8 +54,9 @@ pub struct Access {
     pub roles: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub full_access: bool,
+    /// Boxed, because each user's map has room for eleven entries.
     #[serde(skip_serializing_if = "is_default")]
-    pub permissions: Option<Permissions>,
+    pub permissions: Option<Box<Permissions>>,
     #[serde(skip_serializing_if = "is_default")]
     pub rabbitmq: rabbitmq::Grants,
 }

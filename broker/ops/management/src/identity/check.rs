@@ -319,7 +319,7 @@ fn grants_of(
         .and_then(|user| user.access.get(account));
     let access = access.cloned().unwrap_or_default();
     let mut grants = Vec::from_iter(access.full_access.then(|| own(None)));
-    grants.extend(access.permissions.map(|permissions| own(Some(permissions))));
+    grants.extend(access.permissions.map(|permissions| own(Some(*permissions))));
     grants.extend(access.roles.iter().filter_map(of_role));
     grants
 }

@@ -214,7 +214,7 @@ impl Prepared<'_> {
         let access = user.access.entry(account.to_owned()).or_default();
         access.roles.clone_from(&settings.roles);
         access.full_access = settings.full_access;
-        access.permissions.clone_from(&settings.permissions);
+        access.permissions = settings.permissions.clone().map(Box::new);
         changes.push(Change::User(self.name.to_owned(), Some(user)));
         // A restricted administrator may change a user that has a quota, but not the quota.
         let key = quota_key(account, self.name);
@@ -285,7 +285,7 @@ fn describe(
             rabbitmq: (access.rabbitmq != Default::default()).then(|| json!(access.rabbitmq)),
             roles: access.roles,
             full_access: access.full_access,
-            permissions: access.permissions,
+            permissions: access.permissions.map(|own| *own),
             quota: managed_quota(account),
             acls: acls.into_iter().flatten().map(|acl| json!(acl)).collect(),
         }

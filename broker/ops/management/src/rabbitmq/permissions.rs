@@ -50,7 +50,7 @@ fn describe_other_grants(access: &Access) -> Option<Permission> {
     }
     let own = access
         .permissions
-        .as_ref()
+        .as_deref()
         .map(|own| describe_all(Some(&own.into())));
     if access.roles.is_empty() {
         return own;

@@ -218,7 +218,7 @@ impl Checker<'_> {
                     return Err(invalid(format!("account {account:?} has no role {role:?}")));
                 }
             }
-            access.permissions.iter().try_for_each(check_permissions)?;
+            access.permissions.as_deref().map_or(Ok(()), check_permissions)?;
             rows.account_access(name, user, account).map_err(Error::Invalid)?;
         }
         Ok(())

@@ -32,7 +32,7 @@ impl Rows {
                 .extend(access.full_access.then(config::Permissions::default));
             compiled
                 .permissions
-                .extend(access.permissions.as_ref().map(Into::into));
+                .extend(access.permissions.as_deref().map(Into::into));
             rabbitmq::translate(name, user, &access.rabbitmq, &mut compiled)?;
         }
         if let Some(acls) = self.acls.get(&(account.to_owned(), name.to_owned())) {
