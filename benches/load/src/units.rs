@@ -37,7 +37,8 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        _ => bail!("unknown time unit {unit:?}; allowed: ms, s, m, h"),
+        "d" => 86_400.0,
+        _ => bail!("unknown time unit {unit:?}; allowed: ms, s, m, h, d"),
     };
     let number: f64 = number
         .parse()

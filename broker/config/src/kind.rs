@@ -55,6 +55,10 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
+    /// Whole seconds, as a protocol counts them. The unit is optional.
+    Seconds {
+        max: u64,
+    },
     /// One of the words, or a duration.
     ChoiceOrDuration {
         words: &'static [&'static str],
@@ -114,6 +118,14 @@ impl Kind {
                     .map_err(|error| describe_quantity_error(&error, text, "duration"))?;
                 check_bounds(ms, *min, *max, text)
             }
+            Self::Seconds { max } if is_digits(text) => {
+                check_bounds(text.parse().unwrap_or(u64::MAX), 0, *max, text)
+            }
+            Self::Seconds { max } => match units::parse_duration_ms(text) {
+                Ok(ms) if ms.is_multiple_of(1_000) => check_bounds(ms / 1_000, 0, *max, text),
+                Ok(_) => Err(format!("{text} is not a whole number of seconds")),
+                Err(error) => Err(describe_quantity_error(&error, text, "duration")),
+            },
             Self::ChoiceOrDuration { words, .. } if words.contains(&text) => Ok(Value::Text(text.to_owned())),
             Self::ChoiceOrDuration { min, max, .. } => {
                 let ms = units::parse_duration_ms(text)
@@ -139,6 +151,7 @@ impl Kind {
                 format!("{min} to {max}, in B, KiB, MiB, GiB, KB, MB or GB")
             }
             Self::Duration { min, max } => describe_duration_range(*min, *max),
+            Self::Seconds { max } => format!("0 to {max} seconds, as a number or in s, m, h or d"),
             Self::ChoiceOrDuration { words, min, max } => {
                 format!("{}, or {}", words.join(", "), describe_duration_range(*min, *max))
             }
@@ -193,7 +206,7 @@ impl Kind {
             Self::Port | Self::ProtocolPort => "port",
             Self::Count { .. } => "count",
             Self::Size { .. } => "size",
-            Self::Duration { .. } => "duration",
+            Self::Duration { .. } | Self::Seconds { .. } => "duration",
             Self::ChoiceOrDuration { .. } => "choice or duration",
         }
     }
@@ -225,7 +238,7 @@ fn check_bounds(number: u64, min: u64, max: u64, text: &str) -> Result<Value, St
 
 fn describe_duration_range(min: u64, max: u64) -> String {
     format!(
-        "{} to {}, in ms, s, m or h",
+        "{} to {}, in ms, s, m, h or d",
         units::print_duration(min),
         units::print_duration(max)
     )
@@ -277,6 +290,17 @@ mod tests {
         assert_eq!(Kind::Port.read("false"), Ok(Value::Off));
         assert!(Kind::Duration { min: 0, max: 1 }.is_off("false"));
         assert!(!Kind::Switch.is_off("false"));
+    }
+
+    #[test]
+    fn seconds_are_a_bare_number_or_have_a_unit() {
+        let read = |text| Kind::Seconds { max: 86_400 }.read(text);
+        for (text, seconds) in [("0", 0), ("60", 60), ("60s", 60), ("2000ms", 2), ("1d", 86_400)] {
+            assert_eq!(read(text), Ok(Value::Number(seconds)), "{text}");
+        }
+        for text in ["1500ms", "25h", "86401", "99999999999999999999", "-1", "1w", ""] {
+            assert!(read(text).is_err(), "{text}");
+        }
     }
 
     proptest! {

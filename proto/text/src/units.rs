@@ -14,7 +14,13 @@ const SIZES: &[(&str, u64)] = &[
 ];
 
 /// Duration units in milliseconds, largest first.
-const DURATIONS: &[(&str, u64)] = &[("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+const DURATIONS: &[(&str, u64)] = &[
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1_000),
+    ("ms", 1),
+];
 
 /// Reason why a size or duration cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,9 +49,9 @@ pub fn print_size(bytes: u64) -> String {
     print(bytes, SIZES)
 }
 
-/// Formats a duration in the largest unit that is exact.
+/// Formats a duration in the largest unit that is exact, up to hours: older releases do not read days.
 pub fn print_duration(ms: u64) -> String {
-    print(ms, DURATIONS)
+    print(ms, &DURATIONS[1..])
 }
 
 fn parse(text: &str, units: &[(&str, u64)]) -> Result<u64, BadQuantity> {
@@ -104,6 +110,7 @@ mod tests {
             ("2s", 2_000),
             ("2m", 120_000),
             ("1h", 3_600_000),
+            ("7d", 604_800_000),
         ] {
             assert_eq!(parse_duration_ms(text), Ok(ms), "{text}");
         }
@@ -128,7 +135,7 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Err(why), "{text}");
         }
-        assert_eq!(parse_duration_ms("1d"), Err(UnknownUnit("d".into())));
+        assert_eq!(parse_duration_ms("1w"), Err(UnknownUnit("w".into())));
     }
 
     proptest! {

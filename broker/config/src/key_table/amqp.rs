@@ -92,9 +92,9 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
     ),
     Key::value(
         "heartbeat",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::Seconds { max: 65_535 },
         at!(AmqpConfig, heartbeat_s),
-        "Heartbeat timeout in seconds; clients may negotiate another value. 0: disabled.",
+        "Heartbeat timeout; clients may negotiate another value. 0: disabled.",
     ),
     Key::value(
         "connect_timeout",

@@ -45,7 +45,7 @@ pub static ROOT: &[Key<Options>] = &[
         "server_name",
         Kind::Text(WORD),
         empty_is_unset!(Options, nats.server_name),
-        "the server ID, generated at startup",
+        "the host name, with a random suffix in a cluster; NATS clients of a single node see the server ID",
         "Name of this server, shown to clients and in monitoring.",
     )
     .flag("server-name"),

@@ -121,18 +121,15 @@ pub static MQTT: &[Key<MqttConfig>] = &[
     ),
     Key::value(
         "max_keep_alive",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::Seconds { max: 65_535 },
         at!(MqttConfig, max_keep_alive_s),
-        "Maximum keep-alive in seconds, announced to MQTT 5 clients. 0: no limit.",
+        "Maximum keep-alive, announced to MQTT 5 clients. 0: no limit.",
     ),
     Key::value(
         "max_session_expiry",
-        Kind::Count {
-            min: 0,
-            max: u32::MAX as u64,
-        },
+        Kind::Seconds { max: u32::MAX as u64 },
         at!(MqttConfig, max_session_expiry_s),
-        "Maximum session expiry interval in seconds. Also the expiry of persistent MQTT 3.1.1 sessions.",
+        "Maximum session expiry interval. Also the expiry of persistent MQTT 3.1.1 sessions.",
     ),
     Key::value(
         "return_grace",

@@ -282,10 +282,11 @@ fn invalid_sizes_and_durations() {
             &[&format!("2:16: {size}: {error}; {sizes}")],
         )]);
     }
-    let durations = "allowed: 0ms to 1h, in ms, s, m or h";
+    let durations = "allowed: 0ms to 1h, in ms, s, m, h or d";
     for (value, error) in [
         ("20", "\"20\" has no unit"),
-        ("2d", "\"2d\" has the unknown unit \"d\""),
+        ("2w", "\"2w\" has the unknown unit \"w\""),
+        ("2d", "2d is above the maximum"),
         ("1m30s", "\"1m30s\" has the unknown unit \"m30s\""),
         ("soon", "\"soon\" is not a duration"),
         ("61m", "61m is above the maximum"),
@@ -330,7 +331,9 @@ fn values_out_of_bounds() {
         ),
         (
             "nats: {ping_interval: 1ms}\n",
-            &["1:23: nats.ping_interval: 1ms is below the minimum; allowed: 10ms to 24h, in ms, s, m or h"],
+            &[
+                "1:23: nats.ping_interval: 1ms is below the minimum; allowed: 10ms to 24h, in ms, s, m, h or d",
+            ],
         ),
     ]);
 }
@@ -387,7 +390,7 @@ fn malformed_strings() {
             "nats: {tls: {handshake_first: sometimes}}\n",
             &[
                 "1:31: nats.tls.handshake_first: \"sometimes\" is not a choice or duration; allowed: never, always, or 1ms \
-                 to 1m, in ms, s, m or h",
+                 to 1m, in ms, s, m, h or d",
             ],
         ),
         (

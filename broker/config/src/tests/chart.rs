@@ -9,7 +9,7 @@ use crate::kind::Kind;
 use crate::schema::{Content, Entry};
 
 const SIZE: &str = "^(0|[0-9]+ *(B|KiB|MiB|GiB|KB|MB|GB))$";
-const DURATION: &str = "^(0|[0-9]+ *(ms|s|m|h))$";
+const DURATION: &str = "^(0|[0-9]+ *(ms|s|m|h|d))$";
 
 #[test]
 fn the_schema_of_the_chart_is_current() {
@@ -66,6 +66,7 @@ fn leaf_schema(kind: &Kind, is_optional: bool) -> Value {
         Kind::Count { min, max } => number(*min, *max),
         Kind::Size { .. } => text(SIZE),
         Kind::Duration { .. } => text(DURATION),
+        Kind::Seconds { max } => json!({"anyOf": [number(0, *max), text(DURATION)]}),
         Kind::ChoiceOrDuration { words: choices, .. } => json!({"anyOf": [words(choices), text(DURATION)]}),
     };
     match (is_optional, kind.unset_word()) {

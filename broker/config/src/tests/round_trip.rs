@@ -92,6 +92,7 @@ fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
         Kind::Choice(words) => scalar(words[choice as usize % words.len()].into(), true),
         Kind::Port | Kind::ProtocolPort => scalar(within(0, 65_535).to_string(), true),
         Kind::Count { min, max } => scalar(within(*min, *max).to_string(), true),
+        Kind::Seconds { max } => scalar(within(0, *max).to_string(), true),
         Kind::Size { min, max } => scalar(units::print_size(within(*min, *max)), true),
         Kind::ChoiceOrDuration { words, .. } if choice.is_multiple_of(2) => {
             scalar(words[choice as usize % words.len()].into(), true)
