@@ -6,10 +6,10 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use mainstem_core::auth::check_stored;
-use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
+use mainstem_core::auth::{Role, check_stored};
+use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, Quota, SYSTEM_ACCOUNT, UserConfig};
 
-use super::line::{Line, LineError};
+use super::line::{ADMINISTRATOR, Line, LineError};
 use crate::cross_checks::issuers::check_user_name;
 use crate::report::{Origin, Report};
 use crate::variables::Variables;
@@ -70,9 +70,11 @@ fn parse_users(
         let (permissions, admin_role, quota) = match line.role.map(|role| roles.get(role).ok_or(role)) {
             None => Default::default(),
             Some(Ok(role)) => (role.permissions.clone(), role.admin_role, role.quota),
+            // The lesser admin roles are not built in: users of a deleted role with such a name would gain full access.
+            Some(Err(ADMINISTRATOR)) => (None, Some(Role::Administrator), Quota::default()),
             Some(Err(role)) => {
                 return Err(line_error(format!(
-                    "unknown role {role:?}; allowed: a name from auth.roles"
+                    "unknown role {role:?}; allowed: {ADMINISTRATOR}, or a name from auth.roles"
                 )));
             }
         };
@@ -190,6 +192,13 @@ mod tests {
     }
 
     #[test]
+    fn only_the_administrator_role_is_built_in() {
+        let (users, problems) = read_all("a x role=administrator\nb x role=viewer");
+        assert!(matches!(&users[..], [user] if user.admin_role == Some(Role::Administrator)));
+        assert!(matches!(&problems[..], [problem] if problem.contains("unknown role \"viewer\"")));
+    }
+
+    #[test]
     fn byte_order_mark_and_line_endings_are_normalized() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
@@ -207,7 +216,7 @@ mod tests {
                 "users.txt:2:1: \"boss\" is already defined; users must be unique",
                 "users.txt:4:1: \"b\" is already defined; users must be unique",
                 "users.txt:5:1: unknown account \"B\"; allowed: a name from auth.accounts",
-                "users.txt:6:1: unknown role \"r\"; allowed: a name from auth.roles",
+                "users.txt:6:1: unknown role \"r\"; allowed: administrator, or a name from auth.roles",
             ]
         );
     }

@@ -6,6 +6,9 @@ use mainstem_core::auth::check_stored;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
+/// The role with full access and all administration rights, unless `auth.roles` defines one of this name.
+pub const ADMINISTRATOR: &str = "administrator";
+
 /// The fields of a user's line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use mainstem_config::users::line::{Line, is_field, name_of};
+use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of};
 use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
 
 use super::edit::edit;
@@ -50,7 +50,7 @@ enum FileVerb {
         /// Account of the user [default: unchanged; the global account for a new user]
         #[arg(long, value_name = "name", value_parser = parse_name)]
         account: Option<String>,
-        /// Role from auth.roles [default: unchanged; a new user is unrestricted]
+        /// Role from auth.roles, or `administrator` [default: unchanged; a new user is unrestricted]
         #[arg(long, value_name = "name", value_parser = parse_name)]
         role: Option<String>,
         /// Hash iterations: more make password cracking harder and authentication slower
@@ -128,7 +128,10 @@ fn edit_file(file: Option<&Path>, verb: &FileVerb) -> Result<Exit, Failure> {
                 account: account.as_deref(),
                 role: role.as_deref(),
             };
-            edit(file, |text| Ok(set_user(&text, line)))
+            edit(file, |text| {
+                warn_of_new_names(&text, &line);
+                Ok(set_user(&text, line))
+            })
         }
         FileVerb::Rm { target, .. } => edit(file, |text| {
             let name = &target.args.name;
@@ -139,6 +142,24 @@ fn edit_file(file: Option<&Path>, verb: &FileVerb) -> Result<Exit, Failure> {
     result.map_err(|error| error.failure(file))?;
     eprintln!("users file updated; send SIGHUP to a running broker to reload it");
     Ok(Exit::Ok)
+}
+
+/// The command does not read the configuration, so it points out an account or role that no user of the file has yet.
+fn warn_of_new_names(text: &str, new: &Line<'_>) {
+    let lines = || text.lines().filter_map(|line| Line::read(line).ok().flatten());
+    let account = new
+        .account
+        .filter(|name| !name.starts_with('$') && lines().all(|line| line.account != new.account));
+    let role = new
+        .role
+        .filter(|name| *name != ADMINISTRATOR && lines().all(|line| line.role != new.role));
+    for (name, key) in [(account, "auth.accounts"), (role, "auth.roles")] {
+        if let Some(name) = name {
+            eprintln!(
+                "note: the broker rejects this file unless {key} defines {name:?}; check with `mainstem serve --check-config`"
+            );
+        }
+    }
 }
 
 /// The reason why an edit left the file unchanged.
