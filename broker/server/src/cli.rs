@@ -92,6 +92,11 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("sub", matches)) => client_action(matches, client::Command::Sub),
         Some(("migrate", matches)) => client_action(matches, client::Command::Migrate),
         Some(("topic", matches)) => client_action(matches, client::Command::Topic),
+        Some(("consumer", matches)) => client_action(matches, client::Command::Consumer),
+        Some(("group", matches)) => client_action(matches, client::Command::Group),
+        Some(("connection", matches)) => client_action(matches, client::Command::Connection),
+        Some(("schema", matches)) => client_action(matches, client::Command::Schema),
+        Some(("flow", matches)) => client_action(matches, client::Command::Flow),
         Some(("fixtures", matches)) => parse_args(matches).map(Action::Fixtures),
         Some(("doctor", matches)) => parse_args(matches).map(Action::Doctor),
         Some(("completions", matches)) => {
@@ -137,6 +142,10 @@ fn identity_action<A: FromArgMatches>(
 
 /// All commands, with their arguments.
 pub fn command() -> Command {
+    crate::command_list::group_by_task(ungrouped_command())
+}
+
+fn ungrouped_command() -> Command {
     Command::new("mainstem")
         .about("A message broker.")
         .version(env!("CARGO_PKG_VERSION"))
@@ -216,6 +225,26 @@ pub fn command() -> Command {
         .subcommand(subcommand::<client::kafka::Kafka>(
             "kafka",
             "Show Kafka consumer groups and their lag",
+        ))
+        .subcommand(subcommand::<client::consumer::args::Consumer>(
+            "consumer",
+            "Manage, pause and reset JetStream consumers",
+        ))
+        .subcommand(subcommand::<client::admin::group::Group>(
+            "group",
+            "Show Kafka consumer groups and their members, and reset offsets",
+        ))
+        .subcommand(subcommand::<client::admin::connection::Connection>(
+            "connection",
+            "List and disconnect the clients of all protocols",
+        ))
+        .subcommand(subcommand::<client::admin::schema::Schema>(
+            "schema",
+            "Manage the schema registry",
+        ))
+        .subcommand(subcommand::<client::admin::flow::Flow>(
+            "flow",
+            "Show where a message would go, without publishing it",
         ))
         .subcommand(subcommand::<Doctor>(
             "doctor",

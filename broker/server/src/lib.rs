@@ -1,8 +1,11 @@
 //! The `mainstem` program. The package in `main/` links it into a binary.
 
 mod cli;
+mod command_list;
 mod doctor;
 mod fixtures;
+#[cfg(test)]
+mod grammar;
 mod logging;
 mod manual;
 mod start;
@@ -62,7 +65,7 @@ fn serve(Serve { sources, mode }: Serve, commit: &str) -> Result<ExitCode, Failu
     match mode {
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
-            for warning in &options.warnings {
+            for warning in options.warnings.iter().chain(&start::fixture_warnings(&options)) {
                 eprintln!("warning: {warning}");
             }
             start::check(&options).map_err(|error| Failure::new(error.exit(), error.to_string()))?;

@@ -16,6 +16,7 @@ mod lag;
 mod limits;
 mod live;
 mod nouns;
+mod node_name;
 mod queue_peek;
 mod rabbitmq;
 mod resources;

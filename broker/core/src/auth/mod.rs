@@ -376,6 +376,20 @@ impl Authenticator {
         &self.file.system_account
     }
 
+    /// Whether the principal's user could also log in with this entry of `allowed_connection_types`.
+    pub fn allows_connection_type(&self, principal: &Principal, connection_type: &str) -> bool {
+        let allowed = match &principal.proof {
+            Proof::User(user) => &user.allowed_connection_types,
+            Proof::Managed(user) => &user.allowed_connection_types,
+            Proof::Oidc(grant) => match self.issuer_of(&grant.user) {
+                Some(issuer) => &issuer.allowed_connection_types,
+                None => return false,
+            },
+            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => &None,
+        };
+        allows_connection_type(allowed.as_deref(), connection_type)
+    }
+
     /// Restores the principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that
     /// they had at login. Without a user, the session belongs to the shared token.
     pub fn resume_session(

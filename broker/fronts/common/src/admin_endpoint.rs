@@ -39,6 +39,8 @@ pub struct AdminRequest {
     pub user: Option<Box<str>>,
     /// The request came directly from a client of this node. Otherwise `principal` and `user` are meaningless.
     pub is_from_client: bool,
+    /// The publisher, for a response that [nobody else receives](Node::inject_privately).
+    pub source: Source,
     pub reply: Box<[u8]>,
     pub body: Bytes,
 }
@@ -118,6 +120,7 @@ impl<C: AdminHandler> Tap for AdminTap<C> {
                 principal: conn.as_ref().and_then(|conn| conn.restricted_principal()),
                 user: conn.as_ref().and_then(|conn| conn.owner()),
                 is_from_client: conn.is_some(),
+                source,
                 reply: run.reply(entry).into(),
                 body: Bytes::copy_from_slice(body),
             });

@@ -56,7 +56,7 @@ pub(crate) fn is_admin_route(subject: &[u8]) -> bool {
     let family = subject
         .strip_prefix(PREFIX.as_bytes())
         .and_then(|route| tokens(route).next());
-    matches!(family, Some(b"AMQP" | b"KAFKA" | b"MQTT" | b"TOPIC"))
+    matches!(family, Some(b"ADMIN" | b"AMQP" | b"KAFKA" | b"MQTT" | b"TOPIC"))
 }
 
 /// An API operation, with operands borrowed from the subject.

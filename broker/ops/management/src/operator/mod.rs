@@ -1,8 +1,9 @@
 //! The operator subjects below `$JS.API`, which the CLI uses. Their JSON format is fixed by released clients.
 //!
 //! They must work during a rolling upgrade, so they do not use this crate's node calls: either one node responds using the lower
-//! layers, or each node responds for its own part.
+//! layers, or each node responds for its own part. The exception is [`admin`], which is the admin API under other names.
 
+mod admin;
 mod amqp;
 mod groups;
 mod mqtt;
@@ -18,6 +19,7 @@ use mainstem_core::auth::{Actor, Principal};
 use crate::{Error, Kind, Result, Service};
 
 pub struct OperatorSubjects {
+    admin: Arc<AdminEndpoint<admin::AdminApiHandler>>,
     amqp: Arc<AdminEndpoint<amqp::AmqpHandler>>,
     groups: Arc<AdminEndpoint<groups::GroupsHandler>>,
     mqtt: Arc<AdminEndpoint<mqtt::MqttHandler>>,
@@ -35,6 +37,7 @@ impl OperatorSubjects {
         let process = rand::random();
         let service = || Arc::clone(service);
         Self {
+            admin: AdminEndpoint::open(node, operator(), process, admin::AdminApiHandler(service())),
             amqp: AdminEndpoint::open(node, operator(), process, amqp::AmqpHandler(service())),
             groups: AdminEndpoint::open(node, operator(), process, groups::GroupsHandler(service())),
             mqtt: AdminEndpoint::open(
@@ -49,6 +52,7 @@ impl OperatorSubjects {
 
     /// Extends the subscriptions to accounts that a reload has added.
     pub fn reload(&self) {
+        self.admin.register_accounts();
         self.amqp.register_accounts();
         self.groups.register_accounts();
         self.mqtt.register_accounts();

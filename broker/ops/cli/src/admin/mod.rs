@@ -1,0 +1,219 @@
+//! The commands that run the admin API's operations over a NATS connection. They need an `admin_role`, as that API does.
+
+pub mod connection;
+pub mod flow;
+pub mod group;
+pub mod schema;
+
+use std::collections::{BTreeSet, HashSet};
+use std::fmt::Display;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use async_nats::StatusCode;
+use clap::Args;
+use futures_util::StreamExt as _;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::response::WithJson;
+use crate::{Server, escape, print};
+
+const PREFIX: &str = "$JS.API.ADMIN.";
+/// The header on every part of a response but the last.
+const CONTINUED: &str = "Mainstem-Continued";
+/// The broker does not respond to larger requests.
+const MAX_REQUEST_BYTES: usize = 256 << 10;
+const PAGE_ITEMS: usize = 1_000;
+const UNSUPPORTED: &str =
+    "the server does not support this command: it is not Mainstem, or runs an earlier release";
+
+/// The flags of every `ls`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only those that contain this text, in any case
+    #[arg(long, value_name = "text", default_value = "", hide_default_value = true)]
+    search: String,
+    /// Only the first so many
+    #[arg(long, short = 'n', value_name = "count", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+}
+
+#[derive(Debug, Deserialize, thiserror::Error)]
+#[error("{description}")]
+struct Refusal {
+    /// The HTTP status that the admin API would return.
+    code: Option<u16>,
+    /// Set if the JetStream API answered instead, because the server does not know the subject.
+    err_code: Option<u64>,
+    description: String,
+}
+
+/// An item of a list.
+trait Row: DeserializeOwned {
+    const TITLES: &[&str];
+
+    /// Identifies the item in its list.
+    fn key(&self) -> &str;
+
+    fn cells(&self) -> Vec<String>;
+}
+
+/// Sends requests on behalf of one command.
+struct Api<'a> {
+    server: &'a Server,
+    account: Option<String>,
+}
+
+impl Api<'_> {
+    async fn request<T: DeserializeOwned>(&self, verb: &str, params: &impl Serialize) -> Result<T> {
+        #[derive(Deserialize)]
+        struct Response {
+            #[serde(default)]
+            data: Value,
+            error: Option<Refusal>,
+        }
+        let response = self.exchange(verb, json!(params)).await?;
+        let response: Response = serde_json::from_slice(&response).context("invalid response")?;
+        match response.error {
+            Some(refusal) if refusal.err_code.is_some() => bail!(UNSUPPORTED),
+            Some(refusal) => Err(refusal.into()),
+            None => T::deserialize(response.data).context("invalid response"),
+        }
+    }
+
+    /// Sends a request, and joins the parts of its response.
+    async fn exchange(&self, verb: &str, params: Value) -> Result<Vec<u8>> {
+        let Server { client, timeout, .. } = self.server;
+        let max_payload = client.server_info().max_payload;
+        let body = json!({"account": self.account, "max_payload": max_payload, "params": params}).to_string();
+        let max_bytes = max_payload.min(MAX_REQUEST_BYTES);
+        ensure!(
+            body.len() <= max_bytes,
+            "the request has {} bytes, and at most {max_bytes} can be sent over NATS: use the admin API",
+            body.len()
+        );
+        let inbox = client.new_inbox();
+        let mut parts = client.subscribe(inbox.clone()).await?;
+        client
+            .publish_with_reply(format!("{PREFIX}{verb}"), inbox, body.into())
+            .await?;
+        let mut response = Vec::new();
+        loop {
+            let part = tokio::time::timeout(*timeout, parts.next())
+                .await
+                .map_err(|_| {
+                    anyhow!("no response to {PREFIX}{verb} within {timeout:?} (--timeout): the server is not Mainstem, or is busy and may still apply a change")
+                })?
+                .context("the connection was closed")?;
+            ensure!(part.status != Some(StatusCode::NO_RESPONDERS), UNSUPPORTED);
+            response.extend_from_slice(&part.payload);
+            if part
+                .headers
+                .is_none_or(|headers| headers.get(CONTINUED).is_none())
+            {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Fetches and prints all pages of a list. `params` has its filters and its sort key.
+    async fn list<T: Row>(&self, verb: &str, args: &ListArgs, mut params: Value) -> Result<()> {
+        #[derive(Deserialize)]
+        #[serde(bound = "T: DeserializeOwned")]
+        struct Page<T> {
+            items: Vec<WithJson<T>>,
+            total: usize,
+            missing: Vec<String>,
+        }
+        let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
+        params["search"] = json!(args.search);
+        let mut items = Vec::new();
+        let mut seen = HashSet::new();
+        let mut missing = BTreeSet::new();
+        let mut offset = 0;
+        loop {
+            let count = PAGE_ITEMS.min(limit - offset);
+            params["offset"] = json!(offset);
+            params["limit"] = json!(count);
+            let page: Page<T> = self.request(verb, &params).await?;
+            let page_items = page.items.into_iter();
+            items.extend(page_items.filter(|item| seen.insert(item.key().to_owned())));
+            missing.extend(page.missing);
+            offset += count;
+            let wanted = page.total.min(limit);
+            if offset >= wanted {
+                if offset > count && items.len() != wanted {
+                    warn("the list changed while its pages were read, so items may be missing");
+                }
+                break;
+            }
+        }
+        for node in missing {
+            warn(&format!(
+                "node {node:?} did not answer, so its items or counts are missing"
+            ));
+        }
+        if self.server.as_json {
+            return print::json(&items);
+        }
+        table(T::TITLES, items.iter().map(|item| item.cells()))
+    }
+
+    /// Requests one item, and prints its JSON or calls `show`.
+    async fn show<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        params: &impl Serialize,
+        show: impl FnOnce(&T) -> Result<()>,
+    ) -> Result<T> {
+        let item: WithJson<T> = self.request(verb, params).await?;
+        if self.server.as_json {
+            print::json(&item)?;
+        } else {
+            show(&item.typed)?;
+        }
+        Ok(item.typed)
+    }
+
+    /// Requests a change that returns nothing, and reports it: with `--json` as its parameters.
+    async fn change(&self, verb: &str, params: &Value, line: &str) -> Result<()> {
+        self.request::<()>(verb, params).await?;
+        self.server.report_success(params, line)
+    }
+}
+
+fn table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
+    print::table(&mut std::io::stdout().lock(), titles, rows.collect())
+}
+
+/// Prints a table after a blank line, unless it has no rows.
+fn section(titles: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -> Result<()> {
+    if rows.len() == 0 {
+        return Ok(());
+    }
+    print::line(false, &Value::Null, "")?;
+    table(titles, rows)
+}
+
+/// Formats a value for a table; one that is absent or empty becomes `-`.
+pub(crate) fn or_dash(value: Option<impl Display>) -> String {
+    let text = value.map(|value| value.to_string());
+    text.filter(|text| !text.is_empty())
+        .unwrap_or_else(|| "-".to_owned())
+}
+
+pub(crate) fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    or_dash(Some(items.join(", ")))
+}
+
+/// Reports the outcome of a change on standard error.
+fn note(line: &str) -> Result<()> {
+    eprintln!("{}", escape::text(line));
+    Ok(())
+}
+
+pub(crate) fn warn(line: &str) {
+    eprintln!("warning: {}", escape::text(line));
+}

@@ -1,0 +1,260 @@
+//! `$JS.API.ADMIN.`: the admin API's groups, connections, schemas and flows, under the admin API's access rules.
+//!
+//! The requester's node responds, and only to the requester's connection: other subscribers of the reply subject may have no role.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
+use front_common::connection_registry::Client;
+use front_http_common::Api;
+use mainstem_core::Injection;
+use mainstem_core::auth::{Actor, AuditEntry, ChangeError as _, Denied, Principal};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{invalid, own_account, parse_body};
+use crate::message_ops::model::Reset;
+use crate::model::{ListQuery, Protocol};
+use crate::paging::MAX_LIMIT;
+use crate::{Kind, Result, Service};
+
+/// The audit log's name for this API.
+const VIA: &str = "nats";
+/// The headers of every part of a response but the last.
+const CONTINUED: &[u8] = b"NATS/1.0\r\nMainstem-Continued: 1\r\n\r\n";
+const MIN_PART_BYTES: usize = 128;
+const MAX_PART_BYTES: usize = 1 << 20;
+
+pub(super) struct AdminApiHandler(pub(super) Arc<Service>);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    account: Option<String>,
+    /// The largest message that the requester accepts. A larger response is sent in parts.
+    max_payload: Option<usize>,
+    /// The query parameters or the body of the admin API's route.
+    params: Value,
+}
+
+/// The parameters that routes take besides those of a list.
+#[derive(Deserialize)]
+struct Selection {
+    #[serde(default, alias = "id", alias = "subject")]
+    name: String,
+    topic: Option<String>,
+    version: Option<u32>,
+    #[serde(default)]
+    permanent: bool,
+}
+
+/// The NATS connection that sent a request.
+struct Requester {
+    principal: Principal,
+    peer: SocketAddr,
+    is_websocket: bool,
+}
+
+impl admin_endpoint::AdminHandler for AdminApiHandler {
+    const PREFIX: &'static str = "$JS.API.ADMIN.";
+    const VERBS: &'static [&'static str] = &[
+        "GROUP.LIST",
+        "GROUP.INFO",
+        "GROUP.DELETE",
+        "GROUP.RESET",
+        "CONNECTION.LIST",
+        "CONNECTION.INFO",
+        "CONNECTION.DELETE",
+        "SCHEMA.LIST",
+        "SCHEMA.INFO",
+        "SCHEMA.CHECK",
+        "SCHEMA.REGISTER",
+        "SCHEMA.CONFIGURE",
+        "SCHEMA.DELETE",
+        "FLOW.INFO",
+    ];
+    const IS_BROADCAST: bool = false;
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Always allowed here, because [`Service`] checks each operation.
+    fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
+        true
+    }
+
+    async fn handle(&self, _: &AdminEndpoint<Self>, message: &AdminRequest) -> Option<Result<Value, String>> {
+        if message.is_from_client {
+            let request = parse_body::<Request>(&message.body);
+            let max_payload = request.as_ref().ok().and_then(|request| request.max_payload);
+            let response = respond(&self.0, message, request).await;
+            send(&self.0, message, response, max_payload);
+        }
+        None
+    }
+}
+
+async fn respond(service: &Service, message: &AdminRequest, request: Result<Request>) -> Result<Value> {
+    let requester = Requester::find(service, message).await?;
+    let admitted = requester.admit(service);
+    let response = async {
+        let mut actor = admitted.clone()?;
+        let Request { account, params, .. } = request?;
+        if let Some(name) = account {
+            actor = actor.in_account(&service.node.accounts, &name)?;
+        }
+        service
+            .store()
+            .map_err(|_| Kind::Unavailable.with("connect directly to a node that has streams"))?;
+        run(service, &actor, message.verb, &params).await
+    }
+    .await;
+    // As over HTTP, an attempted change is recorded even if it did not get as far as its operation.
+    let is_read = matches!(message.verb.split_once('.'), Some((_, "LIST" | "INFO" | "CHECK")));
+    if let Err(error) = &response
+        && !is_read
+        && !admitted.as_ref().is_ok_and(Actor::is_audited)
+    {
+        service.access.audit.record(AuditEntry {
+            user: requester.principal.name().to_owned(),
+            address: Some(requester.peer.ip().to_canonical()),
+            via: VIA,
+            account: admitted
+                .map(|actor| actor.account().name.clone())
+                .unwrap_or_default(),
+            action: message.verb.to_lowercase(),
+            outcome: error.outcome(),
+            error: Some(error.to_string()),
+            ..AuditEntry::default()
+        });
+    }
+    response
+}
+
+async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Result<Value> {
+    let list = || {
+        let query: ListQuery = parse(params)?;
+        let is_bounded = query.limit <= Some(MAX_LIMIT);
+        is_bounded
+            .then_some(query)
+            .ok_or_else(|| invalid(format!("limit must be at most {MAX_LIMIT}")))
+    };
+    let Selection {
+        name,
+        topic,
+        version,
+        permanent,
+    } = parse(params)?;
+    match verb {
+        "GROUP.LIST" => data(service.groups(actor, &list()?, topic.as_deref()).await),
+        "GROUP.INFO" => data(service.group(actor, &name).await),
+        "GROUP.DELETE" => data(service.delete_group(actor, &name).await),
+        "GROUP.RESET" => match parse(params)? {
+            reset @ Reset { group: Some(_), .. } => data(service.reset_offsets(actor, &reset).await),
+            _ => Err(invalid("group is missing")),
+        },
+        "CONNECTION.LIST" => data(service.connections(actor, &list()?, &parse(params)?).await),
+        "CONNECTION.INFO" => data(service.connection(actor, &name).await),
+        "CONNECTION.DELETE" => data(service.disconnect(actor, &name).await),
+        "SCHEMA.LIST" => data(service.schemas(actor, list()?).await),
+        "SCHEMA.INFO" => data(service.schema_version(actor, &parse(params)?).await),
+        "SCHEMA.CHECK" => data(service.check_schema(actor, &parse(params)?).await),
+        "SCHEMA.REGISTER" => data(service.register_schema(actor, &parse(params)?).await),
+        "SCHEMA.CONFIGURE" => data(service.set_schema_compatibility(actor, &parse(params)?).await),
+        "SCHEMA.DELETE" => data(service.delete_schema(actor, &name, version, permanent).await),
+        _ => data(service.flow(actor, &parse(params)?).await),
+    }
+}
+
+fn parse<T: DeserializeOwned>(params: &Value) -> Result<T> {
+    match params {
+        Value::Null => T::deserialize(json!({})),
+        params => T::deserialize(params),
+    }
+    .map_err(invalid)
+}
+
+fn data(result: Result<impl Serialize>) -> Result<Value> {
+    serde_json::to_value(result?).map_err(|error| Kind::Unavailable.with(error))
+}
+
+impl Requester {
+    /// Fails for other protocols and for clients inside the broker, whose address or identity is not the sender's.
+    async fn find(service: &Service, message: &AdminRequest) -> Result<Self> {
+        let describe = |client: &Client<'_>| {
+            (client.peer.port() != 0).then(|| Self {
+                principal: client.principal.clone(),
+                peer: client.peer,
+                is_websocket: client.is_websocket,
+            })
+        };
+        let mut sources = service.connection_sources.iter();
+        let found = match sources.find(|(protocol, _)| *protocol == Protocol::Nats) {
+            Some((_, source)) => {
+                let ids = Some(vec![message.source.conn]);
+                source.collect(&service.node, ids, describe).await.pop()
+            }
+            None => None,
+        };
+        Ok(found.ok_or_else(|| Denied("this request needs a NATS connection".to_owned()))?)
+    }
+
+    /// Admits the requester if the console's port would.
+    fn admit(&self, service: &Service) -> Result<Actor, Denied> {
+        let users = service.access.users();
+        let address = self.peer.ip().to_canonical();
+        // Without credentials, a WebSocket may have been opened by any page in a browser on this machine.
+        if !users.is_required() && (!address.is_loopback() || self.is_websocket) {
+            return Err(Denied(
+                "a broker without users can be administered from loopback only, and not over WebSocket: \
+                 configure a user with an admin_role"
+                    .to_owned(),
+            ));
+        }
+        if !users.allows_connection_type(&self.principal, Api::Console.section()) {
+            return Err(Denied(format!(
+                "CONSOLE is not in the allowed_connection_types of user {:?}",
+                self.principal.name()
+            )));
+        }
+        Actor::new(&service.access, self.principal.clone(), VIA, Some(address))
+    }
+}
+
+/// Sends `{"data": ...}` or `{"error": {"code", "description"}}`, in as many messages as the payload limits require.
+fn send(service: &Service, message: &AdminRequest, response: Result<Value>, max_payload: Option<usize>) {
+    let Ok(account) = own_account(service, message) else {
+        return;
+    };
+    let max_bytes = service.node.limits.max_pending_bytes / 2;
+    let text = response.and_then(|data| {
+        let text = json!({ "data": data }).to_string();
+        if text.len() <= max_bytes {
+            Ok(text)
+        } else {
+            Err(Kind::TooLarge.with(format!(
+                "the response of {} bytes exceeds half of a client's max_pending: use the admin API",
+                text.len()
+            )))
+        }
+    });
+    let text = text.unwrap_or_else(|error| {
+        json!({"error": {"code": error.kind.status().as_u16(), "description": error.message}}).to_string()
+    });
+    let part_bytes = max_payload
+        .unwrap_or(usize::MAX)
+        .min(
+            account
+                .max_payload_bytes()
+                .map_or(usize::MAX, |limit| limit as usize),
+        )
+        .clamp(MIN_PART_BYTES, MAX_PART_BYTES);
+    let mut injection = Injection::new(&account);
+    let mut parts = text.as_bytes().chunks(part_bytes - CONTINUED.len()).peekable();
+    while let Some(part) = parts.next() {
+        let headers = if parts.peek().is_some() { CONTINUED } else { b"" };
+        injection.push(&message.reply, &message.reply, b"", headers, part);
+    }
+    service.node.inject_privately(message.source, injection);
+}
