@@ -23,14 +23,14 @@ fn internal_streams_are_removed_only_with_the_override() -> Result<()> {
     for (line, advice) in [
         ("stream rm shop=orders", "mainstem topic rm shop.orders"),
         ("stream rm shop=orders:1", "mainstem topic rm shop.orders"),
-        ("stream purge shop=orders:1", "kafka-delete-records.sh"),
+        ("stream purge shop=orders:1", "mainstem topic purge shop.orders"),
         ("kv rm topic", "mainstem topic rm KV_topic"),
-        ("stream rm $QUEUE_new%2Ejobs", "mainstem queue delete new.jobs"),
+        ("stream rm $QUEUE_new%2Ejobs", "mainstem queue rm new.jobs"),
         ("stream purge $QUEUE_new%2Ejobs", "mainstem queue purge new.jobs"),
-        ("stream rm $EXCHANGES", "mainstem exchange delete"),
+        ("stream rm $EXCHANGES", "mainstem exchange rm"),
         ("stream purge $POLICIES", "mainstem policy rm"),
         ("stream rm $KAFKA_offsets", "kafka-consumer-groups.sh"),
-        ("stream purge $MQTT_rmsgs", "mainstem mqtt retained --delete"),
+        ("stream purge $MQTT_rmsgs", "mainstem mqtt retained rm"),
         ("stream purge $MAINSTEM_schemas", "mainstem stream rm"),
     ] {
         let error = run_failing(&server, &format!("{line} --force"))?;

@@ -2,76 +2,106 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::StatusCode;
 use futures_util::StreamExt as _;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(super) use super::print::json as print_json;
 use super::{Server, escape};
 
 /// Timeout for each further node's response once the first has arrived.
 const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// One node's response to an admin request.
+#[derive(Debug, Deserialize)]
+pub struct NodeResponse<T> {
+    /// The node's name.
+    pub node: Option<String>,
+    /// Addresses a follow-up request to this node alone.
+    pub process: Option<Value>,
+    /// How many nodes respond.
+    pub nodes: Option<u64>,
+    pub data: T,
+}
+
 impl Server {
-    /// Sends an admin request to the frontend whose subjects start with `prefix`. Collects `wanted` responses or, if `None`, as
-    /// many as the node count that the responses report.
-    pub(super) async fn admin_request(
+    /// Sends an admin request that one node answers, and returns the `data` of its response.
+    pub(super) async fn admin_data<T: DeserializeOwned>(
         &self,
         subject: (&str, &str),
-        request: &Value,
+        request: &impl Serialize,
+    ) -> Result<T> {
+        let mut responses = self.admin_request_as(subject, request, Some(1)).await?;
+        Ok(responses.pop().context("no response")?.data)
+    }
+
+    /// Sends an admin request to the frontend whose subjects start with `prefix`. Collects `wanted` responses or, if `None`, as
+    /// many as the node count that the responses report.
+    pub(super) async fn admin_request_as<T: DeserializeOwned>(
+        &self,
+        subject: (&str, &str),
+        request: &impl Serialize,
         wanted: Option<usize>,
-    ) -> Result<Vec<Value>> {
+    ) -> Result<Vec<NodeResponse<T>>> {
         self.admin_request_within(subject, request, wanted, NEXT_RESPONSE_TIMEOUT)
             .await
     }
 
-    /// Like [`Self::admin_request`], and waits up to `next_timeout` for each response after the first.
-    pub(super) async fn admin_request_within(
+    /// Like [`Self::admin_request_as`], and waits up to `next_timeout` for each response after the first.
+    pub(super) async fn admin_request_within<T: DeserializeOwned>(
         &self,
         (prefix, verb): (&str, &str),
-        request: &Value,
+        request: &impl Serialize,
         wanted: Option<usize>,
         next_timeout: Duration,
-    ) -> Result<Vec<Value>> {
+    ) -> Result<Vec<NodeResponse<T>>> {
         let inbox = self.client.new_inbox();
         let mut responses = self.client.subscribe(inbox.clone()).await?;
-        let body = request.to_string().into();
+        let body = serde_json::to_vec(request)?.into();
         let subject = format!("{prefix}{verb}");
         self.client.publish_with_reply(subject, inbox, body).await?;
-        let mut all = Vec::new();
+        let mut all: Vec<NodeResponse<T>> = Vec::new();
         let mut timeout = self.timeout;
         while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
             all.push(parse_response(&response)?);
-            let nodes = all
-                .iter()
-                .filter_map(|response: &Value| response["nodes"].as_u64())
-                .max();
+            let nodes = all.iter().filter_map(|response| response.nodes).max();
             if all.len() as u64 >= wanted.map_or(nodes.unwrap_or(1), |wanted| wanted as u64) {
                 break;
             }
             timeout = next_timeout.min(self.timeout);
         }
-        if all.is_empty() {
-            bail!(
-                "request timed out after {:?} (--timeout): the user needs permission to publish to {prefix}>, \
-                 and for the topics and queues that the command reads or changes",
-                self.timeout
-            )
-        } else {
-            Ok(all)
-        }
+        ensure!(
+            !all.is_empty(),
+            "request timed out after {:?} (--timeout)",
+            self.timeout
+        );
+        Ok(all)
     }
 }
 
-pub(super) fn parse_response(response: &async_nats::Message) -> Result<Value> {
+/// Reads a whole response as a `T`, or returns the error that it reports.
+pub(super) fn parse_response<T: DeserializeOwned>(response: &async_nats::Message) -> Result<T> {
+    #[derive(Deserialize)]
+    struct Outcome {
+        node: Option<String>,
+        nodes: Option<u64>,
+        error: Option<Problem>,
+    }
+    #[derive(Deserialize)]
+    struct Problem {
+        description: String,
+    }
     if response.status == Some(StatusCode::NO_RESPONDERS) {
         bail!("no responders: the server does not support this request");
     }
-    let parsed: Value = serde_json::from_slice(&response.payload)?;
-    match parsed["error"]["description"].as_str() {
-        Some(problem) if parsed["nodes"] == 1 => bail!("{}", escape::text(problem)),
-        Some(problem) => bail!("{}: {}", escape::cell(&parsed["node"]), escape::text(problem)),
-        None => Ok(parsed),
+    let Outcome { node, nodes, error } = serde_json::from_slice(&response.payload)?;
+    match (error, node) {
+        (None, _) => serde_json::from_slice(&response.payload).context("invalid response"),
+        (Some(problem), Some(node)) if nodes != Some(1) => {
+            bail!("{}: {}", escape::text(&node), escape::text(&problem.description))
+        }
+        (Some(problem), _) => bail!("{}", escape::text(&problem.description)),
     }
 }

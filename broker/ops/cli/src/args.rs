@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
 
 use crate::{secret, units};
 
@@ -87,7 +88,7 @@ pub(crate) fn ca_file(flag: &Option<PathBuf>) -> Option<PathBuf> {
 }
 
 pub(crate) fn duration(text: &str) -> Result<u64, String> {
-    units::parse_duration_ms(text).map_err(|_| "allowed: a duration such as 500ms, 5s, 2m, 1h".to_owned())
+    units::parse_duration_ms(text).map_err(|_| "allowed: a duration such as 500ms, 5s, 2m, 1h, 7d".to_owned())
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -203,6 +204,8 @@ pub enum StreamVerb {
     Info { name: String },
     /// Create a stream
     Create(Box<CreateStream>),
+    /// Change the given settings of a stream, and keep the others. A limit of 0 removes it; a lower one deletes messages
+    Update(Box<UpdateStream>),
     /// Delete a stream and all its messages
     Rm {
         name: String,
@@ -266,27 +269,8 @@ pub struct CreateStream {
     /// Which messages to discard when a limit is reached
     #[arg(long, value_enum, default_value_t = Discard::Old)]
     pub discard: Discard,
-    /// Maximum number of messages
-    #[arg(long, value_name = "count")]
-    pub max_msgs: Option<u64>,
-    /// Maximum messages per subject
-    #[arg(long, value_name = "count")]
-    pub max_msgs_per_subject: Option<u64>,
-    /// Maximum total size
-    #[arg(long, value_name = "size", value_parser = size)]
-    pub max_bytes: Option<u64>,
-    /// Maximum message age
-    #[arg(long, value_name = "time", value_parser = duration)]
-    pub max_age: Option<u64>,
-    /// Maximum message size
-    #[arg(long, value_name = "size", value_parser = size)]
-    pub max_msg_size: Option<u64>,
-    /// Maximum number of consumers
-    #[arg(long, value_name = "count")]
-    pub max_consumers: Option<u64>,
-    /// Deduplication window for message IDs
-    #[arg(long, value_name = "time", value_parser = duration)]
-    pub dupe_window: Option<u64>,
+    #[command(flatten)]
+    pub limits: StreamLimits,
     /// Number of replicas
     #[arg(long, value_name = "count", default_value_t = 1)]
     pub replicas: u64,
@@ -310,23 +294,105 @@ pub struct CreateStream {
     pub config: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// `mainstem stream update`.
+#[derive(Clone, Debug, Args)]
+pub struct UpdateStream {
+    pub name: String,
+    /// Comma-separated subjects to store, which replace the present ones
+    #[arg(long, value_name = "subjects", value_delimiter = ',')]
+    pub subjects: Option<Vec<String>>,
+    /// Retention policy
+    #[arg(long, value_enum)]
+    pub retention: Option<Retention>,
+    /// Which messages to discard when a limit is reached
+    #[arg(long, value_enum)]
+    pub discard: Option<Discard>,
+    #[command(flatten)]
+    pub limits: StreamLimits,
+    /// Number of replicas
+    #[arg(long, value_name = "count")]
+    pub replicas: Option<u64>,
+    /// Disable direct get (allow_direct)
+    #[arg(long, value_name = "boolean", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub no_direct: Option<bool>,
+    /// Allow the Nats-Rollup header, which replaces earlier messages
+    #[arg(long, value_name = "boolean", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_rollup: Option<bool>,
+    /// Forbid deleting individual messages, permanently
+    #[arg(long)]
+    pub deny_delete: bool,
+    /// Forbid purging the stream, permanently
+    #[arg(long)]
+    pub deny_purge: bool,
+    /// Free-form description
+    #[arg(long, value_name = "text")]
+    pub description: Option<String>,
+    /// File with the JetStream configuration fields to change (JSON); flags override it
+    #[arg(long, value_name = "file")]
+    pub config: Option<PathBuf>,
+    /// Also if the stream is a topic's partition, a queue or the broker's own state, which this can damage
+    #[arg(long)]
+    pub allow_internal: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct StreamLimits {
+    /// Maximum number of messages
+    #[arg(long, value_name = "count")]
+    pub max_msgs: Option<u64>,
+    /// Maximum messages per subject
+    #[arg(long, value_name = "count")]
+    pub max_msgs_per_subject: Option<u64>,
+    /// Maximum total size
+    #[arg(long, value_name = "size", value_parser = size)]
+    pub max_bytes: Option<u64>,
+    /// Maximum message age
+    #[arg(long, value_name = "time", value_parser = duration)]
+    pub max_age: Option<u64>,
+    /// Maximum message size
+    #[arg(long, value_name = "size", value_parser = size)]
+    pub max_msg_size: Option<u64>,
+    /// Maximum number of consumers
+    #[arg(long, value_name = "count")]
+    pub max_consumers: Option<u64>,
+    /// Deduplication window for message IDs
+    #[arg(long, value_name = "time", value_parser = duration)]
+    pub dupe_window: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Storage {
     File,
     Memory,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Retention {
     Limits,
     Interest,
     Workqueue,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Discard {
     Old,
     New,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct BucketLimits {
+    /// How long values are kept
+    #[arg(long, value_name = "time", value_parser = duration)]
+    pub ttl: Option<u64>,
+    /// Maximum total size
+    #[arg(long, value_name = "size", value_parser = size)]
+    pub max_bytes: Option<u64>,
+    /// Maximum value size
+    #[arg(long, value_name = "size", value_parser = size)]
+    pub max_value_size: Option<u64>,
 }
 
 /// `mainstem kv`.
@@ -342,21 +408,16 @@ pub struct Kv {
 pub enum KvVerb {
     /// List buckets, or the keys of one
     Ls { bucket: Option<String> },
+    /// Show a bucket's settings and size
+    Info { bucket: String },
     /// Create a bucket
     Create {
         bucket: String,
         /// Number of revisions to keep per key
         #[arg(long, value_name = "count", default_value_t = 1)]
         history: u8,
-        /// How long values are kept
-        #[arg(long, value_name = "time", value_parser = duration)]
-        ttl: Option<u64>,
-        /// Maximum total size
-        #[arg(long, value_name = "size", value_parser = size)]
-        max_bytes: Option<u64>,
-        /// Maximum value size
-        #[arg(long, value_name = "size", value_parser = size)]
-        max_value_size: Option<u64>,
+        #[command(flatten)]
+        limits: BucketLimits,
         /// Storage type
         #[arg(long, value_enum, default_value_t = Storage::File)]
         storage: Storage,
@@ -366,6 +427,21 @@ pub enum KvVerb {
         /// Free-form description
         #[arg(long, value_name = "text", default_value = "")]
         description: String,
+    },
+    /// Change the given settings of a bucket, and keep the others. A limit of 0 removes it; a lower one deletes values
+    Update {
+        bucket: String,
+        /// Number of revisions to keep per key
+        #[arg(long, value_name = "count", value_parser = clap::value_parser!(u8).range(1..=64))]
+        history: Option<u8>,
+        #[command(flatten)]
+        limits: BucketLimits,
+        /// Number of replicas
+        #[arg(long, value_name = "count")]
+        replicas: Option<usize>,
+        /// Free-form description
+        #[arg(long, value_name = "text")]
+        description: Option<String>,
     },
     /// Print a raw value. On a terminal, control characters are escaped
     Get {
@@ -390,8 +466,15 @@ pub enum KvVerb {
     },
     /// Delete a key but keep its history
     Del { bucket: String, key: String },
-    /// Delete a key and its history
-    Purge { bucket: String, key: String },
+    /// Delete a key and its history, or all keys of a bucket
+    Purge {
+        bucket: String,
+        /// [default: all keys, of which watchers are not notified]
+        key: Option<String>,
+        /// Do not ask for confirmation before deleting all keys
+        #[arg(long, short)]
+        force: bool,
+    },
     /// Print values as they change
     Watch {
         bucket: String,

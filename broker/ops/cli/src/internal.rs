@@ -3,25 +3,33 @@
 use anyhow::{Context as _, Result, bail};
 use mainstem_core::reserved;
 use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
-use serde_json::{Value, json};
 
-use crate::{Server, api_result};
-
-const STREAM_NOT_FOUND: u64 = 10059;
+use crate::Server;
+use crate::errors::Denied;
+use crate::jetstream::STREAM_NOT_FOUND;
+use crate::response::none_if;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
+pub enum Change {
     Delete,
     Purge,
+    Update,
+}
+
+impl Change {
+    fn verb(self) -> &'static str {
+        match self {
+            Self::Delete => "rm",
+            Self::Purge => "purge",
+            Self::Update => "update",
+        }
+    }
 }
 
 impl Server {
     /// Fails if the stream backs a topic, a queue or broker state, with an error that names the command to use instead.
-    pub(crate) async fn ensure_removable(&self, stream: &str, removal: Removal) -> Result<()> {
-        let verb = match removal {
-            Removal::Delete => "rm",
-            Removal::Purge => "purge",
-        };
+    pub(crate) async fn ensure_changeable(&self, stream: &str, change: Change) -> Result<()> {
+        let verb = change.verb();
         let escape = format!("`mainstem stream {verb} --allow-internal` skips this check");
         let kind = match StreamKind::from_reserved_name(stream) {
             Some(kind) => kind,
@@ -32,72 +40,61 @@ impl Server {
                 StreamKind::classify(stream, has_topic_key)
             }
         };
-        match removal_objection(stream, kind, removal) {
+        match objection_to(stream, kind, change) {
             Some(objection) => bail!("stream {stream} {objection}\n{escape}"),
             None => Ok(()),
         }
     }
 
     async fn has_topic_key(&self, stream: &str) -> Result<bool> {
-        let mut refusal = self.last_server_error.clone();
-        let request = json!({});
-        let info: Value = tokio::select! {
-            info = self.context.request(format!("STREAM.INFO.{stream}"), &request) => info?,
+        let info = self.unless_denied("STREAM.INFO.", self.stream_info(stream));
+        match none_if(STREAM_NOT_FOUND, info.await) {
             // Proceed if STREAM.INFO is denied: deleting or purging a stream must not need that permission as well.
-            Ok(_) = refusal.wait_for(|text| text.contains("STREAM.INFO.")) => {
-                eprintln!("warning: without permission for STREAM.INFO, a topic's partition is not recognized");
-                return Ok(false);
+            Err(error) if error.is::<Denied>() => {
+                eprintln!(
+                    "warning: without permission for STREAM.INFO, a topic's partition is not recognized"
+                );
+                Ok(false)
             }
-        };
-        if info["error"]["err_code"] == STREAM_NOT_FOUND {
-            return Ok(false);
+            info => Ok(info?.is_some_and(|info| info.config.metadata.contains_key(TOPIC_KEY))),
         }
-        Ok(api_result(info)?["config"]["metadata"].get(TOPIC_KEY).is_some())
     }
 }
 
-/// Explains why the stream must not be removed and which command to use instead. `None` if the removal is harmless or a
+/// Explains why the stream must not be changed and which command to use instead. `None` if the change is harmless or a
 /// documented procedure.
-fn removal_objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String> {
+fn objection_to(stream: &str, kind: StreamKind, change: Change) -> Option<String> {
     Some(match kind {
         StreamKind::Plain => return None,
+        StreamKind::Queue if change == Change::Update => "holds a queue: use `mainstem policy`".to_owned(),
         StreamKind::Queue => {
-            let queue = mainstem_queues::queue_of(stream).unwrap_or_default();
-            let verb = match removal {
-                Removal::Delete => "delete",
-                Removal::Purge => "purge",
-            };
-            format!("holds a queue: use `mainstem queue {verb} {}`", quote(&queue))
+            let queue = quote(&mainstem_queues::queue_of(stream).unwrap_or_default());
+            format!("holds a queue: use `mainstem queue {} {queue}`", change.verb())
         }
         StreamKind::Partition => {
-            let topic = stream.split(':').next().unwrap_or(stream).replace('=', ".");
-            let delete = format!("`mainstem topic rm {}`", quote(&topic));
-            match removal {
-                Removal::Delete => format!("is a partition of a Kafka topic: use {delete}"),
-                Removal::Purge => format!(
-                    "is a partition of a Kafka topic: use the console's Purge or kafka-delete-records.sh, \
-                     or delete the topic with {delete}"
-                ),
-            }
+            let topic = quote(&stream.split(':').next().unwrap_or(stream).replace('=', "."));
+            let verb = change.verb();
+            format!("is a partition of a Kafka topic: use `mainstem topic {verb} {topic}`")
         }
         StreamKind::Internal => format!(
             "holds the broker's own state: {}",
-            alternative_command(stream, removal)?
+            alternative_command(stream, change)?
         ),
     })
 }
 
-fn alternative_command(stream: &str, removal: Removal) -> Option<&'static str> {
-    Some(match (stream, removal) {
-        (reserved::UNDELIVERABLE, Removal::Purge) | (reserved::SCHEMAS, Removal::Delete) => return None,
+fn alternative_command(stream: &str, change: Change) -> Option<&'static str> {
+    Some(match (stream, change) {
+        (_, Change::Update) => "the broker maintains it",
+        (reserved::UNDELIVERABLE, Change::Purge) | (reserved::SCHEMAS, Change::Delete) => return None,
         (reserved::UNDELIVERABLE, _) => "empty it with `mainstem stream purge`",
         (reserved::SCHEMAS, _) => "reset the registry with `mainstem stream rm`",
-        (reserved::EXCHANGES, _) => "use `mainstem exchange delete` or `mainstem exchange unbind`",
+        (reserved::EXCHANGES, _) => "use `mainstem exchange rm` or `mainstem exchange unbind`",
         (reserved::POLICIES, _) => "use `mainstem policy rm`",
         (reserved::MQTT_SESSIONS | reserved::MQTT_MESSAGES, _) => {
-            "delete sessions with `mainstem mqtt kick --forget`"
+            "delete sessions with `mainstem mqtt clients rm`"
         }
-        (reserved::MQTT_RETAINED, _) => "use `mainstem mqtt retained --delete`",
+        (reserved::MQTT_RETAINED, _) => "use `mainstem mqtt retained rm`",
         (reserved::KAFKA_OFFSETS, _) => {
             "list groups with `mainstem kafka groups`, and delete them in the console or with kafka-consumer-groups.sh"
         }

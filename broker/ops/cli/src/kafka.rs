@@ -2,10 +2,12 @@
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
-use super::admin_request::print_json;
+use super::admin_request::NodeResponse;
 use super::args::Client;
+use super::response::WithJson;
 use super::{Server, escape, print};
 
 #[derive(Debug, Args)]
@@ -27,46 +29,92 @@ pub enum Verb {
     },
 }
 
+/// The groups that one node coordinates.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Groups {
+    groups: Vec<WithJson<GroupLag>>,
+    left_out: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct GroupLag {
+    account: String,
+    group: String,
+    protocol: String,
+    state: String,
+    members: u64,
+    lag: Option<i64>,
+    unavailable_partitions: u64,
+    partitions: Vec<PartitionLag>,
+}
+
+#[derive(Deserialize)]
+struct PartitionLag {
+    topic: String,
+    partition: i32,
+    offset: Option<i64>,
+    /// An older node omits this, and lists only partitions with a commit.
+    committed: Option<bool>,
+    end: Option<i64>,
+    lag: Option<i64>,
+}
+
+impl GroupLag {
+    fn row(&self) -> Vec<String> {
+        let texts = [&self.account, &self.group, &self.protocol, &self.state].map(String::clone);
+        texts
+            .into_iter()
+            .chain([self.members.to_string(), print::or_dash(self.lag)])
+            .collect()
+    }
+}
+
+impl PartitionLag {
+    fn row(&self) -> Vec<String> {
+        let offset = self.offset.filter(|_| self.committed != Some(false));
+        let offsets = [offset, self.end, self.lag].map(print::or_dash);
+        [self.topic.clone(), self.partition.to_string()]
+            .into_iter()
+            .chain(offsets)
+            .collect()
+    }
+}
+
 impl Server {
     pub(super) async fn kafka(&self, Verb::Groups { group, account }: Verb) -> Result<()> {
         let request = json!({"group": group, "account": account});
         // The coordinator responds seconds after the other nodes if it waits for a partition's leader.
-        let responses = self
+        let responses: Vec<NodeResponse<Groups>> = self
             .admin_request_within(("$JS.API.KAFKA.", "GROUPS"), &request, None, self.timeout)
             .await?;
-        let groups: Vec<&Value> = responses
-            .iter()
-            .flat_map(|response| items(&response["data"]["groups"]))
-            .collect();
-        let left_out: u64 = responses
-            .iter()
-            .filter_map(|response| response["data"]["left_out"].as_u64())
-            .sum();
+        let groups = Vec::from_iter(responses.iter().flat_map(|response| &response.data.groups));
+        let left_out: u64 = responses.iter().map(|response| response.data.left_out).sum();
         let is_complete = left_out == 0
             && responses
                 .iter()
-                .all(|response| response["nodes"].as_u64() <= Some(responses.len() as u64));
+                .all(|response| response.nodes <= Some(responses.len() as u64));
         match &group {
             Some(group) if groups.is_empty() => ensure!(!is_complete, "consumer group {group:?} not found"),
-            _ if self.as_json => print_json(&json!(groups))?,
+            _ if self.as_json => print::json(&groups)?,
             Some(_) => {
-                let partitions = groups.iter().flat_map(|group| items(&group["partitions"]));
-                let mut partitions: Vec<Value> = partitions.cloned().collect();
-                for partition in &mut partitions {
-                    if partition["committed"] == false {
-                        partition["offset"] = Value::Null;
-                    }
-                }
-                table(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG"], partitions.iter())?;
+                let rows = groups
+                    .iter()
+                    .flat_map(|group| &group.partitions)
+                    .map(PartitionLag::row);
+                let titles = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
+                print::table(&mut std::io::stdout().lock(), &titles, rows.collect())?;
             }
-            None => table(
-                &["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"],
-                groups.iter().copied(),
-            )?,
+            None => {
+                let rows = groups.iter().map(|group| group.row());
+                let titles = ["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"];
+                print::table(&mut std::io::stdout().lock(), &titles, rows.collect())?;
+            }
         }
         for group in &groups {
-            if let Some(count @ 1..) = group["unavailable_partitions"].as_u64() {
-                let name = escape::cell(&group["group"]);
+            if let count @ 1.. = group.unavailable_partitions {
+                let name = escape::text(&group.group);
                 eprintln!("warning: the lag of group {name} omits unavailable partitions: {count}");
             }
         }
@@ -80,18 +128,4 @@ impl Server {
         );
         Ok(())
     }
-}
-
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-pub(super) fn table<'a>(titles: &[&str], rows: impl Iterator<Item = &'a Value>) -> Result<()> {
-    let row = |row: &Value| {
-        titles
-            .iter()
-            .map(|title| escape::cell(&row[title.to_lowercase()]))
-            .collect()
-    };
-    print::table(&mut std::io::stdout().lock(), titles, rows.map(row).collect())
 }

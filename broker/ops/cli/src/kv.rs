@@ -3,14 +3,17 @@
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream::kv::{Config, Entry, Operation, Store};
 use async_nats::jetstream::stream::StorageType;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use serde_json::json;
+use serde_json::{Map, json};
 
 use super::args::{Kv, KvVerb, Storage};
-use super::internal::Removal;
+use super::internal::Change;
+use super::jetstream::StreamInfo;
+use super::response::WithJson;
+use super::stream::{nanos_of_millis, without_nulls};
 use super::{Server, confirm, escape, print};
 
 /// Name prefix of the streams that back key-value buckets.
@@ -21,12 +24,17 @@ impl Server {
         match command.verb {
             KvVerb::Ls { bucket: None } => self.list_buckets().await,
             KvVerb::Ls { bucket: Some(bucket) } => self.list_keys(&bucket).await,
+            KvVerb::Info { bucket } => {
+                let info = self.stream_info(&stream_of(&bucket)?).await;
+                self.print_bucket(
+                    &bucket,
+                    &info.with_context(|| format!("cannot open bucket {bucket}"))?,
+                )
+            }
             KvVerb::Create {
                 bucket,
                 history,
-                ttl,
-                max_bytes,
-                max_value_size,
+                limits,
                 storage,
                 replicas,
                 description,
@@ -34,9 +42,9 @@ impl Server {
                 let config = Config {
                     bucket: bucket.clone(),
                     history: i64::from(history),
-                    max_age: Duration::from_millis(ttl.unwrap_or_default()),
-                    max_bytes: max_bytes.map_or(Ok(-1), i64::try_from)?,
-                    max_value_size: max_value_size.map_or(Ok(-1), i32::try_from)?,
+                    max_age: Duration::from_millis(limits.ttl.unwrap_or_default()),
+                    max_bytes: limits.max_bytes.map_or(Ok(-1), i64::try_from)?,
+                    max_value_size: limits.max_value_size.map_or(Ok(-1), i32::try_from)?,
                     storage: match storage {
                         Storage::File => StorageType::File,
                         Storage::Memory => StorageType::Memory,
@@ -47,6 +55,29 @@ impl Server {
                 };
                 self.context.create_key_value(config).await?;
                 self.report_success(&json!({"bucket": bucket}), &format!("created {bucket}"))
+            }
+            KvVerb::Update {
+                bucket,
+                history,
+                limits,
+                replicas,
+                description,
+            } => {
+                let changes = without_nulls(json!({
+                    "max_msgs_per_subject": history,
+                    "max_age": limits.ttl.map(nanos_of_millis),
+                    "max_bytes": limits.max_bytes,
+                    "max_msg_size": limits.max_value_size,
+                    "num_replicas": replicas,
+                    "description": description,
+                }));
+                let stream = stream_of(&bucket)?;
+                self.ensure_changeable(&stream, Change::Update).await?;
+                let info = self.update_stream(&stream, changes).await;
+                self.print_bucket(
+                    &bucket,
+                    &info.with_context(|| format!("cannot update bucket {bucket}"))?,
+                )
             }
             KvVerb::Get {
                 bucket,
@@ -64,7 +95,29 @@ impl Server {
                 self.open_bucket(&bucket).await?.delete(&key).await?;
                 self.report_success(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
             }
-            KvVerb::Purge { bucket, key } => {
+            KvVerb::Purge {
+                bucket,
+                key: None,
+                force,
+            } => {
+                let stream = stream_of(&bucket)?;
+                self.ensure_changeable(&stream, Change::Purge).await?;
+                confirm(force, &format!("Delete all keys of bucket {bucket}"))?;
+                let response = self.purge_stream(&stream, &Map::new()).await;
+                let purged = response
+                    .with_context(|| format!("cannot purge bucket {bucket}"))?
+                    .purged;
+                let revisions = print::count(purged, "revision", "revisions");
+                self.report_success(
+                    &json!({"bucket": bucket, "purged": purged}),
+                    &format!("deleted {revisions} from {bucket}"),
+                )
+            }
+            KvVerb::Purge {
+                bucket,
+                key: Some(key),
+                ..
+            } => {
                 self.open_bucket(&bucket).await?.purge(&key).await?;
                 self.report_success(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
             }
@@ -81,7 +134,7 @@ impl Server {
             }
             KvVerb::Rm { bucket, force } => {
                 // A Kafka topic's partition can have the same name as a bucket's stream.
-                self.ensure_removable(&format!("{BUCKET_STREAM_PREFIX}{bucket}"), Removal::Delete)
+                self.ensure_changeable(&format!("{BUCKET_STREAM_PREFIX}{bucket}"), Change::Delete)
                     .await?;
                 confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
                 self.context.delete_key_value(&bucket).await?;
@@ -117,15 +170,24 @@ impl Server {
         self.print_lines(&keys)
     }
 
-    fn print_lines(&self, lines: &[impl AsRef<str> + serde::Serialize]) -> Result<()> {
+    /// Prints a bucket, given its stream. The JSON form is the stream's.
+    fn print_bucket(&self, bucket: &str, info: &WithJson<StreamInfo>) -> Result<()> {
         if self.as_json {
-            return print::json(&json!(lines));
+            return print::json(info);
         }
-        let mut out = std::io::stdout().lock();
-        for line in lines {
-            writeln!(out, "{}", escape::text(line.as_ref()))?;
-        }
-        Ok(())
+        let config = &info.config;
+        print::pairs(&[
+            ("Name", bucket.to_owned()),
+            ("Created", info.created.clone()),
+            ("Storage", config.storage.clone()),
+            ("Replicas", config.num_replicas.to_string()),
+            ("History", config.max_msgs_per_subject.to_string()),
+            ("TTL", print::limit(config.max_age, print::duration)),
+            ("Max bytes", print::limit(config.max_bytes, print::bytes)),
+            ("Max value size", print::limit(config.max_msg_size, print::bytes)),
+            ("Revisions stored", info.state.messages.to_string()),
+            ("Bytes", print::bytes(&info.state.bytes.into())),
+        ])
     }
 
     async fn get(&self, bucket: &str, key: &str, revision: Option<u64>) -> Result<()> {
@@ -206,4 +268,14 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// The name of a bucket's stream.
+fn stream_of(bucket: &str) -> Result<String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
+    ensure!(
+        !bucket.is_empty() && bucket.chars().all(is_allowed),
+        "invalid bucket name {bucket:?}; allowed: letters, digits, _ and -"
+    );
+    Ok(format!("{BUCKET_STREAM_PREFIX}{bucket}"))
 }

@@ -3,28 +3,36 @@
 //!
 //! The broker shares the exit codes in [`exit`].
 
+pub mod admin;
 mod admin_request;
 pub mod amqp;
 pub mod args;
 pub mod backup;
 mod bridge;
 mod cluster;
+pub mod consumer;
+mod errors;
 mod escape;
 pub mod exit;
 pub mod identity;
 pub mod import;
 mod internal;
+mod jetstream;
 pub mod kafka;
 mod kv;
+mod lines;
 mod maintenance;
 mod message;
 pub mod migrate;
+mod monitoring;
 pub mod mqtt;
 mod nodes;
 pub mod password;
+mod position;
 mod print;
 pub mod pubsub;
 mod recover;
+mod response;
 mod status;
 mod stream;
 pub mod topic;
@@ -34,14 +42,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use async_nats::jetstream::{self, Context};
+use async_nats::jetstream::Context;
 use async_nats::{ConnectOptions, Event, ServerAddr};
 use mainstem_text::{secret, text, units, url};
-use serde_json::Value;
 
+use admin::connection::Connection;
+use admin::flow::Flow;
+use admin::group::Group;
+use admin::schema::Schema;
 use amqp::args::{AccountArgs, Definitions, Exchange, Policy, Queue};
 use args::{Bridge, BridgeVerb, Client, Cluster, ClusterVerb, Kv, Stream};
 use backup::{Backup, Restore};
+use consumer::args::Consumer;
+use errors::describe;
 use exit::{Exit, Failure};
 use kafka::Kafka;
 use migrate::Migrate;
@@ -69,6 +82,11 @@ pub enum Command {
     Backup(Backup),
     Restore(Restore),
     Migrate(Migrate),
+    Consumer(Consumer),
+    Group(Group),
+    Connection(Connection),
+    Schema(Schema),
+    Flow(Flow),
 }
 
 /// Writes the forced recovery marker into a node's data directory.
@@ -122,6 +140,23 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
             target: AccountArgs { client, .. },
             ..
         })
+        | Command::Group(Group {
+            target: AccountArgs { client, .. },
+            ..
+        })
+        | Command::Connection(Connection {
+            target: AccountArgs { client, .. },
+            ..
+        })
+        | Command::Schema(Schema {
+            target: AccountArgs { client, .. },
+            ..
+        })
+        | Command::Flow(Flow {
+            target: AccountArgs { client, .. },
+            ..
+        })
+        | Command::Consumer(Consumer { client, .. })
         | Command::Kafka(Kafka { client, .. })
         | Command::Pub(Pub { client, .. })
         | Command::Sub(Sub { client, .. })
@@ -133,25 +168,32 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
         let server = connect(client)
             .await
             .map_err(|error| Failure::new(Exit::Unavailable, describe(&error)))?;
-        let result = match command {
-            Command::Stream(stream) => server.stream(stream).await,
-            Command::Kv(kv) => server.kv(kv).await,
-            Command::Cluster(cluster) => server.cluster(cluster).await,
-            Command::Mqtt(mqtt) => server.mqtt(mqtt).await,
-            Command::Queue(queue) => server.queue(queue).await,
-            Command::Exchange(exchange) => server.exchange(exchange).await,
-            Command::Policy(policy) => server.policy(policy).await,
-            Command::Definitions(definitions) => server.definitions(definitions).await,
-            Command::Kafka(kafka) => server.kafka(kafka.verb).await,
-            Command::Pub(args) => server.publish(args).await,
-            Command::Sub(args) => server.subscribe(args).await,
-            Command::Topic(topic) => server.unless_refused(server.topic(topic.verb)).await,
-            Command::Migrate(migrate) => server.migrate(migrate).await,
-            Command::Backup(args) => server.unless_refused(server.backup(args)).await,
-            Command::Restore(args) => server.unless_refused(server.restore(args)).await,
-            Command::Bridge(_) => server.list_bridges().await,
+        let work = async {
+            match command {
+                Command::Stream(stream) => server.stream(stream).await,
+                Command::Kv(kv) => server.kv(kv).await,
+                Command::Cluster(cluster) => server.cluster(cluster).await,
+                Command::Mqtt(mqtt) => server.mqtt(mqtt).await,
+                Command::Queue(queue) => server.queue(queue).await,
+                Command::Exchange(exchange) => server.exchange(exchange).await,
+                Command::Policy(policy) => server.policy(policy).await,
+                Command::Definitions(definitions) => server.definitions(definitions).await,
+                Command::Kafka(kafka) => server.kafka(kafka.verb).await,
+                Command::Pub(args) => server.publish(args).await,
+                Command::Sub(args) => server.subscribe(args).await,
+                Command::Topic(topic) => server.unless_refused(server.topic(topic.verb)).await,
+                Command::Migrate(migrate) => server.migrate(migrate).await,
+                Command::Backup(args) => server.unless_refused(server.backup(args)).await,
+                Command::Restore(args) => server.unless_refused(server.restore(args)).await,
+                Command::Consumer(args) => server.consumer(args).await,
+                Command::Group(args) => server.group(args).await,
+                Command::Connection(args) => server.connection(args).await,
+                Command::Schema(args) => server.schema(args).await,
+                Command::Flow(args) => server.flow(args).await,
+                Command::Bridge(_) => server.list_bridges().await,
+            }
         };
-        match result {
+        match server.unless_denied("", work).await {
             Ok(()) => Ok(Exit::Ok),
             Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
             Err(error) => Err(Failure::new(Exit::General, describe(&error))),
@@ -174,8 +216,8 @@ struct Server {
     api_prefix: String,
     timeout: Duration,
     as_json: bool,
-    /// The last error that the server sent, or empty.
-    last_server_error: tokio::sync::watch::Receiver<String>,
+    /// The last error that the server sent and that is yet to be reported, or empty.
+    last_server_error: tokio::sync::watch::Sender<String>,
     /// Signals each lost connection. The client library also disconnects on a message whose headers are not UTF-8.
     disconnects: tokio::sync::watch::Receiver<()>,
 }
@@ -207,13 +249,14 @@ fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
 }
 
 async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
-    let (refused, refusal) = tokio::sync::watch::channel(String::new());
+    let refusal = tokio::sync::watch::Sender::new(String::new());
+    let refused = refusal.clone();
     let (disconnected, disconnects) = tokio::sync::watch::channel(());
     let mut options = ConnectOptions::new()
         .event_callback(move |event| {
             match event {
                 Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP_SUBJECT) => {
-                    drop(refused.send_replace(error.to_string()))
+                    errors::record(&refused, error.to_string());
                 }
                 Event::Disconnected => disconnected.send_replace(()),
                 Event::SlowConsumer(_) => eprintln!("a message was dropped: the output is too slow"),
@@ -258,8 +301,8 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         .await
         .with_context(|| format!("cannot connect to {}", url.address))?;
     let mut context = match &client.domain {
-        Some(domain) => jetstream::with_domain(connected.clone(), domain),
-        None => jetstream::new(connected.clone()),
+        Some(domain) => async_nats::jetstream::with_domain(connected.clone(), domain),
+        None => async_nats::jetstream::new(connected.clone()),
     };
     context.set_timeout(client.timeout());
     Ok(Server {
@@ -274,24 +317,6 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         last_server_error: refusal,
         disconnects,
     })
-}
-
-impl Server {
-    /// Sends a JetStream API request. `subject` excludes the API prefix.
-    async fn api_request(&self, subject: &str, request: &Value) -> Result<Value> {
-        api_result(self.context.request(subject.to_owned(), request).await?)
-    }
-}
-
-/// A response of the JetStream API, or the error that it reports.
-fn api_result(response: Value) -> Result<Value> {
-    match response.get("error") {
-        None => Ok(response),
-        Some(error) => {
-            let text = error["description"].as_str().unwrap_or("unknown error");
-            bail!("{text} ({})", error["err_code"]);
-        }
-    }
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
@@ -316,17 +341,6 @@ fn confirm(forced: bool, prompt: &str) -> Result<()> {
         "y" | "Y" | "yes" => Ok(()),
         _ => bail!("cancelled"),
     }
-}
-
-/// Formats an error with its causes, escaped for the terminal. Omits causes that an outer message already quotes.
-fn describe(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    escape::lines(&text)
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Server, api_result};
+use crate::Server;
+use crate::response::none_if;
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 
@@ -76,15 +77,14 @@ impl Server {
         filter: &str,
         seq: u64,
     ) -> Result<Option<StoredMessage>> {
-        let request = json!({"seq": seq, "next_by_subj": filter});
-        let response: Value = self
-            .context
-            .request(format!("STREAM.MSG.GET.{stream}"), &request)
-            .await?;
-        if response["error"]["err_code"] == NO_MESSAGE_FOUND {
-            return Ok(None);
+        #[derive(Deserialize)]
+        struct Found {
+            message: Option<StoredMessage>,
         }
-        Ok(serde_json::from_value(api_result(response)?["message"].take())?)
+        let subject = format!("STREAM.MSG.GET.{stream}");
+        let request = json!({"seq": seq, "next_by_subj": filter});
+        let found: Option<Found> = none_if(NO_MESSAGE_FOUND, self.api_request(&subject, &request).await)?;
+        Ok(found.and_then(|found| found.message))
     }
 }
 

@@ -17,6 +17,20 @@ pub fn list(value: &Value) -> String {
     items.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
+/// Formats a value as escaped text; `None` becomes `-`.
+pub fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| escape::text(&value.to_string()))
+}
+
+/// Formats a stream's limit with `show`; 0 and -1 become `none`.
+pub fn limit(limit: i64, show: fn(&Value) -> String) -> String {
+    if limit > 0 {
+        show(&limit.into())
+    } else {
+        "none".to_owned()
+    }
+}
+
 /// Formats a count with the words that agree with it: `1 stream was`, `2 streams were`.
 pub fn count(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
@@ -59,16 +73,7 @@ pub fn duration(value: &Value) -> String {
     out
 }
 
-/// A stream's first or last sequence, with its time.
-pub fn sequence(state: &Value, which: &str) -> String {
-    let seq = text(&state[format!("{which}_seq")]);
-    match state["messages"].as_u64() {
-        None | Some(0) => seq,
-        _ => format!("{seq} at {}", text(&state[format!("{which}_ts")])),
-    }
-}
-
-pub fn json(value: &Value) -> Result<()> {
+pub fn json(value: &impl serde::Serialize) -> Result<()> {
     let text = escape::json(&serde_json::to_string_pretty(value)?);
     Ok(writeln!(std::io::stdout().lock(), "{text}")?)
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use async_nats::connection::State;
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Message};
 use clap::Args;
 use futures_util::StreamExt as _;
@@ -12,6 +13,7 @@ use mainstem_core::subject;
 use serde_json::{Value, json};
 
 use crate::args::Client;
+use crate::lines::{FailedLine, Line};
 use crate::message::{headers_of, put_bytes, put_headers};
 use crate::{Server, escape, print};
 
@@ -47,6 +49,9 @@ pub struct Content {
     /// The payload [default: standard input]
     #[arg(allow_negative_numbers = true)]
     message: Option<String>,
+    /// Send each line of standard input as a message
+    #[arg(long, conflicts_with = "message")]
+    pub(crate) lines: bool,
     /// Add a header
     #[arg(long = "header", short = 'H', value_name = "name:value", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
@@ -98,14 +103,23 @@ impl Server {
         for (name, value) in &content.headers {
             headers.append(name.parse::<HeaderName>()?, value.parse::<HeaderValue>()?);
         }
-        let payload = content.payload(self.client.server_info().max_payload)?.into();
+        let max_bytes = self.client.server_info().max_payload;
+        if content.lines && request {
+            let send = async |lines| Ok(self.request_lines(&subject, &headers, lines).await);
+            return self.send_lines(max_bytes, "answered", send).await.map(drop);
+        }
+        if content.lines {
+            let send = async |lines| self.publish_lines(&subject, &headers, lines).await;
+            let count = self.send_lines(max_bytes, "published", send).await?;
+            return self.report_lines(count, "published");
+        }
+        let payload = content.payload(max_bytes)?;
         self.unless_refused(async {
             if request {
-                let reply = self.client.request_with_headers(subject, headers, payload).await;
-                return self.print_live_message(&reply.map_err(|error| anyhow!("{}", error.kind()))?, "");
+                return self.request(&subject, &headers, payload).await;
             }
             self.client
-                .publish_with_headers(subject, headers, payload)
+                .publish_with_headers(subject, headers, payload.into())
                 .await?;
             self.await_round_trip().await
         })
@@ -152,14 +166,56 @@ impl Server {
         .await
     }
 
-    /// Fails as soon as the server sends an error, such as a permissions violation.
-    pub(super) async fn unless_refused(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
-        let mut refusal = self.last_server_error.clone();
-        tokio::select! {
-            biased;
-            Ok(text) = refusal.wait_for(|text| !text.is_empty()) => Err(anyhow!(escape::text(&text))),
-            outcome = work => outcome,
+    /// Publishes a batch, and waits until the server has received it.
+    async fn publish_lines(
+        &self,
+        subject: &str,
+        headers: &HeaderMap,
+        lines: Vec<Line>,
+    ) -> Result<Option<FailedLine>> {
+        let mut disconnects = self.disconnects.clone();
+        disconnects.mark_unchanged();
+        if self.client.connection_state() != State::Connected {
+            return Ok(Some(FailedLine::at(0, anyhow!("the connection failed"))));
         }
+        let mut failed = None;
+        for (index, line) in lines.into_iter().enumerate() {
+            let sent = self
+                .client
+                .publish_with_headers(subject.to_owned(), headers.clone(), line.into());
+            if let Err(error) = sent.await {
+                failed = Some(FailedLine::at(index, error.into()));
+                break;
+            }
+        }
+        self.await_round_trip().await?;
+        ensure!(
+            !disconnects.has_changed().unwrap_or_default(),
+            "the connection failed"
+        );
+        Ok(failed)
+    }
+
+    /// Sends each line after the reply to the one before.
+    async fn request_lines(
+        &self,
+        subject: &str,
+        headers: &HeaderMap,
+        lines: Vec<Line>,
+    ) -> Option<FailedLine> {
+        for (index, line) in lines.into_iter().enumerate() {
+            if let Err(error) = self.unless_refused(self.request(subject, headers, line)).await {
+                return Some(FailedLine::at(index, error));
+            }
+        }
+        None
+    }
+
+    async fn request(&self, subject: &str, headers: &HeaderMap, payload: Vec<u8>) -> Result<()> {
+        let reply = self
+            .client
+            .request_with_headers(subject.to_owned(), headers.clone(), payload.into());
+        self.print_live_message(&reply.await.map_err(|error| anyhow!("{}", error.kind()))?, "")
     }
 
     /// Waits until the server has processed all earlier commands. The NATS client's `flush` does not guarantee that, but

@@ -1,35 +1,54 @@
 //! `mainstem stream`.
 
 use std::io::Write as _;
+use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream;
 use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use futures_util::StreamExt as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::args::{CreateStream, Discard, Retention, Storage, Stream, StreamVerb};
-use super::internal::Removal;
+use super::args::{
+    CreateStream, Discard, Retention, Storage, Stream, StreamLimits, StreamVerb, UpdateStream,
+};
+use super::internal::Change;
+use super::jetstream::{Page, StreamInfo};
 use super::message::{Delivery, has_binary};
-use super::{Server, confirm, print};
+use super::response::WithJson;
+use super::{Server, confirm, escape, print};
 
-const NS_PER_MS: u64 = 1_000_000;
+/// Fields of a stream configuration, by their JetStream names.
+type Settings = Map<String, Value>;
+
+#[derive(Deserialize)]
+pub struct Purged {
+    #[serde(default)]
+    pub purged: u64,
+}
 
 impl Server {
     pub(super) async fn stream(&self, command: Stream) -> Result<()> {
         match command.verb {
-            StreamVerb::Ls { names, subject } => self.list(names, subject).await,
-            StreamVerb::Info { name } => {
-                let info = self
-                    .api_request(&format!("STREAM.INFO.{name}"), &json!({}))
-                    .await?;
-                self.print_info(&info)
+            StreamVerb::Ls { names: true, subject } => {
+                self.print_lines(&self.list_streams::<String>("NAMES", subject).await?)
             }
+            StreamVerb::Ls { subject, .. } => self.print_streams(&self.list_streams("LIST", subject).await?),
+            StreamVerb::Info { name } => self.print_info(&self.stream_info(&name).await?),
             StreamVerb::Create(create) => {
                 let info = self
                     .api_request(&format!("STREAM.CREATE.{}", create.name), &build_config(&create)?)
                     .await?;
                 self.print_info(&info)
+            }
+            StreamVerb::Update(update) => {
+                let changes = build_changes(&update)?;
+                if !update.allow_internal {
+                    self.ensure_changeable(&update.name, Change::Update).await?;
+                }
+                self.print_info(&self.update_stream(&update.name, changes).await?)
             }
             StreamVerb::Rm {
                 name,
@@ -37,10 +56,10 @@ impl Server {
                 allow_internal,
             } => {
                 if !allow_internal {
-                    self.ensure_removable(&name, Removal::Delete).await?;
+                    self.ensure_changeable(&name, Change::Delete).await?;
                 }
                 confirm(force, &format!("Delete stream {name} and all its messages"))?;
-                let response = self
+                let response: Value = self
                     .api_request(&format!("STREAM.DELETE.{name}"), &json!({}))
                     .await?;
                 self.report_success(&response, &format!("deleted {name}"))
@@ -54,14 +73,12 @@ impl Server {
                 allow_internal,
             } => {
                 if !allow_internal {
-                    self.ensure_removable(&name, Removal::Purge).await?;
+                    self.ensure_changeable(&name, Change::Purge).await?;
                 }
                 confirm(force, &format!("Delete messages from stream {name}"))?;
                 let request = without_nulls(json!({"filter": subject, "seq": seq, "keep": keep}));
-                let response = self
-                    .api_request(&format!("STREAM.PURGE.{name}"), &request)
-                    .await?;
-                let purged = response["purged"].as_u64().unwrap_or_default();
+                let response = self.purge_stream(&name, &request).await?;
+                let purged = response.purged;
                 self.report_success(&response, &format!("deleted {purged} messages from {name}"))
             }
             StreamVerb::Tail {
@@ -74,89 +91,113 @@ impl Server {
         }
     }
 
-    async fn list(&self, names: bool, subject: Option<String>) -> Result<()> {
-        let (verb, key) = if names {
-            ("NAMES", "streams")
-        } else {
-            ("LIST", "streams")
-        };
-        let mut all = Vec::new();
-        loop {
-            let request = without_nulls(json!({"offset": all.len(), "subject": subject}));
-            let page = self.api_request(&format!("STREAM.{verb}"), &request).await?;
-            let items = page[key].as_array().cloned().unwrap_or_default();
-            let is_last =
-                items.is_empty() || (all.len() + items.len()) as u64 >= page["total"].as_u64().unwrap_or(0);
-            all.extend(items);
-            if is_last {
-                break;
-            }
+    pub(super) async fn stream_info(&self, name: &str) -> Result<WithJson<StreamInfo>> {
+        self.api_request(&format!("STREAM.INFO.{name}"), &json!({})).await
+    }
+
+    pub(super) async fn purge_stream(&self, name: &str, request: &Settings) -> Result<WithJson<Purged>> {
+        self.api_request(&format!("STREAM.PURGE.{name}"), request).await
+    }
+
+    /// Applies `changes` to a stream's present configuration.
+    pub(super) async fn update_stream(&self, name: &str, changes: Settings) -> Result<WithJson<StreamInfo>> {
+        #[derive(Deserialize)]
+        struct Present {
+            config: Settings,
         }
+        ensure!(!changes.is_empty(), "give a setting to change: --help lists them");
+        let Present { mut config } = self
+            .api_request(&format!("STREAM.INFO.{name}"), &json!({}))
+            .await?;
+        // The server refuses a window longer than the maximum age. As on creation, the window yields unless it is given too.
+        let nanos = |settings: &Settings, key| settings.get(key).and_then(Value::as_u64);
+        if let Some(age @ 1..) = nanos(&changes, "max_age")
+            && nanos(&config, "duplicate_window") > Some(age)
+        {
+            config.insert("duplicate_window".to_owned(), age.into());
+        }
+        config.extend(changes);
+        self.api_request(&format!("STREAM.UPDATE.{name}"), &config).await
+    }
+
+    async fn list_streams<T: DeserializeOwned>(&self, verb: &str, subject: Option<String>) -> Result<Vec<T>> {
+        let all = Page::all(async |offset| {
+            let request = without_nulls(json!({"offset": offset, "subject": subject}));
+            self.api_request(&format!("STREAM.{verb}"), &request).await
+        });
+        Ok(all.await?.items)
+    }
+
+    pub(super) fn print_lines(&self, lines: &[impl AsRef<str> + serde::Serialize]) -> Result<()> {
         if self.as_json {
-            return print::json(&Value::Array(all));
+            return print::json(&lines);
         }
         let mut out = std::io::stdout().lock();
-        if names {
-            for name in &all {
-                writeln!(out, "{}", print::text(name))?;
-            }
-            return Ok(());
+        for line in lines {
+            writeln!(out, "{}", escape::text(line.as_ref()))?;
         }
-        let rows = all.iter().map(|info| {
-            let config = &info["config"];
-            let state = &info["state"];
+        Ok(())
+    }
+
+    fn print_streams(&self, streams: &[WithJson<StreamInfo>]) -> Result<()> {
+        if self.as_json {
+            return print::json(&streams);
+        }
+        let rows = streams.iter().map(|info| {
             vec![
-                print::text(&config["name"]),
-                print::text(&config["storage"]),
-                print::text(&state["messages"]),
-                print::bytes(&state["bytes"]),
-                print::text(&state["consumer_count"]),
-                print::list(&config["subjects"]),
+                info.config.name.clone(),
+                info.config.storage.clone(),
+                info.state.messages.to_string(),
+                print::bytes(&info.state.bytes.into()),
+                info.state.consumer_count.to_string(),
+                info.config.subjects.join(", "),
             ]
         });
         let titles = ["NAME", "STORAGE", "MESSAGES", "SIZE", "CONSUMERS", "SUBJECTS"];
-        print::table(&mut out, &titles, rows.collect())
+        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
     }
 
-    fn print_info(&self, info: &Value) -> Result<()> {
+    fn print_info(&self, info: &WithJson<StreamInfo>) -> Result<()> {
         if self.as_json {
             return print::json(info);
         }
-        let config = &info["config"];
-        let state = &info["state"];
-        let limit = |value: &Value, show: fn(&Value) -> String| match value.as_i64() {
-            None | Some(-1 | 0) => "none".to_owned(),
-            _ => show(value),
+        let config = &info.config;
+        let state = &info.state;
+        let sequence = |seq: u64, time: &str| match state.messages {
+            0 => seq.to_string(),
+            _ => format!("{seq} at {time}"),
         };
-        let rows = [
-            ("Name", print::text(&config["name"])),
-            ("Subjects", print::list(&config["subjects"])),
-            ("Created", print::text(&info["created"])),
-            ("Storage", print::text(&config["storage"])),
-            ("Replicas", print::text(&config["num_replicas"])),
-            ("Retention", print::text(&config["retention"])),
-            ("Discard", print::text(&config["discard"])),
-            ("Max messages", limit(&config["max_msgs"], print::text)),
+        print::pairs(&[
+            ("Name", config.name.clone()),
+            ("Subjects", config.subjects.join(", ")),
+            ("Created", info.created.clone()),
+            ("Storage", config.storage.clone()),
+            ("Replicas", config.num_replicas.to_string()),
+            ("Retention", config.retention.clone()),
+            ("Discard", config.discard.clone()),
+            ("Max messages", print::limit(config.max_msgs, print::text)),
             (
                 "Max per subject",
-                limit(&config["max_msgs_per_subject"], print::text),
+                print::limit(config.max_msgs_per_subject, print::text),
             ),
-            ("Max bytes", limit(&config["max_bytes"], print::bytes)),
-            ("Max age", limit(&config["max_age"], print::duration)),
-            ("Max message size", limit(&config["max_msg_size"], print::bytes)),
+            ("Max bytes", print::limit(config.max_bytes, print::bytes)),
+            ("Max age", print::limit(config.max_age, print::duration)),
+            (
+                "Max message size",
+                print::limit(config.max_msg_size, print::bytes),
+            ),
             (
                 "Duplicate window",
-                limit(&config["duplicate_window"], print::duration),
+                print::limit(config.duplicate_window, print::duration),
             ),
-            ("Messages", print::text(&state["messages"])),
-            ("Bytes", print::bytes(&state["bytes"])),
-            ("First sequence", print::sequence(state, "first")),
-            ("Last sequence", print::sequence(state, "last")),
-            ("Subjects stored", print::text(&state["num_subjects"])),
-            ("Interior deletes", print::text(&state["num_deleted"])),
-            ("Consumers", print::text(&state["consumer_count"])),
-        ];
-        print::pairs(&rows)
+            ("Messages", state.messages.to_string()),
+            ("Bytes", print::bytes(&state.bytes.into())),
+            ("First sequence", sequence(state.first_seq, &state.first_ts)),
+            ("Last sequence", sequence(state.last_seq, &state.last_ts)),
+            ("Subjects stored", print::or_dash(state.num_subjects)),
+            ("Interior deletes", print::or_dash(state.num_deleted)),
+            ("Consumers", state.consumer_count.to_string()),
+        ])
     }
 
     async fn tail(
@@ -229,55 +270,28 @@ impl Server {
 
 /// Builds the stream configuration from the `--config` file and the flags.
 fn build_config(create: &CreateStream) -> Result<Value> {
-    let mut config = match &create.config {
-        None => Map::new(),
-        Some(file) => {
-            let text = crate::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-            serde_json::from_str(&text).with_context(|| format!("{} is not a JSON object", file.display()))?
-        }
-    };
-    let has_file = create.config.is_some();
+    let mut config = read_settings(create.config.as_deref())?;
+    config.extend(limit_settings(&create.limits));
     let subjects = match &create.subjects[..] {
         [] => vec![create.name.clone()],
         subjects => subjects.to_vec(),
     };
     // A flag at its default value does not override the file.
     let mut set = |key: &str, value: Value, is_default: bool| {
-        let file_wins = is_default && has_file && config.contains_key(key);
+        let file_wins = is_default && config.contains_key(key);
         if !value.is_null() && !file_wins {
             config.insert(key.to_owned(), value);
         }
     };
-    let ns = |ms: Option<u64>| ms.map(|ms| ms.saturating_mul(NS_PER_MS));
     set("name", json!(create.name), false);
     set("subjects", json!(subjects), create.subjects.is_empty());
-    set(
-        "storage",
-        json!(storage(create.storage)),
-        create.storage == Storage::File,
-    );
-    let retention = match create.retention {
-        Retention::Limits => "limits",
-        Retention::Interest => "interest",
-        Retention::Workqueue => "workqueue",
-    };
+    set("storage", json!(create.storage), create.storage == Storage::File);
     set(
         "retention",
-        json!(retention),
+        json!(create.retention),
         create.retention == Retention::Limits,
     );
-    let discard = match create.discard {
-        Discard::Old => "old",
-        Discard::New => "new",
-    };
-    set("discard", json!(discard), create.discard == Discard::Old);
-    set("max_msgs", json!(create.max_msgs), false);
-    set("max_msgs_per_subject", json!(create.max_msgs_per_subject), false);
-    set("max_bytes", json!(create.max_bytes), false);
-    set("max_age", json!(ns(create.max_age)), false);
-    set("max_msg_size", json!(create.max_msg_size), false);
-    set("max_consumers", json!(create.max_consumers), false);
-    set("duplicate_window", json!(ns(create.dupe_window)), false);
+    set("discard", json!(create.discard), create.discard == Discard::Old);
     set("num_replicas", json!(create.replicas), create.replicas == 1);
     set("allow_direct", json!(!create.no_direct), !create.no_direct);
     set(
@@ -291,18 +305,55 @@ fn build_config(create: &CreateStream) -> Result<Value> {
     Ok(Value::Object(config))
 }
 
-fn storage(storage: Storage) -> &'static str {
-    match storage {
-        Storage::File => "file",
-        Storage::Memory => "memory",
-    }
+/// The settings that the `--config` file and the flags of `stream update` change.
+fn build_changes(update: &UpdateStream) -> Result<Settings> {
+    let mut changes = read_settings(update.config.as_deref())?;
+    changes.extend(limit_settings(&update.limits));
+    changes.extend(without_nulls(json!({
+        "subjects": update.subjects,
+        "retention": update.retention,
+        "discard": update.discard,
+        "num_replicas": update.replicas,
+        "allow_direct": update.no_direct.map(|no_direct| !no_direct),
+        "allow_rollup_hdrs": update.allow_rollup,
+        "deny_delete": update.deny_delete.then_some(true),
+        "deny_purge": update.deny_purge.then_some(true),
+        "description": update.description,
+    })));
+    Ok(changes)
 }
 
-fn without_nulls(mut value: Value) -> Value {
-    if let Value::Object(map) = &mut value {
-        map.retain(|_, value| !value.is_null());
-    }
-    value
+fn read_settings(file: Option<&Path>) -> Result<Settings> {
+    let Some(file) = file else {
+        return Ok(Settings::new());
+    };
+    let text = crate::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    serde_json::from_str(&text).with_context(|| format!("{} is not a JSON object", file.display()))
+}
+
+fn limit_settings(limits: &StreamLimits) -> Settings {
+    without_nulls(json!({
+        "max_msgs": limits.max_msgs,
+        "max_msgs_per_subject": limits.max_msgs_per_subject,
+        "max_bytes": limits.max_bytes,
+        "max_age": limits.max_age.map(nanos_of_millis),
+        "max_msg_size": limits.max_msg_size,
+        "max_consumers": limits.max_consumers,
+        "duplicate_window": limits.dupe_window.map(nanos_of_millis),
+    }))
+}
+
+pub(super) fn nanos_of_millis(ms: u64) -> u64 {
+    ms.saturating_mul(1_000_000)
+}
+
+/// The fields of an object that are not null.
+pub(super) fn without_nulls(object: Value) -> Settings {
+    let Value::Object(mut fields) = object else {
+        return Settings::new();
+    };
+    fields.retain(|_, value| !value.is_null());
+    fields
 }
 
 #[cfg(test)]

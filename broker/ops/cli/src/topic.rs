@@ -1,19 +1,23 @@
 //! `mainstem topic`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::admin_request::print_json;
 use crate::args::Client;
-use crate::kafka::{items, table};
+use crate::lines::{FailedLine, Line};
 use crate::message::{Header, put_bytes, put_headers};
 use crate::pubsub::Content;
-use crate::{Server, confirm, escape};
+use crate::response::WithJson;
+use crate::{Server, confirm, print};
 
+const PREFIX: &str = "$JS.API.TOPIC.";
 /// Maximum record value size: its Base64 encoding must fit in an admin request.
 const MAX_VALUE_BYTES: usize = 180 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,8 +48,15 @@ pub enum Verb {
     #[command(visible_alias = "describe")]
     Info { topic: String },
     /// Change settings or add partitions
-    #[command(visible_alias = "alter")]
-    Edit(Settings),
+    #[command(visible_aliases = ["edit", "alter"])]
+    Update(Settings),
+    /// Delete all records of a topic. Its offsets continue
+    Purge {
+        topic: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        force: bool,
+    },
     /// Delete a topic and its records
     #[command(visible_alias = "delete")]
     Rm {
@@ -54,7 +65,7 @@ pub enum Verb {
         #[arg(long, short)]
         force: bool,
     },
-    /// Append one record, of up to 180 KiB, and wait for its commit
+    /// Append a record of up to 180 KiB, or one for each line, and wait for the commit
     Produce {
         topic: String,
         #[command(flatten)]
@@ -94,28 +105,118 @@ fn setting(text: &str) -> Result<(String, Option<String>)> {
     Ok((name.into(), (!value.is_empty()).then(|| value.into())))
 }
 
+impl Settings {
+    fn request(&self, replicas: Option<i16>) -> Value {
+        json!({"topic": self.topic, "partitions": self.partitions, "replicas": replicas, "config": self.config})
+    }
+}
+
+#[derive(Deserialize)]
+struct ListedTopic {
+    topic: String,
+    partitions: u32,
+    replicas: i64,
+}
+
+#[derive(Deserialize)]
+struct TopicInfo {
+    partitions: Vec<Partition>,
+    config: Vec<Setting>,
+}
+
+#[derive(Deserialize)]
+struct Partition {
+    partition: u32,
+    start: i64,
+    end: i64,
+}
+
+#[derive(Deserialize)]
+struct Setting {
+    setting: String,
+    value: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Purged {
+    purged: u64,
+}
+
+#[derive(Deserialize)]
+struct Produced {
+    partition: i32,
+    offset: i64,
+}
+
+#[derive(Deserialize)]
+struct ProducedBatch {
+    partition: Option<i32>,
+    stored: usize,
+    /// The index and error of the first record that failed.
+    failed: Option<(usize, String)>,
+}
+
+#[derive(Deserialize)]
+struct Fetch {
+    partitions: usize,
+    fetched: Vec<FetchedPartition>,
+}
+
+#[derive(Deserialize)]
+struct FetchedPartition {
+    next: i64,
+    records: Vec<Record>,
+}
+
+/// The key, value and exact headers are in Base64.
+#[derive(Deserialize)]
+struct Record {
+    offset: i64,
+    timestamp_ms: i64,
+    key: Option<String>,
+    value: Option<String>,
+    headers: BTreeMap<String, Vec<Option<String>>>,
+    /// An older node sends the headers only as text.
+    exact_headers: Option<Vec<(String, Option<String>)>>,
+}
+
 impl Server {
     pub(super) async fn topic(&self, verb: Verb) -> Result<()> {
-        let change = |Settings {
-                          topic,
-                          partitions,
-                          config,
-                      },
-                      replicas: Option<i16>| json!({"topic": topic, "partitions": partitions, "replicas": replicas, "config": config});
-        let (verb, request) = match verb {
-            Verb::Ls => ("LIST", json!({})),
-            Verb::Create { settings, replicas } => ("CREATE", change(settings, replicas)),
-            Verb::Info { topic } => ("INFO", json!({"topic": topic})),
-            Verb::Edit(settings) => ("UPDATE", change(settings, None)),
+        match verb {
+            Verb::Ls => self.list_topics().await,
+            Verb::Create { settings, replicas } => {
+                self.change_topic("CREATE", &settings.topic, &settings.request(replicas))
+                    .await
+            }
+            Verb::Info { topic } => self.show_topic(&topic).await,
+            Verb::Update(settings) => {
+                self.change_topic("UPDATE", &settings.topic, &settings.request(None))
+                    .await
+            }
+            Verb::Purge { topic, force } => {
+                confirm(force, &format!("Delete all records of topic {topic}"))?;
+                let done: WithJson<Purged> = self
+                    .topic_request("PURGE", &topic, &json!({"topic": topic}))
+                    .await?;
+                let records = print::count(done.purged, "record", "records");
+                self.report_success(&done, &format!("deleted {records} from {topic}"))
+            }
             Verb::Rm { topic, force } => {
                 confirm(force, &format!("deleting topic {topic:?}"))?;
-                ("DELETE", json!({"topic": topic}))
+                self.change_topic("DELETE", &topic, &json!({"topic": topic}))
+                    .await
+            }
+            Verb::Produce { topic, content, key } if content.lines => {
+                self.produce_lines(&topic, key.as_deref(), &content.headers).await
             }
             Verb::Produce { topic, content, key } => {
                 let value = BASE64_STANDARD.encode(content.payload(MAX_VALUE_BYTES)?);
-                (
-                    "PRODUCE",
-                    json!({"topic": topic, "key": key, "headers": content.headers, "value": value}),
+                let request = json!({"topic": topic, "key": key, "headers": content.headers, "value": value});
+                let done: WithJson<Produced> = self.topic_request("PRODUCE", &topic, &request).await?;
+                let Produced { partition, offset } = *done;
+                self.report_success(
+                    &done,
+                    &format!("stored in partition {partition} at offset {offset}"),
                 )
             }
             Verb::Consume {
@@ -124,51 +225,99 @@ impl Server {
                 count,
                 no_follow,
             } => {
-                return self
-                    .consume(&topic, new, count.unwrap_or(u64::MAX), !no_follow)
-                    .await;
+                self.consume(&topic, new, count.unwrap_or(u64::MAX), !no_follow)
+                    .await
             }
-        };
-        let response = self.topic_request(verb, &request).await?;
-        match verb {
-            _ if self.as_json => print_json(&response)?,
-            "LIST" => table(&["TOPIC", "PARTITIONS", "REPLICAS"], items(&response))?,
-            "INFO" => {
-                table(&["PARTITION", "START", "END"], items(&response["partitions"]))?;
-                table(&["SETTING", "VALUE"], items(&response["config"]))?;
-            }
-            "PRODUCE" => eprintln!(
-                "stored in partition {} at offset {}",
-                response["partition"], response["offset"]
-            ),
-            _ => eprintln!(
-                "{}d topic {}",
-                verb.to_lowercase(),
-                escape::cell(&request["topic"])
-            ),
         }
-        Ok(())
     }
 
-    async fn topic_request(&self, verb: &str, request: &Value) -> Result<Value> {
-        let mut responses = self
-            .admin_request(("$JS.API.TOPIC.", verb), request, Some(1))
+    async fn topic_request<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        topic: &str,
+        request: &Value,
+    ) -> Result<T> {
+        let response = self.admin_data((PREFIX, verb), request).await;
+        response.map_err(|error| name_denial(error, verb, topic))
+    }
+
+    async fn change_topic(&self, verb: &str, topic: &str, request: &Value) -> Result<()> {
+        let done: Value = self.topic_request(verb, topic, request).await?;
+        self.report_success(&done, &format!("{}d topic {topic}", verb.to_lowercase()))
+    }
+
+    async fn list_topics(&self) -> Result<()> {
+        let topics: Vec<WithJson<ListedTopic>> = self.admin_data((PREFIX, "LIST"), &json!({})).await?;
+        if self.as_json {
+            return print::json(&topics);
+        }
+        let rows = topics.iter().map(|one| {
+            vec![
+                one.topic.clone(),
+                one.partitions.to_string(),
+                one.replicas.to_string(),
+            ]
+        });
+        print::table(
+            &mut std::io::stdout().lock(),
+            &["TOPIC", "PARTITIONS", "REPLICAS"],
+            rows.collect(),
+        )
+    }
+
+    async fn show_topic(&self, topic: &str) -> Result<()> {
+        let info: WithJson<TopicInfo> = self
+            .topic_request("INFO", topic, &json!({"topic": topic}))
             .await?;
-        Ok(responses.pop().context("no response")?["data"].take())
+        if self.as_json {
+            return print::json(&info);
+        }
+        let mut out = std::io::stdout().lock();
+        let rows = info.partitions.iter();
+        let rows = rows.map(|one| {
+            vec![
+                one.partition.to_string(),
+                one.start.to_string(),
+                one.end.to_string(),
+            ]
+        });
+        print::table(&mut out, &["PARTITION", "START", "END"], rows.collect())?;
+        let rows = info.config.iter();
+        let rows = rows.map(|one| vec![one.setting.clone(), print::or_dash(one.value.as_ref())]);
+        print::table(&mut out, &["SETTING", "VALUE"], rows.collect())
+    }
+
+    async fn produce_lines(
+        &self,
+        topic: &str,
+        key: Option<&str>,
+        headers: &[(String, String)],
+    ) -> Result<()> {
+        // All lines follow the first into its partition, which keeps them in order.
+        let mut partition = None;
+        let send = async |lines: Vec<Line>| {
+            let values = Vec::from_iter(lines.iter().map(|line| BASE64_STANDARD.encode(line)));
+            let request = json!({"topic": topic, "partition": partition, "key": key, "headers": headers, "values": values});
+            let batch: ProducedBatch = self.topic_request("PRODUCE_BATCH", topic, &request).await?;
+            partition = batch.partition;
+            Ok(batch.failed.map(|(index, error)| FailedLine {
+                index,
+                error: name_denial(anyhow!(error), "PRODUCE", topic),
+                later_sent: lines.len().saturating_sub(index + 1),
+                later_confirmed: batch.stored.saturating_sub(index),
+            }))
+        };
+        let count = self.send_lines(MAX_VALUE_BYTES, "stored", send).await?;
+        self.report_lines(count, "stored")
     }
 
     async fn consume(&self, topic: &str, from_end: bool, mut count: u64, follow: bool) -> Result<()> {
-        let info = self.topic_request("INFO", &json!({"topic": topic})).await?;
-        let offsets = |field| {
-            Vec::from_iter(items(&info["partitions"]).map(|partition| {
-                partition
-                    .get::<&str>(field)
-                    .and_then(Value::as_i64)
-                    .unwrap_or_default()
-            }))
-        };
-        let mut next = offsets(if from_end { "end" } else { "start" });
-        let ends = offsets("end");
+        let info: TopicInfo = self
+            .topic_request("INFO", topic, &json!({"topic": topic}))
+            .await?;
+        let first = |partition: &Partition| if from_end { partition.end } else { partition.start };
+        let mut next = Vec::from_iter(info.partitions.iter().map(first));
+        let ends = Vec::from_iter(info.partitions.iter().map(|partition| partition.end));
         let mut turn = 0;
         while count > 0 {
             let wanted = |partition: usize, offset: i64| follow || ends.get(partition) > Some(&offset);
@@ -184,20 +333,21 @@ impl Server {
             // A busy partition must not starve the others.
             turn = (turn + 1) % cursors.len();
             cursors.rotate_left(turn);
-            let response = self
-                .topic_request("FETCH", &json!({"topic": topic, "cursors": cursors}))
-                .await?;
+            let request = json!({"topic": topic, "cursors": cursors});
+            let response: Fetch = self.topic_request("FETCH", topic, &request).await?;
             let before = next.clone();
-            for ((partition, offset), fetched) in cursors.into_iter().zip(items(&response["fetched"])) {
-                let records = items(&fetched["records"])
-                    .filter(|record| wanted(partition, record["offset"].as_i64().unwrap_or_default()));
+            for ((partition, _), fetched) in cursors.into_iter().zip(response.fetched) {
+                let records = fetched
+                    .records
+                    .iter()
+                    .filter(|record| wanted(partition, record.offset));
                 for record in records.take(count as usize) {
                     self.print_record(partition, record)?;
                     count -= 1;
                 }
-                next[partition] = fetched["next"].as_i64().unwrap_or(offset);
+                next[partition] = fetched.next;
             }
-            next.resize(response["partitions"].as_u64().unwrap_or_default() as usize, 0);
+            next.resize(response.partitions, 0);
             if next == before {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -205,18 +355,11 @@ impl Server {
         Ok(())
     }
 
-    fn print_record(&self, partition: usize, record: &Value) -> Result<()> {
-        let decode = |field: &str| {
-            record[field]
-                .as_str()
-                .map(|text| BASE64_STANDARD.decode(text))
-                .transpose()
-        };
-        let key = decode("key")?;
-        let offset = &record["offset"];
-        let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record["timestamp_ms"], "headers": record["headers"]});
-        // An older node sends the headers only as text.
-        if let Some(headers) = record.get("exact_headers") {
+    fn print_record(&self, partition: usize, record: &Record) -> Result<()> {
+        let key = decode(record.key.as_deref())?;
+        let offset = record.offset;
+        let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record.timestamp_ms, "headers": record.headers});
+        if let Some(headers) = &record.exact_headers {
             put_headers(&mut fields, &decode_headers(headers)?);
         }
         put_bytes(&mut fields, "key", key.as_deref());
@@ -226,16 +369,27 @@ impl Server {
         self.print_line(
             &format!("[{partition}:{offset}] {key}"),
             fields,
-            decode("value")?.as_deref(),
+            decode(record.value.as_deref())?.as_deref(),
         )
     }
 }
 
-fn decode_headers(encoded: &Value) -> Result<Vec<Header>> {
-    let pairs: Vec<(String, Option<String>)> = serde_json::from_value(encoded.clone())?;
-    let decode = |text: String| BASE64_STANDARD.decode(text);
+/// Adds what was denied, which Kafka's error code does not say.
+fn name_denial(error: anyhow::Error, verb: &str, topic: &str) -> anyhow::Error {
+    if error.to_string() == "permission denied" {
+        anyhow!("permission denied: {} on topic {topic:?}", verb.to_lowercase())
+    } else {
+        error
+    }
+}
+
+fn decode(text: Option<&str>) -> Result<Option<Vec<u8>>> {
+    Ok(text.map(|text| BASE64_STANDARD.decode(text)).transpose()?)
+}
+
+fn decode_headers(pairs: &[(String, Option<String>)]) -> Result<Vec<Header>> {
     pairs
-        .into_iter()
-        .map(|(name, value)| Ok((decode(name)?, value.map(decode).transpose()?)))
+        .iter()
+        .map(|(name, value)| Ok((BASE64_STANDARD.decode(name)?, decode(value.as_deref())?)))
         .collect()
 }

@@ -32,8 +32,9 @@ pub enum QueueVerb {
     Ls,
     /// Show a queue's settings and state
     Info { name: String },
-    /// Declare a queue. An existing queue must have the same settings
-    Declare {
+    /// Create a queue. An existing queue must have the same settings; a policy changes them
+    #[command(visible_alias = "declare")]
+    Create {
         name: String,
         /// Keep messages in memory only
         #[arg(long)]
@@ -53,7 +54,8 @@ pub enum QueueVerb {
         force: bool,
     },
     /// Delete a queue with its messages and bindings
-    Delete {
+    #[command(visible_alias = "delete")]
+    Rm {
         name: String,
         /// Only if the queue has no consumers
         #[arg(long)]
@@ -80,6 +82,9 @@ pub enum QueueVerb {
         name: String,
         /// Read from standard input if omitted
         payload: Option<String>,
+        /// Send each line of standard input as a message
+        #[arg(long, conflicts_with = "payload")]
+        lines: bool,
         /// Message header, such as priority=5; may be repeated
         #[arg(long = "header", short = 'H', value_name = "name=value", value_parser = header)]
         headers: Vec<(String, String)>,
@@ -101,8 +106,9 @@ pub enum ExchangeVerb {
     Ls,
     /// Show an exchange and its bindings
     Info { name: String },
-    /// Declare an exchange. An existing exchange must have the same settings
-    Declare {
+    /// Create an exchange. An existing exchange must have the same settings
+    #[command(visible_alias = "declare")]
+    Create {
         name: String,
         /// direct, topic, fanout, headers or x-consistent-hash
         #[arg(long = "type", value_name = "type", default_value = "direct")]
@@ -118,7 +124,8 @@ pub enum ExchangeVerb {
         arguments: Vec<(String, Value)>,
     },
     /// Delete an exchange with its bindings
-    Delete {
+    #[command(visible_alias = "delete")]
+    Rm {
         name: String,
         /// Only if nothing is bound to it
         #[arg(long)]
@@ -164,23 +171,52 @@ pub struct Policy {
 pub enum PolicyVerb {
     /// List policies
     Ls,
-    /// Create or update a policy. It applies to existing and new queues with matching names
-    Set {
-        name: String,
-        /// Regular expression matched against queue names (unanchored)
-        pattern: String,
-        /// Queue arguments without the x- prefix, such as message-ttl=60000
-        #[arg(value_name = "name=value", value_parser = argument, required = true)]
-        arguments: Vec<(String, Value)>,
-        /// If several policies match, the highest priority wins
-        #[arg(long, value_name = "number", default_value_t = 0)]
-        priority: i64,
-        /// queues, or a single queue type: classic_queues, quorum_queues, streams
-        #[arg(long, value_name = "kind", default_value = "queues")]
-        apply_to: String,
-    },
+    /// Show a policy
+    Info { name: String },
+    /// Create a policy. It applies to existing and new queues with matching names
+    Create(NewPolicy),
+    /// Change the given parts of a policy, and keep the others
+    Update(PolicyChanges),
+    /// Create a policy, or replace it entirely
+    Set(NewPolicy),
     /// Remove a policy. Queues revert to their declared arguments
     Rm { name: String },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct NewPolicy {
+    pub name: String,
+    /// Regular expression matched against queue names (unanchored)
+    pub pattern: String,
+    /// Queue arguments without the x- prefix, such as message-ttl=60000
+    #[arg(value_name = "name=value", value_parser = argument, required = true)]
+    pub arguments: Vec<(String, Value)>,
+    /// If several policies match, the highest priority wins
+    #[arg(long, value_name = "number", default_value_t = 0)]
+    pub priority: i64,
+    /// queues, or a single queue type: classic_queues, quorum_queues, streams
+    #[arg(long, value_name = "kind", default_value = "queues")]
+    pub apply_to: String,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PolicyChanges {
+    pub name: String,
+    /// Queue arguments to set, without the x- prefix, such as message-ttl=60000
+    #[arg(value_name = "name=value", value_parser = argument)]
+    pub arguments: Vec<(String, Value)>,
+    /// A queue argument to remove; may be repeated
+    #[arg(long, value_name = "name")]
+    pub unset: Vec<String>,
+    /// Regular expression matched against queue names (unanchored)
+    #[arg(long, value_name = "pattern")]
+    pub pattern: Option<String>,
+    /// If several policies match, the highest priority wins
+    #[arg(long, value_name = "number", allow_negative_numbers = true)]
+    pub priority: Option<i64>,
+    /// queues, or a single queue type: classic_queues, quorum_queues, streams
+    #[arg(long, value_name = "kind")]
+    pub apply_to: Option<String>,
 }
 
 /// `mainstem definitions`.
@@ -219,7 +255,7 @@ fn header(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses `NAME=VALUE`. Integers, `true` and `false` keep their JSON types; any other value is a string.
-fn argument(text: &str) -> Result<(String, Value), String> {
+pub(crate) fn argument(text: &str) -> Result<(String, Value), String> {
     let (name, value) = parse_pair(text)?;
     let parsed = match value.parse::<i64>() {
         Ok(number) => Value::from(number),

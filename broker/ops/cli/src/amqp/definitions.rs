@@ -8,11 +8,14 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_queues::Arguments;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
+use super::queue::QueueInfo;
 use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
-use crate::{Server, escape};
+use crate::{Server, escape, print};
 
 /// Each kind of definition with the request that creates it, in import order.
 const DEFINITION_KINDS: [(&str, &str); 4] = [
@@ -21,6 +24,13 @@ const DEFINITION_KINDS: [(&str, &str); 4] = [
     ("queues", "QUEUE.DECLARE"),
     ("bindings", "BINDING.ADD"),
 ];
+
+/// The response to creating a definition. Only a queue's has content.
+#[derive(Deserialize)]
+struct Created {
+    #[serde(default)]
+    queues: Vec<QueueInfo>,
+}
 
 impl Server {
     pub(crate) async fn definitions(&self, command: Definitions) -> Result<()> {
@@ -75,7 +85,10 @@ impl Server {
             .into_iter()
             .filter(|name| account.is_none() && ![DEFAULT_VHOST, GLOBAL_ACCOUNT].contains(name))
         {
-            if let Err(error) = self.amqp_request("VHOST.ADD", Some(name), json!({})).await {
+            if let Err(error) = self
+                .amqp_request::<IgnoredAny>("VHOST.ADD", Some(name), json!({}))
+                .await
+            {
                 warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
             }
         }
@@ -86,13 +99,13 @@ impl Server {
                 }
                 let account = account_of(item, account);
                 match self
-                    .amqp_request(verb, account, without_unsupported(kind, item, &mut warnings))
+                    .amqp_request::<Created>(verb, account, without_unsupported(kind, item, &mut warnings))
                     .await
                 {
                     Ok(response) => {
                         *created += 1;
-                        if let (None, Some(name)) = (account, response["queues"][0]["account"].as_str()) {
-                            name.clone_into(&mut own_account);
+                        if let (None, Some(queue)) = (account, response.queues.first()) {
+                            own_account.clone_from(&queue.account);
                         }
                     }
                     Err(error) => {
@@ -118,7 +131,7 @@ impl Server {
                 "policies": policies, "exchanges": exchanges, "queues": queues, "bindings": bindings, "failed": failed,
                 "configuration": users, "warnings": warnings,
             });
-            crate::admin_request::print_json(&done)?;
+            print::json(&done)?;
         } else {
             eprintln!(
                 "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies imported"
@@ -136,37 +149,23 @@ impl Server {
 
     async fn export(&self, account: Option<&str>) -> Result<Value> {
         let vhost = account.unwrap_or(DEFAULT_VHOST);
-        let queues = self
-            .list_all_pages("QUEUE.LIST", account, json!({}), "queues")
-            .await?;
-        let queues = queues
-            .into_iter()
-            // Exclusive queues are deleted with their connections, so they are not exported.
-            .filter(|queue| queue["exclusive"] != true)
-            .map(|queue| export_item(&queue, vhost, &["name", "durable", "auto_delete", "arguments"]));
-        let exchanges = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
-        let exchanges = exchanges["exchanges"].as_array().into_iter().flatten();
-        let fields = ["name", "type", "durable", "auto_delete", "internal", "arguments"];
+        let queues = self.find_queues(account, None).await?;
+        // Exclusive queues are deleted with their connections, so they are not exported.
+        let queues = queues.iter().filter(|queue| !queue.exclusive).map(|queue| {
+            json!({
+                "name": queue.name, "durable": queue.durable, "auto_delete": queue.auto_delete, "arguments": queue.arguments,
+                "vhost": vhost,
+            })
+        });
+        let exchanges = self.exchanges(account).await?;
         let exchanges = exchanges
-            .filter(|exchange| !is_predeclared("exchanges", exchange))
-            .map(|exchange| export_item(exchange, vhost, &fields));
-        let bindings = self
-            .list_all_pages("BINDING.LIST", account, json!({}), "bindings")
-            .await?;
-        let fields = [
-            "source",
-            "destination",
-            "destination_type",
-            "routing_key",
-            "arguments",
-        ];
-        let bindings = bindings
             .iter()
-            .map(|binding| export_item(binding, vhost, &fields));
-        let policies = self.amqp_request("POLICY.LIST", account, json!({})).await?;
-        let policies = policies["policies"].as_array().into_iter().flatten();
-        let fields = ["name", "pattern", "apply-to", "definition", "priority"];
-        let policies = policies.map(|policy| export_item(policy, vhost, &fields));
+            .map(|exchange| with_vhost(&exchange.typed, vhost))
+            .filter(|exchange| !is_predeclared("exchanges", exchange));
+        let bindings = self.bindings(account, None).await?;
+        let bindings = bindings.iter().map(|binding| with_vhost(&binding.typed, vhost));
+        let policies = self.policies(account).await?;
+        let policies = policies.iter().map(|policy| with_vhost(&policy.typed, vhost));
         Ok(json!({
             "product_name": "Mainstem",
             "product_version": env!("CARGO_PKG_VERSION"),
@@ -256,13 +255,10 @@ fn read(file: Option<&Path>) -> Result<String> {
     }
 }
 
-/// Copies `fields` from `item` and adds a `vhost` field.
-fn export_item(item: &Value, vhost: &str, fields: &[&str]) -> Value {
-    let fields = fields
-        .iter()
-        .map(|field| ((*field).to_owned(), item[*field].clone()));
-    let vhost = ("vhost".to_owned(), Value::from(vhost));
-    Value::Object(fields.chain([vhost]).collect())
+fn with_vhost(item: &impl Serialize, vhost: &str) -> Value {
+    let mut item = json!(item);
+    item["vhost"] = vhost.into();
+    item
 }
 
 /// Whether the item exists implicitly in every virtual host.

@@ -2,24 +2,56 @@
 
 use std::io::Write as _;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::args::{Binding, Exchange, ExchangeVerb};
-use super::{arguments_cell, arguments_table, flags_cell};
-use crate::admin_request::print_json;
+use super::{Arguments, arguments_cell, flags_cell};
+use crate::response::WithJson;
 use crate::{Server, confirm, escape, print};
+
+/// An exchange, with the fields of RabbitMQ's definitions.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct ExchangeInfo {
+    name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    durable: bool,
+    auto_delete: bool,
+    internal: bool,
+    arguments: Arguments,
+}
+
+impl ExchangeInfo {
+    fn flags(&self) -> String {
+        flags_cell(&[
+            ("durable", self.durable),
+            ("auto-delete", self.auto_delete),
+            ("internal", self.internal),
+        ])
+    }
+}
+
+/// A binding, with the fields of RabbitMQ's definitions.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct BindingInfo {
+    source: String,
+    destination: String,
+    destination_type: String,
+    routing_key: String,
+    arguments: Arguments,
+}
 
 impl Server {
     pub(crate) async fn exchange(&self, command: Exchange) -> Result<()> {
         let account = command.target.account.as_deref();
         match command.verb {
-            ExchangeVerb::Ls => {
-                let all = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
-                self.list_exchanges(&all["exchanges"])
-            }
+            ExchangeVerb::Ls => self.list_exchanges(&self.exchanges(account).await?),
             ExchangeVerb::Info { name } => self.show_exchange(account, &name).await,
-            ExchangeVerb::Declare {
+            ExchangeVerb::Create {
                 name,
                 kind,
                 auto_delete,
@@ -28,12 +60,12 @@ impl Server {
             } => {
                 let request = json!({
                     "name": name, "type": kind, "auto_delete": auto_delete, "internal": internal,
-                    "arguments": arguments_table(arguments),
+                    "arguments": Arguments::from_iter(arguments),
                 });
-                let done = self.amqp_request("EXCHANGE.DECLARE", account, request).await?;
-                self.report_success(&done, &format!("declared {}", escape::text(&name)))
+                self.amqp_change("EXCHANGE.DECLARE", account, request, &format!("declared {name}"))
+                    .await
             }
-            ExchangeVerb::Delete {
+            ExchangeVerb::Rm {
                 name,
                 if_unused,
                 force,
@@ -41,83 +73,93 @@ impl Server {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete exchange {shown} and its bindings"))?;
                 let request = json!({ "name": name, "if_unused": if_unused });
-                let done = self.amqp_request("EXCHANGE.DELETE", account, request).await?;
-                self.report_success(&done, &format!("deleted {shown}"))
+                self.amqp_change("EXCHANGE.DELETE", account, request, &format!("deleted {shown}"))
+                    .await
             }
             ExchangeVerb::Bind(binding) => {
-                let done = self
-                    .amqp_request("BINDING.ADD", account, binding_request(binding))
-                    .await?;
-                self.report_success(&done, "bound")
+                self.amqp_change("BINDING.ADD", account, binding_request(binding), "bound")
+                    .await
             }
             ExchangeVerb::Unbind(binding) => {
-                let done = self
-                    .amqp_request("BINDING.REMOVE", account, binding_request(binding))
-                    .await?;
-                self.report_success(&done, "binding removed")
+                self.amqp_change(
+                    "BINDING.REMOVE",
+                    account,
+                    binding_request(binding),
+                    "binding removed",
+                )
+                .await
             }
         }
     }
 
-    fn list_exchanges(&self, exchanges: &Value) -> Result<()> {
+    pub(super) async fn exchanges(&self, account: Option<&str>) -> Result<Vec<WithJson<ExchangeInfo>>> {
+        self.list_all_pages("EXCHANGE.LIST", account, json!({})).await
+    }
+
+    /// All bindings, or those from the exchange `source`.
+    pub(super) async fn bindings(
+        &self,
+        account: Option<&str>,
+        source: Option<&str>,
+    ) -> Result<Vec<WithJson<BindingInfo>>> {
+        self.list_all_pages("BINDING.LIST", account, json!({ "source": source }))
+            .await
+    }
+
+    fn list_exchanges(&self, exchanges: &[WithJson<ExchangeInfo>]) -> Result<()> {
         if self.as_json {
-            return print_json(exchanges);
+            return print::json(&exchanges);
         }
-        let row = |exchange: &Value| {
-            let names = ["name", "type"].map(|name| escape::cell(&exchange[name]));
-            let rest = [
-                flags_cell(exchange, &FLAGS),
-                arguments_cell(&exchange["arguments"]),
-            ];
-            names.into_iter().chain(rest).collect()
-        };
-        let rows = exchanges.as_array().into_iter().flatten().map(row).collect();
+        let rows = exchanges.iter().map(|exchange| {
+            vec![
+                exchange.name.clone(),
+                exchange.kind.clone(),
+                exchange.flags(),
+                arguments_cell(&exchange.arguments),
+            ]
+        });
         let titles = ["EXCHANGE", "TYPE", "KIND", "ARGUMENTS"];
-        print::table(&mut std::io::stdout().lock(), &titles, rows)
+        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
     }
 
     async fn show_exchange(&self, account: Option<&str>, name: &str) -> Result<()> {
-        let all = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
-        let mut all = all["exchanges"].as_array().into_iter().flatten();
-        let Some(exchange) = all.find(|exchange| exchange["name"] == name) else {
-            bail!("exchange {} not found", escape::text(name));
-        };
-        let request = json!({ "source": name });
-        let bindings = self
-            .list_all_pages("BINDING.LIST", account, request, "bindings")
-            .await?;
+        let mut all = self.exchanges(account).await?.into_iter();
+        let exchange = all.find(|exchange| exchange.name == name);
+        let mut exchange = exchange.with_context(|| format!("exchange {} not found", escape::text(name)))?;
+        let bindings = self.bindings(account, Some(name)).await?;
         if self.as_json {
-            let mut shown = exchange.clone();
-            shown["bindings"] = Value::Array(bindings);
-            return print_json(&shown);
+            exchange.json["bindings"] = json!(bindings);
+            return print::json(&exchange);
         }
         print::pairs(&[
-            ("Name", escape::cell(&exchange["name"])),
-            ("Type", escape::cell(&exchange["type"])),
-            ("Kind", flags_cell(exchange, &FLAGS)),
-            ("Arguments", arguments_cell(&exchange["arguments"])),
+            ("Name", exchange.name.clone()),
+            ("Type", exchange.kind.clone()),
+            ("Kind", exchange.flags()),
+            ("Arguments", arguments_cell(&exchange.arguments)),
         ])?;
-        let row = |binding: &Value| {
-            let texts = ["destination", "destination_type", "routing_key"];
-            let texts = texts.map(|name| escape::cell(&binding[name]));
+        let rows = bindings.iter().map(|binding| {
+            let texts = [
+                &binding.destination,
+                &binding.destination_type,
+                &binding.routing_key,
+            ]
+            .map(String::clone);
             texts
                 .into_iter()
-                .chain([arguments_cell(&binding["arguments"])])
+                .chain([arguments_cell(&binding.arguments)])
                 .collect()
-        };
+        });
         let mut out = std::io::stdout().lock();
         writeln!(out)?;
         let titles = ["DESTINATION", "TYPE", "KEY", "ARGUMENTS"];
-        print::table(&mut out, &titles, bindings.iter().map(row).collect())
+        print::table(&mut out, &titles, rows.collect())
     }
 }
-
-const FLAGS: [&str; 3] = ["durable", "auto_delete", "internal"];
 
 fn binding_request(binding: Binding) -> Value {
     let destination_type = if binding.to_exchange { "exchange" } else { "queue" };
     json!({
         "source": binding.exchange, "destination": binding.to, "destination_type": destination_type,
-        "routing_key": binding.key, "arguments": arguments_table(binding.arguments),
+        "routing_key": binding.key, "arguments": Arguments::from_iter(binding.arguments),
     })
 }

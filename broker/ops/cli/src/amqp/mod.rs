@@ -7,59 +7,90 @@ mod peek;
 mod policy;
 mod queue;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+use super::response::WithJson;
 use super::{Server, escape};
 
 /// Subject prefix of the broker's admin requests for queues and exchanges.
 const PREFIX: &str = "$JS.API.AMQP.";
 
+/// AMQP arguments, whose names and types are the user's.
+type Arguments = Map<String, Value>;
+
+/// A page of any list.
+#[derive(Deserialize)]
+#[serde(bound = "T: DeserializeOwned")]
+struct Page<T> {
+    #[serde(
+        rename = "queues",
+        alias = "exchanges",
+        alias = "bindings",
+        alias = "policies"
+    )]
+    items: Vec<WithJson<T>>,
+    /// The cursor of the next page.
+    next: Option<Value>,
+}
+
 impl Server {
     /// Sends an admin request and returns the response's `data`. `account` is the value of `--account`.
-    async fn amqp_request(&self, verb: &str, account: Option<&str>, mut request: Value) -> Result<Value> {
-        request["account"] = json!(account);
-        let responses = self.admin_request((PREFIX, verb), &request, Some(1)).await?;
-        let response = responses.into_iter().next().context("no response")?;
-        Ok(response["data"].clone())
-    }
-
-    /// Fetches every page of a list, and concatenates their `items` arrays.
-    async fn list_all_pages(
+    async fn amqp_request<T: DeserializeOwned>(
         &self,
         verb: &str,
         account: Option<&str>,
         mut request: Value,
-        items: &str,
-    ) -> Result<Vec<Value>> {
+    ) -> Result<T> {
+        request["account"] = json!(account);
+        // An import goes on after a denied definition.
+        self.unless_denied(PREFIX, self.admin_data((PREFIX, verb), &request))
+            .await
+    }
+
+    /// Sends a change, and reports `success`.
+    async fn amqp_change(
+        &self,
+        verb: &str,
+        account: Option<&str>,
+        request: Value,
+        success: &str,
+    ) -> Result<()> {
+        let done: Value = self.amqp_request(verb, account, request).await?;
+        self.report_success(&done, success)
+    }
+
+    /// Fetches every page of a list.
+    async fn list_all_pages<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        account: Option<&str>,
+        mut request: Value,
+    ) -> Result<Vec<WithJson<T>>> {
         let mut all = Vec::new();
         loop {
-            let mut page = self.amqp_request(verb, account, request.clone()).await?;
-            if let Value::Array(page) = page[items].take() {
-                all.extend(page);
-            }
-            match page["next"].take() {
-                Value::Null => return Ok(all),
-                next => request["after"] = next,
+            let page: Page<T> = self.amqp_request(verb, account, request.clone()).await?;
+            all.extend(page.items);
+            match page.next {
+                None => return Ok(all),
+                Some(next) => request["after"] = next,
             }
         }
     }
 }
 
-fn arguments_table(arguments: Vec<(String, Value)>) -> Value {
-    Value::Object(arguments.into_iter().collect::<Map<_, _>>())
-}
-
 /// Formats arguments as `name=value` pairs for a table cell.
-fn arguments_cell(arguments: &Value) -> String {
-    let arguments = arguments.as_object().into_iter().flatten();
-    let pairs = arguments.map(|(name, value)| format!("{}={}", escape::text(name), escape::cell(value)));
+fn arguments_cell(arguments: &Arguments) -> String {
+    let pairs = arguments
+        .iter()
+        .map(|(name, value)| format!("{}={}", escape::text(name), escape::cell(value)));
     pairs.collect::<Vec<_>>().join(", ")
 }
 
-/// Lists the flags among `names` that are set in `item`, separated by commas.
-fn flags_cell(item: &Value, names: &[&str]) -> String {
-    let set = names.iter().filter(|name| item[**name] == true);
-    let set = set.map(|name| name.replace('_', "-"));
+/// Lists the flags that are set, separated by commas.
+fn flags_cell(flags: &[(&str, bool)]) -> String {
+    let set = flags.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name);
     set.collect::<Vec<_>>().join(", ")
 }

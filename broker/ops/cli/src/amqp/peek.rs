@@ -73,12 +73,10 @@ impl Server {
     /// delivered messages were requeued, so they are shown only if no message is unacknowledged.
     async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
         let stream = stream_name_of(queue);
-        let info = self
-            .api_request(&format!("STREAM.INFO.{stream}"), &json!({}))
-            .await?;
+        let metadata = self.stream_info(&stream).await?.typed.config.metadata;
         let mut subjects = priority_subjects(&StreamConfig {
             name: stream.as_str().into(),
-            metadata: serde_json::from_value(info["config"]["metadata"].clone()).unwrap_or_default(),
+            metadata: serde_json::from_value(json!(metadata)).unwrap_or_default(),
             ..StreamConfig::default()
         });
         subjects.push(">".into());
@@ -108,9 +106,7 @@ impl Server {
     }
 
     async fn has_unacknowledged(&self, queue: &str) -> Result<bool> {
-        let found = self
-            .amqp_request("QUEUE.LIST", None, json!({ "name": queue }))
-            .await?;
-        Ok(found["queues"][0]["messages_unacknowledged"] != 0)
+        let found = self.find_queues(None, Some(queue)).await?;
+        Ok(found.first().and_then(|queue| queue.messages_unacknowledged) != Some(0))
     }
 }

@@ -3,66 +3,89 @@
 use std::io::Read as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use async_nats::HeaderMap;
 use async_nats::jetstream::consumer::PullConsumer;
+use async_nats::jetstream::context::PublishError;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use mainstem_queues::{CONSUMER, stream_name_of, subject_of};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::args::{Queue, QueueVerb};
-use super::{arguments_cell, arguments_table, flags_cell};
-use crate::admin_request::print_json;
+use super::{Arguments, Page, arguments_cell, flags_cell};
+use crate::lines::{FailedLine, Line};
 use crate::message::{Delivery, StoredMessage, put_headers, put_text_and_bytes};
+use crate::response::WithJson;
 use crate::{Server, confirm, escape, print};
 
 /// Maximum wait for a queue to deliver its ready messages.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct QueueInfo {
+    pub name: String,
+    pub account: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub exclusive: bool,
+    pub arguments: Arguments,
+    policy: Option<String>,
+    /// The counts are absent while the queue has no leader.
+    messages_ready: Option<u64>,
+    pub messages_unacknowledged: Option<u64>,
+    consumers: Option<u64>,
+}
+
+impl QueueInfo {
+    fn kind(&self) -> String {
+        flags_cell(&[
+            ("durable", self.durable),
+            ("transient", !self.durable),
+            ("exclusive", self.exclusive),
+            ("auto-delete", self.auto_delete),
+        ])
+    }
+}
+
+#[derive(Deserialize)]
+struct Removed {
+    messages: u64,
+}
+
 impl Server {
     pub(crate) async fn queue(&self, command: Queue) -> Result<()> {
         let account = command.target.account.as_deref();
         match command.verb {
-            QueueVerb::Ls => {
-                let queues = self
-                    .list_all_pages("QUEUE.LIST", account, json!({}), "queues")
-                    .await?;
-                self.list_queues(&Value::Array(queues))
-            }
+            QueueVerb::Ls => self.list_queues(&self.find_queues(account, None).await?),
             QueueVerb::Info { name } => {
-                let found = self
-                    .amqp_request("QUEUE.LIST", account, json!({ "name": name }))
-                    .await?;
-                let queues = found["queues"].as_array().cloned().unwrap_or_default();
-                if queues.is_empty() {
-                    bail!("queue {} not found", escape::text(&name));
-                }
+                let queues = self.find_queues(account, Some(&name)).await?;
+                ensure!(!queues.is_empty(), "queue {} not found", escape::text(&name));
                 queues.iter().try_for_each(|queue| self.show_queue(queue))
             }
-            QueueVerb::Declare {
+            QueueVerb::Create {
                 name,
                 transient,
                 auto_delete,
                 arguments,
             } => {
                 let request = json!({
-                    "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": arguments_table(arguments),
+                    "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": Arguments::from_iter(arguments),
                 });
-                let declared = self.amqp_request("QUEUE.DECLARE", account, request).await?;
-                self.show_queue(&declared["queues"][0])
+                let declared: Page<QueueInfo> = self.amqp_request("QUEUE.DECLARE", account, request).await?;
+                declared.items.iter().try_for_each(|queue| self.show_queue(queue))
             }
             QueueVerb::Purge { name, force } => {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete all messages of queue {shown}"))?;
-                let done = self
+                let done: WithJson<Removed> = self
                     .amqp_request("QUEUE.PURGE", account, json!({ "name": name }))
                     .await?;
-                self.report_success(
-                    &done,
-                    &format!("deleted {} messages from {shown}", done["messages"]),
-                )
+                self.report_success(&done, &format!("deleted {} messages from {shown}", done.messages))
             }
-            QueueVerb::Delete {
+            QueueVerb::Rm {
                 name,
                 if_unused,
                 if_empty,
@@ -71,11 +94,8 @@ impl Server {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete queue {shown} and all its messages"))?;
                 let request = json!({ "name": name, "if_unused": if_unused, "if_empty": if_empty });
-                let done = self.amqp_request("QUEUE.DELETE", account, request).await?;
-                self.report_success(
-                    &done,
-                    &format!("deleted {shown} with {} messages", done["messages"]),
-                )
+                let done: WithJson<Removed> = self.amqp_request("QUEUE.DELETE", account, request).await?;
+                self.report_success(&done, &format!("deleted {shown} with {} messages", done.messages))
             }
             QueueVerb::Get { name, count, ack } => {
                 self.in_own_account(account, &name, self.get_messages(&name, count, ack))
@@ -84,12 +104,23 @@ impl Server {
             QueueVerb::Publish {
                 name,
                 payload,
+                lines,
                 headers,
             } => {
-                self.in_own_account(account, &name, self.publish_to(&name, payload, headers))
+                self.in_own_account(account, &name, self.publish_to(&name, payload, lines, headers))
                     .await
             }
         }
+    }
+
+    /// All queues, or those with this name: a system account user sees one in each account.
+    pub(super) async fn find_queues(
+        &self,
+        account: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<WithJson<QueueInfo>>> {
+        self.list_all_pages("QUEUE.LIST", account, json!({ "name": name }))
+            .await
     }
 
     /// Runs a JetStream-based command, which always acts on the user's own account. Fails if `--account` names another account.
@@ -101,10 +132,10 @@ impl Server {
     ) -> Result<()> {
         let Some(name) = account else { return command.await };
         // This request fails for another account unless the user belongs to the system account, which has no queues of its own.
-        self.amqp_request("QUEUE.LIST", account, json!({ "name": queue }))
-            .await?;
+        self.find_queues(account, Some(queue)).await?;
         let result = command.await;
-        if result.is_err() && self.context.query_account().await.is_err() {
+        let has_jetstream = async { Ok(self.context.query_account().await?) };
+        if result.is_err() && self.unless_denied("", has_jetstream).await.is_err() {
             return result.with_context(|| {
                 format!("this command requires a user of account {name:?} with JetStream access")
             });
@@ -112,19 +143,19 @@ impl Server {
         result
     }
 
-    fn list_queues(&self, queues: &Value) -> Result<()> {
+    fn list_queues(&self, queues: &[WithJson<QueueInfo>]) -> Result<()> {
         if self.as_json {
-            return print_json(queues);
+            return print::json(&queues);
         }
-        let row = |queue: &Value| -> Vec<String> {
-            let counts = ["messages_ready", "messages_unacknowledged", "consumers"];
-            // The counts are null while the queue has no leader.
-            let counts = counts.map(|count| match &queue[count] {
-                Value::Null => "?".to_owned(),
-                count => count.to_string(),
-            });
-            let names = ["name", "account"].map(|name| escape::cell(&queue[name]));
-            let details = [kind_cell(queue), arguments_cell(&queue["arguments"])];
+        let row = |queue: &WithJson<QueueInfo>| -> Vec<String> {
+            let counts = [
+                queue.messages_ready,
+                queue.messages_unacknowledged,
+                queue.consumers,
+            ];
+            let counts = counts.map(|count| count.map_or_else(|| "?".to_owned(), |count| count.to_string()));
+            let names = [queue.name.clone(), queue.account.clone()];
+            let details = [queue.kind(), arguments_cell(&queue.arguments)];
             names.into_iter().chain(counts).chain(details).collect()
         };
         let titles = [
@@ -136,30 +167,29 @@ impl Server {
             "KIND",
             "ARGUMENTS",
         ];
-        let rows = queues.as_array().into_iter().flatten().map(row).collect();
+        let rows = queues.iter().map(row).collect();
         print::table(&mut std::io::stdout().lock(), &titles, rows)
     }
 
-    fn show_queue(&self, queue: &Value) -> Result<()> {
+    fn show_queue(&self, queue: &WithJson<QueueInfo>) -> Result<()> {
         if self.as_json {
-            return print_json(queue);
+            return print::json(queue);
         }
-        let text = |name: &str| escape::cell(&queue[name]);
         print::pairs(&[
-            ("Name", text("name")),
-            ("Account", text("account")),
-            ("Kind", kind_cell(queue)),
-            ("Arguments", arguments_cell(&queue["arguments"])),
-            ("Policy", text("policy")),
-            ("Ready", text("messages_ready")),
-            ("Unacknowledged", text("messages_unacknowledged")),
-            ("Consumers", text("consumers")),
+            ("Name", queue.name.clone()),
+            ("Account", queue.account.clone()),
+            ("Kind", queue.kind()),
+            ("Arguments", arguments_cell(&queue.arguments)),
+            ("Policy", print::or_dash(queue.policy.as_ref())),
+            ("Ready", print::or_dash(queue.messages_ready)),
+            ("Unacknowledged", print::or_dash(queue.messages_unacknowledged)),
+            ("Consumers", print::or_dash(queue.consumers)),
         ])
     }
 
-    pub(crate) fn report_success(&self, response: &Value, line: &str) -> Result<()> {
+    pub(crate) fn report_success(&self, response: &impl Serialize, line: &str) -> Result<()> {
         if self.as_json {
-            return print_json(response);
+            return print::json(response);
         }
         eprintln!("{}", escape::text(line));
         Ok(())
@@ -213,16 +243,9 @@ impl Server {
         &self,
         name: &str,
         payload: Option<String>,
+        lines: bool,
         headers: Vec<(String, String)>,
     ) -> Result<()> {
-        let payload = match payload {
-            Some(text) => text.into_bytes(),
-            None => {
-                let mut bytes = Vec::new();
-                std::io::stdin().lock().read_to_end(&mut bytes)?;
-                bytes
-            }
-        };
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             // Map these two to AMQP properties; under their own names they would be ordinary user headers.
@@ -239,26 +262,62 @@ impl Server {
                 .with_context(|| format!("invalid header value {value:?}"))?;
             map.append(name, value);
         }
+        if lines {
+            let send = async |lines| Ok(self.enqueue_lines(name, &map, lines).await);
+            let count = self
+                .send_lines(self.client.server_info().max_payload, "stored", send)
+                .await?;
+            return self.report_lines(count, "stored");
+        }
+        let payload = match payload {
+            Some(text) => text.into_bytes(),
+            None => {
+                let mut bytes = Vec::new();
+                std::io::stdin().lock().read_to_end(&mut bytes)?;
+                bytes
+            }
+        };
         let sent = self
             .context
             .publish_with_headers(subject_of(name), map, payload.into());
         let stored = async { sent.await?.await }.await;
-        let refused = |error| anyhow::anyhow!("cannot publish to queue {}: {error}", escape::text(name));
-        let stored = stored.map_err(refused)?;
+        let stored = stored.map_err(|error| cannot_publish(name, &error))?;
         self.report_success(&json!({ "stored": stored.sequence > 0 }), "stored")
+    }
+
+    /// Sends a batch without waiting, and then collects the acknowledgements.
+    async fn enqueue_lines(&self, name: &str, headers: &HeaderMap, lines: Vec<Line>) -> Option<FailedLine> {
+        let mut acks = Vec::new();
+        let mut unsent = None;
+        for line in lines {
+            let sent = self
+                .context
+                .publish_with_headers(subject_of(name), headers.clone(), line.into());
+            match sent.await {
+                Ok(ack) => acks.push(ack.into_future()),
+                Err(error) => {
+                    unsent = Some(FailedLine::at(acks.len(), cannot_publish(name, &error)));
+                    break;
+                }
+            }
+        }
+        // Waiting for one at a time gives each its own timeout, so that a throttled client does not fail.
+        let mut acks = acks.into_iter().enumerate();
+        while let Some((index, ack)) = acks.next() {
+            if let Err(error) = ack.await {
+                let later = join_all(acks.map(|(_, ack)| ack)).await;
+                return Some(FailedLine {
+                    index,
+                    error: cannot_publish(name, &error),
+                    later_sent: later.len(),
+                    later_confirmed: later.iter().flatten().count(),
+                });
+            }
+        }
+        unsent
     }
 }
 
-fn kind_cell(queue: &Value) -> String {
-    let durability = if queue["durable"] == true {
-        "durable"
-    } else {
-        "transient"
-    };
-    let rest = flags_cell(queue, &["exclusive", "auto_delete"]);
-    [durability, &rest]
-        .into_iter()
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join(", ")
+fn cannot_publish(queue: &str, error: &PublishError) -> anyhow::Error {
+    anyhow::anyhow!("cannot publish to queue {}: {error}", escape::text(queue))
 }

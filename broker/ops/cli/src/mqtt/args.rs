@@ -18,16 +18,12 @@ pub struct Mqtt {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum MqttVerb {
-    /// List connected clients and offline sessions on all nodes
+    /// List, show or delete clients and their sessions. Without a command, lists them
     Clients {
-        /// Only the client with this id
-        #[arg(long, value_name = "id")]
-        client_id: Option<String>,
-        #[arg(long, value_enum, value_name = "state")]
-        state: Option<State>,
-        /// List their subscriptions too
-        #[arg(long)]
-        subscriptions: bool,
+        #[command(flatten)]
+        list: ListClients,
+        #[command(subcommand)]
+        verb: Option<ClientVerb>,
     },
     /// Disconnect a client. It may reconnect
     Kick {
@@ -37,11 +33,11 @@ pub enum MqttVerb {
         #[arg(long)]
         forget: bool,
     },
-    /// List, show or delete retained messages
+    /// List, show or delete retained messages. Without a command, lists them
+    #[command(disable_help_subcommand = true)]
     Retained {
-        /// A topic, or a filter such as house/#
-        #[arg(default_value = "#")]
-        filter: String,
+        /// A topic, or a filter such as house/# [default: #]
+        filter: Option<String>,
         /// Show payloads
         #[arg(long, conflicts_with = "delete")]
         payload: bool,
@@ -51,6 +47,8 @@ pub enum MqttVerb {
         /// Do not ask for confirmation
         #[arg(long, short, requires = "delete")]
         force: bool,
+        #[command(subcommand)]
+        verb: Option<RetainedVerb>,
     },
     /// Trace a client's packets on any node, across reconnects, until Ctrl-C
     Trace {
@@ -59,6 +57,60 @@ pub enum MqttVerb {
         /// Show payloads
         #[arg(long)]
         payload: bool,
+    },
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum ClientVerb {
+    /// List connected clients and offline sessions on all nodes
+    Ls(ListClients),
+    /// Show a client and its subscriptions
+    Info {
+        #[arg(value_name = "id")]
+        client_id: String,
+    },
+    /// Disconnect a client and delete its session, including subscriptions and queued messages
+    Rm {
+        #[arg(value_name = "id")]
+        client_id: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        force: bool,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub struct ListClients {
+    /// Only the client with this id
+    #[arg(long, value_name = "id")]
+    pub client_id: Option<String>,
+    #[arg(long, value_enum, value_name = "state")]
+    pub state: Option<State>,
+    /// List their subscriptions too
+    #[arg(long)]
+    pub subscriptions: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum RetainedVerb {
+    /// List retained messages
+    Ls {
+        /// A topic, or a filter such as house/#
+        #[arg(default_value = "#")]
+        filter: String,
+        /// Show payloads
+        #[arg(long)]
+        payload: bool,
+    },
+    /// Show a topic's retained message
+    Info { topic: String },
+    /// Delete retained messages
+    Rm {
+        /// A topic, or a filter such as house/#
+        filter: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        force: bool,
     },
 }
 

@@ -6,14 +6,60 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::StreamExt as _;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{PREFIX, node_name};
 use crate::admin_request::parse_response;
-use crate::{Server, escape};
+use crate::response::WithJson;
+use crate::{Server, escape, print};
 
 /// Interval for resending the trace request, so that nodes that joined later also receive it.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A packet, a closed connection, or a node's confirmation of the trace.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Event {
+    /// Set only in a confirmation: how many nodes send one.
+    nodes: Option<u64>,
+    time: String,
+    node: Option<String>,
+    direction: Option<String>,
+    left_out: Option<u64>,
+    closed: Option<String>,
+    packet: Option<String>,
+    id: Option<u16>,
+    qos: Option<u8>,
+    topic: Option<String>,
+    topic_alias: Option<u16>,
+    connect: Connect,
+    session_present: Option<bool>,
+    dup: bool,
+    retain: bool,
+    filters: Vec<Filter>,
+    codes: Vec<String>,
+    reason: Option<String>,
+    bytes: Option<u64>,
+    payload_bytes: Option<u64>,
+    payload: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct Connect {
+    client_id: Option<String>,
+    protocol: Option<String>,
+    clean_start: Option<bool>,
+    keep_alive_s: Option<u16>,
+    user: Option<String>,
+    will_topic: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Filter {
+    filter: String,
+    qos: Option<u8>,
+}
 
 impl Server {
     pub(super) async fn trace(&self, client_id: &str, request: &Value) -> Result<()> {
@@ -34,17 +80,17 @@ impl Server {
                 message = events.next() => message,
             };
             let Some(message) = message else { return Ok(()) };
-            let event = parse_response(&message)?;
-            if event["nodes"].is_u64() {
+            let event: WithJson<Event> = parse_response(&message)?;
+            if let Some(expected) = event.nodes {
                 nodes += 1;
-                if nodes == event["nodes"].as_u64().unwrap_or(1) {
+                if nodes == expected {
                     eprintln!("tracing {}; press Ctrl-C to stop", escape::text(client_id));
                 }
                 continue;
             }
             let mut out = std::io::stdout().lock();
             if self.as_json {
-                writeln!(out, "{}", escape::json(&event.to_string()))?;
+                writeln!(out, "{}", escape::json(&event.json.to_string()))?;
             } else {
                 writeln!(out, "{}", format_event(&event))?;
             }
@@ -55,69 +101,71 @@ impl Server {
 
 /// Formats a trace event, using the server log's direction arrows: `12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/b, bytes 12,
 /// payload 5: hello`.
-fn format_event(event: &Value) -> String {
-    let time = event["time"].as_str().unwrap_or_default();
+fn format_event(event: &Event) -> String {
+    let time = event.time.as_str();
     let time = time
         .split_once('T')
         .map_or(time, |(_, time)| time.trim_end_matches('Z'));
-    let arrow = match event["direction"].as_str() {
+    let arrow = match event.direction.as_deref() {
         Some("in") => "<<-",
         Some(_) => "->>",
         None => "---",
     };
-    let mut line = format!("{} {} {arrow} ", escape::text(time), node_name(&event["node"]));
+    let mut line = format!(
+        "{} {} {arrow} ",
+        escape::text(time),
+        node_name(event.node.as_deref())
+    );
     // Writing to a string cannot fail.
-    if let Some(left_out) = event["left_out"].as_u64() {
+    if let Some(left_out) = event.left_out {
         let _ = write!(line, "({left_out} packets omitted: trace rate exceeded) ");
     }
-    if !event["closed"].is_null() {
-        let _ = write!(line, "closed: {}", escape::cell(&event["closed"]));
+    if let Some(reason) = &event.closed {
+        let _ = write!(line, "closed: {}", escape::text(reason));
         return line;
     }
-    line.push_str(&escape::cell(&event["packet"]));
-    let mut parts = Vec::new();
-    let mut add = |name: &str, value: &Value| {
-        if !value.is_null() {
-            parts.push(format!("{name}{}", escape::cell(value)));
-        }
-    };
-    add("id ", &event["id"]);
-    add("QoS ", &event["qos"]);
-    add("", &event["topic"]);
-    add("alias ", &event["topic_alias"]);
-    let connect = &event["connect"];
-    add("", &connect["client_id"]);
-    add("MQTT ", &connect["protocol"]);
-    add("clean start ", &connect["clean_start"]);
-    add("keep-alive ", &connect["keep_alive_s"]);
-    add("user ", &connect["user"]);
-    add("will ", &connect["will_topic"]);
-    add("session present ", &event["session_present"]);
-    for flag in ["dup", "retain"] {
-        if event[flag] == true {
-            add(flag, &Value::from(""));
-        }
+    line.push_str(&print::or_dash(event.packet.as_ref()));
+    let connect = &event.connect;
+    let mut parts = vec![
+        part("id ", event.id),
+        part("QoS ", event.qos),
+        part("", event.topic.as_ref()),
+        part("alias ", event.topic_alias),
+        part("", connect.client_id.as_ref()),
+        part("MQTT ", connect.protocol.as_ref()),
+        part("clean start ", connect.clean_start),
+        part("keep-alive ", connect.keep_alive_s),
+        part("user ", connect.user.as_ref()),
+        part("will ", connect.will_topic.as_ref()),
+        part("session present ", event.session_present),
+        part("", event.dup.then_some("dup")),
+        part("", event.retain.then_some("retain")),
+    ];
+    for filter in &event.filters {
+        parts.extend([part("", Some(&filter.filter)), part("QoS ", filter.qos)]);
     }
-    for filter in event["filters"].as_array().into_iter().flatten() {
-        add("", &filter["filter"]);
-        add("QoS ", &filter["qos"]);
-    }
-    for code in event["codes"].as_array().into_iter().flatten() {
-        add("", code);
-    }
-    add("", &event["reason"]);
-    add("bytes ", &event["bytes"]);
-    add("payload ", &event["payload_bytes"]);
+    parts.extend(event.codes.iter().map(|code| part("", Some(code))));
+    parts.extend([
+        part("", event.reason.as_ref()),
+        part("bytes ", event.bytes),
+        part("payload ", event.payload_bytes),
+    ]);
+    let parts = Vec::from_iter(parts.into_iter().flatten());
     if !parts.is_empty() {
         let _ = write!(line, " {}", parts.join(", "));
     }
-    if let Some(payload) = event["payload"].as_str() {
+    if let Some(payload) = &event.payload {
         let _ = write!(line, ": {}", escape::text(payload));
     }
     line
 }
 
+fn part(label: &str, value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| format!("{label}{}", escape::text(&value.to_string())))
+}
+
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use serde_json::json;
 
@@ -130,10 +178,13 @@ mod tests {
             "topic": "a/\u{1b}", "retain": true, "bytes": 12, "payload_bytes": 2, "payload": "h\n",
         });
         assert_eq!(
-            format_event(&publish),
+            format_event(&Event::deserialize(publish).unwrap()),
             r"12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/\u{1b}, retain, bytes 12, payload 2: h\n"
         );
         let closed = json!({ "time": "T1Z", "node": "n1", "closed": "disconnected" });
-        assert_eq!(format_event(&closed), "1 n1 --- closed: disconnected");
+        assert_eq!(
+            format_event(&Event::deserialize(closed).unwrap()),
+            "1 n1 --- closed: disconnected"
+        );
     }
 }

@@ -8,17 +8,19 @@ use bytes::Bytes;
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{Cursor, Record};
-use mainstem_topics::error::Refused;
-use mainstem_topics::records::{BEGINNING, END};
+use mainstem_topics::error::{Refused, describe};
+use mainstem_topics::records::{BEGINNING, END, Produced};
 use mainstem_topics::{Scope, Topic, TopicSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::{ErrorCode, RecordContents};
 
 use super::{actor, invalid, own_account, parse_body};
-use crate::{Result, Service, topics};
+use crate::{Result, Service, Store, topics};
 
 const MAX_FETCH_BYTES: usize = 256 << 10;
+/// Limit on a batch's keys and headers, which the request has once and every record repeats.
+const MAX_REPEATED_BYTES: usize = 32 << 20;
 
 pub(super) struct TopicsHandler(pub(super) Arc<Service>);
 
@@ -32,6 +34,9 @@ struct Request {
     key: Option<String>,
     /// The record value, in Base64.
     value: String,
+    /// The values of a batch, in Base64. They share the key, the headers and the partition.
+    values: Vec<String>,
+    partition: Option<i32>,
     headers: Vec<(String, String)>,
     /// Pairs of partition and offset to fetch from.
     cursors: Vec<(i32, i64)>,
@@ -39,8 +44,17 @@ struct Request {
 
 impl admin_endpoint::AdminHandler for TopicsHandler {
     const PREFIX: &'static str = "$JS.API.TOPIC.";
-    const VERBS: &'static [&'static str] =
-        &["LIST", "INFO", "CREATE", "UPDATE", "DELETE", "PRODUCE", "FETCH"];
+    const VERBS: &'static [&'static str] = &[
+        "LIST",
+        "INFO",
+        "CREATE",
+        "UPDATE",
+        "PURGE",
+        "DELETE",
+        "PRODUCE",
+        "PRODUCE_BATCH",
+        "FETCH",
+    ];
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,15 +100,16 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         "INFO" => return Ok(info(scope, &scope.open_topic(name, false).await?).await?),
         "FETCH" => return Ok(fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await?),
         "PRODUCE" => {
-            let creates = store.topics.auto_creates();
-            return Ok(produce(
-                scope,
-                &scope.open_topic(name, creates).await?,
-                &request,
-                store.topics.now_ms(),
-            )
-            .await?);
+            let mut outcomes = produce(&store, scope, &request, std::slice::from_ref(&request.value)).await?;
+            let produced = outcomes.pop().transpose()?.unwrap_or_default();
+            return Ok(json!({"partition": produced.partition, "offset": produced.offset}));
         }
+        "PRODUCE_BATCH" => {
+            return Ok(summarize(
+                produce(&store, scope, &request, &request.values).await?,
+            ));
+        }
+        "PURGE" => return Ok(json!({"topic": name, "purged": service.purge_topic(&actor, name).await?})),
         "CREATE" => service.create_topic_from(&actor, &spec).await?,
         "UPDATE" => service.update_topic(&actor, &spec).await?,
         _ => service.delete_topic(&actor, name).await?,
@@ -122,36 +137,61 @@ async fn info(scope: Scope<'_>, topic: &Topic) -> Result<Value, Refused> {
     Ok(json!({"topic": topic.name, "partitions": partitions, "config": config}))
 }
 
+/// Appends a record for each of `values`, and returns the outcome of each.
 async fn produce(
+    store: &Store,
     scope: Scope<'_>,
-    topic: &Topic,
     request: &Request,
-    timestamp_ms: i64,
-) -> Result<Value, Refused> {
-    let value = BASE64_STANDARD
-        .decode(&request.value)
-        .map_err(|_| (ErrorCode::INVALID_REQUEST, "the value is not base64".to_owned()))?;
+    values: &[String],
+) -> Result<Vec<Result<Produced, Refused>>> {
+    let topic = scope
+        .open_topic(&request.topic, store.topics.auto_creates())
+        .await?;
+    let values = values.iter().map(|value| BASE64_STANDARD.decode(value));
+    let values: Result<Vec<_>, _> = values.collect();
+    let values = values.map_err(|_| invalid("the value is not base64"))?;
+    let key = request.key.as_deref().map(str::as_bytes);
     let headers = Vec::from_iter(
         request
             .headers
             .iter()
             .map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))),
     );
-    let entry = RecordContents {
-        timestamp_ms,
-        key: request.key.as_deref().map(str::as_bytes),
-        value: Some(&value),
-        headers: &headers,
-    };
-    let produced = scope
-        .produce(topic, &[(None, entry)])
-        .await
-        .wait_for_commit()
-        .await
-        .pop()
-        .transpose()?
-        .unwrap_or_default();
-    Ok(json!({"partition": produced.partition, "offset": produced.offset}))
+    // Each header also takes two bytes for its lengths.
+    let header_bytes = request
+        .headers
+        .iter()
+        .map(|(name, value)| 2 + name.len() + value.len());
+    let repeated_bytes = header_bytes.sum::<usize>() + key.map_or(0, <[u8]>::len);
+    if repeated_bytes.saturating_mul(values.len()) > MAX_REPEATED_BYTES {
+        return Err(invalid(format!(
+            "the keys and headers of a batch exceed {MAX_REPEATED_BYTES} bytes"
+        )));
+    }
+    let timestamp_ms = store.topics.now_ms();
+    let records = Vec::from_iter(values.iter().map(|value| {
+        let contents = RecordContents {
+            timestamp_ms,
+            key,
+            value: Some(value),
+            headers: &headers,
+        };
+        (request.partition, contents)
+    }));
+    Ok(scope.produce(&topic, &records).await.wait_for_commit().await)
+}
+
+/// Describes a batch: its partition, how many records were stored, and the index and error of the first that was not.
+fn summarize(outcomes: Vec<Result<Produced, Refused>>) -> Value {
+    let partition = outcomes
+        .iter()
+        .flatten()
+        .next()
+        .map(|produced| produced.partition);
+    let stored = outcomes.iter().flatten().count();
+    let mut outcomes = outcomes.into_iter().enumerate();
+    let failed = outcomes.find_map(|(index, outcome)| Some((index, describe(outcome.err()?))));
+    json!({"partition": partition, "stored": stored, "failed": failed})
 }
 
 async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Result<Value, Refused> {

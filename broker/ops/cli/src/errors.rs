@@ -1,0 +1,112 @@
+//! Reports why a command failed: the errors that the server sends outside any response, and the text of an error's causes.
+
+use anyhow::{Result, anyhow};
+use tokio::sync::watch;
+
+use crate::{Server, escape};
+
+/// How the server's error for a denied publish or subscription begins. A denied request gets no response.
+const DENIAL: &str = "Permissions Violation";
+/// What the layers of the NATS client and Tokio each add to one timeout.
+const TIMEOUT_CAUSES: [&str; 4] = [
+    "timed out",
+    "request timed out",
+    "deadline has elapsed",
+    "didn't receive ack in time",
+];
+
+/// The server's denial of a publish or a subscription.
+#[derive(Debug, thiserror::Error)]
+#[error("{}{}", .0, denial_hint(.0))]
+pub struct Denied(String);
+
+fn denial_hint(denial: &str) -> &'static str {
+    if denial.contains("Subscription to \"_INBOX.") {
+        ": the user needs permission to subscribe to _INBOX.> for responses; the request may have taken effect"
+    } else if denial.contains("Publish to \"$JS.") {
+        ": the user needs permission for this subject, and for what the command reads or changes"
+    } else {
+        ""
+    }
+}
+
+/// Keeps an error that the server sent. It does not replace a denied subscription, which the server reports only once.
+pub fn record(last_error: &watch::Sender<String>, error: String) {
+    if !last_error.borrow().contains("Violation for Subscription") {
+        last_error.send_replace(error);
+    }
+}
+
+impl Server {
+    /// Fails with [`Denied`] as soon as the server denies a subject that contains `subject`. Every command runs inside this with
+    /// `""`, so only a step that outlives its own denial needs to call it.
+    pub(crate) async fn unless_denied<T>(
+        &self,
+        subject: &str,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        self.unless_error(|text| text.contains(DENIAL) && text.contains(subject), work)
+            .await
+    }
+
+    /// Fails as soon as the server sends any error.
+    pub(crate) async fn unless_refused<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.unless_error(|text| !text.is_empty(), work).await
+    }
+
+    /// `work` is polled first, so of nested calls the innermost takes the error, and the others never see it.
+    async fn unless_error<T>(
+        &self,
+        is_fatal: impl Fn(&String) -> bool,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut errors = self.last_server_error.subscribe();
+        tokio::select! {
+            biased;
+            outcome = work => {
+                if outcome.is_err() || !is_fatal(&self.last_server_error.borrow()) {
+                    return outcome;
+                }
+            }
+            _ = errors.wait_for(&is_fatal) => {}
+        }
+        let text = self.last_server_error.send_replace(String::new());
+        Err(if text.contains(DENIAL) {
+            Denied(text).into()
+        } else {
+            anyhow!(text)
+        })
+    }
+}
+
+/// Formats an error with its causes, escaped for the terminal. Omits causes that an outer message already quotes, and names a
+/// timeout once.
+pub fn describe(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    let parts: Vec<&str> = text.split(": ").collect();
+    let is_timeout = |part: &&str| TIMEOUT_CAUSES.contains(part);
+    let parts = parts.chunk_by(|one, next| is_timeout(one) && is_timeout(next));
+    let parts = parts.map(|run| match run {
+        [only] if *only != "deadline has elapsed" => only,
+        _ => "request timed out (--timeout)",
+    });
+    escape::lines(&parts.collect::<Vec<_>>().join(": "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_named_once() {
+        let error = anyhow!("timed out: request timed out: deadline has elapsed").context("cannot open b");
+        assert_eq!(describe(&error), "cannot open b: request timed out (--timeout)");
+        let error = anyhow!("timed out").context("cannot connect to h:1");
+        assert_eq!(describe(&error), "cannot connect to h:1: timed out");
+    }
+}
