@@ -211,7 +211,9 @@ fn resolve_targets(account: &Account, batch: &mut Batch, at: usize, captured: bo
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
-    account.interest.visit(batch.route(&batch.runs[at]), |interest| {
+    let route = batch.route(&batch.runs[at]);
+    let run = batch.run(&batch.runs[at]);
+    account.interest.visit(route, |interest| {
         plain |= interest.plain;
         interest
             .queues
@@ -219,9 +221,11 @@ fn resolve_targets(account: &Account, batch: &mut Batch, at: usize, captured: bo
             .for_each(|queue| merge_queue(&mut queues, queue));
         if captured {
             tap::add_once(&mut taps, &interest.taps);
+        } else if !interest.taps.is_empty() && route == run.subject {
+            let observers = interest.taps.iter().filter(|found| found.tap.is_observer());
+            observers.for_each(|found| tap::add_once(&mut taps, std::slice::from_ref(found)));
         }
     });
-    let run = batch.run(&batch.runs[at]);
     let source = Source {
         account: account.id,
         node: 0,

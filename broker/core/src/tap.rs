@@ -55,6 +55,12 @@ pub trait Tap: Send + Sync + 'static {
         false
     }
 
+    /// Whether the tap only watches. It then also gets what the broker publishes to subscribers alone, except consumers'
+    /// deliveries, and does not make other taps flush their collector.
+    fn is_observer(&self) -> bool {
+        false
+    }
+
     /// Whether the tap needs backpressure. Its publishers are not read from until this is false again.
     fn is_full(&self) -> bool {
         false

@@ -98,7 +98,10 @@ impl Worker {
             if skips_storing_taps && tap.stores() {
                 continue;
             }
-            self.switch_collector(tap.collector());
+            let collector = tap.collector();
+            if collector.is_some() || !tap.is_observer() {
+                self.switch_collector(collector);
+            }
             tap.take(source, run);
             if tap.is_full() {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));

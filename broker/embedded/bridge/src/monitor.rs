@@ -113,6 +113,10 @@ impl BridgeStatus for Bridges {
         };
         self.all().into_iter().filter_map(describe).collect()
     }
+
+    fn report(&self) -> BoxFuture<'_, String> {
+        Box::pin(async { serde_json::json!(reports(self).await).to_string() })
+    }
 }
 
 struct Metrics(Arc<Bridges>);

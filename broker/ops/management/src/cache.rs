@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use crate::catalog::Catalog;
 use crate::model::Totals;
 use crate::overview::Inventory;
+use crate::session_backlogs::BacklogCounts;
 use crate::sessions::SessionDirectory;
 
 const MIN_CACHED_ITEMS: usize = 5_000;
@@ -22,6 +23,8 @@ pub(crate) struct Caches {
     pub(crate) inventories: Cache<Inventory>,
     pub(crate) totals: Cache<Totals>,
     pub(crate) sessions: Cache<SessionDirectory>,
+    pub(crate) sessions_by_backlog: Cache<SessionDirectory>,
+    pub(crate) backlog_counts: BacklogCounts,
 }
 
 /// Cached scan results by account.

@@ -9,7 +9,7 @@ use mainstem_core::auth::{Actor, Denied, Principal, Role, WildcardScope};
 use mainstem_streams::trusted_time;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::NodeCall;
+use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{
     ChannelState, ClientSubscription, Connection, ConnectionFilter, ListQuery, Page, Protocol, time,
 };
@@ -83,6 +83,7 @@ impl Service {
                 .collect();
             items.extend(ids.iter().filter_map(|id| found.remove(&id.to_string())));
         }
+        self.link_connections(&mut cluster, actor, &mut items).await?;
         Ok(Page {
             items,
             total,
@@ -91,11 +92,15 @@ impl Service {
     }
 
     pub async fn connection(&self, actor: &Actor, id: &str) -> Result<Connection> {
-        Ok(self.locate(actor, id).await?.1)
+        let mut cluster = self.cluster_query()?;
+        let (_, mut found) = self.locate(&mut cluster, actor, id).await?;
+        self.link_connections(&mut cluster, actor, std::slice::from_mut(&mut found))
+            .await?;
+        Ok(found)
     }
 
     pub async fn disconnect(&self, actor: &Actor, id: &str) -> Result<()> {
-        let found = self.locate(actor, id).await;
+        let found = async { self.locate(&mut self.cluster_query()?, actor, id).await }.await;
         // The ID alone would be meaningless in the audit log, so add the address and name.
         let label = found.as_ref().map_or_else(
             |_| id.to_owned(),
@@ -123,8 +128,12 @@ impl Service {
     }
 
     /// Finds a connection, and returns its node ID and description.
-    async fn locate(&self, actor: &Actor, id: &str) -> Result<(u64, Connection)> {
-        let mut cluster = self.cluster_query()?;
+    async fn locate(
+        &self,
+        cluster: &mut ClusterQuery<'_>,
+        actor: &Actor,
+        id: &str,
+    ) -> Result<(u64, Connection)> {
         let replies = cluster
             .call_all(&DescribeConnections {
                 account: self.client_scope(actor),
@@ -297,6 +306,7 @@ fn describe(
         acknowledges: item.acknowledges,
         prefetch: item.prefetch,
         exclusive: item.is_exclusive,
+        partitions: item.partitions,
     });
     let channels = if subscriptions {
         (client.channels)()

@@ -12,6 +12,7 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::DeleteGroupsRequest;
 
 use crate::calls::{ClusterQuery, NodeCall, READ_TIMEOUT};
+use crate::group_members::may_see;
 use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
 use crate::{Error, Result, Service, Store};
 
@@ -126,7 +127,12 @@ impl Service {
                 .iter()
                 .map(|partition| partition.topic.clone())
                 .collect();
-            topics.retain(|topic| scope.topic(topic).is_some_and(|topic| scope.may_see(&topic)));
+            topics.retain(|topic| may_see(&scope, topic));
+            for member in &mut group.member_list {
+                member
+                    .assignments
+                    .retain(|assigned| topics.contains(&assigned.topic));
+            }
             group
                 .partitions
                 .retain(|partition| topics.contains(&partition.topic));
@@ -206,13 +212,14 @@ impl NodeCall for ListGroups {
         let Ok(store) = service.store() else {
             return Ok(Vec::new());
         };
-        Ok(
-            lag::group_positions(&store.topics, &self.account, self.name.as_deref())
-                .await?
-                .into_iter()
-                .map(group)
-                .collect(),
-        )
+        let found = lag::group_positions(&store.topics, &self.account, self.name.as_deref()).await?;
+        let mut groups: Vec<_> = found.into_iter().map(group).collect();
+        for group in &mut groups {
+            if !group.member_list.is_empty() {
+                service.link_members(&self.account, group).await;
+            }
+        }
+        Ok(groups)
     }
 }
 
@@ -224,6 +231,7 @@ fn group(found: GroupLag) -> Group {
         committed: partition.is_committed,
         end_offset: None,
         lag: None,
+        owner: None,
     });
     Group {
         name: found.group,
@@ -231,6 +239,7 @@ fn group(found: GroupLag) -> Group {
         state: found.state,
         members: found.members,
         partitions: partitions.collect(),
+        member_list: found.member_list.into_iter().flatten().map(Into::into).collect(),
         ..Group::default()
     }
 }

@@ -22,6 +22,7 @@ use crate::access::audit::AuditLog;
 use crate::access::logins::Logins;
 use crate::cache::Caches;
 use crate::large_replies::LargeReplies;
+use crate::message_ops::live::Captures;
 use crate::model::Protocol;
 use crate::{Kind, Result, calls};
 
@@ -67,6 +68,8 @@ pub struct Service {
     pub(crate) process_id: u32,
     pub(crate) started: jiff::Timestamp,
     pub(crate) caches: Caches,
+    pub(crate) history: crate::history::Recorder,
+    pub(crate) captures: Captures,
     pub(crate) large_replies: LargeReplies,
     pub(crate) logins: Logins,
     pub(crate) audit: AuditLog,
@@ -74,9 +77,9 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates the service. Calls from other nodes run on the current runtime.
+    /// Creates the service. Calls from other nodes and the recording of history run on the current runtime.
     pub fn new(parts: ServiceParts) -> Arc<Self> {
-        Arc::new(Self {
+        let service = Arc::new(Self {
             node: Arc::clone(&parts.clients.node),
             access: Arc::clone(&parts.clients.access),
             directory: parts.directory,
@@ -92,11 +95,15 @@ impl Service {
             process_id: rand::random(),
             started: jiff::Timestamp::now(),
             caches: Caches::default(),
+            history: Default::default(),
+            captures: Captures::default(),
             large_replies: LargeReplies::default(),
             logins: Logins::default(),
             audit: AuditLog::default(),
             store: ArcSwapOption::empty(),
-        })
+        });
+        tokio::spawn(crate::history::record(Arc::downgrade(&service)));
+        service
     }
 
     pub fn set_bridges(&self, bridges: Arc<dyn BridgeStatus>) {
@@ -105,6 +112,8 @@ impl Service {
 
     pub fn set_store(self: &Arc<Self>, store: Option<Store>) {
         self.store.store(store.map(Arc::new));
+        // Wakes the recorder, which then also waits for this store's changes.
+        self.node.traffic_began.notify_one();
         if let Ok(store) = self.store() {
             store.streams.serve_call(self, calls::serve);
         }

@@ -15,7 +15,8 @@ use crate::calls::{ClusterQuery, NodeCall};
 use crate::connections::{ClusterConnectionId, may_disconnect};
 use crate::model::{ListQuery, MqttSession, MqttSubscription, Page};
 use crate::paging::MAX_LIMIT;
-use crate::{Result, Service};
+use crate::session_backlogs::CountBacklogs;
+use crate::{Kind, Result, Service};
 
 const SESSIONS_STREAM: &str = reserved::MQTT_SESSIONS;
 /// Time budgets for counting backlogs: for a page of sessions, and for a single session.
@@ -25,6 +26,8 @@ const BACKLOG_COUNT_BUDGETS: [Duration; 2] = [Duration::from_millis(100), Durati
 #[derive(Default)]
 pub(crate) struct SessionDirectory {
     names: Vec<(String, bool)>,
+    /// If the names are sorted by backlog, the backlogs other than 0.
+    backlogs: HashMap<String, u64>,
     missing: Vec<String>,
 }
 
@@ -35,11 +38,15 @@ impl Service {
         query: &ListQuery,
         connected: Option<bool>,
     ) -> Result<Page<MqttSession>> {
-        query.sort_key(&["name"])?;
+        let by_backlog = query.sort_key(&["name", "backlog"])? == "backlog";
         let account = &actor.account().name;
         let matcher = query.matcher();
         let mut cluster = self.cluster_query()?;
-        let directory = self.session_directory(&mut cluster, account).await;
+        let directory = if by_backlog {
+            self.sessions_by_backlog(&mut cluster, account).await?
+        } else {
+            self.session_directory(&mut cluster, account).await
+        };
         let mut names: Vec<_> = directory
             .names
             .iter()
@@ -59,6 +66,12 @@ impl Service {
                 in_full: false,
             };
             items.extend(call.gather(&mut cluster).await);
+        }
+        if by_backlog {
+            for session in &mut items {
+                session.backlog = session.backlog.or(directory.backlogs.get(&session.name).copied());
+            }
+            items.sort_by(|one, other| query.apply_direction(one.backlog.cmp(&other.backlog)));
         }
         let mut missing = [cluster.missing, directory.missing.clone()].concat();
         missing.sort();
@@ -107,6 +120,7 @@ impl Service {
                     .await?;
             }
             self.caches.sessions.invalidate(account);
+            self.caches.sessions_by_backlog.invalidate(account);
             existed
                 .then_some(())
                 .ok_or_else(|| cluster.not_found("MQTT session", name))
@@ -145,9 +159,46 @@ impl Service {
             names.len(),
             SessionDirectory {
                 names,
+                backlogs: HashMap::new(),
                 missing: cluster.missing.clone(),
             },
         )
+    }
+
+    /// The directory in ascending order of backlog.
+    async fn sessions_by_backlog(
+        &self,
+        cluster: &mut ClusterQuery<'_>,
+        account: &str,
+    ) -> Result<Arc<SessionDirectory>> {
+        let cache = &self.caches.sessions_by_backlog;
+        if let Some(directory) = cache.get(account) {
+            return Ok(directory);
+        }
+        let directory = self.session_directory(cluster, account).await;
+        let call = CountBacklogs {
+            account: account.to_owned(),
+        };
+        let mut backlogs = HashMap::new();
+        for counted in cluster.call_all(&call).await {
+            let counted = counted
+                .ok_or_else(|| Kind::Unavailable.with("the backlogs are still being counted: try again"))?;
+            for (counts, is_connected) in [(counted.connected, true), (counted.stored, false)] {
+                backlogs.extend(counts.into_iter().filter(|(name, _)| {
+                    let found = directory.names.binary_search_by(|(known, _)| known.cmp(name));
+                    found.is_ok_and(|at| directory.names[at].1 == is_connected)
+                }));
+            }
+        }
+        // Reversed, so that the descending order has equal backlogs by name.
+        let mut names: Vec<_> = directory.names.iter().rev().cloned().collect();
+        names.sort_by_cached_key(|(name, _)| backlogs.get(name).copied());
+        let sorted = SessionDirectory {
+            names,
+            backlogs,
+            missing: [&cluster.missing[..], &directory.missing[..]].concat(),
+        };
+        Ok(cache.insert_if_large(account, directory.names.len(), sorted))
     }
 }
 
@@ -252,6 +303,7 @@ impl NodeCall for EndSession {
     async fn run(self, service: &Service) -> Result<bool> {
         let account = service.node.accounts.get_or_create(&self.account);
         service.caches.sessions.invalidate(&self.account);
+        service.caches.sessions_by_backlog.invalidate(&self.account);
         match (self.is_stored, service.mqtt.store()) {
             (false, _) => Ok(service.mqtt.disconnect(account.id, &self.name, true).await > 0),
             (true, Some(store)) => Ok(kick::delete_session(&store, &account, &self.name).await?),

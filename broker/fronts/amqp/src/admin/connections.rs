@@ -44,6 +44,7 @@ impl InspectSession for Session {
                 is_queue: true,
                 id: tag.to_string(),
                 group: None,
+                partitions: Vec::new(),
                 channel: reader.channel,
                 acknowledges: !reader.no_ack,
                 prefetch: reader.queue_reader.prefetch(),

@@ -2,6 +2,7 @@
 
 mod tasks;
 
+use std::any::TypeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -47,7 +48,7 @@ pub struct ClientProfile<'a> {
     pub unacknowledged: usize,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SubscriptionInfo {
     pub target: String,
     pub is_queue: bool,
@@ -59,6 +60,8 @@ pub struct SubscriptionInfo {
     pub prefetch: u32,
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
+    /// The partitions of a Kafka topic.
+    pub partitions: Vec<i32>,
 }
 
 /// An AMQP channel.
@@ -113,6 +116,8 @@ type Visitor<'a> = &'a mut dyn FnMut(&Client<'_>);
 pub enum ConnectionSource {
     /// Each function covers only the calling worker's connections.
     Workers {
+        /// Identifies the frontend in the workers' [meters](mainstem_core::meter).
+        frontend: TypeId,
         visit: fn(Option<&[u64]>, Visitor<'_>),
         totals: fn(Option<AccountId>) -> Totals,
         kick: fn(u64),
@@ -123,6 +128,7 @@ pub enum ConnectionSource {
 impl<S: InspectSession> Local<S> {
     pub fn source() -> ConnectionSource {
         ConnectionSource::Workers {
+            frontend: TypeId::of::<S>(),
             visit: |ids, visit| Self::current().iter().for_each(|local| local.visit(ids, visit)),
             totals: |account| {
                 Self::current()

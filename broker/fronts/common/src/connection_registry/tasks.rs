@@ -1,6 +1,6 @@
 //! Registry of connections that run as standalone tasks, which the workers do not track.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use mainstem_core::{Node, Traffic};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::{Client, ClientProfile, Totals, Visitor, truncate_name};
+use super::{Client, ClientProfile, SubscriptionInfo, Totals, Visitor, truncate_name};
 
 /// The open task-based connections of one frontend. Lock order: the registry, then an entry.
 #[derive(Default)]
@@ -21,6 +21,10 @@ pub struct Registry(Mutex<Connections>);
 struct Connections {
     open: HashMap<u64, Arc<Entry>>,
     closed_traffic: HashMap<AccountId, Traffic>,
+    /// The open connections that have recent traffic.
+    active: HashSet<u64>,
+    /// The recent traffic of closed connections.
+    recent_traffic: HashMap<AccountId, Traffic>,
 }
 
 struct Entry {
@@ -35,7 +39,10 @@ struct Entry {
 struct State {
     principal: Option<Principal>,
     name: String,
+    subscriptions: Vec<SubscriptionInfo>,
     traffic: Traffic,
+    /// The part of `traffic` that has not been [taken](Registry::take_recent_traffic).
+    recent_traffic: Option<Traffic>,
 }
 
 /// Keeps a connection registered until dropped.
@@ -43,6 +50,7 @@ pub struct Registration {
     registry: Arc<Registry>,
     id: u64,
     entry: Arc<Entry>,
+    traffic_began: Arc<Notify>,
 }
 
 impl Registry {
@@ -60,6 +68,7 @@ impl Registry {
             registry: Arc::clone(self),
             id,
             entry,
+            traffic_began: Arc::clone(&node.traffic_began),
         }
     }
 
@@ -92,6 +101,17 @@ impl Registry {
         sum
     }
 
+    /// Takes the traffic since the last call. Idle connections are not visited.
+    pub fn take_recent_traffic(&self) -> HashMap<AccountId, Traffic> {
+        let mut connections = self.0.lock();
+        let mut all = std::mem::take(&mut connections.recent_traffic);
+        let active = std::mem::take(&mut connections.active);
+        for entry in active.iter().filter_map(|id| connections.open.get(id)) {
+            entry.state.lock().move_recent_traffic(&mut all);
+        }
+        all
+    }
+
     pub(super) fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
         let visit_entry = |(&id, entry): (&u64, &Arc<Entry>)| {
             let state = entry.state.lock();
@@ -101,6 +121,7 @@ impl Registry {
                     principal,
                     profile: ClientProfile {
                         name: &state.name,
+                        subscriptions: state.subscriptions.len(),
                         ..ClientProfile::default()
                     },
                     peer: entry.peer,
@@ -109,7 +130,7 @@ impl Registry {
                     since: entry.since,
                     pending_bytes: 0,
                     traffic: state.traffic,
-                    subscriptions: &|_| Vec::new(),
+                    subscriptions: &|limit| state.subscriptions.iter().take(limit).cloned().collect(),
                     channels: &Vec::new,
                 });
             }
@@ -131,6 +152,14 @@ impl Registry {
     }
 }
 
+impl State {
+    fn move_recent_traffic(&mut self, to: &mut HashMap<AccountId, Traffic>) {
+        if let (Some(traffic), Some(principal)) = (self.recent_traffic.take(), &self.principal) {
+            to.entry(principal.account().id).or_default().add(&traffic);
+        }
+    }
+}
+
 impl Registration {
     /// Sets the connection's user, which makes it visible in listings. Traffic under a previous user stays with that user's
     /// account.
@@ -140,8 +169,20 @@ impl Registration {
         (state.principal, state.name) = (Some(principal.clone()), truncate_name(name).to_owned());
     }
 
-    pub fn count_traffic(&self, add: impl FnOnce(&mut Traffic)) {
-        add(&mut self.entry.state.lock().traffic);
+    pub fn set_subscriptions(&self, subscriptions: Vec<SubscriptionInfo>) {
+        self.entry.state.lock().subscriptions = subscriptions;
+    }
+
+    pub fn count_traffic(&self, add: impl Fn(&mut Traffic)) {
+        let mut state = self.entry.state.lock();
+        let was_idle = state.recent_traffic.is_none();
+        add(&mut state.traffic);
+        add(state.recent_traffic.get_or_insert_default());
+        drop(state);
+        if was_idle {
+            self.registry.0.lock().active.insert(self.id);
+            self.traffic_began.notify_one();
+        }
     }
 
     /// Completes when an operator disconnects the client. Cancel safe.
@@ -151,6 +192,9 @@ impl Registration {
 
     fn move_traffic_to_closed(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
         let mut state = self.entry.state.lock();
+        if state.principal.is_some() {
+            state.move_recent_traffic(&mut connections.recent_traffic);
+        }
         if let Some(principal) = state.principal.take() {
             connections
                 .closed_traffic
@@ -167,5 +211,6 @@ impl Drop for Registration {
         let mut connections = self.registry.0.lock();
         drop(self.move_traffic_to_closed(&mut connections));
         connections.open.remove(&self.id);
+        connections.active.remove(&self.id);
     }
 }

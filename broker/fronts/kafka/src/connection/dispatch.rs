@@ -168,15 +168,13 @@ async fn dispatch(
         Api::FIND_COORDINATOR => {
             reply.encode_response(&groups::find_coordinator(context, body.read()?).await)
         }
-        Api::JOIN_GROUP => reply.encode_response(&context.join(body.read()?, groups::caller(context)).await),
+        Api::JOIN_GROUP => reply.encode_response(&groups::join(context, body.read()?).await),
         Api::SYNC_GROUP => reply.encode_response(&context.sync(body.read()?).await),
-        Api::HEARTBEAT => reply.encode_response(&context.heartbeat(&body.read()?).await),
+        Api::HEARTBEAT => reply.encode_response(&groups::heartbeat(context, body.read()?).await),
         Api::LEAVE_GROUP => reply.encode_response(&groups::leave(context, body.read()?).await),
-        Api::CONSUMER_GROUP_HEARTBEAT => reply.encode_response(
-            &context
-                .consumer_group_heartbeat(body.read()?, groups::caller(context))
-                .await,
-        ),
+        Api::CONSUMER_GROUP_HEARTBEAT => {
+            reply.encode_response(&groups::consumer_group_heartbeat(context, body.read()?).await)
+        }
         Api::OFFSET_COMMIT => reply.encode_response(&context.commit(body.read()?).await),
         Api::OFFSET_FETCH => reply.encode_response(&offset_fetch::respond(context, body.read()?).await),
         Api::OFFSET_DELETE => reply.encode_response(&context.delete_offsets(body.read()?).await),

@@ -37,6 +37,7 @@ use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
 use self::throttle::Pause;
+use crate::consume::activity::Activity;
 use crate::consume::fetch_session::FetchSession;
 use crate::error::CloseReason;
 use crate::front::Front;
@@ -60,6 +61,7 @@ pub(crate) struct Client {
     pub(crate) tls: Option<TlsInfo>,
     pub(crate) sequences: ProducerSequences,
     pub(crate) fetch_session: Mutex<Option<FetchSession>>,
+    pub(crate) activity: Mutex<Activity>,
     pub(crate) memory: ConnectionMemory,
     pub(crate) registration: Registration,
 }
@@ -96,6 +98,7 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         tls: accepted.tls.take(),
         sequences: ProducerSequences::default(),
         fetch_session: Mutex::default(),
+        activity: Mutex::default(),
         memory: ConnectionMemory::new(front.node.budget.charge()),
     };
     match Socket::new(accepted, front.node.budget.charge()) {

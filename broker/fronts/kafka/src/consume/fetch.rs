@@ -58,7 +58,8 @@ pub(crate) async fn respond(
     };
     let (results, fetch) = long_poll(context, &request, &partitions, received).await;
     count(&client.front.counts.bytes_out, fetch.bytes as u64);
-    for (topic, records) in &fetch.consumed {
+    for (topic, partition, records) in &fetch.consumed {
+        context.streams.count_read(*partition, *records);
         context
             .principal()
             .account()
@@ -68,6 +69,10 @@ pub(crate) async fn respond(
             .registration
             .count_traffic(|traffic| traffic.out_msgs += records);
     }
+    client
+        .activity
+        .lock()
+        .record_fetch(&client.registration, &partitions, &results, received);
     let session = &mut client.fetch_session.lock();
     let response = client
         .front

@@ -4,9 +4,11 @@ use mainstem_topics::error::Refused;
 use mainstem_topics::groups::Caller;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Coordinator as Found, DescribeGroupsRequest,
-    DescribeGroupsResponse, DescribedConsumers, DescribedGroup, FindCoordinatorRequest,
-    FindCoordinatorResponse, LeaveGroupRequest, LeaveGroupResponse, LeavingMember,
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse, Coordinator as Found, DescribeGroupsRequest, DescribeGroupsResponse,
+    DescribedConsumers, DescribedGroup, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest,
+    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
+    LeavingMember,
 };
 
 use crate::admin::acls::if_requested;
@@ -14,13 +16,53 @@ use crate::admin::brokers::id_of;
 use crate::connection::{Context, dedup};
 
 /// Describes the client for JoinGroup or ConsumerGroupHeartbeat. Only JoinGroup uses the version-dependent flags.
-pub(crate) fn caller(context: &Context<'_>) -> Caller {
+fn caller(context: &Context<'_>) -> Caller {
     Caller {
         client_id: context.client_id.unwrap_or_default().to_owned(),
         host: context.client.peer.ip().to_string(),
         requires_member_id: context.version >= 4,
         can_skip_assignment: context.version >= 9,
     }
+}
+
+/// Records the connection's member ID in a group for the list of connections, or with `None` that it is no member.
+fn set_member(context: &Context<'_>, group: &str, member: Option<&str>) {
+    let client = context.client;
+    client
+        .activity
+        .lock()
+        .set_member(&client.registration, group, member);
+}
+
+pub(crate) async fn join(context: &Context<'_>, request: JoinGroupRequest) -> JoinGroupResponse {
+    let group = request.group.clone();
+    let response = context.join(request, caller(context)).await;
+    set_member(
+        context,
+        &group,
+        response.error.is_none().then_some(&response.member),
+    );
+    response
+}
+
+pub(crate) async fn heartbeat(context: &Context<'_>, request: HeartbeatRequest) -> HeartbeatResponse {
+    let response = context.heartbeat(&request).await;
+    let is_member = response.error.is_none() || response.error == ErrorCode::REBALANCE_IN_PROGRESS;
+    set_member(context, &request.group, is_member.then_some(&request.member));
+    response
+}
+
+pub(crate) async fn consumer_group_heartbeat(
+    context: &Context<'_>,
+    request: ConsumerGroupHeartbeatRequest,
+) -> ConsumerGroupHeartbeatResponse {
+    let group = request.group.clone();
+    let sent = request.member.clone();
+    let response = context.consumer_group_heartbeat(request, caller(context)).await;
+    let is_member = response.error.is_none() && response.epoch >= 0;
+    let member = response.member.as_deref().unwrap_or(&sent);
+    set_member(context, &group, is_member.then_some(member));
+    response
 }
 
 pub(crate) async fn find_coordinator(
@@ -84,6 +126,7 @@ async fn coordinator(context: &Context<'_>) -> Result<(i32, String, i32), Refuse
 }
 
 pub(crate) async fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    set_member(context, &request.group, None);
     let is_single = context.version < 3;
     let members = if is_single {
         vec![LeavingMember {

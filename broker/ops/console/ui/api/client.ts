@@ -34,15 +34,21 @@ export function api(path: string, params: Params = {}): string {
 
 export async function request<T>(method: string, url: string, body?: object, signal?: AbortSignal): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const response = await send(method, url, body, signal ? AbortSignal.any([signal, timeout]) : timeout);
+  return (response.status === 204 ? undefined : await response.json()) as T;
+}
+
+/** Returns a successful response with its body unread. It has no timeout. */
+export async function send(method: string, url: string, body: object | undefined, signal: AbortSignal) {
   const response = await fetch(url, {
     method,
     headers: { "X-Mainstem-Console": "1", ...(body && { "Content-Type": "application/json" }) },
     body: body && JSON.stringify(body),
-    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    signal,
   }).catch(() => {
     throw new ApiError(0, `The broker did not answer.${method === "GET" ? "" : " The request may have taken effect."}`);
   });
-  if (response.ok) return (response.status === 204 ? undefined : await response.json()) as T;
+  if (response.ok) return response;
   if (response.status === 401) session.needsLogin = true;
   if (response.status === 403 && url !== SESSION_URL) session.refusals++;
   const problem: { error?: string } | null = await response.json().catch(() => null);

@@ -21,6 +21,13 @@ export function bytes(value?: number | null): string {
   return power ? `${(value / 1024 ** power).toFixed(1)} ${"KMGTPE"[power - 1]}iB` : `${Math.round(value)} B`;
 }
 
+/** Sorted numbers, such as "0–3, 7". */
+export function ranges(numbers: number[]): string {
+  const starts = numbers.filter((value, index) => numbers[index - 1] !== value - 1);
+  const ends = numbers.filter((value, index) => numbers[index + 1] !== value + 1);
+  return starts.map((start, index) => (start === ends[index] ? start : `${start}–${ends[index]}`)).join(", ");
+}
+
 /** The two largest units, such as "3 d 4 h". */
 export function duration(seconds: number): string {
   if (seconds < 60) return `${seconds} s`;

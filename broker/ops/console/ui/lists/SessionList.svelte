@@ -14,7 +14,7 @@
     { label: "Node", cell: (row) => node(row.node) },
     { label: "Subscriptions", numeric: true, cell: (row) => row.subscriptions },
     { label: "In flight", numeric: true, cell: (row) => row.inflight },
-    { label: "Backlog", numeric: true, cell: (row) => lag(row.backlog) },
+    { label: "Backlog", sort: "backlog", numeric: true, cell: (row) => lag(row.backlog) },
   ];
 </script>
 

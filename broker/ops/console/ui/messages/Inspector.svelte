@@ -18,7 +18,7 @@
     preview,
     onclose,
     children,
-  }: { source: Source; preview: Message; onclose: () => void; children?: Snippet } = $props();
+  }: { source?: Source; preview: Message; onclose: () => void; children?: Snippet } = $props();
   let message = $derived(preview);
   let error = $state("");
   const { key, value, headers, properties, dead_letter } = $derived(message);
@@ -37,7 +37,7 @@
     );
   }
 
-  async function loadAll() {
+  async function loadAll(source: Source) {
     try {
       message = await readInFull(source, preview);
       error = "";
@@ -49,8 +49,8 @@
 
 <Card title="Message {messageId(message)}">
   {#snippet tools()}
-    {#if truncated}<button onclick={loadAll}>Load in full</button>{/if}
-    {#if dead_letter && source.kind === "queue" && source.name}<Replay queue={source.name} {message} />{/if}
+    {#if truncated && source}<button onclick={() => loadAll(source)}>Load in full</button>{/if}
+    {#if dead_letter && source?.kind === "queue" && source.name}<Replay queue={source.name} {message} />{/if}
     {@render children?.()}
     <button class="quiet" aria-label="Close message" onclick={onclose}><Icon name="close" /></button>
   {/snippet}

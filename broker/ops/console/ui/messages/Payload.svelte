@@ -29,7 +29,7 @@
     <button disabled={data.truncated} onclick={() => download(file, storedBytes(data))}>Download</button>
   </div>
   {#if data.error}<Notice>Not decoded: {data.error}</Notice>{/if}
-  {#if data.truncated}<Notice>This preview is truncated. The stored value has {bytes(data.size)}.</Notice>{/if}
+  {#if data.truncated}<Notice>This preview is truncated. The whole value has {bytes(data.size)}.</Notice>{/if}
   {#if !data.size}<p class="muted">The value is empty.</p>
   {:else if data.text === null || view === "Hex"}
     <Code text={hexDump(storedBytes(data).subarray(0, MAX_HEX_BYTES))} />

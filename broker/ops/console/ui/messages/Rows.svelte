@@ -7,9 +7,10 @@
 
   let {
     kind,
+    position = kind === "topic" ? "Offset" : "Sequence",
     messages,
     selected = $bindable(),
-  }: { kind: Source["kind"]; messages: Message[]; selected?: Message } = $props();
+  }: { kind: Source["kind"]; position?: string; messages: Message[]; selected?: Message } = $props();
   const ADDRESS = { stream: "Subject", topic: "Key", queue: "Routing key", bucket: "Key", retained: "Topic" };
 </script>
 
@@ -17,7 +18,7 @@
   <table>
     <thead>
       <tr>
-        <th>{kind === "topic" ? "Offset" : "Sequence"}</th>
+        <th>{position}</th>
         <th>Time ({zone()})</th>
         <th>{ADDRESS[kind]}</th>
         <th>Value</th>

@@ -9,7 +9,7 @@
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
   import { code, flags, link, node, protocol, type Column } from "../lib/cells";
-  import { bytes, perSecond, plural, time } from "../lib/format";
+  import { bytes, perSecond, plural, ranges, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
   import { clientName } from "../lists/states";
@@ -21,6 +21,15 @@
     { label: "Target", cell: (row) => (row.queue ? link("queue", row.target) : code(row.target)) },
     { label: "Group", cell: (row) => row.group },
     { label: "ID", cell: (row) => row.id },
+  ];
+
+  // The system account lists the connections of all accounts.
+  const linkTo = (page: string, name: string | null) =>
+    name && link(page, name, { name, account: resource.data?.account });
+  const kafkaColumns: typeof columns = [
+    { label: "Topic", cell: (row) => linkTo("topic", row.target) },
+    { label: "Partitions", cell: (row) => ranges(row.partitions) },
+    { label: "Group", cell: (row) => linkTo("group", row.group) },
   ];
 </script>
 
@@ -61,7 +70,9 @@
           }}
         />
       </Card>
-      <Card title="Subscriptions"><Table rows={client.subscription_list} {columns} /></Card>
+      <Card title="Subscriptions">
+        <Table rows={client.subscription_list} columns={client.protocol === "kafka" ? kafkaColumns : columns} />
+      </Card>
     </div>
   {/snippet}
 </Loaded>

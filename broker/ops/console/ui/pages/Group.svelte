@@ -8,15 +8,24 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
-  import { lag, link, type Column } from "../lib/cells";
+  import Charts from "../history/Charts.svelte";
+  import { code, lag, link, type Column } from "../lib/cells";
   import { downloadCsv } from "../lib/download";
   import { perSecond } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
-  import { groupState } from "../lists/states";
+  import MemberList from "../lists/MemberList.svelte";
+  import { groupState, memberLink } from "../lists/states";
 
   const { name = "" } = route.params;
   const resource = new Resource<Group>(() => api("group", { name }));
+
+  const members = $derived(new Map(resource.data?.member_list.map((member) => [member.id, member])));
+
+  function owner(id: string | null) {
+    const member = members.get(id ?? "");
+    return member && [memberLink(member), code(member.host)];
+  }
 
   const columns: Column<Group["partitions"][number]>[] = [
     { label: "Topic", cell: (row) => link("topic", row.topic) },
@@ -24,6 +33,7 @@
     { label: "Committed offset", numeric: true, cell: (row) => (row.committed ? row.offset : null) },
     { label: "End offset", numeric: true, cell: (row) => row.end_offset },
     { label: "Lag", numeric: true, cell: (row) => lag(row.lag) },
+    { label: "Owner", cell: (row) => owner(row.owner) },
   ];
 </script>
 
@@ -41,6 +51,8 @@
         Topics: group.topics.length,
       }}
     />
+    <Charts kind="group" {name} />
+    <MemberList {group} />
     <Card title="Partitions">
       {#snippet tools()}<button class="quiet" onclick={() => downloadCsv("lag", columns, group.partitions)}>
           Export CSV

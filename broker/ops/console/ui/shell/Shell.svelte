@@ -1,5 +1,4 @@
 <script lang="ts">
-  import { untrack } from "svelte";
   import { asError } from "../api/client";
   import type { Session } from "../api/cluster";
   import Empty from "../components/Empty.svelte";
@@ -14,7 +13,7 @@
   import TopBar from "./TopBar.svelte";
 
   const { user }: { user: Session } = $props();
-  setMonitor(new Monitor(untrack(() => `history.${location.pathname}.${user.user}.${route.params.account}`)));
+  setMonitor(new Monitor());
 
   const section = $derived(sectionOf(route.page));
   const Page = $derived(section?.details?.[route.page] ?? section?.page);
@@ -33,7 +32,7 @@
     {#key route.visit}
       <main class="stack" tabindex="-1" {@attach enter}>
         {#if section?.admin}<Unconfirmed />
-        {:else if (route.params.account ?? user.account) === "$SYS" && user.accounts.length > 1}
+        {:else if !section?.system && (route.params.account ?? user.account) === "$SYS" && user.accounts.length > 1}
           <Notice tone="muted">
             This is the system account. To see streams, topics and queues, choose another account in the sidebar.
           </Notice>

@@ -16,7 +16,9 @@
   </p>
   <nav aria-label="Main">
     {#each Object.entries(NAVIGATION) as [group, sections] (group)}
-      {const shown = $derived(sections.filter(({ admin }) => !admin || hasRole("administrator")))}
+      {const shown = $derived(
+        sections.filter(({ admin, system }) => (!admin || hasRole("administrator")) && (!system || user.sees_all)),
+      )}
       {#if shown.length}<small>{group}</small>{/if}
       {#each shown as { id, label, icon } (id)}
         <a href={href(id)} aria-current={sectionOf(route.page)?.id === id && "page"}><Icon name={icon} />{label}</a>

@@ -71,7 +71,11 @@ async fn groups(
                 if params.group.is_none() {
                     group.partitions.clear();
                 }
-                let group = json!(group);
+                let mut group = json!(group);
+                // A group whose members do not fit is still reported.
+                if params.group.is_some() && bytes + group.to_string().len() > MAX_RESPONSE_BYTES {
+                    group["member_list"] = Value::Null;
+                }
                 bytes += group.to_string().len();
                 if bytes <= MAX_RESPONSE_BYTES {
                     groups.push(group)

@@ -121,7 +121,7 @@ pub async fn list_page(front: &dyn Frontend, query: ClientQuery) -> Result<Page,
 }
 
 /// Lists stored sessions whose clients are not connected to this node.
-async fn stored_sessions(
+pub(super) async fn stored_sessions(
     store: &Store,
     query: &ClientQuery,
     from: ScanPosition,

@@ -3,6 +3,7 @@
 //! Each function covers only the state that this node is responsible for. The administration service merges the results of all
 //! nodes.
 
+pub mod backlogs;
 pub mod client_info;
 pub mod clients;
 pub mod directory;
@@ -79,6 +80,9 @@ pub struct TraceRequest {
 pub trait BridgeStatus: Send + Sync {
     /// The bridges that this node runs for a local topic.
     fn outbound(&self, account: &str, topic: &str) -> Vec<OutboundBridge>;
+
+    /// The entries of `/bridgez`, as a JSON array.
+    fn report(&self) -> BoxFuture<'_, String>;
 }
 
 /// A bridge that forwards a topic to its peer.

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::members::Members;
 use super::offsets;
+use super::roster::Member;
 use crate::records::backlog::{self, Position};
 use crate::service::Topics;
 use crate::topic::Topic;
@@ -28,6 +29,9 @@ pub struct GroupLag {
     /// The number of partitions that `lag` leaves out.
     pub unavailable_partitions: usize,
     pub partitions: Vec<PartitionLag>,
+    /// Only for a group that was asked for by name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_list: Option<Vec<Member>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -75,6 +79,7 @@ impl GroupLag {
             lag: 0,
             unavailable_partitions: 0,
             partitions: Vec::new(),
+            member_list: None,
         }
     }
 }
@@ -96,7 +101,12 @@ pub async fn group_positions(
             let members = entry.members();
             let mut group = GroupLag::new(account, &entry.name, &members);
             let assignments = members.assignments();
+            let roster = only.map(|_| members.roster());
             drop(members);
+            group.member_list = roster.map(|roster| {
+                let resolved = roster.into_iter().map(|member| member.resolve(store, &entry));
+                resolved.collect()
+            });
             for (topic, partitions) in assignments.resolve(&store.streams, account) {
                 group
                     .partitions
@@ -135,6 +145,9 @@ pub async fn group_positions(
     );
     read.await?;
     for group in groups.values_mut() {
+        if only.is_some() {
+            group.member_list.get_or_insert_default();
+        }
         // A commit replaces the assignment of its partition, and any earlier commit.
         group.partitions.reverse();
         group

@@ -10,6 +10,7 @@ use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::assigned::AssignedGroup;
 use super::group::{Group, MemberRef};
+use super::roster::Unresolved;
 use crate::topic::{self, Topic, TopicId};
 
 #[derive(Default)]
@@ -21,8 +22,8 @@ pub(crate) struct Members {
 /// A copy of what a group's members are assigned, so that it is resolved without the group's lock.
 pub(super) struct Assignments {
     /// In the encoding of the classic consumer protocol.
-    classic: Vec<Bytes>,
-    assigned: Vec<(TopicId, i32)>,
+    pub(super) classic: Vec<Bytes>,
+    pub(super) assigned: Vec<(TopicId, i32)>,
 }
 
 impl Assignments {
@@ -57,6 +58,10 @@ impl Members {
             classic: self.classic.consumer_assignments(),
             assigned: self.assigned.assigned_partitions(),
         }
+    }
+
+    pub(super) fn roster(&self) -> Vec<Unresolved> {
+        self.classic.roster().chain(self.assigned.roster()).collect()
     }
 
     pub(crate) fn len(&self) -> usize {

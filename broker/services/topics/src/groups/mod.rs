@@ -10,7 +10,9 @@ mod instances;
 pub mod lag;
 mod members;
 pub(crate) mod offsets;
+pub mod progress;
 mod requests;
+pub mod roster;
 mod stored;
 
 use std::sync::Arc;

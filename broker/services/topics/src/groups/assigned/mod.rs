@@ -22,6 +22,7 @@ use self::assignor::Assignor;
 use self::member::Member;
 pub(crate) use self::member::{MAX_PATTERN_BYTES, Subscription, text_bytes};
 use super::group::Caller;
+use super::roster::Unresolved;
 use super::{ENTRY_OVERHEAD_BYTES, MAX_MEMBERS};
 use crate::error::Refused;
 use crate::topic::TopicId;
@@ -102,6 +103,10 @@ impl AssignedGroup {
     pub(crate) fn assigned_partitions(&self) -> Vec<(TopicId, i32)> {
         let targets = self.members.values().flat_map(|member| &member.target);
         self.owned_partitions.iter().chain(targets).copied().collect()
+    }
+
+    pub(super) fn roster(&self) -> impl Iterator<Item = Unresolved> {
+        self.members.iter().map(|(id, member)| member.to_roster(id))
     }
 
     pub(crate) fn to_stored(&self) -> Stored {

@@ -20,6 +20,8 @@ use wire_kafka::messages::{
 use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::ENTRY_OVERHEAD_BYTES;
+use super::members::Assignments;
+use super::roster::Unresolved;
 
 /// Minimum interval between checks for expired members.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -353,6 +355,19 @@ impl Group {
     pub(crate) fn consumer_assignments(&self) -> Vec<Bytes> {
         let consumers = self.members.values().filter(|_| self.protocol_type == "consumer");
         consumers.map(|member| member.assignment.clone()).collect()
+    }
+
+    pub(super) fn roster(&self) -> impl Iterator<Item = Unresolved> {
+        let is_consumer = self.protocol_type == "consumer";
+        self.members.iter().map(move |(id, member)| Unresolved {
+            id: id.clone(),
+            instance: member.instance.clone(),
+            client: member.client.clone(),
+            assignments: Assignments {
+                classic: Vec::from_iter(is_consumer.then(|| member.assignment.clone())),
+                assigned: Vec::new(),
+            },
+        })
     }
 
     /// The group's entry in a `DescribeGroups` response.

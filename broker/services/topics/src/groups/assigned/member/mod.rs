@@ -15,6 +15,8 @@ use super::{
     Beat, Caller, HeartbeatContext, JOIN_EPOCH, PartitionCounts, Partitions, Refused, STATIC_LEAVE_EPOCH,
     TopicId, refuse,
 };
+use crate::groups::members::Assignments;
+use crate::groups::roster::Unresolved;
 
 /// Limits on the compiled size of a subscription pattern, and on the number of named topics.
 pub(crate) const MAX_PATTERN_BYTES: usize = 1 << 20;
@@ -274,6 +276,20 @@ impl Member {
                 .revoked
                 .as_ref()
                 .is_some_and(|(_, deadline)| now >= *deadline)
+    }
+
+    /// The member holds a revoked partition until it confirms the revocation.
+    pub(super) fn to_roster(&self, id: &str) -> Unresolved {
+        let revoked = self.revoked.iter().flat_map(|(partitions, _)| partitions);
+        Unresolved {
+            id: id.to_owned(),
+            instance: self.instance.clone(),
+            client: self.client.clone(),
+            assignments: Assignments {
+                classic: Vec::new(),
+                assigned: self.assigned.iter().chain(revoked).copied().collect(),
+            },
+        }
     }
 
     pub(super) fn describe(&self, id: &str, name: &dyn Fn(&TopicId) -> Option<String>) -> DescribedConsumer {

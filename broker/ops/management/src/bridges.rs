@@ -1,0 +1,67 @@
+//! MQTT bridges. Every node knows all of them, and the one that runs a bridge has its state.
+
+use mainstem_core::auth::{Actor, Denied};
+use serde::{Deserialize, Serialize};
+
+use crate::calls::NodeCall;
+use crate::model::{Bridge, ListQuery, Page};
+use crate::{Kind, Result, Service};
+
+/// The request of `mainstem bridge ls`, whose permission applies here too.
+const SYSTEM_REQUEST: &[u8] = b"$SYS.REQ.SERVER.PING.BRIDGEZ";
+
+impl Service {
+    pub async fn bridges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Bridge>> {
+        let system = actor.in_account(&self.node.accounts, &self.system_account);
+        let principal = system.as_ref().unwrap_or(actor).principal();
+        if !actor.sees_all_accounts() || !principal.may_publish(SYSTEM_REQUEST) {
+            let reason = "listing bridges requires a user of the system account who may publish to $SYS.REQ.SERVER.PING.BRIDGEZ";
+            return Err(Denied(reason.to_owned()).into());
+        }
+        let by_waiting = query.sort_key(&["name", "waiting"])? == "waiting";
+        let account = self.client_scope(actor);
+        let matcher = query.matcher();
+        let mut cluster = self.cluster_query()?;
+        let mut bridges = cluster.call_all(&ListBridges {}).await.concat();
+        bridges.retain(|bridge| {
+            account.as_ref().is_none_or(|account| *account == bridge.account)
+                && (matcher.matches(&bridge.name) || matcher.matches(&bridge.address))
+        });
+        bridges.sort_by_key(|bridge| (bridge.name.clone(), bridge.node.is_none()));
+        bridges.dedup_by(|later, first| later.name == first.name);
+        if by_waiting {
+            bridges.sort_by(|one, other| query.apply_direction(one.waiting.cmp(&other.waiting)));
+        } else if query.is_descending() {
+            bridges.reverse();
+        }
+        Ok(Page {
+            total: bridges.len(),
+            items: query.take_page(bridges),
+            missing: cluster.missing,
+        })
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct ListBridges {}
+
+impl NodeCall for ListBridges {
+    const NAME: &'static str = "bridges.list";
+    type Reply = Vec<Bridge>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Some(status) = service.bridges.get() else {
+            return Ok(Vec::new());
+        };
+        let mut bridges: Vec<Bridge> =
+            serde_json::from_str(&status.report().await).map_err(|error| Kind::Unavailable.with(error))?;
+        for bridge in &mut bridges {
+            if bridge.state == "elsewhere" {
+                bridge.waiting = None;
+            } else {
+                bridge.node = Some(service.node_name.clone());
+            }
+        }
+        Ok(bridges)
+    }
+}

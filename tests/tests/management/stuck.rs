@@ -1,0 +1,131 @@
+//! Finding who is stuck: the members of groups, what Kafka connections consume, sessions by backlog, and bridges.
+
+use anyhow::{Context, Result};
+use mainstem_tests::process::Process;
+use mainstem_tests::protocols::{Client as _, Message, Mqtt, Protocol, retry};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
+use mainstem_tests::{clients, kafka};
+use serde_json::{Value, json};
+
+use crate::management::support::{Api, cli, endpoint, json_contains};
+
+/// One member of each group protocol, which names its group and its client.
+const CONSUMERS: &str = "
+import sys
+from confluent_kafka import Consumer
+consumers = [
+    Consumer({'bootstrap.servers': sys.argv[1], 'group.id': name, 'client.id': name + '-7', 'group.protocol': name})
+    for name in ('classic', 'consumer')
+]
+for consumer in consumers:
+    consumer.subscribe(['t'])
+while True:
+    for consumer in consumers:
+        consumer.poll(0.1)
+";
+
+fn start_consumers(server: &Server) -> Result<Process> {
+    let address = kafka::address(server)?.to_string();
+    let mut python = clients::python()?;
+    Ok(Process::spawn(
+        python.args(["-c", CONSUMERS, &address]),
+        Signal::KILL,
+    )?)
+}
+
+#[test]
+fn every_node_links_members_with_connections_and_sorts_sessions_by_backlog() -> Result<()> {
+    let nodes = kafka::start_cluster()?;
+    let apis = nodes.iter().map(Api::new).collect::<Result<Vec<_>>>()?;
+    retry(WAIT_TIMEOUT, || {
+        apis[0]
+            .create("topics", &json!({"name": "t", "partitions": 1}))
+            .or_else(|_| apis[0].get("topic?name=t").map(drop))
+    })?;
+    let _consumers = start_consumers(&nodes[0])?;
+    for group in ["classic", "consumer"] {
+        let member = json!({
+            "client_id": format!("{group}-7"),
+            "host": "127.0.0.1",
+            "assignments": [{"topic": "t", "partitions": [0]}],
+        });
+        let expected = json!({"protocol": group, "members": 1, "member_list": [member]});
+        for api in &apis {
+            let found = api.await_matching(&format!("group?name={group}"), &expected)?;
+            let id = &found["member_list"][0]["id"];
+            assert_eq!(found["partitions"][0]["owner"], *id);
+            let consumed =
+                json!({"subscription_list": [{"target": "t", "partitions": [0], "group": group, "id": id}]});
+            let heartbeats = found["member_list"][0]["connection"]
+                .as_str()
+                .context("no connection")?;
+            api.await_matching(&format!("connection?id={heartbeats}"), &consumed)?;
+            // The client fetches on another connection.
+            retry(WAIT_TIMEOUT, || {
+                let page = api.get(&format!("connections?search={group}-7&subscriptions=true"))?;
+                let mut all = page["items"].as_array().into_iter().flatten();
+                let fetches = all.find(|item| item["id"] != heartbeats && json_contains(item, &consumed));
+                fetches.map(drop).with_context(|| page.to_string())
+            })?;
+        }
+        let printed: Value =
+            serde_json::from_slice(&cli(&nodes[1], &["kafka", "groups", group, "--json"])?.stdout)?;
+        assert!(json_contains(&printed[0], &expected), "{printed}");
+    }
+
+    let endpoint = endpoint(&nodes[1], "app")?;
+    let mut publisher = Mqtt::session(&endpoint, "online")?;
+    for (name, backlog) in [("a", 1), ("m", 3), ("z", 2)] {
+        let subject = format!("commands.{name}");
+        endpoint.connect(Protocol::Mqtt)?.create_durable(name, &subject)?;
+        apis[1].await_matching(&format!("mqtt/session?name={name}"), &json!({"connected": false}))?;
+        for _ in 0..backlog {
+            publisher.publish(&subject, &Message::new("on"))?;
+        }
+    }
+    for api in &apis {
+        api.await_names("mqtt/sessions?sort=-backlog", &["m", "z", "a", "online"])?;
+        api.await_names("mqtt/sessions?sort=-backlog&limit=1", &["m"])?;
+        api.await_names(
+            "mqtt/sessions?sort=backlog&connected=false&offset=1&limit=1",
+            &["z"],
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn bridges_are_listed_without_credentials_for_system_users_only() -> Result<()> {
+    let peer = kafka::start("")?;
+    let address = peer.address("mqtt")?.to_string();
+    let server = kafka::start(&format!(
+        "
+auth:
+  users:
+    - {{name: admin, password: admin, admin_role: administrator}}
+    - {{name: sys, password: sys, account: $SYS}}
+    - {{name: denied, password: denied, admin_role: viewer, account: $SYS, permissions: {{publish: {{deny: [$SYS.REQ.>]}}}}}}
+bridges:
+  - {{name: hub, address: '{address}', user: plant, password: s3cret, topics: [{{filter: 'a/#', direction: out}}]}}
+"
+    ))?;
+    let api = Api::new(&server)?;
+    let system = api.login("sys");
+    let bridge = json!({"name": "hub", "address": address, "state": "connected", "error": null});
+    system.await_matching("mqtt/bridges", &json!({"items": [bridge]}))?;
+    Mqtt::connect(&endpoint(&server, "admin")?)?.publish("a.b", &Message::new("one"))?;
+    let page = system.await_matching("mqtt/bridges", &json!({"items": [{"out": {"messages": 1}}]}))?;
+    assert!(
+        page["items"][0]["node"].is_string() && !page.to_string().contains("s3cret"),
+        "{page}"
+    );
+    system.await_names("mqtt/bridges?search=other", &[])?;
+    for user in ["admin", "denied"] {
+        assert_eq!(
+            api.login(user)
+                .refusal_status("GET", "mqtt/bridges", &Value::Null)?,
+            403
+        );
+    }
+    Ok(())
+}
