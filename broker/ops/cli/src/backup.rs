@@ -12,12 +12,15 @@ use clap::Args;
 use futures_util::StreamExt as _;
 use mainstem_core::subject::is_private_upload;
 use mainstem_streams_state::backup::{Verifier, WithoutDirectory};
-use serde_json::{Value, json};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::args::Client;
-use crate::{Server, admin_request, escape, print};
+use crate::jetstream::{self, Refusal};
+use crate::{Server, escape, print};
 
 /// Extra time per transfer step, added to `--timeout`: the server may wait for elections, and one chunk can hold a thousand
 /// streams.
@@ -64,10 +67,45 @@ enum Users {
     Restored,
 }
 
+/// What an archive holds, and the server's warnings about its transfer.
+#[derive(Serialize)]
+struct Summary {
+    taken_unix_s: u64,
+    streams: u64,
+    messages: u64,
+    bytes: u64,
+    directory_rows: u64,
+    archive_bytes: u64,
+    checksum: String,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct BackupRequest<'a> {
+    deliver_subject: &'a str,
+    skip_unavailable: bool,
+    window_size: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    users: Option<bool>,
+}
+
+/// The response to the start of a restore.
+#[derive(Default, Deserialize)]
+struct Accepted {
+    deliver_subject: Option<String>,
+}
+
+/// The response to the start of a backup, or to the end of a restore.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Outcome {
+    warnings: Vec<String>,
+}
+
 impl Restore {
     /// Reads the whole archive, and returns its summary.
-    fn verify(&self) -> Result<Value> {
-        let read = || -> Result<Value> {
+    fn verify(&self) -> Result<Summary> {
+        let read = || -> Result<Summary> {
             let mut file = File::open(&self.file)?;
             let mut verifier = Verifier::default();
             let mut progress = Progress::new("Verifying", "bytes");
@@ -85,7 +123,7 @@ impl Restore {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        report(self.client.json, "Verified", self.verify()?, &Value::Null)
+        report(self.client.json, "Verified", &self.verify()?)
     }
 }
 
@@ -104,7 +142,7 @@ impl Server {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut partial =
             PartialArchive::create(&args.file).with_context(|| format!("cannot create {path}"))?;
-        let (summary, response) = tokio::select! {
+        let summary = tokio::select! {
             downloaded = self.while_connected(self.download(&mut partial.file, &args)) => downloaded?,
             _ = interrupt.recv() => bail!("interrupted"),
             _ = terminate.recv() => bail!("interrupted"),
@@ -112,20 +150,25 @@ impl Server {
         partial
             .rename(&args.file)
             .with_context(|| format!("cannot write {path}"))?;
-        report(self.as_json, "Backed up", summary, &response)
+        report(self.as_json, "Backed up", &summary)
     }
 
-    async fn download(&self, file: &mut File, args: &Backup) -> Result<(Value, Value)> {
+    async fn download(&self, file: &mut File, args: &Backup) -> Result<Summary> {
         let inbox = self.client.new_inbox();
         let mut chunks = self.client.subscribe(inbox.clone()).await?;
-        let request = json!({"deliver_subject": inbox, "skip_unavailable": args.skip_unavailable, "window_size": 2 << 20});
-        let mut with_users = request.clone();
-        with_users["users"] = json!(!args.skip_users);
-        let create =
-            |request: Value| self.transfer_request("$JS.API.BACKUP.CREATE", request.to_string().into());
-        let response = match create(with_users).await {
+        let create = async |users: Option<bool>| -> Result<Outcome> {
+            let request = BackupRequest {
+                deliver_subject: &inbox,
+                skip_unavailable: args.skip_unavailable,
+                window_size: 2 << 20,
+                users,
+            };
+            self.transfer_request("$JS.API.BACKUP.CREATE", serde_json::to_vec(&request)?)
+                .await
+        };
+        let Outcome { warnings } = match create(Some(!args.skip_users)).await {
             // A release without managed users.
-            Err(error) if error.to_string().contains(r#"unknown field "users""#) => create(request).await?,
+            Err(error) if error.to_string().contains(r#"unknown field "users""#) => create(None).await?,
             response => response?,
         };
         let mut verifier = Verifier::default();
@@ -142,7 +185,8 @@ impl Server {
                     "{}",
                     escape::text(&chunk.description.unwrap_or_default())
                 );
-                return Ok((summary(&verifier, file.metadata()?.len())?, response));
+                let summary = summary(&verifier, file.metadata()?.len())?;
+                return Ok(Summary { warnings, ..summary });
             }
             verifier.write(&chunk.payload)?;
             file.write_all(&chunk.payload)
@@ -160,26 +204,27 @@ impl Server {
         let copy = args.clone();
         std::thread::Builder::new().spawn(move || drop(verified.send(copy.verify())))?;
         let mut summary = summary.await??;
-        let users = match (summary["directory_rows"].as_u64(), args.skip_users) {
-            (Some(0), _) => Users::Absent,
+        let users = match (summary.directory_rows, args.skip_users) {
+            (0, _) => Users::Absent,
             (_, true) => Users::Skipped,
             (_, false) => Users::Restored,
         };
-        let response = self
+        let outcome = self
             .while_connected(self.upload(File::open(&args.file)?, users))
             .await?;
+        summary.warnings = outcome.warnings;
         if users == Users::Skipped {
-            summary["directory_rows"] = json!(0);
+            summary.directory_rows = 0;
         }
-        report(self.as_json, "Restored", summary, &response)
+        report(self.as_json, "Restored", &summary)
     }
 
-    async fn upload(&self, mut file: File, users: Users) -> Result<Value> {
+    async fn upload(&self, mut file: File, users: Users) -> Result<Outcome> {
         let request = json!({"users": users == Users::Restored});
-        let accepted = self
+        let accepted: Accepted = self
             .transfer_request("$JS.API.BACKUP.RESTORE", request.to_string().into())
             .await?;
-        let subject = accepted["deliver_subject"].as_str().context("invalid response")?;
+        let subject = accepted.deliver_subject.as_deref().context("invalid response")?;
         ensure!(
             users != Users::Restored || is_private_upload(subject.as_bytes()),
             "the archive has managed users, which this server cannot restore: upgrade it, or use --skip-users"
@@ -195,14 +240,20 @@ impl Server {
                 bytes = converter.convert(&bytes)?;
             }
             for chunk in bytes.chunks(chunk_bytes) {
-                self.transfer_request(subject, chunk.to_vec()).await?;
+                self.transfer_request::<IgnoredAny>(subject, chunk.to_vec())
+                    .await?;
             }
             progress.show((done, total));
         }
         self.transfer_request(subject, Vec::new()).await
     }
 
-    async fn transfer_request(&self, subject: &str, payload: Vec<u8>) -> Result<Value> {
+    /// An empty response, which acknowledges a chunk, yields the default value.
+    async fn transfer_request<T: Default + DeserializeOwned>(
+        &self,
+        subject: &str,
+        payload: Vec<u8>,
+    ) -> Result<T> {
         let request = Request::new()
             .payload(payload.into())
             .timeout(Some(self.timeout + STEP_TIMEOUT));
@@ -217,13 +268,10 @@ impl Server {
                 _ => error.into(),
             })?;
         if response.payload.is_empty() {
-            return Ok(Value::Null);
+            return Ok(T::default());
         }
-        let response: Value = serde_json::from_slice(&response.payload)?;
-        match response["error"]["description"].as_str() {
-            Some(problem) => bail!("{}", escape::text(problem)),
-            None => Ok(response),
-        }
+        jetstream::parse(&response.payload)?
+            .map_err(|refusal: Refusal| anyhow!(escape::text(&refusal.description)))
     }
 
     /// Runs `transfer`, and fails if the connection is lost. A transfer is tied to one connection, but the NATS client
@@ -256,46 +304,41 @@ fn read_chunk(file: &mut File, max_bytes: usize) -> Result<Option<Vec<u8>>> {
     Ok((file.take(max_bytes as u64).read_to_end(&mut chunk)? > 0).then_some(chunk))
 }
 
-fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Value> {
+fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Summary> {
     let (header, digest) = verifier.finish()?;
-    Ok(json!({
-        "taken_unix_s": header.taken_ns / 1_000_000_000,
-        "streams": header.streams,
-        "messages": header.messages,
-        "bytes": header.bytes,
-        "directory_rows": header.directory_rows,
-        "archive_bytes": archive_bytes,
-        "checksum": digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
-    }))
+    Ok(Summary {
+        taken_unix_s: header.taken_ns / 1_000_000_000,
+        streams: header.streams,
+        messages: header.messages,
+        bytes: header.bytes,
+        directory_rows: header.directory_rows,
+        archive_bytes,
+        checksum: digest.iter().map(|byte| format!("{byte:02x}")).collect(),
+        warnings: Vec::new(),
+    })
 }
 
-fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Result<()> {
-    let warnings = response["warnings"].as_array().cloned().unwrap_or_default();
-    for warning in &warnings {
-        eprintln!("warning: {}", escape::cell(warning));
+fn report(as_json: bool, verb: &str, summary: &Summary) -> Result<()> {
+    for warning in &summary.warnings {
+        eprintln!("warning: {}", escape::text(warning));
     }
-    summary["warnings"] = warnings.into();
     if as_json {
-        return admin_request::print_json(&summary);
+        return print::json(&json!(summary));
     }
+    let Summary {
+        streams,
+        messages,
+        directory_rows,
+        ..
+    } = summary;
+    let bytes = print::bytes(&summary.bytes.into());
     let mut pairs = vec![
-        (
-            verb,
-            format!(
-                "{} streams, {} messages, {}",
-                summary["streams"],
-                summary["messages"],
-                print::bytes(&summary["bytes"])
-            ),
-        ),
-        ("Archive", print::bytes(&summary["archive_bytes"])),
-        ("Checksum", print::text(&summary["checksum"])),
+        (verb, format!("{streams} streams, {messages} messages, {bytes}")),
+        ("Archive", print::bytes(&summary.archive_bytes.into())),
+        ("Checksum", summary.checksum.clone()),
     ];
-    if summary["directory_rows"] != 0 {
-        let rows = format!(
-            "{} rows of users, roles, accounts, ACLs, quotas and revocations",
-            summary["directory_rows"]
-        );
+    if *directory_rows > 0 {
+        let rows = format!("{directory_rows} rows of users, roles, accounts, ACLs, quotas and revocations");
         pairs.insert(1, ("Managed", rows));
     }
     print::pairs(&pairs)

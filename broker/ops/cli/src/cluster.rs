@@ -1,23 +1,18 @@
 //! `mainstem cluster`.
 
 use std::io::Write as _;
-use std::time::Duration;
 
-use anyhow::{Result, bail};
-use async_nats::StatusCode;
-use futures_util::StreamExt as _;
-use serde_json::{Value, json};
+use anyhow::Result;
+use serde_json::json;
 
 use super::args::{Cluster, ClusterVerb};
-use super::nodes::is_not_a_member;
+use super::monitoring::Disk;
+use super::nodes::{Replication, UnderReplicated, is_not_a_member};
 use super::status::{
     Group, METADATA_GROUP, Node, Replica, Status, Unavailable, UnavailableStream, add_states, merge_status,
     shared_names,
 };
 use super::{Server, print};
-
-/// Timeout for each further node's response once the first has arrived.
-const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(super) async fn cluster(&self, command: Cluster) -> Result<()> {
@@ -62,10 +57,10 @@ impl Server {
                 let groups = self.request_all_nodes("$SYS.REQ.SERVER.PING.RAFTZ").await?;
                 let mut status = merge_status(&servers, &groups);
                 // Node states come from the metadata group, so this request fails without a quorum.
-                match self.node_request("LIST", &json!({})).await {
+                match self.list_nodes().await {
                     Ok(list) => {
-                        add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
-                        status.replication = list["replication"].clone();
+                        add_states(&mut status, &list.nodes);
+                        status.replication = list.replication;
                     }
                     Err(error) if is_not_a_member(&error) => {
                         status.removed_node = Some(self.client.server_info().server_name);
@@ -78,39 +73,6 @@ impl Server {
                     print_status(&status)
                 }
             }
-        }
-    }
-
-    /// Collects the responses of all nodes to a request. Stops at the node count that the responses report, or on timeout.
-    pub(super) async fn request_all_nodes(&self, subject: &str) -> Result<Vec<Value>> {
-        let client = &self.client;
-        let inbox = client.new_inbox();
-        let mut responses = client.subscribe(inbox.clone()).await?;
-        client
-            .publish_with_reply(subject.to_owned(), inbox, "".into())
-            .await?;
-        let mut all: Vec<Value> = Vec::new();
-        let mut timeout = self.timeout;
-        while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
-            if response.status == Some(StatusCode::NO_RESPONDERS) {
-                bail!("no response: this command requires a system account user (--user, --password)");
-            }
-            all.push(serde_json::from_slice(&response.payload)?);
-            let active_servers = all
-                .iter()
-                .filter_map(|response| response["statsz"]["active_servers"].as_u64());
-            if active_servers
-                .max()
-                .is_some_and(|active_servers| all.len() as u64 >= active_servers)
-            {
-                break;
-            }
-            timeout = NEXT_RESPONSE_TIMEOUT;
-        }
-        if all.is_empty() {
-            bail!("no server responded to {subject}")
-        } else {
-            Ok(all)
         }
     }
 }
@@ -151,11 +113,10 @@ fn print_status(status: &Status) -> Result<()> {
             node.id.clone(),
         ];
         row.extend(has_zones.then(|| node.zone.clone().unwrap_or_else(none)));
+        let disk = node.disk.as_ref().map_or_else(Disk::default, |disk| disk.typed);
         row.extend(
-            ["stored_bytes", "max_store_bytes", "free_bytes"].map(|key| match &node.disk[key] {
-                Value::Null => "-".to_owned(),
-                bytes => print::bytes(bytes),
-            }),
+            [disk.stored_bytes, disk.max_store_bytes, disk.free_bytes]
+                .map(|bytes| print::bytes(&bytes.into())),
         );
         row
     };
@@ -199,7 +160,10 @@ fn print_status(status: &Status) -> Result<()> {
         .filter(|group| group.streams > 0 || group.name == METADATA_GROUP);
     print::table(&mut out, &titles, in_use.map(group).collect())?;
     show_unavailable(&mut out, &status.unavailable)?;
-    show_replication(&mut out, &status.replication)
+    match &status.replication {
+        Some(report) => show_replication(&mut out, report),
+        None => Ok(()),
+    }
 }
 
 fn show_unavailable(out: &mut impl std::io::Write, unavailable: &Unavailable) -> Result<()> {
@@ -215,29 +179,36 @@ fn show_unavailable(out: &mut impl std::io::Write, unavailable: &Unavailable) ->
     )
 }
 
-fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()> {
-    if let Some(count @ 1..) = report["zone_dependent_groups"].as_u64() {
+fn show_replication(out: &mut impl std::io::Write, report: &Replication) -> Result<()> {
+    if let count @ 1.. = report.zone_dependent_groups {
         writeln!(
             out,
             "\nGroups that may lose their quorum if one zone fails: {count}"
         )?;
     }
-    for (title, count, list) in [
-        ("Under-replicated streams", "under_replicated", "streams"),
+    for (title, count, streams) in [
+        (
+            "Under-replicated streams",
+            report.under_replicated,
+            &report.streams,
+        ),
         (
             "Kafka partitions configured with one replica",
-            "single_replica_partitions",
-            "partitions",
+            report.single_replica_partitions,
+            &report.partitions,
         ),
     ] {
-        let Some(streams) = report[list].as_array().filter(|streams| !streams.is_empty()) else {
+        if streams.is_empty() {
             continue;
-        };
-        writeln!(out, "\n{title}: {}", report[count])?;
-        let row = |stream: &Value| {
-            ["account", "stream", "replicas", "wanted"]
-                .map(|key| print::text(&stream[key]))
-                .to_vec()
+        }
+        writeln!(out, "\n{title}: {count}")?;
+        let row = |row: &UnderReplicated| {
+            vec![
+                row.account.clone(),
+                row.stream.clone(),
+                row.replicas.to_string(),
+                row.wanted.to_string(),
+            ]
         };
         print::table(
             out,

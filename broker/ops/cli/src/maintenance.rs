@@ -3,15 +3,26 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
-use super::{Server, print};
+use super::{Server, escape, print};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Fail after no leader has moved for this long.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    maintenance: bool,
+    /// Number of replicated groups that the node still leads.
+    leading: u64,
+    /// What no other node can lead.
+    immovable: Vec<String>,
+}
 
 impl Server {
     /// Begins a node's maintenance and, unless `no_wait`, waits until its leaders have moved.
@@ -23,13 +34,10 @@ impl Server {
         eprintln!(
             "{node} is in maintenance until it restarts, or `mainstem cluster maintenance {node} --end`"
         );
-        if status["immovable"]
-            .as_array()
-            .is_some_and(|list| !list.is_empty())
-        {
+        if !status.immovable.is_empty() {
             eprintln!(
                 "only {node} can lead these, so they are unavailable while it is stopped: {}",
-                print::list(&status["immovable"])
+                escape::text(&status.immovable.join(", "))
             );
         }
         Ok(())
@@ -42,10 +50,10 @@ impl Server {
     }
 
     /// Polls until the node leads no replicated group, and returns its last status.
-    async fn await_handover(&self, node: &str, mut status: Value) -> Result<Value> {
+    async fn await_handover(&self, node: &str, mut status: Status) -> Result<Status> {
         let mut fewest = u64::MAX;
         let mut progress_at = Instant::now();
-        while let Some(leading @ 1..) = status["leading"].as_u64() {
+        while let leading @ 1.. = status.leading {
             if leading < fewest {
                 eprintln!(
                     "{node} leads {}",
@@ -62,14 +70,14 @@ impl Server {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             status = self.maintenance_request(node, None).await?;
-            if status["maintenance"] != true {
+            if !status.maintenance {
                 bail!("{node} was returned to service");
             }
         }
         Ok(status)
     }
 
-    async fn maintenance_request(&self, node: &str, is_on: Option<bool>) -> Result<Value> {
+    async fn maintenance_request(&self, node: &str, is_on: Option<bool>) -> Result<Status> {
         let request = json!({ "node": node, "maintenance": is_on });
         match self.node_request("MAINTENANCE", &request).await {
             // This is how a release without the command answers.

@@ -4,9 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use async_nats::RequestErrorKind;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use super::{Server, print};
+use super::jetstream::{self, Refusal};
+use super::response::WithJson;
+use super::{Server, escape, print};
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,18 +33,71 @@ const MAX_ATTEMPTS: u32 = 3;
 /// The error code for a node that is not a member of the cluster.
 const NOT_A_MEMBER: u64 = 10044;
 
-/// The server's refusal of a node request.
-#[derive(Debug, thiserror::Error)]
-#[error("{description}")]
-struct Refusal {
-    code: u64,
-    description: String,
+/// The metadata leader's list of the members.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeList {
+    pub(super) nodes: Vec<Member>,
+    pub(super) replication: Option<WithJson<Replication>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) id: String,
+    pub(super) zone: Option<String>,
+    pub(super) state: String,
+    online: Option<bool>,
+    pub(super) voter: bool,
+    /// Number of groups with a current or planned replica on it.
+    pub(super) replicas: u64,
+    /// Highest format version that it supports.
+    pub(super) level: Option<u64>,
+    /// Streams whose replicas cannot be moved off it.
+    stuck: Vec<String>,
+    /// While it departs and is offline, the streams that are unavailable until it returns.
+    unavailable: Vec<String>,
+    /// Number of groups that its departure waits for, because they have no leader.
+    leaderless_groups: Option<u64>,
+    /// Bytes that its departure has yet to copy.
+    bytes_left: Option<u64>,
+}
+
+/// The cluster's replica shortfall. Each list has only the first streams of its count.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Replication {
+    pub(super) under_replicated: u64,
+    pub(super) streams: Vec<UnderReplicated>,
+    pub(super) single_replica_partitions: u64,
+    pub(super) partitions: Vec<UnderReplicated>,
+    pub(super) zone_dependent_groups: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct UnderReplicated {
+    pub(super) account: String,
+    pub(super) stream: String,
+    pub(super) replicas: i64,
+    pub(super) wanted: i64,
+}
+
+#[derive(Deserialize)]
+struct RebalanceStep {
+    /// Number of moves in progress.
+    moving: u64,
+    /// The group that this step began to move.
+    began: Option<u64>,
+    /// The stream that this step began to move.
+    stream: Option<String>,
 }
 
 /// Whether the error says that a node is not a member of the cluster. For `LIST`, that is the connected node.
 pub(super) fn is_not_a_member(error: &anyhow::Error) -> bool {
     let refusal = error.downcast_ref::<Refusal>();
-    refusal.is_some_and(|refusal| refusal.code == NOT_A_MEMBER)
+    refusal.is_some_and(|refusal| refusal.err_code == NOT_A_MEMBER)
 }
 
 /// Prints rate-limited progress messages while waiting for a node operation.
@@ -109,14 +166,13 @@ struct Estimate {
 
 impl Estimate {
     /// Formats the bytes and time left, as far as they are known.
-    fn describe(&mut self, member: &Value, now: Instant) -> String {
-        let bytes = member["bytes_left"].as_u64();
-        let replicas = member["replicas"].as_u64();
-        if replicas == Some(0) {
+    fn describe(&mut self, member: &Member, now: Instant) -> String {
+        let bytes = member.bytes_left;
+        if member.replicas == 0 {
             return String::new();
         }
         let for_bytes = bytes.and_then(|left| self.bytes.time_left(left, SIGNIFICANT_BYTES, now));
-        let for_replicas = replicas.and_then(|left| self.replicas.time_left(left, 1, now));
+        let for_replicas = self.replicas.time_left(member.replicas, 1, now);
         let is_rate_unknown = for_bytes.is_none() && bytes.is_some_and(|left| left >= SIGNIFICANT_BYTES);
         let bytes = bytes.map(|bytes| format!("{} to copy", print::bytes(&bytes.into())));
         let time = for_bytes
@@ -136,34 +192,34 @@ impl Estimate {
 }
 
 /// Describes how many replicas remain on a node.
-fn describe_progress(node: &str, member: &Value) -> String {
-    let state = print::text(&member["state"]);
-    let offline = if member["online"] == false {
+fn describe_progress(node: &str, member: &Member) -> String {
+    let state = escape::text(&member.state);
+    let offline = if member.online == Some(false) {
         " and offline"
     } else {
         ""
     };
     format!(
         "{node} is {state}{offline}: {} replicas are left",
-        member["replicas"]
+        member.replicas
     )
 }
 
 /// Describes what keeps replicas on a node, if anything, and what to do about it.
-fn describe_obstacle(node: &str, member: &Value) -> Option<String> {
-    if member["unavailable"].is_array() {
+fn describe_obstacle(node: &str, member: &Member) -> Option<String> {
+    if !member.unavailable.is_empty() {
         Some(format!(
             "these streams are unavailable without it: {}; start {node} again, or give them up with `mainstem \
              cluster remove {node} --force --accept-loss`",
-            print::list(&member["unavailable"])
+            escape::text(&member.unavailable.join(", "))
         ))
-    } else if member["stuck"].is_array() {
+    } else if !member.stuck.is_empty() {
         Some(format!(
             "no other node can host the replicas of {}: add a node",
-            print::list(&member["stuck"])
+            escape::text(&member.stuck.join(", "))
         ))
     } else {
-        let count = member["leaderless_groups"].as_u64()?;
+        let count = member.leaderless_groups?;
         Some(format!(
             "{} no leader: start the offline nodes, or remove them with --force",
             print::count(count, "group has", "groups have")
@@ -172,24 +228,23 @@ fn describe_obstacle(node: &str, member: &Value) -> Option<String> {
 }
 
 /// Finds a member by name or ID. If its host has rejoined with a new ID, the name means the one that is online.
-fn find_member<'a>(nodes: &'a [Value], node: &str) -> Option<&'a Value> {
-    let is_target = |member: &&Value| member["name"] == node || member["id"] == node;
-    let members = nodes.iter().filter(|member| member["state"] != "gone");
+fn find_member<'a>(nodes: &'a [Member], node: &str) -> Option<&'a Member> {
+    let is_target = |member: &&Member| member.name == node || member.id == node;
+    let members = nodes.iter().filter(|member| member.state != "gone");
     members
         .filter(is_target)
-        .max_by_key(|member| member["online"] == true)
+        .max_by_key(|member| member.online == Some(true))
 }
 
 impl Server {
     /// Sends a node command, such as `DRAIN`, and discards the response.
     pub(super) async fn node_command(&self, verb: &str, request: Value) -> Result<()> {
-        self.node_request(verb, &request).await.map(drop)
+        self.node_request::<IgnoredAny>(verb, &request).await.map(drop)
     }
 
     /// Lists all nodes with their membership states.
-    pub(super) async fn nodes(&self) -> Result<Vec<Value>> {
-        let response = self.node_request("LIST", &json!({})).await?;
-        Ok(response["nodes"].as_array().cloned().unwrap_or_default())
+    pub(super) async fn list_nodes(&self) -> Result<NodeList> {
+        self.node_request("LIST", &json!({})).await
     }
 
     /// Waits until the node is in one of `states` or, if `states` is empty, has left the cluster. Prints progress meanwhile.
@@ -200,7 +255,7 @@ impl Server {
         let mut id = node.to_owned();
         let mut name = node.to_owned();
         loop {
-            match self.nodes().await {
+            match self.list_nodes().await {
                 Err(error) if states.is_empty() && self.is_removed_node(&name, &error) => return Ok(()),
                 // The departing node may be the metadata leader. A new leader responds shortly, so keep polling after errors.
                 Err(error) => {
@@ -210,17 +265,17 @@ impl Server {
                     }
                     reporter.report_if_idle(unknown);
                 }
-                Ok(nodes) => {
-                    let Some(member) = find_member(&nodes, &id) else {
+                Ok(list) => {
+                    let Some(member) = find_member(&list.nodes, &id) else {
                         if states.is_empty() {
                             return Ok(());
                         } else {
                             bail!("{node} is no longer a cluster member")
                         }
                     };
-                    id = print::text(&member["id"]);
-                    name = print::text(&member["name"]);
-                    let state = print::text(&member["state"]);
+                    id = escape::text(&member.id);
+                    name = escape::text(&member.name);
+                    let state = escape::text(&member.state);
                     if states.contains(&&*state) {
                         return Ok(());
                     }
@@ -253,14 +308,14 @@ impl Server {
         let mut moved = 0;
         let mut moved_streams = 0;
         loop {
-            let response = self.node_request("REBALANCE", &json!({})).await?;
-            if let Some(group) = response["began"].as_u64() {
+            let step: RebalanceStep = self.node_request("REBALANCE", &json!({})).await?;
+            if let Some(group) = step.began {
                 moved += 1;
                 eprintln!("moving group {group}");
-            } else if let Some(stream) = response["stream"].as_str() {
+            } else if let Some(stream) = step.stream {
                 moved_streams += 1;
                 eprintln!("moving stream {stream} to another leader");
-            } else if response["moving"] == 0 {
+            } else if step.moving == 0 {
                 // The count of groups stays the last line, for scripts that read it.
                 if moved_streams > 0 {
                     eprintln!(
@@ -275,12 +330,12 @@ impl Server {
         }
     }
 
-    pub(super) async fn node_request(&self, verb: &str, body: &Value) -> Result<Value> {
+    pub(super) async fn node_request<T: DeserializeOwned>(&self, verb: &str, body: &Value) -> Result<T> {
         // The callers of `LIST` poll, or do without it.
         let attempts = if verb == "LIST" { 1 } else { MAX_ATTEMPTS };
         for _ in 0..attempts {
             if let Some(response) = self.try_node_request(verb, body).await? {
-                return Ok(response);
+                return Ok(jetstream::parse::<T, Refusal>(&response.payload)??);
             }
         }
         bail!(
@@ -291,23 +346,15 @@ impl Server {
     }
 
     /// Returns `None` on a timeout.
-    async fn try_node_request(&self, verb: &str, body: &Value) -> Result<Option<Value>> {
+    async fn try_node_request(&self, verb: &str, body: &Value) -> Result<Option<async_nats::Message>> {
         let subject = format!("$JS.API.NODE.{verb}");
         let pending = self.client.request(subject, body.to_string().into());
-        let response = match tokio::time::timeout(self.timeout, pending).await {
-            Ok(Ok(response)) => response,
+        match tokio::time::timeout(self.timeout, pending).await {
+            Ok(Ok(response)) => Ok(Some(response)),
             Ok(Err(error)) if error.kind() != RequestErrorKind::TimedOut => {
                 bail!("{error}: this command requires a system account user (--user, --password)")
             }
-            Ok(Err(_)) | Err(_) => return Ok(None),
-        };
-        let response: Value = serde_json::from_slice(&response.payload)?;
-        match response["error"]["description"].as_str() {
-            Some(description) => bail!(Refusal {
-                code: response["error"]["err_code"].as_u64().unwrap_or_default(),
-                description: description.to_owned(),
-            }),
-            None => Ok(Some(response)),
+            Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
 }
@@ -318,13 +365,13 @@ mod tests {
 
     #[test]
     fn progress_lists_replicas_without_a_destination() {
-        let mut member = json!({"state": "draining", "replicas": 4});
+        let mut member = Member::deserialize(json!({"state": "draining", "replicas": 4})).unwrap();
         assert_eq!(
             describe_progress("n2", &member),
             "n2 is draining: 4 replicas are left"
         );
         assert_eq!(describe_obstacle("n2", &member), None);
-        member["stuck"] = json!(["a of account A", "b of account A"]);
+        member.stuck = vec!["a of account A".into(), "b of account A".into()];
         assert_eq!(
             describe_obstacle("n2", &member).unwrap(),
             "no other node can host the replicas of a of account A, b of account A: add a node"
@@ -335,8 +382,12 @@ mod tests {
     fn time_left_follows_the_slower_of_bytes_and_replicas() {
         let mut estimate = Estimate::default();
         let start = Instant::now();
-        let mut after =
-            |seconds, member: Value| estimate.describe(&member, start + Duration::from_secs(seconds));
+        let mut after = |seconds, member: Value| {
+            estimate.describe(
+                &Member::deserialize(member).unwrap(),
+                start + Duration::from_secs(seconds),
+            )
+        };
         let left = |replicas: u64, mib: u64| json!({"replicas": replicas, "bytes_left": mib << 20});
         assert_eq!(after(0, left(10, 100)), " (100.0 MiB to copy)");
         assert_eq!(after(5, left(5, 99)), " (99.0 MiB to copy)");

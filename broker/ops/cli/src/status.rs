@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use serde_json::Value;
 
-use super::print;
+use super::escape;
+use super::monitoring::{Disk, GroupView, Peer, Raftz, Report, Sender};
+use super::nodes::{Member, Replication};
+use super::response::WithJson;
 
 /// Name of the metadata group in monitoring responses.
 pub(super) const METADATA_GROUP: &str = "_meta_";
 
 /// Cluster status, merged from the responses of all nodes.
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Status {
     pub(super) cluster: String,
     /// The node that answered, if it was removed from the cluster. The other fields are then out of date.
@@ -24,26 +26,26 @@ pub(super) struct Status {
     pub(super) groups: Vec<Group>,
     pub(super) unavailable: Unavailable,
     /// Under-replicated streams, as the metadata leader reports them.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    pub(super) replication: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) replication: Option<WithJson<Replication>>,
 }
 
 /// The streams whose group has no working leader.
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Unavailable {
     pub(super) count: u64,
     /// The first of them: a node names at most 100.
     pub(super) streams: Vec<UnavailableStream>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct UnavailableStream {
     pub(super) account: String,
     pub(super) stream: String,
     pub(super) group: String,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) id: String,
@@ -63,12 +65,12 @@ pub(super) struct Node {
     pub(super) level: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
-    /// `stored_bytes`, `max_store_bytes` and `free_bytes`. Null if the node is offline, has no streams or is of an older release.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    pub(super) disk: Value,
+    /// `None` if the node is offline, has no streams or is of an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) disk: Option<WithJson<Disk>>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Group {
     pub(super) name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +81,7 @@ pub(super) struct Group {
     pub(super) replicas: Vec<Replica>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Replica {
     pub(super) node: String,
     pub(super) online: bool,
@@ -89,17 +91,16 @@ pub(super) struct Replica {
 }
 
 /// Merges the nodes' server and Raft responses. Nodes are identified by ID, because names need not be unique.
-pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
+pub(super) fn merge_status(servers: &[Report], responses: &[Report<Raftz>]) -> Status {
     let (mut nodes, names) = nodes_of(servers, responses);
     let display_names = disambiguate_names(&names, &shared_names(&nodes));
     let mut groups: BTreeMap<String, Group> = BTreeMap::new();
-    for (_, (name, view)) in responses.iter().flat_map(groups_of) {
+    for (name, view) in responses.iter().flat_map(Report::groups) {
         let group = groups.entry(name.clone()).or_default();
         group.name.clone_from(name);
-        let leads = view["state"] == "LEADER";
         // If several nodes claim leadership, trust the one with the highest term.
-        if group.replicas.is_empty() || (leads && number(&view["term"]) >= group.term) {
-            update_group(group, view, &display_names, leads);
+        if group.replicas.is_empty() || (view.is_leader() && view.term >= group.term) {
+            update_group(group, view, &display_names);
         }
     }
     let unavailable = add_unavailable(&mut groups, responses, &display_names);
@@ -110,35 +111,36 @@ pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
     }
     let cluster = servers
         .first()
-        .map(|response| print::text(&response["server"]["cluster"]));
+        .and_then(|response| response.server.cluster.as_deref());
     let names = groups.remove(METADATA_GROUP);
     let leader = names.as_ref().and_then(|names| names.leader.clone());
     Status {
-        cluster: cluster.unwrap_or_default(),
+        cluster: escape::text(cluster.unwrap_or("-")),
         removed_node: None,
         leader,
         nodes,
         groups: names.into_iter().chain(groups.into_values()).collect(),
         unavailable,
-        replication: Value::Null,
+        replication: None,
     }
 }
 
 /// Returns the streams of the groups that a node reports as unavailable, and adds those groups that no responding node has.
 fn add_unavailable(
     groups: &mut BTreeMap<String, Group>,
-    responses: &[Value],
+    responses: &[Report<Raftz>],
     display_names: &BTreeMap<String, String>,
 ) -> Unavailable {
     let mut reported = BTreeMap::new();
     let mut working = BTreeSet::new();
     for response in responses {
-        let own: BTreeMap<_, _> = groups_of(response)
-            .flat_map(|(_, (_, view))| view["unavailable"].as_object().into_iter().flatten())
+        let own: BTreeMap<_, _> = response
+            .groups()
+            .flat_map(|(_, view)| &view.unavailable)
             .collect();
         // A node that is cut off reports groups that work, so the word of a group's leader counts.
-        for (_, (name, view)) in groups_of(response) {
-            if view["state"] == "LEADER" && !own.contains_key(name) {
+        for (name, view) in response.groups() {
+            if view.is_leader() && !own.contains_key(name) {
                 working.insert(name);
             }
         }
@@ -146,31 +148,26 @@ fn add_unavailable(
     }
     let mut unavailable = Unavailable::default();
     for (name, view) in reported.into_iter().filter(|(name, _)| !working.contains(name)) {
-        unavailable.count += number(&view["streams"]);
-        for stream in view["stream_names"].as_array().into_iter().flatten() {
+        unavailable.count += view.streams;
+        for (account, stream) in &view.stream_names {
             unavailable.streams.push(UnavailableStream {
-                account: print::text(&stream[0]),
-                stream: print::text(&stream[1]),
+                account: escape::text(account),
+                stream: escape::text(stream),
                 group: name.clone(),
             });
         }
-        let replica = |(id, peer): (&String, &Value)| Replica {
+        let replica = |(id, peer): (&String, &Peer)| Replica {
             node: display_names
                 .get(id)
                 .cloned()
-                .unwrap_or_else(|| print::text(&peer["name"])),
-            online: peer["connected"] == true,
+                .unwrap_or_else(|| escape::text(&peer.name)),
+            online: peer.connected,
             lag: None,
         };
         groups.entry(name.clone()).or_insert_with(|| Group {
             name: name.clone(),
-            streams: number(&view["streams"]),
-            replicas: view["peers"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(replica)
-                .collect(),
+            streams: view.streams,
+            replicas: view.peers.iter().map(replica).collect(),
             ..Group::default()
         });
     }
@@ -178,32 +175,35 @@ fn add_unavailable(
 }
 
 /// Returns all nodes, and a map from Raft node ID to name.
-fn nodes_of(servers: &[Value], responses: &[Value]) -> (Vec<Node>, BTreeMap<String, String>) {
+fn nodes_of(servers: &[Report], responses: &[Report<Raftz>]) -> (Vec<Node>, BTreeMap<String, String>) {
     // Key by server (process) ID: a node without streams has no Raft node ID.
-    let mut online: BTreeMap<String, Node> = BTreeMap::new();
-    for response in servers {
-        let stats = &response["statsz"];
+    let mut online: BTreeMap<&str, Node> = BTreeMap::new();
+    for Report { server, statsz, .. } in servers {
         let node = Node {
-            connections: number(&stats["connections"]),
-            routes: stats["routes"].as_array().map_or(0, |routes| routes.len() as u64),
-            memory_bytes: number(&stats["mem"]),
-            ..online_node(response)
+            connections: statsz.connections,
+            routes: statsz.routes.len() as u64,
+            memory_bytes: statsz.mem,
+            ..online_node(server)
         };
-        online.insert(print::text(&response["server"]["id"]), node);
+        online.insert(&server.id, node);
     }
     let mut names = BTreeMap::new();
-    for (response, (_, view)) in responses.iter().flat_map(groups_of) {
-        let process = print::text(&response["server"]["id"]);
-        let node = online.entry(process).or_insert_with(|| online_node(response));
-        node.id = print::text(&view["id"]);
-        if let Some(disk) = view.get("disk") {
-            node.disk = disk.clone();
+    for response in responses {
+        let server = &response.server;
+        for (_, view) in response.groups() {
+            let node = online.entry(&server.id).or_insert_with(|| online_node(server));
+            node.id = escape::text(&view.id);
+            if view.disk.is_some() {
+                node.disk.clone_from(&view.disk);
+            }
+            names.insert(node.id.clone(), node.name.clone());
         }
-        names.insert(node.id.clone(), node.name.clone());
     }
-    for (id, peer) in responses.iter().flat_map(groups_of).flat_map(peers_of) {
-        let name = || print::text(&peer["name"]);
-        names.entry(id.clone()).or_insert_with(name);
+    let views = responses.iter().flat_map(Report::groups);
+    for (id, peer) in views.flat_map(|(_, view)| &view.peers) {
+        names
+            .entry(id.clone())
+            .or_insert_with(|| escape::text(&peer.name));
     }
     let mut nodes: Vec<Node> = online.into_values().collect();
     for (id, name) in &names {
@@ -228,9 +228,9 @@ fn nodes_of(servers: &[Value], responses: &[Value]) -> (Vec<Node>, BTreeMap<Stri
 }
 
 /// A node entry for the sender of a response.
-fn online_node(response: &Value) -> Node {
+fn online_node(server: &Sender) -> Node {
     Node {
-        name: print::text(&response["server"]["name"]),
+        name: escape::text(&server.name),
         online: true,
         ..Node::default()
     }
@@ -256,47 +256,32 @@ pub(super) fn shared_names(nodes: &[Node]) -> BTreeSet<&str> {
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
-/// Iterates over the named Raft groups in a response, each paired with that response.
-fn groups_of(response: &Value) -> impl Iterator<Item = (&Value, (&String, &Value))> {
-    let accounts = response["data"].as_object().into_iter().flatten();
-    let groups = accounts.flat_map(|(_, groups)| groups.as_object().into_iter().flatten());
-    groups.map(move |group| (response, group))
-}
-
-/// Iterates over the peers of a reported group, with their node IDs.
-fn peers_of<'a>(
-    (_, (_, view)): (&'a Value, (&'a String, &'a Value)),
-) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    view["peers"].as_object().into_iter().flatten()
-}
-
 /// Fills in `group` from one node's view of it. `display_names` maps node IDs to display names.
-fn update_group(group: &mut Group, view: &Value, display_names: &BTreeMap<String, String>, leads: bool) {
+fn update_group(group: &mut Group, view: &GroupView, display_names: &BTreeMap<String, String>) {
     let display_names = |id: &str| display_names.get(id).cloned();
     let own = Replica {
-        node: view["id"].as_str().and_then(display_names).unwrap_or_default(),
+        node: display_names(&view.id).unwrap_or_default(),
         online: true,
-        lag: leads.then_some(0),
+        lag: view.is_leader().then_some(0),
     };
-    let peers = view["peers"].as_object().into_iter().flatten();
-    let others = peers.map(|(id, peer)| Replica {
+    let others = view.peers.iter().map(|(id, peer)| Replica {
         node: display_names(id).unwrap_or_default(),
-        online: peer["connected"] == true,
-        lag: peer["lag"].as_u64(),
+        online: peer.connected,
+        lag: peer.lag,
     });
     group.replicas = std::iter::once(own).chain(others).collect();
     group.replicas.sort_by(|one, other| one.node.cmp(&other.node));
-    group.leader = view["leader"].as_str().and_then(display_names);
-    group.term = number(&view["term"]);
-    group.committed = number(&view["committed"]);
-    group.streams = number(&view["streams"]);
+    group.leader = view.leader.as_deref().and_then(display_names);
+    group.term = view.term;
+    group.committed = view.committed;
+    group.streams = view.streams;
 }
 
 /// Adds each node's membership state, from the metadata leader's node list.
-pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
+pub(super) fn add_states(status: &mut Status, nodes: &[Member]) {
     for member in nodes {
-        let name = print::text(&member["name"]);
-        let id = print::text(&member["id"]);
+        let name = escape::text(&member.name);
+        let id = escape::text(&member.id);
         let found = status
             .nodes
             .iter_mut()
@@ -315,25 +300,28 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
             }
         };
         node.id = id;
-        node.state = print::text(&member["state"]);
-        node.replicas = number(&member["replicas"]);
-        node.voter = member["voter"] == true;
-        node.zone = member["zone"].as_str().map(str::to_owned);
+        node.state = escape::text(&member.state);
+        node.replicas = member.replicas;
+        node.voter = member.voter;
+        node.zone.clone_from(&member.zone);
         // A leader of an older release does not report format versions, so assume 1.
-        node.level = member["level"].as_u64().unwrap_or(1);
+        node.level = member.level.unwrap_or(1);
     }
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
-}
-
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
-    use serde_json::json;
+    use serde::Deserialize as _;
+    use serde_json::{Value, json};
 
     use super::super::cluster::format_replicas;
     use super::*;
+
+    fn merge(servers: &[Value], responses: &[Value]) -> Status {
+        let servers = Vec::<Report>::deserialize(json!(servers)).unwrap();
+        merge_status(&servers, &Vec::deserialize(json!(responses)).unwrap())
+    }
 
     fn server(name: &str) -> Value {
         let id = format!("process of {name}");
@@ -366,7 +354,7 @@ mod tests {
             4,
             &json!({"2": peer("n2", true, Some(5)), "3": peer("n3", false, Some(8))}),
         );
-        let status = merge_status(&[server("n1"), server("n2")], &[follower, leader]);
+        let status = merge(&[server("n1"), server("n2")], &[follower, leader]);
         assert_eq!((&*status.cluster, status.leader.as_deref()), ("C", Some("n1")));
         let nodes: Vec<_> = status
             .nodes
@@ -399,7 +387,7 @@ mod tests {
             rename(raft_response("b", "2", "FOLLOWER", 4, &peers("2"))),
             raft_response("n3", "3", "FOLLOWER", 4, &peers("3")),
         ];
-        let status = merge_status(&servers, &responses);
+        let status = merge(&servers, &responses);
         let nodes: Vec<_> = status
             .nodes
             .iter()
@@ -428,7 +416,7 @@ mod tests {
         let mut cut_off = raft_response("n2", "2", "CANDIDATE", 4, &json!({}));
         cut_off["data"]["$SYS"]["_meta_"]["unavailable"] =
             json!({"R3F-16": lost("FINE"), "R1F-17": lost("LOST")});
-        let status = merge_status(&[server("n1"), server("n2")], &[leader, cut_off]);
+        let status = merge(&[server("n1"), server("n2")], &[leader, cut_off]);
         assert_eq!(
             json!(status.unavailable),
             json!({"count": 1, "streams": [{"account": "A", "stream": "LOST", "group": "R1F-17"}]})
@@ -442,7 +430,7 @@ mod tests {
     fn lag_is_unknown_without_a_leader() {
         let mut view = raft_response("n2", "2", "CANDIDATE", 5, &json!({"1": peer("n1", true, None)}));
         view["data"]["$SYS"]["R3F-16"]["leader"] = Value::Null;
-        let status = merge_status(&[server("n2")], &[view]);
+        let status = merge(&[server("n2")], &[view]);
         assert_eq!(status.groups[1].leader, None);
         assert_eq!(format_replicas(&status.groups[1]), "n1 (?), n2 (?)");
     }

@@ -16,8 +16,11 @@ use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::response::WithJson;
 use crate::{args, escape, print, secret};
 
 const PASSWORD_VARIABLE: &str = "NATS_PASSWORD";
@@ -72,6 +75,30 @@ pub(super) struct Unreachable(String);
 pub(super) struct Refusal {
     pub(super) status: u16,
     message: String,
+}
+
+/// The body of a refusal.
+#[derive(Deserialize)]
+struct Problem {
+    error: String,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    items: Vec<Value>,
+    #[serde(default)]
+    total: usize,
+    /// The nodes that did not answer.
+    #[serde(default)]
+    missing: Vec<String>,
+}
+
+/// The response to a change.
+#[derive(Deserialize)]
+struct Confirmation {
+    /// The nodes that did not confirm it.
+    #[serde(default)]
+    missing: Vec<String>,
 }
 
 /// A path below `/api/v1/`, and its query parameters.
@@ -152,7 +179,7 @@ impl Api {
         self.args.json
     }
 
-    pub(super) async fn get(&self, route: &Route) -> Result<Value> {
+    pub(super) async fn get<T: DeserializeOwned>(&self, route: &Route) -> Result<T> {
         self.send(Method::GET, route, &Value::Null).await
     }
 
@@ -164,21 +191,21 @@ impl Api {
                 .clone()
                 .with("limit", Some(PAGE_ITEMS))
                 .with("offset", Some(items.len()));
-            let page = self.get(&route).await?;
-            let found = page["items"].as_array().context("invalid response")?;
-            items.extend_from_slice(found);
-            if found.is_empty() || page["total"].as_u64() <= Some(items.len() as u64) {
-                warn_of_missing(&page, "these nodes did not answer");
+            let page: Page = self.get(&route).await?;
+            let is_empty = page.items.is_empty();
+            items.extend(page.items);
+            if is_empty || items.len() >= page.total {
+                warn_of_missing(&page.missing, "these nodes did not answer");
                 return Ok(items);
             }
         }
     }
 
     /// Makes a change, and names the nodes that did not confirm it.
-    pub(super) async fn change(&self, method: Method, route: &Route, body: &Value) -> Result<()> {
-        let response = self.send(method, route, body).await?;
+    pub(super) async fn change(&self, method: Method, route: &Route, body: &impl Serialize) -> Result<()> {
+        let response: WithJson<Confirmation> = self.send(method, route, body).await?;
         warn_of_missing(
-            &response,
+            &response.missing,
             "these nodes did not confirm the change, and apply it when they return",
         );
         if self.as_json() {
@@ -187,7 +214,12 @@ impl Api {
         Ok(())
     }
 
-    pub(super) async fn send(&self, method: Method, route: &Route, body: &Value) -> Result<Value> {
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        route: &Route,
+        body: &impl Serialize,
+    ) -> Result<T> {
         let route = route.clone().with("account", self.account());
         let query = route
             .query
@@ -206,16 +238,16 @@ impl Api {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let body = if body.is_null() {
-            String::new()
-        } else {
-            body.to_string()
+        let body = match serde_json::to_value(body)? {
+            Value::Null => String::new(),
+            body => body.to_string(),
         };
         let limit = Duration::from_millis(self.args.timeout);
         let exchanged = tokio::time::timeout(limit, self.exchange(request.body(Full::from(body))?)).await;
-        exchanged.map_err(|_| {
+        let response = exchanged.map_err(|_| {
             anyhow!("request timed out after {limit:?} (--timeout): a change may have taken effect")
-        })?
+        })??;
+        T::deserialize(response).context("invalid response")
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Value> {
@@ -255,14 +287,14 @@ impl Api {
         }
         bail!(Refusal {
             status: status.as_u16(),
-            message: print::text(&body["error"]),
+            message: Problem::deserialize(body)
+                .map_or_else(|_| "-".to_owned(), |problem| escape::text(&problem.error)),
         })
     }
 }
 
-fn warn_of_missing(response: &Value, problem: &str) {
-    let missing = print::list(&response["missing"]);
+fn warn_of_missing(missing: &[String], problem: &str) {
     if !missing.is_empty() {
-        eprintln!("warning: {problem}: {missing}");
+        eprintln!("warning: {problem}: {}", escape::text(&missing.join(", ")));
     }
 }

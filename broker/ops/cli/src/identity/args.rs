@@ -1,4 +1,4 @@
-//! Arguments of `mainstem user`, `role`, `account`, `quota` and `revocation`, and their effect on the admin API's JSON.
+//! Arguments of `mainstem user`, `role`, `account`, `quota` and `revocation`, and their effect on an item's settings.
 //!
 //! A flag that is not given leaves its field as it is.
 
@@ -6,9 +6,16 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::ApiArgs;
+use super::settings::{AccountSettings, Quota, RoleSettings, Side, UserSettings};
 use crate::units;
 
-const SIDES: [&str; 5] = ["publish", "subscribe", "configure", "groups", "transactional_ids"];
+const SIDES: [(&str, Side); 5] = [
+    ("publish", Side::Publish),
+    ("subscribe", Side::Subscribe),
+    ("configure", Side::Configure),
+    ("groups", Side::Groups),
+    ("transactional_ids", Side::TransactionalIds),
+];
 
 /// One of the nouns whose verbs all use the admin API.
 #[derive(Clone, Debug, Args)]
@@ -194,15 +201,15 @@ pub struct UserFields {
 }
 
 impl UserFields {
-    pub(super) fn apply(&self, user: &mut Value) {
-        self.common.apply(user);
+    pub(super) fn apply(&self, user: &mut UserSettings) {
+        self.common.apply(&mut user.common);
         if self.no_roles || !self.roles.is_empty() {
-            user["roles"] = json!(self.roles);
+            user.roles.clone_from(&self.roles);
         }
         match &self.connection_types[..] {
             [] => {}
-            [all] if all == "all" => user["allowed_connection_types"] = Value::Null,
-            types => user["allowed_connection_types"] = json!(types),
+            [all] if all == "all" => user.allowed_connection_types = None,
+            types => user.allowed_connection_types = Some(types.to_vec()),
         }
     }
 }
@@ -219,10 +226,10 @@ pub struct RoleFields {
     /// A rule such as 'publish=orders.>'; repeatable. Replaces that allow list, and `publish=` empties it. The lists are publish,
     /// subscribe, configure, groups and transactional_ids
     #[arg(long, value_name = "list=rule", value_parser = rule)]
-    allow: Vec<(String, String)>,
+    allow: Vec<(Side, String)>,
     /// As --allow, for the deny lists
     #[arg(long, value_name = "list=rule", value_parser = rule)]
-    deny: Vec<(String, String)>,
+    deny: Vec<(Side, String)>,
     /// Allow one response to each received request
     #[arg(long, value_name = "boolean", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_responses: Option<bool>,
@@ -234,29 +241,34 @@ pub struct RoleFields {
 }
 
 impl RoleFields {
-    pub(super) fn apply(&self, item: &mut Value) {
+    pub(super) fn apply(&self, RoleSettings { admin_role, grant }: &mut RoleSettings) {
         if let Some(role) = &self.admin_role {
-            item["admin_role"] = json!(Some(role).filter(|role| *role != "none"));
+            *admin_role = (role != "none").then(|| role.clone());
         }
         if let Some(full_access) = self.full_access {
-            item["full_access"] = json!(full_access);
+            grant.full_access = full_access;
         }
         if self.reset_permissions {
-            item["permissions"] = Value::Null;
+            grant.permissions = None;
         }
-        for (kind, rules) in [("allow", &self.allow), ("deny", &self.deny)] {
-            for (side, _) in rules {
-                let list = rules
-                    .iter()
-                    .filter(|(other, rule)| other == side && !rule.is_empty());
-                item["permissions"][side][kind] = list.map(|(_, rule)| rule.as_str()).collect();
-            }
+        for &(side, _) in &self.allow {
+            grant.permissions.get_or_insert_default().rules(side).allow = Some(rules_of(side, &self.allow));
+        }
+        for &(side, _) in &self.deny {
+            grant.permissions.get_or_insert_default().rules(side).deny = rules_of(side, &self.deny);
         }
         if let Some(allow_responses) = self.allow_responses {
-            item["permissions"]["allow_responses"] = json!(allow_responses);
+            grant.permissions.get_or_insert_default().allow_responses = allow_responses;
         }
-        self.rates.apply(&mut item["quota"]);
+        self.rates.apply(&mut grant.quota);
     }
+}
+
+fn rules_of(side: Side, rules: &[(Side, String)]) -> Vec<String> {
+    let rules = rules
+        .iter()
+        .filter(|(other, rule)| *other == side && !rule.is_empty());
+    rules.map(|(_, rule)| rule.clone()).collect()
 }
 
 #[derive(Clone, Debug, Args)]
@@ -279,14 +291,14 @@ pub struct AccountFields {
 }
 
 impl AccountFields {
-    pub(super) fn apply(&self, account: &mut Value) {
+    pub(super) fn apply(&self, account: &mut AccountSettings) {
         if let Some(description) = &self.description {
-            account["description"] = json!(description);
+            account.description.clone_from(description);
         }
-        set_limit(account, "max_connections", self.max_connections);
-        set_limit(account, "max_subscriptions", self.max_subscriptions);
-        set_limit(account, "max_payload", self.max_payload);
-        self.rates.apply(&mut account["quota"]);
+        set_limit(&mut account.max_connections, self.max_connections);
+        set_limit(&mut account.max_subscriptions, self.max_subscriptions);
+        set_limit(&mut account.max_payload, self.max_payload);
+        self.rates.apply(&mut account.quota);
     }
 }
 
@@ -304,10 +316,10 @@ pub struct Rates {
 }
 
 impl Rates {
-    pub(super) fn apply(&self, quota: &mut Value) {
-        set_limit(quota, "messages_per_second", self.messages_per_second);
-        set_limit(quota, "bytes_per_second", self.bytes_per_second);
-        set_limit(quota, "fetch_bytes_per_second", self.fetch_bytes_per_second);
+    pub(super) fn apply(&self, quota: &mut Quota) {
+        set_limit(&mut quota.messages_per_second, self.messages_per_second);
+        set_limit(&mut quota.bytes_per_second, self.bytes_per_second);
+        set_limit(&mut quota.fetch_bytes_per_second, self.fetch_bytes_per_second);
     }
 }
 
@@ -315,9 +327,9 @@ impl Rates {
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 
-fn set_limit(object: &mut Value, field: &str, limit: Option<Limit>) {
+fn set_limit(field: &mut Option<u64>, limit: Option<Limit>) {
     if let Some(Limit(value)) = limit {
-        object[field] = json!(value);
+        *field = value;
     }
 }
 
@@ -339,9 +351,11 @@ fn size(text: &str) -> Result<Limit, &'static str> {
     )
 }
 
-fn rule(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once('=').filter(|(side, _)| SIDES.contains(side));
-    let (side, rule) =
-        parts.ok_or_else(|| format!("allowed: LIST=RULE, where LIST is one of {}", SIDES.join(", ")))?;
-    Ok((side.to_owned(), rule.to_owned()))
+fn rule(text: &str) -> Result<(Side, String), String> {
+    let parse =
+        |(name, side): &(&str, Side)| Some((*side, text.strip_prefix(*name)?.strip_prefix('=')?.to_owned()));
+    SIDES.iter().find_map(parse).ok_or_else(|| {
+        let names = SIDES.map(|(name, _)| name).join(", ");
+        format!("allowed: LIST=RULE, where LIST is one of {names}")
+    })
 }

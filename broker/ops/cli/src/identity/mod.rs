@@ -2,10 +2,13 @@
 
 mod api;
 pub mod args;
+mod settings;
 
 use anyhow::{Result, ensure};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub use self::api::ApiArgs;
 use self::api::{Api, Refusal, Route, Unreachable};
@@ -13,9 +16,11 @@ use self::args::{
     AccountVerb, Name, Noun, QuotaTarget, QuotaVerb, RevocationVerb, RoleVerb, Search, UserFields, UserVerb,
     WithApi,
 };
+use self::settings::{Quota, QuotaInfo, UserInfo, UserSettings};
 use crate::exit::{Exit, Failure};
 use crate::password::read_password;
-use crate::{describe, is_broken_pipe, print};
+use crate::response::WithJson;
+use crate::{describe, escape, is_broken_pipe, print};
 
 #[derive(Debug)]
 pub enum Command {
@@ -28,52 +33,45 @@ pub enum Command {
     Revocation(Noun<RevocationVerb>),
 }
 
-/// A kind of item: its list's path, and its fields.
+/// A kind of item: its list's path, and its columns.
 struct Kind {
     path: &'static str,
     /// The fields that `ls` shows.
     columns: &'static [&'static str],
-    /// The fields that `update` sends back.
-    settings: &'static [&'static str],
 }
 
 const USERS: Kind = Kind {
     path: "users",
     columns: &["name", "source", "account", "admin_role"],
-    settings: &["admin_role", "allowed_connection_types"],
 };
-const ACCESS_SETTINGS: &[&str] = &["roles", "full_access", "permissions", "quota"];
 const ROLES: Kind = Kind {
     path: "roles",
     columns: &["name", "source", "account", "admin_role", "full_access"],
-    settings: &["admin_role", "full_access", "permissions", "quota"],
 };
 const ACCOUNTS: Kind = Kind {
     path: "accounts",
     columns: &["name", "source", "max_connections", "description"],
-    settings: &[
-        "description",
-        "max_connections",
-        "max_subscriptions",
-        "max_payload",
-        "quota",
-    ],
 };
 const QUOTAS: Kind = Kind {
     path: "quotas",
     columns: &["account", "scope", "user", "source", "quota", "throttled_nodes"],
-    settings: &[],
 };
 const REVOCATIONS: Kind = Kind {
     path: "revocations",
     columns: &["user", "account", "issued_until"],
-    settings: &[],
 };
 
 impl Kind {
     fn item(&self, name: &str) -> Route {
         Route::new(&[self.path, name])
     }
+}
+
+/// The response to `mainstem user check`.
+#[derive(Deserialize)]
+struct AccessAnswer {
+    allowed: bool,
+    reason: String,
 }
 
 /// Runs a command. The exit code is 0 on success, 69 if the admin API is unreachable, and otherwise 1.
@@ -110,9 +108,9 @@ async fn user(verb: UserVerb) -> Result<()> {
             let api = Api::new(&api)?;
             let name = &args.common.name;
             let password = read_password(name)?;
-            let fill = |user: &mut Value| {
+            let fill = |user: &mut UserSettings| {
                 args.apply(user);
-                user["password"] = json!(password);
+                user.password = Some(password);
             };
             api.create(&USERS, name, fill).await
         }
@@ -126,19 +124,18 @@ async fn user(verb: UserVerb) -> Result<()> {
         }
         UserVerb::Check(WithApi { args, api }) => {
             let api = Api::new(&api)?;
-            let answer = api
+            let answer: WithJson<AccessAnswer> = api
                 .send(Method::POST, &Route::new(&["access-check"]), &args.to_json())
                 .await?;
-            let is_allowed = answer["allowed"] == true;
-            let verdict = if is_allowed { "allowed" } else { "denied" };
+            let verdict = if answer.allowed { "allowed" } else { "denied" };
             let printed = print::line(
                 api.as_json(),
-                &answer,
-                &format!("{verdict}: {}", print::text(&answer["reason"])),
+                &answer.json,
+                &format!("{verdict}: {}", answer.reason),
             );
             // A closed pipe counts as success, which must not hide a denial.
             ensure!(
-                is_allowed,
+                answer.allowed,
                 Failure {
                     exit: Exit::General,
                     lines: Vec::new()
@@ -190,15 +187,15 @@ impl Api {
             QuotaVerb::Info(target) => self.print_item(&route(target)).await,
             QuotaVerb::Update { target, rates } => {
                 let route = route(target);
-                let mut quota = match self.get(&route).await {
+                let mut quota = match self.get::<QuotaInfo>(&route).await {
                     Err(error)
                         if error
                             .downcast_ref::<Refusal>()
                             .is_some_and(|refusal| refusal.status == 404) =>
                     {
-                        json!({})
+                        Quota::default()
                     }
-                    found => found?["quota"].take(),
+                    found => found?.quota,
                 };
                 rates.apply(&mut quota);
                 self.change(Method::PUT, &route, &quota).await
@@ -223,22 +220,22 @@ impl Api {
         let name = &fields.common.name;
         // The prompt comes first, so that the user is not stale when it is written back.
         let password = has_new_password.then(|| read_password(name)).transpose()?;
-        let found = self.get(&USERS.item(name)).await?;
-        let own_account = found["account"].as_str().filter(|_| self.account().is_none());
-        let account = self.account().or(own_account);
-        let mut user = json!({ "password": password });
-        copy_fields(&found, USERS.settings, &mut user);
-        let mut entries = found["access"].as_array().into_iter().flatten();
-        if let Some(access) = entries.find(|access| access["account"].as_str() == account) {
-            copy_fields(access, ACCESS_SETTINGS, &mut user);
-        }
+        let found: UserInfo = self.get(&USERS.item(name)).await?;
+        let own_account = found.account.as_deref().filter(|_| self.account().is_none());
+        let mut user = found.settings_in(self.account().or(own_account));
+        user.password = password;
         fields.apply(&mut user);
         self.change(Method::PUT, &USERS.item(name).with("account", own_account), &user)
             .await
     }
 
-    async fn create(&self, kind: &Kind, name: &str, fill: impl FnOnce(&mut Value)) -> Result<()> {
-        let mut item = json!({});
+    async fn create<T: Default + Serialize>(
+        &self,
+        kind: &Kind,
+        name: &str,
+        fill: impl FnOnce(&mut T),
+    ) -> Result<()> {
+        let mut item = T::default();
         fill(&mut item);
         self.change(
             Method::PUT,
@@ -248,9 +245,13 @@ impl Api {
         .await
     }
 
-    async fn update(&self, kind: &Kind, name: &str, edit: impl FnOnce(&mut Value)) -> Result<()> {
-        let mut item = json!({});
-        copy_fields(&self.get(&kind.item(name)).await?, kind.settings, &mut item);
+    async fn update<T: DeserializeOwned + Serialize>(
+        &self,
+        kind: &Kind,
+        name: &str,
+        edit: impl FnOnce(&mut T),
+    ) -> Result<()> {
+        let mut item: T = self.get(&kind.item(name)).await?;
         edit(&mut item);
         self.change(Method::PUT, &kind.item(name), &item).await
     }
@@ -264,7 +265,7 @@ impl Api {
             .list(&Route::new(&[kind.path]).with("search", search))
             .await?;
         if self.as_json() {
-            return print::json(&items.into());
+            return print::json(&items);
         }
         let titles: Vec<_> = kind
             .columns
@@ -279,7 +280,7 @@ impl Api {
     }
 
     async fn print_item(&self, route: &Route) -> Result<()> {
-        let item = self.get(route).await?;
+        let item: Value = self.get(route).await?;
         if self.as_json() {
             return print::json(&item);
         }
@@ -290,12 +291,6 @@ impl Api {
             .map(|(name, value)| (name.as_str(), value.clone()))
             .collect();
         print::pairs(&rows)
-    }
-}
-
-fn copy_fields(from: &Value, fields: &[&str], to: &mut Value) {
-    for field in fields {
-        to[field] = from[field].clone();
     }
 }
 
@@ -329,6 +324,6 @@ fn flatten(path: &str, value: &Value, rows: &mut Vec<(String, String)>) {
                 flatten(&format!("{path}[{name}]"), item, rows);
             }
         }
-        _ => rows.push((crate::escape::text(path), cell(value))),
+        _ => rows.push((escape::text(path), cell(value))),
     }
 }

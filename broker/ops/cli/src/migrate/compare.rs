@@ -4,12 +4,13 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::api::{self, number, parse_unix_nanos, text};
+use super::api::{self, parse_unix_nanos};
 use super::growth::{captures_audit, is_generated};
 use super::reader::{self, Message, Reader};
 use super::stream::{PROGRESS_INTERVAL, StreamTask};
+use crate::jetstream::{StreamConfig, StreamInfo};
 
 const RANGES_PER_REQUEST: usize = 1024;
 const NOT_A_COPY_ERROR: &str = "the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed";
@@ -35,13 +36,13 @@ struct StreamComparer<'a> {
 }
 
 impl<'a> StreamComparer<'a> {
-    fn new(task: &'a StreamTask<'a>, config: &Value, after: u64, last_seq: u64) -> Self {
+    fn new(task: &'a StreamTask<'a>, config: &StreamConfig, after: u64, last_seq: u64) -> Self {
         Self {
             task,
             original: task.reader(task.origin, after, last_seq),
             copy: task.reader(task.target, after, last_seq),
             last_seq,
-            max_age_ns: number(&config["max_age"]),
+            max_age_ns: config.max_age.try_into().unwrap_or(0),
             target_ns: 0,
             last_progress: Instant::now(),
         }
@@ -86,7 +87,7 @@ impl<'a> StreamComparer<'a> {
         if self.max_age_ns > 0 {
             let expiry_ns = message.time_ns().saturating_add(self.max_age_ns);
             if expiry_ns > self.target_ns {
-                self.target_ns = parse_unix_nanos(text(&api::info(task.target, task.stream).await?["ts"]));
+                self.target_ns = parse_unix_nanos(&api::info(task.target, task.stream).await?.ts);
             }
             if expiry_ns <= self.target_ns {
                 return Ok(true);
@@ -114,7 +115,7 @@ fn difference(original: &Message, copy: &Message) -> Option<&'static str> {
 /// has, such as acknowledged work queue messages. Passes the others to `visit` in order, and returns their count.
 pub(super) async fn reconcile(
     task: &StreamTask<'_>,
-    config: &Value,
+    config: &StreamConfig,
     after: u64,
     last_seq: u64,
     mut visit: impl FnMut(&Message) -> Result<()>,
@@ -157,15 +158,14 @@ pub(super) async fn reconcile(
 /// that have arisen since the migration.
 pub(super) async fn check_complete(
     task: &StreamTask<'_>,
-    original: &Value,
-    copy: &Value,
+    original: &StreamInfo,
+    copy: &StreamInfo,
 ) -> Result<Vec<String>> {
-    let config = &original["config"];
-    let state = &original["state"];
-    let last_seq = number(&state["last_seq"]);
-    let is_same = |field: &str| copy["state"][field] == state[field];
-    let is_same_end = is_same("last_seq") && (state["messages"] == 0 || is_same("last_ts"));
-    let may_be_consumed = is_same_end && config["retention"] != "limits";
+    let StreamInfo { config, state, .. } = original;
+    let last_seq = state.last_seq;
+    let is_same_end =
+        copy.state.last_seq == last_seq && (state.messages == 0 || copy.state.last_ts == state.last_ts);
+    let may_be_consumed = is_same_end && config.removes_acknowledged();
     let [mut same, mut consumed, mut generated, mut extra] = [0_u64; 4];
     // Since the migration, each server may have generated messages itself (such as advisories). A message common to both cannot
     // follow the first of them.
@@ -194,8 +194,8 @@ pub(super) async fn check_complete(
             }
         }
     }
-    let has_only_grown = same > 0 && (generated > 0 || number(&copy["state"]["last_seq"]) > last_seq);
-    let is_empty_audit = state["messages"] == 0 && captures_audit(config);
+    let has_only_grown = same > 0 && (generated > 0 || copy.state.last_seq > last_seq);
+    let is_empty_audit = state.messages == 0 && captures_audit(config);
     ensure!(is_same_end || has_only_grown || is_empty_audit, NOT_A_COPY_ERROR);
     let notes = [
         (consumed, "messages have left the copy, as acknowledged ones do"),

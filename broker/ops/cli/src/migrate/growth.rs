@@ -7,9 +7,10 @@ use mainstem_streams_model::matching::{has_wildcard, overlap};
 use mainstem_streams_model::timed::{NEXT_HEADER, ROLLUP_HEADER, SCHEDULER_HEADER};
 use serde_json::{Value, json};
 
-use super::api::{self, items, number, text};
+use super::api;
 use super::reader::Message;
 use super::stream::StreamTask;
+use crate::jetstream::{StreamConfig, StreamState};
 
 /// The subject on which the server records API requests, including those of the migration.
 const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
@@ -17,21 +18,27 @@ const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
 /// Server-generated messages that the original stored after the snapshot.
 pub(super) struct Growth {
     /// The original's state, including these messages.
-    pub(super) state: Value,
+    pub(super) state: StreamState,
     /// The stream captures advisories. More will follow, so the copy cannot catch up.
     pub(super) has_advisories: bool,
 }
 
-pub(super) fn captures_audit(config: &Value) -> bool {
-    let mut filters = items(&config["subjects"]).iter();
-    filters.any(|filter| overlap(text(filter), AUDIT_SUBJECT))
+pub(super) fn captures_audit(config: &StreamConfig) -> bool {
+    config
+        .subjects
+        .iter()
+        .any(|filter| overlap(filter, AUDIT_SUBJECT))
 }
 
 /// Whether the message is an advisory or an API request. Advisories are recognized by payload, which a subject transform does
 /// not change.
 fn is_advisory(message: &Message) -> Result<bool> {
+    // The payload can be anything that a client published.
     let body: Value = serde_json::from_slice(&message.payload()?).unwrap_or_default();
-    Ok(message.subject.starts_with("$JS.API.") || text(&body["type"]).starts_with("io.nats."))
+    let is_event = body["type"]
+        .as_str()
+        .is_some_and(|kind| kind.starts_with("io.nats."));
+    Ok(is_event || message.subject.starts_with("$JS.API."))
 }
 
 /// Whether the headers mark a message produced by a schedule, or a delete marker.
@@ -48,11 +55,11 @@ pub(super) fn is_generated(message: &Message) -> Result<bool> {
 /// Fails if a client published any.
 pub(super) async fn check_growth(
     task: &StreamTask<'_>,
-    config: &Value,
+    config: &StreamConfig,
     last_seq: u64,
 ) -> Result<Option<Growth>> {
-    let state = api::info(task.origin, task.stream).await?["state"].take();
-    let end = number(&state["last_seq"]);
+    let state = api::info(task.origin, task.stream).await?.state;
+    let end = state.last_seq;
     ensure!(end >= last_seq, "the original was replaced during the copy");
     if end == last_seq {
         return Ok(None);
@@ -61,11 +68,10 @@ pub(super) async fn check_growth(
         "{} messages arrived during the copy: stop the publishers, or use --keep-open",
         end - last_seq
     );
-    let has_schedules = config["allow_msg_schedules"] == true;
     let mut has_advisories = captures_audit(config);
     // Only schedules and advisories explain a higher last sequence without any new message, as on an interest stream that keeps
     // none.
-    let mut is_explained = has_schedules || has_advisories;
+    let mut is_explained = config.allow_msg_schedules || has_advisories;
     let mut reader = task.reader(task.origin, last_seq, end);
     while let Some(message) = reader.next().await? {
         ensure!(is_generated(&message)?, arrived);
@@ -75,10 +81,10 @@ pub(super) async fn check_growth(
         let Some(schedule) = value(&headers, SCHEDULER_HEADER) else {
             continue;
         };
-        if has_schedules && value(&headers, NEXT_HEADER) == Some(b"purge") {
+        if config.allow_msg_schedules && value(&headers, NEXT_HEADER) == Some(b"purge") {
             purge(task, &String::from_utf8_lossy(schedule), message.seq).await?;
         }
-        if config["allow_rollup_hdrs"] == true && value(&headers, ROLLUP_HEADER) == Some(b"sub") {
+        if config.allow_rollup_hdrs && value(&headers, ROLLUP_HEADER) == Some(b"sub") {
             purge(task, &message.subject, message.seq).await?;
         }
     }
@@ -92,8 +98,13 @@ pub(super) async fn check_growth(
 /// Removes the copy's messages on one subject below a sequence.
 async fn purge(task: &StreamTask<'_>, subject: &str, below_seq: u64) -> Result<()> {
     if !has_wildcard(subject) {
-        let request = json!({"filter": subject, "seq": below_seq});
-        api::call(task.target, &format!("STREAM.PURGE.{}", task.stream), &request).await?;
+        let request = json!({"filter": subject, "seq": below_seq}).to_string();
+        api::send(
+            task.target,
+            &format!("STREAM.PURGE.{}", task.stream),
+            request.into(),
+        )
+        .await?;
     }
     Ok(())
 }

@@ -6,19 +6,20 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::api::{self, number};
+use super::api;
 use super::reader::{Message, Reader};
 use super::stream::{PROGRESS_INTERVAL, StreamTask};
+use crate::jetstream::StreamState;
 
 const BATCH_BYTES: usize = 512 << 10;
 
 /// Appends the messages after `after` to the copy, up to the end of the original's `state`.
-pub(super) async fn transfer(task: &StreamTask<'_>, after: u64, state: &Value) -> Result<()> {
+pub(super) async fn transfer(task: &StreamTask<'_>, after: u64, state: &StreamState) -> Result<()> {
     let (sender, receiver) = mpsc::channel(4);
-    let reader = task.reader(task.origin, after, number(&state["last_seq"]));
+    let reader = task.reader(task.origin, after, state.last_seq);
     try_join(read(reader, sender), write(task, after, state, receiver))
         .await
         .map(drop)
@@ -34,13 +35,13 @@ async fn read(mut reader: Reader<'_>, sender: mpsc::Sender<VecDeque<Message>>) -
 async fn write(
     task: &StreamTask<'_>,
     after: u64,
-    state: &Value,
+    state: &StreamState,
     mut receiver: mpsc::Receiver<VecDeque<Message>>,
 ) -> Result<()> {
     let begin = |previous: u64| format!("{}\n", json!({"previous": previous})).into_bytes();
     let subject = format!("STREAM.IMPORT.{}", task.stream);
     let max_payload = task.target.client.server_info().max_payload;
-    let last_seq = number(&state["last_seq"]);
+    let last_seq = state.last_seq;
     let mut batch = begin(after);
     let mut previous = after;
     let mut shown = Instant::now();
@@ -71,7 +72,7 @@ async fn write(
     api::send(task.target, &subject, batch).await?;
     if previous < last_seq {
         let mut end = begin(previous);
-        writeln!(end, "{}", json!({"seq": last_seq, "time": state["last_ts"]}))?;
+        writeln!(end, "{}", json!({"seq": last_seq, "time": state.last_ts}))?;
         api::send(task.target, &subject, end).await?;
     }
     Ok(())

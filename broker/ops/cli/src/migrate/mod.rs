@@ -18,9 +18,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use self::api::{items, list};
 use self::stream::{Migration, StreamTask};
 use crate::args::Client;
 use crate::{Server, connect, describe, secret};
@@ -170,23 +169,19 @@ async fn streams_in_copy_order(origin: &Server, wanted: &[String]) -> Result<Vec
         infos.push(info.with_context(|| format!("cannot read stream {name:?} of the origin"))?);
     }
     if wanted.is_empty() {
-        infos = list(origin, "STREAM.LIST", "streams")
+        infos = api::list(origin, "STREAM.LIST", "streams")
             .await
             .context("cannot list the origin's streams")?;
     }
-    for config in infos.iter().map(|info| &info["config"]) {
-        let name = config["name"].as_str().context("a stream has no name")?;
+    for config in infos.iter().map(|info| &info.config) {
+        let name = config.name.as_str();
+        ensure!(!name.is_empty(), "a stream has no name");
         if name.starts_with("$MQTT_") {
             eprintln!("{}: skipped: MQTT state is not migrated", name.escape_debug());
             continue;
         }
-        let sources = items(&config["sources"]).iter().chain([&config["mirror"]]);
-        waiting.insert(
-            name,
-            sources
-                .filter_map(|source: &Value| source["name"].as_str())
-                .collect::<Vec<_>>(),
-        );
+        let upstreams: Vec<_> = config.upstreams().map(|source| source.name.as_str()).collect();
+        waiting.insert(name, upstreams);
     }
     let mut names = Vec::new();
     // Streams can source each other in a cycle, with different filters. Break such a cycle at any stream.

@@ -8,8 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
 
-use super::api::{self, NO_MESSAGE, Refusal};
+use super::api::{self, NO_MESSAGE};
 use crate::Server;
+use crate::response::ApiError;
 
 /// Maximum total size of the responses in flight, well below the size at which a server drops a slow client.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -17,7 +18,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 #[derive(Deserialize)]
 struct Response {
     message: Option<Message>,
-    error: Option<Refusal>,
+    error: Option<ApiError>,
 }
 
 /// A stored message. Its headers and payload stay in Base64 until they are needed.

@@ -47,7 +47,7 @@ impl Schedules {
 
     pub(super) async fn import(&self, task: &StreamTask<'_>, snapshot: &Snapshot) -> Result<()> {
         // No firing is later than the last message, whether or not that is still stored.
-        let fired_until = &snapshot.info["state"]["last_ts"];
+        let fired_until = &snapshot.info.state.last_ts;
         let schedules: Vec<_> = self.0.values().collect();
         for next in schedules.chunks(SCHEDULES_PER_REQUEST) {
             task.import(&json!({"schedules": {"fired_until": fired_until, "next": next}}))

@@ -14,15 +14,16 @@ use mainstem_streams_model::config::SubjectTransform;
 use mainstem_streams_model::matching::Filters;
 use serde_json::{Value, json};
 
-use super::api::{self, items, number, parse_unix_nanos, text};
+use super::api::{self, exceeds, parse_unix_nanos, quoted};
 use super::consumers;
 use super::reader::{Message, Reader};
 use super::stream::{Migration, Snapshot, StreamTask};
+use crate::jetstream::{SourceInfo, StreamConfig, StreamInfo, StreamSource, Transform};
 
 /// Wait before reading a source's lag. After a refused message, a source retries in about 2 s and only then updates its lag.
 const LAG_UPDATE_DELAY: Duration = Duration::from_secs(4);
 /// A source counts as active if its origin contacted it within this time. Heartbeats arrive every second.
-const MAX_IDLE_NS: u64 = 3_000_000_000;
+const MAX_IDLE_NS: i64 = 3_000_000_000;
 /// Messages by which nats-server may understate a source's lag: it omits the message that the destination refused, and one more.
 const UNREPORTED_LAG: u64 = 2;
 /// Maximum assumed clock skew between the origin's nodes.
@@ -41,7 +42,7 @@ struct LastStored {
 }
 
 struct Source<'a> {
-    config: &'a Value,
+    config: &'a StreamSource,
     /// The source's filters and transform destinations, formatted as in the `Nats-Stream-Source` header.
     selection: String,
     stored: LastStored,
@@ -52,23 +53,19 @@ pub(super) struct Sources<'a> {
     messages: u64,
 }
 
-fn filters(source: &Value) -> Vec<&str> {
-    let transforms = items(&source["subject_transforms"])
-        .iter()
-        .map(|transform| &transform["src"]);
+fn filters(source: &StreamSource) -> Vec<&str> {
+    let transforms = source.subject_transforms.iter().map(|transform| &transform.src);
     transforms
-        .chain([&source["filter_subject"]])
-        .map(text)
+        .chain([&source.filter_subject])
+        .map(String::as_str)
         .filter(|filter| !filter.is_empty())
         .collect()
 }
 
-fn format_selection(source: &Value) -> String {
+fn format_selection(source: &StreamSource) -> String {
     let or_all = |part: &str| if part.is_empty() { ">" } else { part }.to_owned();
-    let transforms = items(&source["subject_transforms"]).iter();
-    let destinations: Vec<_> = transforms
-        .map(|transform| or_all(text(&transform["dest"])))
-        .collect();
+    let transforms = source.subject_transforms.iter();
+    let destinations: Vec<_> = transforms.map(|transform| or_all(&transform.dest)).collect();
     format!(
         "{} {}",
         or_all(&filters(source).join("\x0c")),
@@ -77,14 +74,14 @@ fn format_selection(source: &Value) -> String {
 }
 
 impl<'a> Sources<'a> {
-    pub(super) fn new(config: &'a Value) -> Self {
+    pub(super) fn new(config: &'a StreamConfig) -> Self {
         let source = |config| Source {
             config,
             selection: format_selection(config),
             stored: LastStored::default(),
         };
         Self {
-            sources: items(&config["sources"]).iter().map(source).collect(),
+            sources: config.sources.iter().map(source).collect(),
             messages: 0,
         }
     }
@@ -106,7 +103,8 @@ impl<'a> Sources<'a> {
         // Before version 2.10, the header ended here.
         let selection = fields.take(2).collect::<Vec<_>>().join(" ");
         let mut matching = self.sources.iter_mut().filter(|source| {
-            source.config["name"].as_str() == name && (selection.is_empty() || selection == source.selection)
+            name == Some(source.config.name.as_str())
+                && (selection.is_empty() || selection == source.selection)
         });
         if let (Some(source), None) = (matching.next(), matching.next()) {
             source.stored = LastStored {
@@ -126,13 +124,10 @@ impl<'a> Sources<'a> {
         snapshot: &Snapshot,
         notes: &mut Vec<String>,
     ) -> Result<Vec<Value>> {
-        let deleted = number(&snapshot.info["state"]["last_seq"]) - self.messages;
+        let deleted = snapshot.info.state.last_seq - self.messages;
         let mut positions = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
-            let Some(origin) = migration
-                .snapshot(task.origin, text(&source.config["name"]))
-                .await?
-            else {
+            let Some(origin) = migration.snapshot(task.origin, &source.config.name).await? else {
                 continue;
             };
             let search = PositionSearch {
@@ -207,7 +202,7 @@ impl PositionSearch<'_> {
         if left > 0 {
             let mut note = format!(
                 "source {} has {left} messages left to copy",
-                self.source.config["name"]
+                quoted(&self.source.config.name)
             );
             if deleted > 0 {
                 note += &format!(
@@ -221,37 +216,37 @@ impl PositionSearch<'_> {
         // upstream's last timestamp.
         let is_header_last =
             self.source.stored.source_seq > 0 && !self.is_recreated() && (left == 0 || deleted == 0);
-        let last_time = text(&self.upstream.info["state"]["last_ts"]);
+        let last_time = &self.upstream.info.state.last_ts;
         Ok(copied.or_else(|| is_header_last.then(|| (self.source.stored.source_seq, last_time.to_owned()))))
     }
 
     /// Whether the upstream stream was created after the source's last stored message, so that it may have reused sequences.
     fn is_recreated(&self) -> bool {
-        parse_unix_nanos(text(&self.upstream.info["created"])) > self.source.stored.time_ns
+        parse_unix_nanos(&self.upstream.info.created) > self.source.stored.time_ns
     }
 
     async fn candidates(&self) -> Result<Candidates<'_>> {
         let Source { config, stored, .. } = *self.source;
-        let name = text(&config["name"]);
+        let name = &config.name;
         let mut after = if self.is_recreated() { 0 } else { stored.source_seq };
         let mut start_ns = 0;
         if stored.source_seq == 0 {
-            after = number(&config["opt_start_seq"]).saturating_sub(1);
-            start_ns = parse_unix_nanos(text(&config["opt_start_time"]));
+            after = config.opt_start_seq.saturating_sub(1);
+            start_ns = config.opt_start_time.as_deref().map_or(0, parse_unix_nanos);
         }
         let mut filters = Filters::new(filters(config));
-        if let Some(named) = config["consumer"]["name"].as_str() {
+        if let Some(named) = config
+            .consumer
+            .as_ref()
+            .and_then(|consumer| consumer.name.as_ref())
+        {
             let consumers = consumers::list(self.task.origin, name).await?;
-            if let Some(consumer) = consumers.iter().find(|consumer| consumer["name"] == named) {
-                let config = &consumer["config"];
-                let subjects = items(&config["filter_subjects"])
-                    .iter()
-                    .chain([&config["filter_subject"]]);
-                filters = Filters::new(subjects.map(text).filter(|filter| !filter.is_empty()));
-                after = after.max(consumers::ack_floor_seq(consumer));
+            if let Some(consumer) = consumers.iter().find(|consumer| consumer.name == *named) {
+                filters = Filters::new(consumer.config.filters());
+                after = after.max(consumers::ack_floor(consumer).stream_seq);
             }
         }
-        let last_seq = number(&self.upstream.info["state"]["last_seq"]);
+        let last_seq = self.upstream.info.state.last_seq;
         Ok(Candidates {
             reader: Reader::new(self.task.origin, name, after, last_seq, self.task.max_window),
             filters,
@@ -265,14 +260,12 @@ impl PositionSearch<'_> {
         tokio::time::sleep_until(self.destination.taken.max(self.upstream.taken) + LAG_UPDATE_DELAY).await;
         let config = self.source.config;
         let info = api::info(self.task.origin, self.task.stream).await?;
-        let statuses = items(&info["sources"]).iter().filter(|status| {
-            status["name"] == config["name"]
-                && status["external"].is_null()
-                && filters(status) == filters(config)
+        let statuses = info.sources.iter().filter(|SourceInfo { source, .. }| {
+            source.name == config.name && source.external.is_none() && filters(source) == filters(config)
         });
-        let lag = |status: &Value| {
-            let is_active = status["active"].as_u64().is_some_and(|ns| ns < MAX_IDLE_NS);
-            (is_active && status["error"].is_null()).then(|| number(&status["lag"]))
+        let lag = |status: &SourceInfo| {
+            let is_active = matches!(status.active, Some(0..MAX_IDLE_NS));
+            (is_active && status.error.is_none()).then_some(status.lag)
         };
         let lags: Option<Vec<_>> = statuses.map(lag).collect();
         Ok(lags.and_then(|lags| lags.into_iter().max()))
@@ -281,7 +274,7 @@ impl PositionSearch<'_> {
     /// Whether the source has certainly copied `message`. `left` is the number of candidates from this one on; `deleted` is the
     /// number of deleted destination sequences that they may have occupied.
     async fn was_copied(&self, message: &Message, lag: u64, left: u64, deleted: u64) -> Result<bool> {
-        let last_stored_ns = parse_unix_nanos(text(&self.destination.info["state"]["last_ts"]));
+        let last_stored_ns = parse_unix_nanos(&self.destination.info.state.last_ts);
         if message.time_ns() > last_stored_ns.saturating_add(MAX_CLOCK_SKEW_NS) {
             return Ok(false);
         }
@@ -297,12 +290,10 @@ impl PositionSearch<'_> {
 
     /// Whether the destination's limits, as of its snapshot, may have refused the message.
     async fn may_be_refused(&self, message: &Message) -> Result<bool> {
-        let config = &self.destination.info["config"];
-        let state = &self.destination.info["state"];
-        let exceeds = |amount: u64, limit: &str| (1..amount).contains(&number(&config[limit]));
+        let StreamInfo { config, state, .. } = &self.destination.info;
         let subject = self.stored_subject(&message.subject);
         let names = [
-            text(&self.source.config["name"]),
+            self.source.config.name.as_str(),
             &self.source.selection,
             &message.subject,
             &subject,
@@ -311,47 +302,45 @@ impl PositionSearch<'_> {
         let size =
             (message.headers()?.len() + message.payload()?.len() + names.len() + MESSAGE_OVERHEAD_BYTES)
                 as u64;
-        if exceeds(size, "max_msg_size") || exceeds(size, "max_bytes") {
+        if exceeds(size, config.max_msg_size) || exceeds(size, config.max_bytes) {
             return Ok(true);
         }
-        if config["discard"] != "new" {
+        if config.discard != "new" {
             return Ok(false);
         }
-        if exceeds(number(&state["messages"]) + 1, "max_msgs")
-            || exceeds(number(&state["bytes"]) + size, "max_bytes")
-        {
+        if exceeds(state.messages + 1, config.max_msgs) || exceeds(state.bytes + size, config.max_bytes) {
             return Ok(true);
         }
-        if config["discard_new_per_subject"] != true {
+        if !config.discard_new_per_subject {
             return Ok(false);
         }
         let request = json!({"subjects_filter": subject});
-        let info = api::call(
+        let info: StreamInfo = api::call(
             self.task.origin,
             &format!("STREAM.INFO.{}", self.task.stream),
             &request,
         )
         .await?;
         // If the message count changed since the snapshot, the subject may have been full then.
-        let has_changed = info["state"]["messages"] != state["messages"];
-        Ok(has_changed
-            || exceeds(
-                number(&info["state"]["subjects"][&subject]) + 1,
-                "max_msgs_per_subject",
-            ))
+        let has_changed = info.state.messages != state.messages;
+        let stored = info.state.subjects.get(&subject).copied().unwrap_or(0);
+        Ok(has_changed || exceeds(stored + 1, config.max_msgs_per_subject))
     }
 
     /// Returns the subject after applying the source's first matching transform, and then the destination stream's transform.
     fn stored_subject(&self, subject: &str) -> String {
-        let apply = |transform: &Value, subject: &str| {
-            let transformed = SubjectTransform::new(text(&transform["src"]), text(&transform["dest"]))
-                .apply(subject.as_bytes());
+        let apply = |transform: &Transform, subject: &str| {
+            let transformed =
+                SubjectTransform::new(&*transform.src, &*transform.dest).apply(subject.as_bytes());
             transformed.and_then(|subject| String::from_utf8(subject).ok())
         };
-        let mut transforms = items(&self.source.config["subject_transforms"]).iter();
+        let mut transforms = self.source.config.subject_transforms.iter();
         let subject = transforms
             .find_map(|transform| apply(transform, subject))
             .unwrap_or_else(|| subject.to_owned());
-        apply(&self.destination.info["config"]["subject_transform"], &subject).unwrap_or(subject)
+        let transform = self.destination.info.config.subject_transform.as_ref();
+        transform
+            .and_then(|transform| apply(transform, &subject))
+            .unwrap_or(subject)
     }
 }

@@ -9,12 +9,13 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::api::{self, call, number};
+use super::api::{self, call, exceeds, quoted};
 use super::reader::Reader;
 use super::schedules::Schedules;
 use super::sources::Sources;
 use super::{MigrateNatsArgs, compare, consumers, growth, messages};
 use crate::Server;
+use crate::jetstream::{StreamConfig, StreamInfo, StreamSource, StreamState};
 
 /// Metadata key that marks an incomplete copy. Its value is the creation time of the original.
 const IMPORTING_KEY: &str = "mainstem.importing";
@@ -35,15 +36,13 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    fn new(stream: &str, status: &'static str, info: &Value, notes: Vec<String>) -> Self {
-        let [messages, last_seq, consumers] =
-            ["messages", "last_seq", "consumer_count"].map(|field| number(&info["state"][field]));
+    fn new(stream: &str, status: &'static str, info: &StreamInfo, notes: Vec<String>) -> Self {
         Self {
             stream: stream.to_owned(),
             status,
-            messages,
-            last_seq,
-            consumers,
+            messages: info.state.messages,
+            last_seq: info.state.last_seq,
+            consumers: info.state.consumer_count,
             notes,
         }
     }
@@ -121,12 +120,12 @@ impl<'a> StreamTask<'a> {
 /// The original's stream info when its copy started. This run copies up to its last sequence.
 #[derive(Clone)]
 pub(super) struct Snapshot {
-    pub(super) info: Value,
+    pub(super) info: StreamInfo,
     pub(super) taken: Instant,
 }
 
 impl Snapshot {
-    fn new(info: Value) -> Self {
+    fn new(info: StreamInfo) -> Self {
         Self {
             info,
             taken: Instant::now(),
@@ -138,7 +137,7 @@ impl Snapshot {
 pub(super) struct StagedCopy {
     snapshot: Snapshot,
     /// The configuration of the complete copy.
-    config: Value,
+    config: StreamConfig,
     /// The copy's last sequence before this run.
     resumed_after: u64,
     notes: Vec<String>,
@@ -149,8 +148,8 @@ pub(super) struct Migration<'a> {
     pub(super) snapshots: BTreeMap<String, Snapshot>,
 }
 
-pub(super) fn is_complete(copy: &Value) -> bool {
-    copy["config"]["metadata"][IMPORTING_KEY].is_null()
+pub(super) fn is_complete(copy: &StreamInfo) -> bool {
+    !copy.config.metadata.contains_key(IMPORTING_KEY)
 }
 
 impl Migration<'_> {
@@ -167,17 +166,17 @@ impl Migration<'_> {
         let snapshot = Snapshot::new(api::info(task.origin, task.stream).await?);
         self.snapshots.insert(task.stream.to_owned(), snapshot.clone());
         let mut notes = Vec::new();
-        let config = self.target_config(&snapshot.info, &mut notes)?;
+        let config = self.target_config(&snapshot.info.config, &mut notes);
         let existing = api::find(task.target, task.stream).await?;
         let mut resumed_after = 0;
         if !existing.as_ref().is_some_and(is_complete) {
             let copy = stage(task, &snapshot.info, &config, existing.as_ref()).await?;
-            resumed_after = number(&copy["state"]["last_seq"]);
-            if number(&copy["state"]["messages"]) > 0 {
+            resumed_after = copy.state.last_seq;
+            if copy.state.messages > 0 {
                 task.print(&format!("resuming after sequence {resumed_after}"));
-                prune_removed(task, &snapshot.info, &copy["state"]).await?;
+                prune_removed(task, &snapshot.info, &copy.state).await?;
             }
-            messages::transfer(task, resumed_after, &snapshot.info["state"]).await?;
+            messages::transfer(task, resumed_after, &snapshot.info.state).await?;
         }
         Ok(StagedCopy {
             snapshot,
@@ -196,7 +195,7 @@ impl Migration<'_> {
             let notes = compare::check_complete(task, &snapshot.info, &copy).await?;
             return Ok(Summary::new(name, "already complete", &copy, notes));
         }
-        let last_seq = number(&snapshot.info["state"]["last_seq"]);
+        let last_seq = snapshot.info.state.last_seq;
         let mut notes = staged.notes.clone();
         // Copy consumers before the comparison, which then removes the messages that they have acknowledged.
         let consumers = consumers::list(task.origin, name).await?;
@@ -221,7 +220,7 @@ impl Migration<'_> {
         schedules.await_firings(snapshot).await;
         // Copy the messages that the origin generated meanwhile. Once is enough: the copy's own timers generate the later ones.
         if let Some(growth) = growth::check_growth(task, config, last_seq).await? {
-            let end = number(&growth.state["last_seq"]);
+            let end = growth.state.last_seq;
             messages::transfer(task, last_seq, &growth.state).await?;
             compare::reconcile(task, config, last_seq, end, |message| schedules.observe(message)).await?;
             if growth.has_advisories {
@@ -243,18 +242,17 @@ impl Migration<'_> {
         &self,
         task: &StreamTask<'_>,
         staged: &StagedCopy,
-        copy: &Value,
+        copy: &StreamInfo,
         schedules: &mut Schedules,
         sources: &mut Sources<'_>,
     ) -> Result<Option<String>> {
         let config = &staged.config;
-        let state = &staged.snapshot.info["state"];
-        let last_seq = number(&state["last_seq"]);
-        let has_schedules = config["allow_msg_schedules"] == true;
+        let last_seq = staged.snapshot.info.state.last_seq;
+        let has_schedules = config.allow_msg_schedules;
         let has_sources = !sources.is_empty();
         if self.args.compare_new && !has_schedules && !has_sources {
             let now = api::info(task.origin, task.stream).await?;
-            if now["state"]["last_seq"] == last_seq && now["state"]["messages"] == copy["state"]["messages"] {
+            if now.state.last_seq == last_seq && now.state.messages == copy.state.messages {
                 compare::reconcile(task, config, staged.resumed_after, last_seq, |_| Ok(())).await?;
                 return Ok(None);
             }
@@ -270,67 +268,64 @@ impl Migration<'_> {
         })
         .await?;
         // nats-server reports a damaged message as deleted, so compare the message counts.
-        let now = api::info(task.origin, task.stream).await?["state"].take();
-        let added = number(&now["last_seq"]).saturating_sub(last_seq);
-        let unread = number(&now["messages"]).saturating_sub(compared + added);
+        let now = api::info(task.origin, task.stream).await?.state;
+        let added = now.last_seq.saturating_sub(last_seq);
+        let unread = now.messages.saturating_sub(compared + added);
         Ok((unread > 0).then(|| {
             format!("the origin counts {unread} messages that it did not return, or that have expired")
         }))
     }
 
     /// Returns the original's configuration without the settings that refer to the origin's cluster.
-    fn target_config(&self, original: &Value, notes: &mut Vec<String>) -> Result<Value> {
-        let mut config = original["config"]
-            .as_object()
-            .context("the stream has no configuration")?
-            .clone();
-        if config
-            .remove("placement")
-            .is_some_and(|placement| placement.is_object())
-        {
+    fn target_config(&self, original: &StreamConfig, notes: &mut Vec<String>) -> StreamConfig {
+        let mut config = original.clone();
+        if config.placement.take().is_some() {
             notes.push("its placement is not copied".to_owned());
         }
-        config.retain(|field, value| field != "metadata" || value.is_object());
         if let Some(replicas) = self.args.replicas {
-            config.insert("num_replicas".to_owned(), replicas.into());
+            config.num_replicas = replicas.into();
         }
-        let mut is_local = |source: &Value| {
-            if !source["external"].is_null() {
+        let mut is_local = |source: &StreamSource| {
+            if source.external.is_some() {
                 notes.push(format!(
                     "the copy will not follow {}, which is in another account or domain",
-                    source["name"]
+                    quoted(&source.name)
                 ));
             }
-            source["external"].is_null()
+            source.external.is_none()
         };
-        if !config.get("mirror").is_some_and(&mut is_local) {
-            config.retain(|field, _| !field.starts_with("mirror"));
+        config.mirror = config.mirror.filter(&mut is_local);
+        if config.mirror.is_none() {
+            // Settings such as `mirror_direct` are valid only with a mirror.
+            config.other.retain(|field, _| !field.starts_with("mirror"));
         }
-        if let Some(Value::Array(sources)) = config.get_mut("sources") {
-            sources.retain(is_local);
-        }
-        Ok(config.into())
+        config.sources.retain(is_local);
+        config
     }
 }
 
 /// Creates the incomplete copy, or updates the one that exists. Returns its info.
 async fn stage(
     task: &StreamTask<'_>,
-    original: &Value,
-    config: &Value,
-    existing: Option<&Value>,
-) -> Result<Value> {
+    original: &StreamInfo,
+    config: &StreamConfig,
+    existing: Option<&StreamInfo>,
+) -> Result<StreamInfo> {
     if let Some(copy) = existing {
         ensure!(
-            copy["config"]["metadata"][IMPORTING_KEY] == original["created"]
-                && number(&copy["state"]["last_seq"]) <= number(&original["state"]["last_seq"]),
+            copy.config.metadata.get(IMPORTING_KEY) == Some(&original.created)
+                && copy.state.last_seq <= original.state.last_seq,
             "the incomplete copy is of another stream of this name: delete it from the target"
         );
     }
-    let mut staged = config.clone();
-    staged["sealed"] = false.into();
-    staged["deny_delete"] = false.into();
-    staged["metadata"][IMPORTING_KEY] = original["created"].clone();
+    let mut staged = StreamConfig {
+        sealed: false,
+        deny_delete: false,
+        ..config.clone()
+    };
+    staged
+        .metadata
+        .insert(IMPORTING_KEY.to_owned(), original.created.clone());
     let verb = if existing.is_some() { "UPDATE" } else { "CREATE" };
     call(task.target, &format!("STREAM.{verb}.{}", task.stream), &staged)
         .await
@@ -339,21 +334,17 @@ async fn stage(
 
 /// Deletes messages that the original has removed since an earlier run. Otherwise, new messages could make the copy's limits
 /// evict messages that must stay.
-async fn prune_removed(task: &StreamTask<'_>, original: &Value, copy_state: &Value) -> Result<()> {
-    let config = &original["config"];
-    let state = &original["state"];
-    let before_first = number(&state["first_seq"]).saturating_sub(1);
+async fn prune_removed(task: &StreamTask<'_>, original: &StreamInfo, copy: &StreamState) -> Result<()> {
+    let StreamInfo { config, state, .. } = original;
+    let before_first = state.first_seq.saturating_sub(1);
     task.import(&json!({"deleted": [[0, before_first]]})).await?;
-    let may_exceed = |amount: &str, limit: &str| {
-        (1..number(&copy_state[amount]) + number(&state[amount])).contains(&number(&config[limit]))
-    };
     // Acknowledged messages also count towards the account's limits.
-    let may_hit_limits = config["retention"] != "limits"
-        || may_exceed("messages", "max_msgs")
-        || may_exceed("bytes", "max_bytes")
-        || number(&config["max_msgs_per_subject"]) > 1;
-    let after = number(&copy_state["last_seq"]);
-    if may_hit_limits && number(&state["num_deleted"]) > 0 && after < number(&state["last_seq"]) {
+    let may_hit_limits = config.removes_acknowledged()
+        || exceeds(copy.messages + state.messages, config.max_msgs)
+        || exceeds(copy.bytes + state.bytes, config.max_bytes)
+        || config.max_msgs_per_subject > 1;
+    let after = copy.last_seq;
+    if may_hit_limits && state.num_deleted.is_some_and(|count| count > 0) && after < state.last_seq {
         compare::reconcile(task, config, before_first, after, |_| Ok(())).await?;
     }
     Ok(())

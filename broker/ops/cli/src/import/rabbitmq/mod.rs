@@ -1,5 +1,6 @@
 //! The users of a RabbitMQ definitions file.
 
+mod file;
 mod pattern;
 mod permissions;
 
@@ -9,6 +10,7 @@ use mainstem_core::auth::{Role, check_stored};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::Value;
 
+use self::file::{Definitions, InVhost, Permission, User};
 use self::permissions::Translator;
 use super::{is_word, permissions_yaml, quoted};
 
@@ -32,21 +34,20 @@ pub(crate) fn vhost_of(item: &Value) -> &str {
     item["vhost"].as_str().unwrap_or(DEFAULT_VHOST)
 }
 
-fn str_field<'a>(item: &'a Value, field: &str) -> &'a str {
-    item[field].as_str().unwrap_or_default()
-}
-
 /// The `auth` section for the users of the virtual hosts in `accounts`, which maps each to its account. Empty without users.
 pub(crate) fn auth_yaml(
     definitions: &Value,
     accounts: &BTreeMap<&str, &str>,
     warnings: &mut Vec<String>,
 ) -> String {
+    let definitions: &Definitions = &file::or_default(definitions);
     let entries = entries_by_user(definitions, accounts, warnings);
-    let users: BTreeMap<&str, &Value> = items(definitions, "users")
+    let users: BTreeMap<&str, &User> = definitions
+        .users
         .iter()
-        .map(|user| (str_field(user, "name"), user))
+        .map(|user| (user.name.as_str(), user))
         .collect();
+    let undefined = User::default();
     for name in users.keys().filter(|name| !entries.contains_key(**name)) {
         warnings.push(format!(
             "user {name:?} is skipped: it has no permissions in an imported virtual host"
@@ -63,23 +64,20 @@ pub(crate) fn auth_yaml(
             warnings.push(format!("user {name:?} is skipped: {reason}"));
             continue;
         }
-        let user = users.get(name).copied().unwrap_or(&Value::Null);
+        let user = users.get(name).copied().unwrap_or(&undefined);
         let password = password(user).unwrap_or_else(|reason| {
             warnings.push(format!("user {name:?} needs a password: {reason}"));
             "   # set a password".to_owned()
         });
-        if user["limits"]
-            .as_object()
-            .is_some_and(|limits| !limits.is_empty())
-        {
+        if !user.limits.is_empty() {
             warnings.push(format!("user {name:?}: per-user limits are not supported"));
         }
         yaml += &format!("    - name: {}\n      password: {password}\n", quoted(name));
-        if let Some((_, role)) = ROLES.iter().find(|(tag, _)| has_tag(user, tag)) {
+        if let Some((_, role)) = ROLES.iter().find(|(tag, _)| user.has_tag(tag)) {
             yaml += &format!("      admin_role: {role}\n");
         }
         // Put `/` first: the first entry becomes the user's own account, which clients select with `/`.
-        entries.sort_by_key(|(_, entry)| vhost_of(entry) != DEFAULT_VHOST);
+        entries.sort_by_key(|(_, entry)| entry.vhost() != DEFAULT_VHOST);
         for (index, (account, entry)) in entries.into_iter().enumerate() {
             let (lead, indent) = match index {
                 0 => ("      ", 6),
@@ -93,7 +91,7 @@ pub(crate) fn auth_yaml(
                 entry,
                 warnings: &mut *warnings,
             };
-            if let Some(permissions) = translator.translate(has_tag(user, "administrator")) {
+            if let Some(permissions) = translator.translate(user.has_tag("administrator")) {
                 yaml += &permissions_yaml(&permissions, indent);
             }
         }
@@ -114,10 +112,10 @@ pub(crate) fn auth_yaml(
 
 /// Each user's accounts, each with the user's `permissions` entry for it.
 fn entries_by_user<'a>(
-    definitions: &'a Value,
+    definitions: &'a Definitions,
     accounts: &BTreeMap<&str, &'a str>,
     warnings: &mut Vec<String>,
-) -> BTreeMap<&'a str, Vec<(&'a str, &'a Value)>> {
+) -> BTreeMap<&'a str, Vec<(&'a str, &'a InVhost<Permission>)>> {
     let mut usable = accounts.clone();
     usable.retain(|vhost, account| {
         let problem = if accounts.values().filter(|other| **other == *account).count() > 1 {
@@ -130,10 +128,10 @@ fn entries_by_user<'a>(
         warnings.push(format!("the permissions in {vhost:?} are skipped: account {account:?} {problem}; use --vhost with --account"));
         false
     });
-    let mut users: BTreeMap<&str, Vec<(&str, &Value)>> = BTreeMap::new();
-    for entry in items(definitions, "permissions") {
-        if let Some(&account) = usable.get(vhost_of(entry)) {
-            let entries = users.entry(str_field(entry, "user")).or_default();
+    let mut users: BTreeMap<&str, Vec<(&str, &InVhost<Permission>)>> = BTreeMap::new();
+    for entry in &definitions.permissions {
+        if let Some(&account) = usable.get(entry.vhost()) {
+            let entries = users.entry(&entry.item.user).or_default();
             // As in RabbitMQ, the last entry wins.
             entries.retain(|(other, _)| *other != account);
             entries.push((account, entry));
@@ -143,9 +141,9 @@ fn entries_by_user<'a>(
 }
 
 /// Converts the user's password hash to a YAML value, or returns why it cannot be imported.
-fn password(user: &Value) -> Result<String, String> {
-    let hash = str_field(user, "password_hash");
-    let algorithm = str_field(user, "hashing_algorithm");
+fn password(user: &User) -> Result<String, String> {
+    let hash = &user.password_hash;
+    let algorithm = &user.hashing_algorithm;
     // Where the file names no algorithm, the length of the base64 text identifies it.
     let scheme = match (
         algorithm.trim_start_matches("rabbit_password_hashing_"),
@@ -160,14 +158,6 @@ fn password(user: &Value) -> Result<String, String> {
     let stored = format!("RABBITMQ-{scheme}${hash}");
     check_stored(&stored).map_err(|error| error.to_string())?;
     Ok(quoted(&stored))
-}
-
-/// Whether the user has the tag. Older RabbitMQ versions export tags as one comma-separated string.
-fn has_tag(user: &Value, wanted: &str) -> bool {
-    let listed = items(user, "tags").iter().filter_map(Value::as_str);
-    listed
-        .chain(str_field(user, "tags").split(','))
-        .any(|tag| tag.trim() == wanted)
 }
 
 #[cfg(test)]

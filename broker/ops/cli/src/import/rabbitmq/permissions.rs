@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use mainstem_core::address;
 use mainstem_core::config::{Permissions, SubjectPermission};
 use mainstem_queues::{subject_of, subject_of_exchange};
-use serde_json::Value;
 
+use super::file::{Definitions, InVhost, Permission, Resource, Right};
 use super::pattern::Pattern;
-use super::{items, str_field, vhost_of};
 use crate::import::{ALL_EXCHANGES, ALL_QUEUES, API_SUBJECTS, convert_text, is_word};
 
 /// The default exchange, as RabbitMQ's permissions name it.
@@ -36,25 +35,25 @@ struct Grant {
 }
 
 pub(super) struct Translator<'a> {
-    pub definitions: &'a Value,
+    pub definitions: &'a Definitions,
     /// One entry of the definitions file's `permissions` array.
-    pub entry: &'a Value,
+    pub entry: &'a InVhost<Permission>,
     pub warnings: &'a mut Vec<String>,
 }
 
 impl<'a> Translator<'a> {
     /// Returns `None`, which is full access, only for an administrator without restrictions.
     pub(super) fn translate(mut self, is_administrator: bool) -> Option<Permissions> {
-        let entry = self.entry;
-        let [configure, write, read] =
-            ["configure", "write", "read"].map(|right| self.parse_pattern(right, str_field(entry, right)));
+        let entry = &self.entry.item;
+        let [configure, write, read] = [Right::Configure, Right::Write, Right::Read]
+            .map(|right| self.parse_pattern(&right.to_string(), entry.regex(right)));
         let has_everything = configure.matches_all() && write.matches_all() && read.matches_all();
         if is_administrator && has_everything && self.topic_permissions().is_empty() {
             return None;
         }
-        let configure = self.resource_grant("configure", &configure);
-        let subscribe = self.message_grant("read", &read);
-        let mut publish = self.message_grant("write", &write);
+        let configure = self.resource_grant(Right::Configure, &configure);
+        let subscribe = self.message_grant(Right::Read, &read);
+        let mut publish = self.message_grant(Right::Write, &write);
 
         // RabbitMQ checks `amq.default` to publish to a queue, and the queue's name to bind it. Here the queue's subject
         // allows both, and its `.bind` subject only the latter.
@@ -69,16 +68,16 @@ impl<'a> Translator<'a> {
             self.warn("amq.default reaches only the queues that write matches: granting others would allow binding them");
         }
         Some(Permissions {
-            publish: self.finish("write", publish),
-            subscribe: self.finish("read", subscribe),
-            configure: self.finish("configure", configure),
+            publish: self.finish(Right::Write, publish),
+            subscribe: self.finish(Right::Read, subscribe),
+            configure: self.finish(Right::Configure, configure),
             ..Permissions::default()
         })
     }
 
     fn warn(&mut self, message: &str) {
-        let user = str_field(self.entry, "user");
-        let vhost = vhost_of(self.entry);
+        let user = &self.entry.item.user;
+        let vhost = self.entry.vhost();
         self.warnings
             .push(format!("user {user:?} in {vhost:?}: {message}"));
     }
@@ -92,22 +91,21 @@ impl<'a> Translator<'a> {
         })
     }
 
-    fn items_in_vhost(&self, kind: &str) -> Vec<&'a Value> {
-        items(self.definitions, kind)
-            .iter()
-            .filter(|item| vhost_of(item) == vhost_of(self.entry))
-            .collect()
+    /// The items in the entry's virtual host.
+    fn in_vhost<T>(&self, items: &'a [InVhost<T>]) -> Vec<&'a T> {
+        let items = items.iter().filter(|item| item.vhost() == self.entry.vhost());
+        items.map(|item| &item.item).collect()
     }
 
-    fn topic_permissions(&self) -> Vec<&'a Value> {
-        let mut all = self.items_in_vhost("topic_permissions");
-        all.retain(|item| item["user"] == self.entry["user"]);
+    fn topic_permissions(&self) -> Vec<&'a Permission> {
+        let mut all = self.in_vhost(&self.definitions.topic_permissions);
+        all.retain(|permission| permission.user == self.entry.item.user);
         all
     }
 
     /// Translates a pattern into queue and exchange subjects. A name is a single subject token, so a pattern that matches only
     /// some names is expanded into a list.
-    fn resource_grant(&mut self, right: &str, pattern: &Pattern) -> Grant {
+    fn resource_grant(&mut self, right: Right, pattern: &Pattern) -> Grant {
         let mut grant = Grant::default();
         if pattern.matches_all() {
             grant.queues.insert(ALL_QUEUES.to_owned());
@@ -115,19 +113,17 @@ impl<'a> Translator<'a> {
             return grant;
         }
         if pattern.is_partial || !pattern.prefixes.is_empty() {
-            let regex = str_field(self.entry, right);
+            let regex = self.entry.item.regex(right);
             self.warn(&format!(
                 "{right} {regex:?} is narrowed to the matching queues and exchanges in the file"
             ));
         }
-        let names = |kind: &str| -> BTreeSet<&str> {
-            self.items_in_vhost(kind)
-                .into_iter()
-                .map(|item| str_field(item, "name"))
-                .collect()
+        let names = |resources: &'a [InVhost<Resource>]| -> BTreeSet<&str> {
+            let resources = self.in_vhost(resources).into_iter();
+            resources.map(|resource| resource.name.as_str()).collect()
         };
-        let mut queues = names("queues");
-        let mut exchanges = names("exchanges");
+        let mut queues = names(&self.definitions.queues);
+        let mut exchanges = names(&self.definitions.exchanges);
         exchanges.extend(PREDECLARED_EXCHANGES);
         for name in pattern.names.iter().map(String::as_str) {
             if !queues.contains(name) && !exchanges.contains(name) {
@@ -147,17 +143,17 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates the `read` or `write` permission, restricted by the user's topic permissions.
-    fn message_grant(&mut self, right: &str, pattern: &Pattern) -> Grant {
+    fn message_grant(&mut self, right: Right, pattern: &Pattern) -> Grant {
         let mut grant = self.resource_grant(right, pattern);
         if pattern.matches(TOPIC_EXCHANGE) {
             grant.topics.insert(ALL_TOPICS.to_owned());
         }
         for permission in self.topic_permissions() {
-            let exchange = str_field(permission, "exchange");
-            let regex = str_field(permission, right);
+            let exchange = permission.exchange.as_str();
+            let regex = permission.regex(right);
             let expanded = regex
-                .replace("{username}", &regex::escape(str_field(self.entry, "user")))
-                .replace("{vhost}", &regex::escape(vhost_of(self.entry)))
+                .replace("{username}", &regex::escape(&self.entry.item.user))
+                .replace("{vhost}", &regex::escape(self.entry.vhost()))
                 // NUL is a placeholder for the client ID until the routing keys are converted to subjects.
                 .replace("{client_id}", r"\x00");
             let keys = self.parse_pattern(&format!("topic {right}"), &expanded);
@@ -182,7 +178,7 @@ impl<'a> Translator<'a> {
 
     /// Converts a grant to allow and deny lists. `>` also matches queue, exchange and API subjects, and a deny rule can exclude
     /// those only entirely.
-    fn finish(&mut self, right: &str, mut grant: Grant) -> SubjectPermission {
+    fn finish(&mut self, right: Right, mut grant: Grant) -> SubjectPermission {
         if grant.topics.contains(ALL_TOPICS) {
             let kinds = [(&grant.queues, ALL_QUEUES), (&grant.exchanges, ALL_EXCHANGES)];
             if kinds
@@ -222,11 +218,11 @@ impl<'a> Translator<'a> {
     /// Returns subject filters for all topics whose first word also starts a binding key of `amq.topic`.
     fn bound_topics(&self) -> BTreeSet<String> {
         let bindings = self
-            .items_in_vhost("bindings")
+            .in_vhost(&self.definitions.bindings)
             .into_iter()
-            .filter(|binding| binding["source"] == TOPIC_EXCHANGE);
+            .filter(|binding| binding.source == TOPIC_EXCHANGE);
         bindings
-            .filter_map(|binding| str_field(binding, "routing_key").split('.').next())
+            .filter_map(|binding| binding.routing_key.split('.').next())
             .filter(|word| !["*", "#"].contains(word))
             .filter_map(subject_of_key)
             .flat_map(|word| [format!("{word}.>"), word])
@@ -262,6 +258,7 @@ fn subject_of_key(key: &str) -> Option<String> {
 mod tests {
     use serde_json::json;
 
+    use super::super::file::or_default;
     use super::*;
     use crate::import::permits;
 
@@ -278,8 +275,8 @@ mod tests {
         let entry = json!({"user": "u", "configure": configure, "write": write, "read": read});
         let mut warnings = Vec::new();
         let translator = Translator {
-            definitions: &definitions,
-            entry: &entry,
+            definitions: &or_default(&definitions),
+            entry: &or_default(&entry),
             warnings: &mut warnings,
         };
         (translator.translate(false).unwrap(), warnings.len())
