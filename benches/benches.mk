@@ -57,6 +57,11 @@ bench-console: build ## measure list pages at 100,000 queues and sessions, and w
 	@.ci/need python3
 	python3 -B benches/console.py bin/mainstem $(ARGS)
 
+.PHONY: bench-search
+bench-search: build ## measure the rate and memory of message searches, and what one costs a publisher, with ARGS
+	@.ci/need python3
+	python3 -B benches/search.py bin/mainstem $(ARGS)
+
 .PHONY: bench-identity
 bench-identity: build ## measure a tenant at ten times its quota, and changes among 100,000 managed users on three nodes, with ARGS
 	@.ci/need python3

@@ -27,7 +27,7 @@ MQTT_SUBACK = b"\x90\3\0\1\1"
 MQTT_DISCONNECT = b"\xe0\0"
 
 
-def request(connection: HTTPConnection, path: str, body: dict[str, str] | None = None) -> bytes:
+def request(connection: HTTPConnection, path: str, body: dict[str, object] | None = None) -> bytes:
     headers = {"content-type": "application/json"}
     connection.request("POST" if body else "GET", f"/api/v1/{path}", json.dumps(body) if body else None, headers)
     response = connection.getresponse()

@@ -47,10 +47,18 @@ pub fn start_cluster() -> Result<Vec<Server>> {
 /// # Errors
 /// As for [`start_cluster`].
 pub fn start_cluster_binary(program: &Path) -> Result<Vec<Server>> {
+    start_cluster_with(program, "")
+}
+
+/// Like [`start_cluster_binary`]; `yaml` is each node's configuration file.
+///
+/// # Errors
+/// As for [`start_cluster`].
+pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2, 3, 4, 5])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let launch = |(peer, number): (&String, u16)| {
-        Launch::serve(program, "")?
+        Launch::serve(program, yaml)?
             .args(OTHER_PORT_ARGS)
             .args(["--kafka-port", &(base + 3 + number).to_string()])
             .args(["--server-name", &format!("n{number}")])

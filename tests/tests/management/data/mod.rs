@@ -4,6 +4,7 @@ mod browse;
 mod changes;
 mod flow;
 mod import;
+mod search;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};

@@ -11,28 +11,39 @@
   import Notice from "../components/Notice.svelte";
   import { plural } from "../lib/format";
   import { live } from "../lib/live.svelte";
-  import type { Params } from "../lib/query";
   import Inspector from "./Inspector.svelte";
+  import Progress from "./Progress.svelte";
   import { Reader } from "./reader.svelte";
   import Rows from "./Rows.svelte";
   import Seek from "./Seek.svelte";
+  import { loadSelection, saveSelection, type Selection, toParams } from "./selection";
 
   const { kind, name }: Source = $props();
   const source = untrack(() => ({ kind, name }));
   const reader = new Reader(source);
-  let start = $state.raw<Params>({});
+  let selection = $state.raw(loadSelection());
+  /** Changing it resets the form to `selection`. */
+  let resets = $state(0);
   let selected = $state.raw<Message>();
-  const newestFirst = $derived(!start.position && !start.time);
+  const { cursor, scope } = $derived(toParams(selection));
+  const newestFirst = $derived(!cursor.position && !cursor.time);
+  untrack(() => reader.seek(cursor, scope));
 
-  function seek(cursor: Params, scope: Params) {
-    start = cursor;
+  function seek(chosen: Selection) {
+    saveSelection((selection = chosen));
     reader.seek(cursor, scope);
   }
 
+  function clearSearch() {
+    const { position, time, partition, filter } = selection;
+    seek({ position, time, partition, filter });
+    resets++;
+  }
+
   function toggleTail() {
-    start = {};
-    if (reader.tailing) reader.tailing = false;
-    else reader.tail();
+    const tailing = !reader.tailing;
+    if (tailing) seek({ ...selection, position: undefined, time: undefined });
+    reader.tailing = tailing;
   }
 
   // A replay or purge may have removed the selected message.
@@ -42,7 +53,7 @@
 </script>
 
 <div class="tools row">
-  <Seek {kind} onseek={seek} />
+  {#key resets}<Seek {kind} {selection} onseek={seek} />{/key}
   <button aria-pressed={reader.tailing} onclick={toggleTail}>
     <Icon name={reader.tailing ? "pause" : "play"} />Tail
   </button>
@@ -52,7 +63,7 @@
   <a
     class="button"
     download
-    href={api("messages/export", { ...source, ...reader.scope, ...start })}
+    href={api("messages/export", { ...source, ...scope, ...cursor })}
     title="Download all matching messages as NDJSON"
   >
     Export
@@ -62,13 +73,19 @@
 <div class="columns top">
   <section class="card" aria-label="Messages">
     <Loaded resource={reader}>
-      {#snippet content({ items, previous, next, more, restricted })}
+      {#snippet content({ items, previous, next, more, restricted, scan })}
+        {#if scan && !reader.tailing}<Progress {reader} {scan} onclear={clearSearch} />{/if}
         {#if restricted}<Notice tone="muted">Your permissions may hide some messages.</Notice>{/if}
         {#if reader.skipped}<Notice>Messages arrived faster than the tail shows them, so it skipped ahead.</Notice>{/if}
         {#if items.length}
           <Rows {kind} messages={newestFirst ? items.toReversed() : items} bind:selected />
         {:else if reader.tailing}
           <Empty icon="message" title="Waiting for messages" hint="Stored messages appear here within a second." />
+        {:else if scan}
+          <Empty
+            title={scan.remaining === "0" ? "No matches" : "No matches yet"}
+            hint={scan.remaining === "0" ? "No message in this range meets all conditions." : undefined}
+          />
         {:else}
           <Empty
             icon="message"
@@ -82,8 +99,10 @@
           <small class="grow">
             {plural(items.length, "message")}, {newestFirst ? "newest" : "oldest"} first. Browsing consumes nothing.
           </small>
-          <button disabled={!previous} onclick={() => reader.seek({ before: previous })}>Older</button>
-          <button disabled={!more} onclick={() => reader.seek({ after: next })}>Newer</button>
+          <button disabled={!previous || reader.searching} onclick={() => reader.seek({ before: previous })}>
+            Older
+          </button>
+          <button disabled={!more || reader.searching} onclick={() => reader.seek({ after: next })}>Newer</button>
         </footer>
       {/snippet}
     </Loaded>

@@ -2,18 +2,24 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 use mainstem_core::auth::Actor;
 use mainstem_core::budget::Charge;
+use tokio::time::Instant;
 
 use super::entry::Entry;
 use super::log::{Log, MAX_READ_ENTRIES, decode_cursor, encode_cursor};
-use super::model::{Message, MessagePage, MessageQuery};
+use super::model::{Message, MessagePage, MessageQuery, ScanCounts, ScanProgress};
+use super::payload::Decoding;
+use super::search::{Conditions, MAX_MATCH_BYTES, SLICE};
 use super::window::{Page, PageLimits, Window};
 use super::{parse_time, require};
+use crate::model::U64;
 use crate::{Kind, Result, Service};
 
 const MAX_PAGE_BYTES: usize = 16 << 20;
@@ -43,9 +49,17 @@ impl ReadStart {
         })
     }
 
-    /// Returns a log's full range of positions, and the range to read.
-    async fn select(&self, index: usize, log: &Log<'_>) -> Result<(Range<u64>, Range<u64>)> {
-        let Range { start, end } = log.bounds(None).await?;
+    /// Returns a log's full range of positions, within a search's time range, and the range to read.
+    async fn select(
+        &self,
+        index: usize,
+        log: &Log<'_>,
+        search: Option<&Conditions>,
+    ) -> Result<(Range<u64>, Range<u64>)> {
+        let Range { start, end } = match search {
+            Some(search) => search.bounds(log).await?,
+            None => log.bounds(None).await?,
+        };
         // A partition that was added later is not in the cursor.
         let at = |positions: &[u64]| positions.get(index).copied().unwrap_or(0).clamp(start, end);
         let selected = match self {
@@ -58,11 +72,15 @@ impl ReadStart {
         Ok((start..end, selected))
     }
 
-    async fn select_all(&self, logs: &[Log<'_>]) -> Result<(Vec<Range<u64>>, Vec<Range<u64>>)> {
+    async fn select_all(
+        &self,
+        logs: &[Log<'_>],
+        search: Option<&Conditions>,
+    ) -> Result<(Vec<Range<u64>>, Vec<Range<u64>>)> {
         let selections: Vec<_> = logs
             .iter()
             .enumerate()
-            .map(|(index, log)| self.select(index, log))
+            .map(|(index, log)| self.select(index, log, search))
             .collect();
         Ok(try_join_all(selections).await?.into_iter().unzip())
     }
@@ -101,7 +119,8 @@ impl Service {
             &format!("the topic has over {MAX_PARTITIONS} partitions: choose one"),
         )?;
         let start = ReadStart::from_query(query, logs)?;
-        let (bounds, selected) = start.select_all(logs).await?;
+        let search = Conditions::from_query(query)?;
+        let (bounds, selected) = start.select_all(logs, search.as_ref()).await?;
         let extent = PageLimits {
             is_backward: matches!(start, ReadStart::Default | ReadStart::Before(_)),
             entries,
@@ -115,16 +134,28 @@ impl Service {
         };
         let mut page = Page::new(extent);
         let mut charge = self.node.budget.charge();
-        for (log, range) in logs.iter().zip(&selected) {
-            let read = |from, limit| log.read(from, limit);
-            let held = page.bytes;
-            page.merge(
-                Window::fill(range.clone(), share, read, |bytes| {
-                    charge_entries(&mut charge, held + bytes)
-                })
-                .await?,
-            );
-            charge.set(page.bytes);
+        let mut scan = None;
+        if let Some(search) = &search {
+            let mut counts = ScanCounts::default();
+            let mut scans = pin!(search.scan_all(logs, &selected, share));
+            while let Some((window, scanned)) = scans.try_next().await? {
+                counts += scanned;
+                page.merge(window);
+                charge_entries(&mut charge, page.bytes)?;
+            }
+            scan = Some(progress(counts, &selected, &page.edges, extent.is_backward));
+        } else {
+            for (log, range) in logs.iter().zip(&selected) {
+                let read = |from, limit| log.read(from, limit);
+                let held = page.bytes;
+                page.merge(
+                    Window::fill(range.clone(), share, read, |bytes| {
+                        charge_entries(&mut charge, held + bytes)
+                    })
+                    .await?,
+                );
+                charge.set(page.bytes);
+            }
         }
         let (lows, highs): (Vec<_>, Vec<_>) = page
             .edges
@@ -144,7 +175,7 @@ impl Service {
                     actor,
                     page.into_entries(),
                     max_bytes.min(MAX_PAGE_BYTES),
-                    query.decode != Some(false),
+                    query.decoding(Decoding::Readable),
                 )
                 .await?,
             next: encode_cursor(logs, &highs),
@@ -155,13 +186,17 @@ impl Service {
                 .any(|(low, bounds)| *low > bounds.start)
                 .then(|| encode_cursor(logs, &lows)),
             restricted: logs.iter().any(Log::is_restricted),
+            scan,
         })
     }
 
     /// Starts an export of the selected messages that exist now, oldest first and one partition after another.
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.open_logs(actor.principal(), &query).await?;
-        let (_, selected) = ReadStart::from_query(&query, &logs)?.select_all(&logs).await?;
+        let search = Conditions::from_query(&query)?;
+        let (_, selected) = ReadStart::from_query(&query, &logs)?
+            .select_all(&logs, search.as_ref())
+            .await?;
         let parts = logs.iter().zip(selected).map(|(log, unread)| ExportRange {
             stream: log.stream.id().0,
             partition: log.partition.map(|number| number as u16),
@@ -172,9 +207,25 @@ impl Service {
             actor: actor.clone(),
             remaining: query.limit.unwrap_or(usize::MAX),
             parts: parts.collect(),
+            search,
             query,
             charge: self.node.budget.charge(),
         })
+    }
+}
+
+/// `edges` divide the `selected` ranges into the positions that a search has covered and the remaining ones.
+fn progress(counts: ScanCounts, selected: &[Range<u64>], edges: &[u64], is_backward: bool) -> ScanProgress {
+    let mut below = 0_u64;
+    let mut above = 0_u64;
+    for (range, edge) in selected.iter().zip(edges) {
+        below = below.saturating_add(edge.saturating_sub(range.start));
+        above = above.saturating_add(range.end.saturating_sub(*edge));
+    }
+    ScanProgress {
+        counts,
+        positions: U64(if is_backward { above } else { below }),
+        remaining: U64(if is_backward { below } else { above }),
     }
 }
 
@@ -189,6 +240,7 @@ pub struct Export {
     service: Arc<Service>,
     actor: Actor,
     query: MessageQuery,
+    search: Option<Conditions>,
     parts: VecDeque<ExportRange>,
     remaining: usize,
     /// Memory charge for the last batch, held until the client has received it.
@@ -202,11 +254,21 @@ struct ExportRange {
 }
 
 impl Export {
-    /// Reads the next messages, under the actor's current permissions. Returns none at the end.
+    pub fn is_search(&self) -> bool {
+        self.search.is_some()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.remaining == 0 || self.parts.iter().all(|part| part.unread.is_empty())
+    }
+
+    /// Reads the next messages, under the actor's current permissions. Returns none at the end, and after each second in which a
+    /// search has found nothing.
     pub async fn read(&mut self) -> Result<Vec<Message>> {
         self.charge.set(0);
         let mut entries: Vec<Entry> = Vec::new();
-        while entries.is_empty() && self.remaining > 0 {
+        let started = Instant::now();
+        while entries.is_empty() && self.remaining > 0 && !(self.is_search() && started.elapsed() >= SLICE) {
             let Some(part) = self.parts.front_mut() else { break };
             if part.unread.is_empty() {
                 self.parts.pop_front();
@@ -221,9 +283,19 @@ impl Export {
             let log = log
                 .filter(|log| log.stream.id().0 == part.stream)
                 .ok_or(mainstem_streams::Error::StreamNotFound)?;
-            let (found, next) = log
-                .read(part.unread.start, self.remaining.min(MAX_READ_ENTRIES))
-                .await?;
+            let limit = self.remaining.min(MAX_READ_ENTRIES);
+            let (found, next) = match &self.search {
+                Some(search) => {
+                    let limits = PageLimits {
+                        is_backward: false,
+                        entries: limit,
+                        bytes: MAX_MATCH_BYTES,
+                    };
+                    let window = search.scan(&log, part.unread.clone(), limits).await?;
+                    (window.entries.into(), window.unread.start)
+                }
+                None => log.read(part.unread.start, limit).await?,
+            };
             if next <= part.unread.start {
                 return Err(Kind::Unavailable.with("the replica is behind"));
             }
@@ -233,7 +305,12 @@ impl Export {
         charge_entries(&mut self.charge, entries.iter().map(Entry::bytes).sum())?;
         self.remaining -= entries.len();
         self.service
-            .render(&self.actor, entries, usize::MAX, self.query.decode != Some(false))
+            .render(
+                &self.actor,
+                entries,
+                usize::MAX,
+                self.query.decoding(Decoding::Standard),
+            )
             .await
     }
 }

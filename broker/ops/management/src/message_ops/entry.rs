@@ -14,10 +14,10 @@ use mainstem_topics::records::Record;
 use wire_amqp::{Properties, Value};
 
 use super::lossy_text;
-use super::model::DeadLetter;
+use super::model::{DeadLetter, SourceKind};
 
 /// Approximate memory and JSON for a message or a header, besides its content.
-const ITEM_OVERHEAD_BYTES: usize = 128;
+pub(super) const ITEM_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(super) struct Entry {
@@ -38,10 +38,22 @@ pub(super) struct Entry {
 
 /// The constructors that take a principal return `None` for a message that the principal may not read.
 impl Entry {
+    pub(super) fn from_stored(
+        kind: SourceKind,
+        name: &str,
+        message: &StoredMessage,
+        principal: &Principal,
+    ) -> Option<Self> {
+        match kind {
+            SourceKind::Queue => Self::from_queue(message, name, principal),
+            SourceKind::Bucket => Self::from_bucket(message, principal),
+            SourceKind::Retained => Self::from_retained(message, principal),
+            SourceKind::Stream | SourceKind::Topic => Self::from_stream(message, principal),
+        }
+    }
+
     pub(super) fn from_stream(message: &StoredMessage, principal: &Principal) -> Option<Self> {
-        let subject = &message.subject;
-        (principal.may_read_stored(subject) && (is_internal(subject) || principal.may_receive(subject)))
-            .then(|| Self::new(message))
+        is_readable(message, principal).then(|| Self::new(message))
     }
 
     pub(super) fn from_bucket(message: &StoredMessage, principal: &Principal) -> Option<Self> {
@@ -192,6 +204,12 @@ impl Entry {
         let encoded = self.amqp_properties.as_ref().or(self.header_block.as_ref());
         headers + encoded.map_or(0, Vec::len) + size(&self.address, &self.key) + size("", &self.value)
     }
+}
+
+/// Whether a principal may read a stream's message.
+pub(super) fn is_readable(message: &StoredMessage, principal: &Principal) -> bool {
+    let subject: &[u8] = &message.subject;
+    principal.may_read_stored(subject) && (is_internal(subject) || principal.may_receive(subject))
 }
 
 /// Whether a queue's message was originally published to a subject that a deny rule covers. Another user's binding can route it

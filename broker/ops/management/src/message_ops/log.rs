@@ -24,11 +24,11 @@ pub(super) const MAX_READ_ENTRIES: usize = 1024;
 const ESTIMATED_RECORD_BYTES: usize = 2048;
 
 pub(super) struct Log<'a> {
-    service: &'a Service,
-    principal: &'a Principal,
-    kind: SourceKind,
-    name: String,
-    filters: Vec<String>,
+    pub(super) service: &'a Service,
+    pub(super) principal: &'a Principal,
+    pub(super) kind: SourceKind,
+    pub(super) name: String,
+    pub(super) filters: Vec<String>,
     pub(super) stream: StreamRef,
     /// Present for a topic.
     pub(super) partition: Option<i32>,
@@ -201,12 +201,9 @@ impl Log<'_> {
             return self.read_records(cursor, limit).await;
         }
         let (messages, next) = self.read_stored(from, limit).await?;
-        let entries = messages.iter().filter_map(|message| match self.kind {
-            SourceKind::Queue => Entry::from_queue(message, &self.name, self.principal),
-            SourceKind::Bucket => Entry::from_bucket(message, self.principal),
-            SourceKind::Retained => Entry::from_retained(message, self.principal),
-            SourceKind::Stream | SourceKind::Topic => Entry::from_stream(message, self.principal),
-        });
+        let entries = messages
+            .iter()
+            .filter_map(|message| Entry::from_stored(self.kind, &self.name, message, self.principal));
         Ok((entries.collect(), next))
     }
 

@@ -7,10 +7,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mainstem_core::auth::Actor;
 use mainstem_schema_registry::{Code, Error, Format, Schema, SchemaId, View, compute};
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
-use super::lossy_text;
-use super::model::{Data, DataFormat, Header, Message};
+use super::model::{Data, DataFormat, Header, Message, MessageQuery};
 use crate::model::U64;
 use crate::{Result, Service};
 
@@ -18,13 +18,37 @@ use crate::{Result, Service};
 const MAX_DECODED_BYTES: usize = 64 << 20;
 const MAX_SCHEMAS: usize = 128;
 
+/// The roles of a [`RecordField`], each with the header that can carry its schema ID.
+pub(super) const KEY: (&str, &str) = ("key", "__key_schema_id");
+pub(super) const VALUE: (&str, &str) = ("value", "__value_schema_id");
+
+/// What to do with data that names a schema.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) enum Decoding {
+    Off,
+    /// The format's own JSON encoding, as the REST proxy returns it.
+    Standard,
+    Readable,
+}
+
+impl MessageQuery {
+    pub(super) fn decoding(&self, default: Decoding) -> Decoding {
+        match (self.decode, self.readable) {
+            (Some(false), _) => Decoding::Off,
+            (_, Some(false)) => Decoding::Standard,
+            (_, Some(true)) => Decoding::Readable,
+            (_, None) => default,
+        }
+    }
+}
+
 impl Service {
     pub(super) async fn render(
         &self,
         actor: &Actor,
         entries: Vec<Entry>,
         max_bytes: usize,
-        decodes: bool,
+        decoding: Decoding,
     ) -> Result<Vec<Message>> {
         if entries.is_empty() {
             return Ok(Vec::new());
@@ -34,17 +58,12 @@ impl Service {
             .flat_map(key_and_value)
             .flatten()
             .any(|part| part.schema_id().is_some());
-        let registry = if decodes && names_schema {
+        let registry = if decoding != Decoding::Off && names_schema {
             Some(self.schema_registry(actor)?.view().await)
         } else {
             None
         };
-        let mut renderer = Renderer {
-            registry,
-            schemas: HashMap::new(),
-            max_bytes,
-            decoded_bytes: 0,
-        };
+        let mut renderer = Renderer::new(registry, decoding, max_bytes);
         Ok(compute(move || {
             entries
                 .into_iter()
@@ -56,19 +75,15 @@ impl Service {
 }
 
 /// A key or a value.
-struct RecordField<'a> {
-    role: &'static str,
+pub(super) struct RecordField<'a> {
+    pub(super) role: &'static str,
     /// The schema ID, if a header carries it instead of the data's own prefix.
-    prefix: Option<&'a [u8]>,
-    bytes: &'a [u8],
+    pub(super) prefix: Option<&'a [u8]>,
+    pub(super) bytes: &'a [u8],
 }
 
 fn key_and_value(entry: &Entry) -> [Option<RecordField<'_>>; 2] {
-    [
-        ("key", "__key_schema_id", &entry.key),
-        ("value", "__value_schema_id", &entry.value),
-    ]
-    .map(|(role, header, bytes)| {
+    [(KEY, &entry.key), (VALUE, &entry.value)].map(|((role, header), bytes)| {
         Some(RecordField {
             role,
             prefix: entry.header(header),
@@ -78,21 +93,47 @@ fn key_and_value(entry: &Entry) -> [Option<RecordField<'_>>; 2] {
 }
 
 impl RecordField<'_> {
-    fn schema_id(&self) -> Option<SchemaId> {
+    pub(super) fn schema_id(&self) -> Option<SchemaId> {
         let (id, _) = SchemaId::split(self.prefix.unwrap_or(self.bytes)).ok()?;
         // Ignore ID 0: small big-endian integers, which are common keys, start with the same bytes.
         (id != SchemaId::Id(0)).then_some(id)
     }
 }
 
-struct Renderer {
+pub(super) struct Renderer {
     registry: Option<Result<View, Error>>,
+    decoding: Decoding,
     schemas: HashMap<SchemaId, (u32, Arc<Schema>)>,
     max_bytes: usize,
     decoded_bytes: usize,
 }
 
 impl Renderer {
+    pub(super) fn new(registry: Option<Result<View, Error>>, decoding: Decoding, max_bytes: usize) -> Self {
+        Self {
+            registry,
+            decoding,
+            schemas: HashMap::new(),
+            max_bytes,
+            decoded_bytes: 0,
+        }
+    }
+
+    /// Decodes for a caller that drops the text at once, so that a response's limits do not add up.
+    pub(super) fn decoded_text(
+        &mut self,
+        part: &RecordField<'_>,
+        topic: Option<&str>,
+    ) -> Result<Option<(DataFormat, String)>, Error> {
+        self.decoded_bytes = 0;
+        if self.schemas.len() > MAX_SCHEMAS {
+            self.schemas.clear();
+        }
+        Ok(self
+            .decode(part, topic)?
+            .and_then(|data| Some((data.format, data.text?))))
+    }
+
     fn message(&mut self, entry: Entry) -> Message {
         let topic = entry.partition.map(|_| &*entry.address);
         let [key, value] = key_and_value(&entry).map(|part| Some(self.data(&part?, topic)));
@@ -155,12 +196,16 @@ impl Renderer {
             }
         };
         let framed = [part.prefix.unwrap_or_default(), part.bytes].concat();
-        let value = schema.decode(&framed)?;
-        let (format, json) = match schema.format() {
-            Format::Avro => (DataFormat::Avro, value.to_string()),
-            Format::Protobuf => (DataFormat::Protobuf, value.to_string()),
-            // Use the original text: parsing rounds any number beyond 64 bits.
-            Format::Json => (DataFormat::Json, lossy_text(SchemaId::split(&framed)?.1)),
+        let format = match schema.format() {
+            Format::Avro => DataFormat::Avro,
+            Format::Protobuf => DataFormat::Protobuf,
+            Format::Json => DataFormat::Json,
+        };
+        // The readable form of JSON is its original text, in which no number is rounded.
+        let json = if self.decoding == Decoding::Readable || format == DataFormat::Json {
+            schema.decode_readable(&framed)?
+        } else {
+            schema.decode(&framed)?.to_string()
         };
         self.decoded_bytes += json.len();
         Ok(Some(Data {

@@ -29,7 +29,7 @@ impl Service {
     }
 }
 
-fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
+pub(super) fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     let streams = Arc::clone(&service.store()?.streams);
     let stream = streams.by_id(StreamId(id)).ok_or(Error::StreamNotFound)?;
     Ok((streams, stream))

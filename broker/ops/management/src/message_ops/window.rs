@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use super::entry::Entry;
 use super::log::MAX_READ_ENTRIES;
 use crate::Result;
@@ -11,7 +13,7 @@ use crate::Result;
 /// Maximum reads per log for one page. It bounds the work when permissions hide most entries.
 const MAX_READS: usize = 128;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct PageLimits {
     pub(super) is_backward: bool,
     pub(super) entries: usize,
@@ -21,11 +23,22 @@ pub(super) struct PageLimits {
 /// The entries read from one end of a log's range of positions, and the part of the range that is still unread.
 pub(super) struct Window {
     /// In reading order.
-    entries: VecDeque<Entry>,
-    unread: Range<u64>,
+    pub(super) entries: VecDeque<Entry>,
+    pub(super) unread: Range<u64>,
+    /// A page ends with the last entry, because an unread one could be next in time.
+    ends_page: bool,
 }
 
 impl Window {
+    /// The matches of a search. They never end a page, which would discard the scans of the other logs.
+    pub(super) fn of_matches(entries: Vec<Entry>, unread: Range<u64>) -> Self {
+        Self {
+            entries: entries.into(),
+            unread,
+            ends_page: false,
+        }
+    }
+
     /// Reads entries from one end of `unread`. `read` works like [`Log::read`](super::log::Log::read). `charge` receives the
     /// entries' total size after each read, and may fail.
     pub(super) async fn fill<F>(
@@ -67,7 +80,11 @@ impl Window {
             charge(bytes)?;
             entries.extend(found);
         }
-        Ok(Self { entries, unread })
+        Ok(Self {
+            entries,
+            ends_page: !unread.is_empty(),
+            unread,
+        })
     }
 }
 
@@ -96,7 +113,12 @@ impl Page {
         }
     }
 
-    pub(super) fn merge(&mut self, Window { entries, unread }: Window) {
+    pub(super) fn merge(&mut self, window: Window) {
+        let Window {
+            entries,
+            unread,
+            ends_page,
+        } = window;
         let is_backward = self.limits.is_backward;
         let index = self.edges.len();
         self.edges
@@ -104,7 +126,7 @@ impl Page {
         let added: VecDeque<_> = entries.into_iter().map(|entry| (index, entry)).collect();
         let mut sides = [
             (take(&mut self.entries), take(&mut self.has_unread)),
-            (added, !unread.is_empty()),
+            (added, ends_page),
         ];
         self.bytes = 0;
         while self.entries.len() < self.limits.entries && self.bytes < self.limits.bytes && !self.has_unread {
@@ -198,6 +220,7 @@ mod tests {
             Window {
                 entries: entries.collect(),
                 unread: times.len() as u64..end,
+                ends_page: end > times.len() as u64,
             }
         };
         let mut page = Page::new(PageLimits {

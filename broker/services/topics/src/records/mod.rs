@@ -2,6 +2,7 @@
 
 mod append;
 pub mod backlog;
+mod batches;
 pub(crate) mod compaction;
 pub(crate) mod convert;
 pub(crate) mod decode;
@@ -18,6 +19,7 @@ mod times;
 mod validate;
 
 pub use append::PendingAppend;
+pub use batches::{Batches, copy_record};
 pub use convert::{compact_batch, try_unpack, unpack};
 pub use epochs::Epochs;
 pub use fetch::{Fetch, Isolation, ReadAhead};

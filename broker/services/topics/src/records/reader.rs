@@ -5,18 +5,16 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join_all, select_all};
 use mainstem_rpc::Call;
 use mainstem_rpc::http::{
     Cursor, Identity, OffsetRequest, OffsetResponse, PartitionRecords, ReadRequest, ReadResponse, Record,
-    RecordHeader,
 };
 use mainstem_streams::{LeaderLocation, StreamRef};
 use tokio::time::{sleep, timeout};
 use wire_kafka::{Batch, ErrorCode, InvalidRecords, NextRecord};
 
-use super::{Fetch, Isolation, Seek, decode};
+use super::{Fetch, Isolation, Seek, copy_record, decode};
 use crate::error::kafka_code;
 use crate::scope::Scope;
 use crate::service::{Topics, count};
@@ -265,6 +263,13 @@ impl Scope<'_> {
                     .account()
                     .topics
                     .count_consumed(&cursor.topic, found.records.len() as u64);
+                let streams = &self.store.streams;
+                let topic = self.topic(&cursor.topic);
+                if let Some(stream) =
+                    topic.and_then(|topic| topic.partition(streams, self.account(), cursor.partition))
+                {
+                    streams.count_read(stream.id(), found.records.len() as u64);
+                }
             }
             response.partitions.push(found);
         }
@@ -367,17 +372,9 @@ fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Deco
                     .headers()
                     .map(|header| size(header.name, header.value))
                     .sum::<usize>();
-                let headers = record.headers().map(|header| RecordHeader {
-                    name: Bytes::copy_from_slice(header.name),
-                    value: header.value.map(Bytes::copy_from_slice),
-                });
-                decoded.records.push(Record {
-                    offset,
-                    timestamp_ms: batch.timestamp_ms(&record),
-                    key: record.key.map(Bytes::copy_from_slice),
-                    value: record.value.map(Bytes::copy_from_slice),
-                    headers: headers.collect(),
-                });
+                decoded
+                    .records
+                    .push(copy_record(offset, batch.timestamp_ms(&record), &record));
             }
         }
         if decoded.bytes < max_bytes {

@@ -1,0 +1,99 @@
+//! Looks up a field in JSON text. Values are compared as text, so that no number is rounded.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+/// Limits the recursion, and the number of times that nested text is parsed.
+const MAX_DEPTH: usize = 64;
+
+/// A condition on a JSON document.
+#[derive(Clone, Copy)]
+pub(super) struct Field<'a> {
+    /// Without it, the field only has to exist.
+    pub(super) expected: Option<&'a str>,
+    /// Avro wraps a union's value in an object with one member, which a path may leave out.
+    pub(super) has_unions: bool,
+}
+
+impl Field<'_> {
+    /// `path` has names and array indexes, separated by dots. Without an index, any item of an array can match.
+    pub(super) fn is_in(self, json: &str, path: &str) -> bool {
+        self.is_at(json.trim(), Some(path), 0)
+    }
+
+    fn is_at(self, json: &str, path: Option<&str>, depth: usize) -> bool {
+        if path.is_none() && self.expected.is_none_or(|expected| has_value(json, expected)) {
+            return true;
+        }
+        if depth == MAX_DEPTH {
+            return false;
+        }
+        let is_below = |child: &RawValue, path| self.is_at(child.get(), path, depth + 1);
+        let is_under = |name: &str, child| match path.and_then(|path| path.strip_prefix(name)) {
+            Some("") => is_below(child, None),
+            Some(rest) => rest
+                .strip_prefix('.')
+                .is_some_and(|rest| is_below(child, Some(rest))),
+            None => false,
+        };
+        if json.starts_with('[') {
+            let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
+            let mut items = items.into_iter().enumerate();
+            return items.any(|(index, item)| is_under(&index.to_string(), item) || is_below(item, path));
+        }
+        let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
+        let is_wrapper = self.has_unions && depth > 0 && members.len() == 1;
+        members
+            .into_iter()
+            .any(|(name, member)| is_under(&name, member) || (is_wrapper && is_below(member, path)))
+    }
+}
+
+/// Whether a JSON value is written as `expected`, or is the string `expected`.
+pub(super) fn has_value(json: &str, expected: &str) -> bool {
+    json == expected || serde_json::from_str::<String>(json).is_ok_and(|text| text == expected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_leads_through_objects_arrays_and_unions() {
+        let json = r#" {"id": 9007199254740993, "a.b": {"c": "Zo\u00eb"}, "items": [{"n": 1}, {"n": "2"}],
+            "tags": ["x", "y"], "note": {"string": "z"}, "none": null}"#;
+        for (path, expected, has_unions, is_found) in [
+            ("id", Some("9007199254740993"), false, true),
+            ("id", Some("9007199254740992"), false, false),
+            ("a.b.c", Some("Zoë"), false, true),
+            ("a", None, false, false),
+            ("items.n", Some("2"), false, true),
+            ("items.0.n", Some("2"), false, false),
+            ("items.1.n", Some(r#""2""#), false, true),
+            ("items.n", Some(r#""1""#), false, false),
+            ("tags", Some("y"), false, true),
+            ("note", Some("z"), false, false),
+            ("note", Some("z"), true, true),
+            ("note.string", Some("z"), true, true),
+            ("none", None, false, true),
+            ("none", Some("null"), false, true),
+            ("n", None, true, false),
+        ] {
+            let field = Field { expected, has_unions };
+            assert_eq!(field.is_in(json, path), is_found, "{path} {expected:?}");
+        }
+    }
+
+    #[test]
+    fn malformed_and_deeply_nested_documents_have_no_fields() {
+        let field = Field {
+            expected: None,
+            has_unions: true,
+        };
+        let deep = format!(r#"{}{{"a":1}}{}"#, "[".repeat(5000), "]".repeat(5000));
+        for json in ["", "a", r#"{"a":1"#, &deep] {
+            assert!(!field.is_in(json, "a"));
+        }
+    }
+}

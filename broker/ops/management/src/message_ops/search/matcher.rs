@@ -1,0 +1,225 @@
+//! A search's conditions, and whether a message meets them.
+//!
+//! This crate is barely optimized, so every pass over a payload is left to `regex`. JSON is parsed only if it contains the value.
+
+use std::ops::Range;
+
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+
+use super::field::{Field, has_value};
+use crate::message_ops::model::{DataFormat, MessageQuery, ScanCounts};
+use crate::message_ops::payload::{Decoding, KEY, RecordField, Renderer, VALUE};
+use crate::message_ops::{parse_time, require};
+use crate::{Kind, Result};
+
+const MAX_CONDITION_BYTES: usize = 1024;
+
+/// What a message must have. A node that ignored a new field would return wrong matches, so adding one needs a new call name.
+#[derive(Clone, Deserialize, Serialize)]
+pub(in crate::message_ops) struct Conditions {
+    text: Option<String>,
+    key: Option<String>,
+    header: Option<Named>,
+    field: Option<Named>,
+    pub(super) since_ns: Option<u64>,
+    pub(super) until_ns: Option<u64>,
+    pub(super) decoding: Decoding,
+}
+
+/// `NAME` or `NAME=VALUE`.
+#[derive(Clone, Deserialize, Serialize)]
+struct Named {
+    name: String,
+    value: Option<String>,
+}
+
+impl Conditions {
+    /// Returns `None` if the query has no condition.
+    pub(in crate::message_ops) fn from_query(query: &MessageQuery) -> Result<Option<Self>> {
+        let given = [
+            &query.search,
+            &query.key,
+            &query.header,
+            &query.field,
+            &query.since,
+            &query.until,
+        ]
+        .map(|text| text.as_deref().filter(|text| !text.is_empty()));
+        if given.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        require(
+            given
+                .iter()
+                .flatten()
+                .all(|text| text.len() <= MAX_CONDITION_BYTES),
+            &format!("search, key, header and field must each be at most {MAX_CONDITION_BYTES} bytes"),
+        )?;
+        let [text, key, header, field, since, until] = given;
+        let conditions = Self {
+            text: text.map(str::to_owned),
+            key: key.map(str::to_owned),
+            header: header.map(Named::parse).transpose()?,
+            field: field.map(Named::parse).transpose()?,
+            since_ns: since.map(parse_time).transpose()?,
+            until_ns: until.map(parse_time).transpose()?,
+            decoding: query.decoding(Decoding::Readable),
+        };
+        require(
+            conditions.until_ns.is_none() || conditions.since_ns <= conditions.until_ns,
+            "the time range ends before it begins",
+        )?;
+        Ok(Some(conditions))
+    }
+
+    /// Whether keys or values are compared, which may need their schemas.
+    pub(super) fn reads_data(&self) -> bool {
+        self.text.is_some() || self.key.is_some() || self.field.is_some()
+    }
+}
+
+impl Named {
+    fn parse(text: &str) -> Result<Self> {
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text, None), |(name, value)| (name, Some(value)));
+        require(!name.is_empty(), "header and field must be NAME or NAME=VALUE")?;
+        Ok(Self {
+            name: name.to_owned(),
+            value: value.map(str::to_owned),
+        })
+    }
+}
+
+/// A message as the browser shows it, before decoding.
+pub(super) struct Candidate<'a> {
+    pub(super) time_ns: i128,
+    /// Absent for a topic's record.
+    pub(super) address: Option<&'a [u8]>,
+    pub(super) key: Option<&'a [u8]>,
+    pub(super) value: Option<&'a [u8]>,
+    /// Headers and properties.
+    pub(super) headers: &'a [(&'a [u8], &'a [u8])],
+}
+
+pub(super) struct Matcher {
+    conditions: Conditions,
+    period: Range<i128>,
+    text: Option<Regex>,
+    /// Matches all JSON that can have the field's value: it either contains the value, or has an escape.
+    field_hint: Option<Regex>,
+    renderer: Renderer,
+    topic: Option<String>,
+}
+
+impl Matcher {
+    pub(super) fn new(conditions: Conditions, renderer: Renderer, topic: Option<String>) -> Result<Self> {
+        let compile = |one: &str, other: &str, ignores_case| {
+            RegexBuilder::new(&format!("{}|{}", regex::escape(one), regex::escape(other)))
+                .case_insensitive(ignores_case)
+                .build()
+                .map_err(|error| Kind::Invalid.with(format!("invalid search: {error}")))
+        };
+        let text = conditions.text.as_deref();
+        let field_value = conditions.field.as_ref().and_then(|field| field.value.as_deref());
+        Ok(Self {
+            period: conditions.since_ns.map_or(i128::MIN, i128::from)
+                ..conditions.until_ns.map_or(i128::MAX, i128::from),
+            text: text
+                .map(|text| compile(text, &json_escaped(text), true))
+                .transpose()?,
+            field_hint: field_value.map(|value| compile(value, "\\", false)).transpose()?,
+            conditions,
+            renderer,
+            topic,
+        })
+    }
+
+    /// Counts a message, and returns whether it meets all conditions.
+    pub(super) fn examine(&mut self, message: &Candidate<'_>, counts: &mut ScanCounts) -> bool {
+        let mut bytes = message.key.map_or(0, <[u8]>::len) + message.value.map_or(0, <[u8]>::len);
+        for (name, value) in message.headers {
+            bytes += name.len() + value.len();
+        }
+        counts.messages += 1;
+        counts.bytes += bytes as u64;
+        let mut is_undecoded = false;
+        let is_match = self.period.contains(&message.time_ns)
+            && self.has_header(message)
+            && self.has_data(message, &mut is_undecoded);
+        counts.undecoded += u64::from(is_undecoded);
+        is_match
+    }
+
+    fn has_header(&self, message: &Candidate<'_>) -> bool {
+        self.conditions.header.as_ref().is_none_or(|wanted| {
+            message.headers.iter().any(|(name, value)| {
+                name.eq_ignore_ascii_case(wanted.name.as_bytes())
+                    && wanted.value.as_ref().is_none_or(|text| text.as_bytes() == *value)
+            })
+        })
+    }
+
+    fn has_data(&mut self, message: &Candidate<'_>, is_undecoded: &mut bool) -> bool {
+        let Conditions { key, field, .. } = &self.conditions;
+        let mut decode = |(role, header): (&'static str, &str), bytes: Option<&[u8]>, is_needed: bool| {
+            let prefix = message
+                .headers
+                .iter()
+                .rfind(|(name, _)| *name == header.as_bytes());
+            let part = RecordField {
+                role,
+                prefix: prefix.map(|(_, value)| *value),
+                bytes: bytes.filter(|_| is_needed)?,
+            };
+            part.schema_id()?;
+            let decoded = self.renderer.decoded_text(&part, self.topic.as_deref());
+            *is_undecoded |= decoded.is_err();
+            decoded.ok()?
+        };
+        let decoded_key = decode(KEY, message.key, key.is_some() || self.text.is_some());
+        if let Some(key) = key
+            && ![message.key, message.address].contains(&Some(key.as_bytes()))
+            && !decoded_key.as_ref().is_some_and(|(_, json)| has_value(json, key))
+        {
+            return false;
+        }
+        let decoded_value = decode(VALUE, message.value, field.is_some() || self.text.is_some());
+        let value = shown(decoded_value.as_ref(), message.value);
+        if let Some(text) = &self.text {
+            let contains = |part: &[u8]| !part.is_empty() && text.is_match(part);
+            let is_found = contains(value)
+                || contains(shown(decoded_key.as_ref(), message.key))
+                || message.address.is_some_and(contains)
+                || message.headers.iter().any(|(_, value)| contains(value));
+            if !is_found {
+                return false;
+            }
+        }
+        field.as_ref().is_none_or(|wanted| {
+            let field = Field {
+                expected: wanted.value.as_deref(),
+                has_unions: matches!(decoded_value, Some((DataFormat::Avro, _))),
+            };
+            self.field_hint.as_ref().is_none_or(|hint| hint.is_match(value))
+                && str::from_utf8(value).is_ok_and(|json| field.is_in(json, &wanted.name))
+        })
+    }
+}
+
+fn shown<'a>(decoded: Option<&'a (DataFormat, String)>, stored: Option<&'a [u8]>) -> &'a [u8] {
+    decoded.map_or(stored.unwrap_or_default(), |(_, json)| json.as_bytes())
+}
+
+/// Text as it appears in a JSON string whose encoder writes only ASCII, as Python's does.
+fn json_escaped(text: &str) -> String {
+    let quoted = serde_json::Value::from(text).to_string();
+    let units = quoted[1..quoted.len() - 1].encode_utf16();
+    units
+        .map(|unit| match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+            _ => format!("\\u{unit:04x}"),
+        })
+        .collect()
+}

@@ -1,0 +1,287 @@
+//! One slice of a search, on a node that has the log.
+//!
+//! A task reads one chunk ahead of a search thread, which compares. Those threads have a low priority, so on a busy node the
+//! whole scan waits for them. They take none of the streams' locks, for which publishers would then wait too.
+
+use std::io;
+use std::num::NonZero;
+use std::ops::Range;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use mainstem_core::auth::Principal;
+use mainstem_topics::records::BEGINNING;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use wire_kafka::ErrorCode;
+
+use super::matcher::{Conditions, Matcher};
+use super::sweep::{Chunk, Examiner, Match, Sweep};
+use crate::calls::NodeCall;
+use crate::message_ops::log::MAX_READ_ENTRIES;
+use crate::message_ops::model::{ScanCounts, SourceKind};
+use crate::message_ops::payload::{Decoding, Renderer};
+use crate::message_ops::stream_calls::{ReadMessages, stream_by_id};
+use crate::message_ops::window::PageLimits;
+use crate::{Error, Kind, Result, Service};
+
+const CHUNK_BYTES: usize = 512 << 10;
+/// Scans that a node runs at once. Each holds two chunks and its matches.
+const MAX_SCANS: usize = 8;
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(5);
+const NICENESS: i32 = 15;
+
+/// A backward search sweeps one span of positions after another. It adapts their length to take `READS_PER_SPAN` reads, and
+/// gives up a span that takes `MAX_READS_PER_SPAN`.
+const FIRST_SPAN: u64 = 16;
+const READS_PER_SPAN: u64 = 8;
+const MAX_READS_PER_SPAN: u64 = 32;
+
+static SCANS: Semaphore = Semaphore::const_new(MAX_SCANS);
+
+/// Only its blocking pool is used, whose threads end when they are idle.
+static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    Builder::new_current_thread()
+        .max_blocking_threads(cores.div_ceil(4))
+        .thread_name("search")
+        .thread_stack_size(mainstem_schema::STACK_SIZE)
+        .on_thread_start(|| {
+            // On Linux, this applies to the calling thread only.
+            if cfg!(target_os = "linux")
+                && let Err(error) = rustix::process::nice(NICENESS)
+            {
+                tracing::debug!(%error, "searches run at normal priority");
+            }
+        })
+        .build()
+});
+
+/// Starts a job on a search thread.
+fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
+    Ok(THREADS.as_ref().map_err(failure)?.spawn_blocking(job))
+}
+
+fn failure(error: impl std::fmt::Display) -> Error {
+    Kind::Unavailable.with(format!("the search failed: {error}"))
+}
+
+/// Node call that scans `range` from one end, until it has a page of matches or `duration` has passed.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct ScanMessages {
+    pub(super) stream: u64,
+    pub(super) kind: SourceKind,
+    pub(super) name: String,
+    pub(super) partition: Option<i32>,
+    pub(super) filters: Vec<String>,
+    /// The grant of the user whose permissions apply. Without one, none do.
+    pub(super) owner: Option<String>,
+    pub(super) conditions: Conditions,
+    pub(super) range: Range<u64>,
+    pub(super) limits: PageLimits,
+    pub(super) duration: Duration,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Slice {
+    /// In the order of the search.
+    pub(super) matches: Vec<Match>,
+    pub(super) unread: Range<u64>,
+    pub(super) counts: ScanCounts,
+}
+
+impl NodeCall for ScanMessages {
+    const NAME: &'static str = "messages.scan";
+    type Reply = Slice;
+
+    async fn run(self, service: &Service) -> Result<Slice> {
+        let (_, stream) = stream_by_id(service, self.stream)?;
+        let account = service.node.accounts.get_or_create(stream.account());
+        let principal = match &self.owner {
+            Some(owner) => service.access.owner_principal(owner, &account, None),
+            None => Some(Principal::service("search", account, None)),
+        };
+        let unknown =
+            || Kind::Forbidden.with("permission denied: the node with the messages does not admit this user");
+        self.scan(service, &principal.ok_or_else(unknown)?).await
+    }
+}
+
+impl ScanMessages {
+    pub(super) async fn scan(&self, service: &Service, principal: &Principal) -> Result<Slice> {
+        let permit = timeout(MAX_QUEUE_TIME, SCANS.acquire())
+            .await
+            .map_err(|_| Kind::Unavailable.with("too many searches are running on the node"))?
+            .map_err(failure)?;
+        let registry = if self.conditions.decoding != Decoding::Off && self.conditions.reads_data() {
+            let scope = service.store()?.topics.schema_registry().scope(principal);
+            Some(scope.view().await)
+        } else {
+            None
+        };
+        let renderer = Renderer::new(registry, self.conditions.decoding, usize::MAX);
+        let conditions = self.conditions.clone();
+        let topic = self.partition.map(|_| self.name.clone());
+        let compiling = start(move || (Matcher::new(conditions, renderer, topic), permit))?;
+        let (matcher, permit) = compiling.await.map_err(failure)?;
+        let examiner = Examiner {
+            matcher: matcher?,
+            principal: principal.clone(),
+            kind: self.kind,
+            name: self.name.clone(),
+        };
+        let scan = Scan {
+            call: self,
+            service,
+            principal,
+            shared: Arc::new((Mutex::new(examiner), permit)),
+            deadline: Instant::now() + self.duration,
+        };
+        if self.limits.is_backward {
+            scan.backward().await
+        } else {
+            scan.forward().await
+        }
+    }
+}
+
+struct Scan<'a> {
+    call: &'a ScanMessages,
+    service: &'a Service,
+    principal: &'a Principal,
+    /// A job keeps the permit, because it still runs after its request was dropped.
+    shared: Arc<(Mutex<Examiner>, SemaphorePermit<'static>)>,
+    deadline: Instant,
+}
+
+impl Scan<'_> {
+    async fn forward(&self) -> Result<Slice> {
+        let ScanMessages { range, limits, .. } = self.call;
+        let sweep = self.sweep(range.clone(), *limits, u64::MAX, true).await?;
+        Ok(Slice {
+            matches: sweep.matches.into(),
+            unread: sweep.next..range.end,
+            counts: sweep.counts,
+        })
+    }
+
+    async fn backward(&self) -> Result<Slice> {
+        let mut limits = self.call.limits;
+        let mut matches = Vec::new();
+        let mut unread = self.call.range.clone();
+        let mut counts = ScanCounts::default();
+        let mut span = FIRST_SPAN;
+        while !unread.is_empty() && limits.entries > 0 && limits.bytes > 0 {
+            let has_advanced = unread != self.call.range;
+            if has_advanced && Instant::now() >= self.deadline {
+                break;
+            }
+            span = span.clamp(1, unread.end - unread.start);
+            let from = unread.end - span;
+            let sweep = self
+                .sweep(from..unread.end, limits, MAX_READS_PER_SPAN, has_advanced)
+                .await?;
+            if sweep.next < unread.end {
+                // The span's newest messages are missing, so its matches are of no use.
+                span = (sweep.next - from) / (MAX_READS_PER_SPAN / READS_PER_SPAN);
+                continue;
+            }
+            span = span.saturating_mul(READS_PER_SPAN) / sweep.reads;
+            let oldest_kept = sweep.matches.front().filter(|_| sweep.is_full());
+            unread.end = oldest_kept.map_or(from, Match::position);
+            limits.entries -= sweep.matches.len();
+            limits.bytes = limits.bytes.saturating_sub(sweep.bytes);
+            counts += sweep.counts;
+            matches.extend(sweep.matches.into_iter().rev());
+        }
+        Ok(Slice {
+            matches,
+            unread,
+            counts,
+        })
+    }
+
+    /// Examines `range` from its start, with at least one read.
+    async fn sweep(
+        &self,
+        range: Range<u64>,
+        limits: PageLimits,
+        max_reads: u64,
+        obeys_deadline: bool,
+    ) -> Result<Sweep> {
+        let end = range.end;
+        let mut sweep = Sweep::new(end, limits);
+        let mut read = self.read(range).await;
+        loop {
+            let (chunk, next) = read?;
+            sweep.next = next.min(end);
+            sweep.reads += 1;
+            let is_last = next >= end
+                || sweep.reads >= max_reads
+                || (obeys_deadline && Instant::now() >= self.deadline);
+            let shared = Arc::clone(&self.shared);
+            let examining = start(move || {
+                shared.0.lock().examine(&chunk, &mut sweep);
+                sweep
+            })?;
+            if is_last {
+                return examining.await.map_err(failure);
+            }
+            read = self.read(next..end).await;
+            sweep = examining.await.map_err(failure)?;
+            if sweep.is_full() && !limits.is_backward {
+                return Ok(sweep);
+            }
+        }
+    }
+
+    /// Reads a chunk from the start of `range`, and returns it with the position at which to continue.
+    async fn read(&self, range: Range<u64>) -> Result<(Chunk, u64)> {
+        // Reads from memory never wait, so a scan would otherwise hold up other connections.
+        tokio::task::yield_now().await;
+        let (chunk, next) = match self.call.partition {
+            Some(partition) => self.read_batches(partition, range.start).await?,
+            None => {
+                let read = ReadMessages {
+                    stream: self.call.stream,
+                    filters: self.call.filters.clone(),
+                    from: range.start,
+                    limit: (range.end - range.start).min(MAX_READ_ENTRIES as u64) as usize,
+                };
+                let (messages, next) = read.run(self.service).await?;
+                (Chunk::Messages(messages), next)
+            }
+        };
+        if next <= range.start {
+            return Err(Kind::Unavailable.with("the replica is behind"));
+        }
+        Ok((chunk, next))
+    }
+
+    async fn read_batches(&self, partition: i32, from: u64) -> Result<(Chunk, u64)> {
+        // The topic is read by name, so check that it was not created again.
+        stream_by_id(self.service, self.call.stream)?;
+        let store = self.service.store()?;
+        let scope = store.topics.scope(self.principal);
+        let topic = &self.call.name;
+        match scope
+            .peek_batches(topic, partition, from as i64, CHUNK_BYTES)
+            .await
+        {
+            Ok(batches) => {
+                let next = batches.next_offset() as u64;
+                Ok((Chunk::Batches(batches), next))
+            }
+            // Retention deleted the records at this offset, so continue at the new start.
+            Err(ErrorCode::OFFSET_OUT_OF_RANGE) => {
+                let first = scope.offset(topic, partition, BEGINNING).await?;
+                Ok((Chunk::Messages(Vec::new()), first as u64))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
