@@ -20,6 +20,7 @@ mod inject;
 pub mod interest;
 pub mod limits;
 mod message;
+pub mod meter;
 mod node;
 mod outbound;
 mod peers;

@@ -39,6 +39,8 @@ pub struct Node {
     pub guards: Guards,
     pub budget: Arc<Budget>,
     pub usage_sources: UsageSources,
+    /// Gets a permit when a [meter](crate::meter) counts something after it was read.
+    pub traffic_began: Arc<tokio::sync::Notify>,
     workers: Box<[WorkerHandle]>,
     pub(crate) peers: Arc<Peers>,
     next_conn: AtomicU64,
@@ -69,6 +71,7 @@ impl Node {
             limits,
             guards: Guards::default(),
             usage_sources: UsageSources::default(),
+            traffic_began: Arc::default(),
             workers: (0..count).map(|_| WorkerHandle::default()).collect(),
             peers,
             next_conn: AtomicU64::new(1),

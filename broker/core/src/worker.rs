@@ -12,6 +12,7 @@ use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
 use crate::interest::{LocalInterest, destinations};
 use crate::limits::Limit;
 use crate::message::{Batch, Entry, Origin};
+use crate::meter::{MeterKey, MeteredTraffic, Meters};
 use crate::node::{Node, WorkerMessage};
 use crate::outbound::BufferPool;
 use crate::restricted::Markers;
@@ -40,6 +41,7 @@ pub struct Worker {
     pub(crate) node: Arc<Node>,
     conns: RefCell<HashMap<u64, Rc<Conn>, foldhash::fast::RandomState>>,
     accounts: RefCell<Vec<Option<Rc<LocalAccount>>>>,
+    meters: Meters,
     routes: RefCell<RouteCache>,
     pub(crate) markers: RefCell<Markers>,
     pub(crate) pool: RefCell<BufferPool>,
@@ -81,6 +83,7 @@ impl Worker {
             node,
             conns: RefCell::default(),
             accounts: RefCell::default(),
+            meters: Meters::default(),
             routes: RefCell::new(RouteCache::new(entries)),
             markers: RefCell::default(),
             pool: RefCell::default(),
@@ -160,6 +163,11 @@ impl Worker {
         sum
     }
 
+    /// Takes the traffic on this worker since the last call.
+    pub fn take_metered_traffic(&self) -> Vec<(MeterKey, MeteredTraffic)> {
+        self.meters.take()
+    }
+
     /// Gives a connection the account and permissions of `principal`. A change of account ends its subscriptions. After a
     /// reload, the frontend ends those that are no longer allowed, and [invalidates routes](Self::invalidate_routes).
     pub fn set_principal(&self, conn: &Rc<Conn>, principal: &Principal) {
@@ -167,6 +175,10 @@ impl Worker {
             self.unsubscribe_all(conn);
         }
         conn.set_principal(principal);
+        let key = (conn.account(), conn.io().frontend());
+        let meter = self.meters.get(key, &self.node.traffic_began);
+        conn.io().set_meter(&meter);
+        conn.meter.replace(Some(meter));
         if let Some(local) = self.account(conn.account()) {
             for subscription in conn.subscriptions.borrow().iter() {
                 self.update_marker(&subscription.0, &local);

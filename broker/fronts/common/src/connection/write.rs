@@ -1,10 +1,12 @@
 //! The write path: flushes a connection's outbound buffer and waits for a full socket.
 
+use std::any::TypeId;
 use std::io::{self, IoSlice};
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use mainstem_core::meter::Meter;
 use mainstem_core::{BufferPool, Conn, ConnIo, DisconnectReason, MAX_SLICES, Outbound, Run, RunSelection};
 
 use super::Connection;
@@ -94,6 +96,16 @@ impl<S: Session> Connection<S> {
 pub(super) struct IoHandle<S: Session>(pub(super) Weak<Connection<S>>);
 
 impl<S: Session> ConnIo for IoHandle<S> {
+    fn frontend(&self) -> Option<TypeId> {
+        Some(TypeId::of::<S>())
+    }
+
+    fn set_meter(&self, meter: &Rc<Meter>) {
+        if let Some(connection) = self.0.upgrade() {
+            connection.meter.replace(Some(Rc::clone(meter)));
+        }
+    }
+
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         let Some(connection) = self.0.upgrade() else {
             return;

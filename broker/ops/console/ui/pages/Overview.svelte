@@ -4,8 +4,12 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Notice from "../components/Notice.svelte";
-  import { bytes, compact, sum } from "../lib/format";
-  import Chart from "../overview/Chart.svelte";
+  import Chart from "../history/Chart.svelte";
+  import Gaps from "../history/Gaps.svelte";
+  import { type Line, watchHistory } from "../history/history.svelte";
+  import Period from "../history/Period.svelte";
+  import { bytes, compact, perSecond, sum } from "../lib/format";
+  import { PROTOCOLS } from "../lib/protocols";
   import Nodes from "../overview/Nodes.svelte";
   import Replication from "../overview/Replication.svelte";
   import { getMonitor } from "../overview/monitor.svelte";
@@ -15,13 +19,20 @@
     ["in", "Received from clients"],
     ["out", "Sent to clients"],
   ] as const;
-  let seconds = $state(300);
+  const history = watchHistory();
   let unit = $state<"messages" | "bytes">("messages");
-  const latest = $derived(monitor.history.at(-1));
-  const samples = $derived(monitor.history.filter((sample) => latest && latest.time - sample.time <= seconds));
 
-  const total = (rates: number[]) =>
-    unit === "bytes" ? `${bytes(sum(rates))}/s` : `${compact(sum(rates))} messages/s`;
+  const linesOf = (direction: string): Line[] =>
+    Object.entries(PROTOCOLS).map(([id, { label, color }]) => ({
+      name: label,
+      color,
+      values: history.data?.rates[`${id}.${unit}_${direction}`],
+    }));
+
+  function total(lines: Line[]) {
+    const rate = sum(lines.map(({ values }) => values?.at(-1)));
+    return unit === "bytes" ? `${bytes(rate)}/s` : `${compact(rate)} messages/s`;
+  }
 </script>
 
 <Loaded resource={monitor.overview}>
@@ -31,9 +42,7 @@
         <option value="messages">Messages</option>
         <option value="bytes">Bytes</option>
       </select>
-      <select aria-label="Period" bind:value={seconds}>
-        {#each [5, 15, 60] as minutes (minutes)}<option value={minutes * 60}>Last {minutes} minutes</option>{/each}
-      </select>
+      <Period />
     </Heading>
     {#each alarms as alarm, index (index)}<Notice tone={alarm.severity}>{alarm.message}</Notice>{/each}
     <Figures
@@ -47,14 +56,18 @@
         "Stored data": bytes(totals.bytes),
       }}
     />
-    <div class="columns">
-      {#each CHARTS as [direction, title] (direction)}
-        {const counter = $derived(`${unit}_${direction}` as const)}
-        <Card {title}>
-          {#snippet tools()}{#if latest}<span class="numeric muted">{total(latest[counter])}</span>{/if}{/snippet}
-          <Chart {samples} {counter} />
-        </Card>
-      {/each}
+    <div class="stack tight">
+      <div class="columns">
+        {#each CHARTS as [direction, title] (direction)}
+          {const lines = $derived(linesOf(direction))}
+          {const times = $derived(history.data?.times_ms)}
+          <Card {title}>
+            {#snippet tools()}{#if times?.length}<span class="numeric muted">{total(lines)}</span>{/if}{/snippet}
+            <Chart label="Rate by protocol over time" {times} {lines} format={perSecond} />
+          </Card>
+        {/each}
+      </div>
+      <Gaps {history} />
     </div>
     <Nodes {nodes} />
     <Replication {replication} />

@@ -212,6 +212,7 @@ impl GroupEntry {
                     return Err(limit.map_or(coordinator_code(&error), |_| ErrorCode::POLICY_VIOLATION));
                 }
             };
+            self.record_commit(store, offsets.0.get(&key).map(|(_, old)| old), &committed);
             offsets.0.insert(key, (seq, committed));
         }
         *guard = Some(offsets);

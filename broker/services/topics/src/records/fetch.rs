@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamBounds, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
 use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
@@ -34,8 +35,8 @@ pub struct Fetch {
     /// The stream that was read last, and its last sequence.
     pub end: Option<(StreamRef, u64)>,
     pub read_ahead: Option<ReadAhead>,
-    /// The number of records read, by topic. The caller counts them if it sends them.
-    pub consumed: Vec<(String, u64)>,
+    /// The number of records read, by topic and partition. The caller counts them if it sends them.
+    pub consumed: Vec<(String, StreamId, u64)>,
 }
 
 /// The first partition's records that did not fit in a response. The client will probably fetch them next.
@@ -133,7 +134,7 @@ impl Fetch {
         self.consumed.extend(
             topic
                 .filter(|_| records.count > 0)
-                .map(|topic| (topic.name.clone(), records.count)),
+                .map(|topic| (topic.name.clone(), stream.id(), records.count)),
         );
         self.end = Some((stream, ends.last_seq));
         Ok(FetchedPartition {

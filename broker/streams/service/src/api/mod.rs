@@ -17,3 +17,4 @@ pub(crate) mod streams;
 pub(crate) mod striped_lock;
 pub(crate) mod survey;
 mod transactions;
+pub(crate) mod turnover;

@@ -43,6 +43,7 @@ impl Streams {
                 replica
                     .leader_since_ns
                     .store(streams.clock.wall_ns(), Ordering::Relaxed);
+                streams.start_metering(&replica);
                 let leader_tasks = [
                     streams.spawn_reconciler(&replica, term),
                     streams.spawn_move_manager(&replica),
@@ -53,6 +54,7 @@ impl Streams {
                 // The engine must not keep the service alive.
                 drop(streams);
                 engine.run(replica.route.wait_until_deposed(term)).await;
+                replica.machine.with(|view| view.stop_metering());
                 leadership_changed.send_replace(());
                 for task in leader_tasks.into_iter().flatten() {
                     task.abort();

@@ -80,6 +80,7 @@ pub struct Streams {
     pub(crate) metadata_sync_lock: Mutex<()>,
     pub(crate) format_state: FormatState,
     pub(crate) handlers: Handlers,
+    pub(crate) metering: crate::api::turnover::Metering,
     pub(crate) controller: Controller,
     pub(crate) backups: backup::Backups,
     /// The task that opens and retires replicas. It exits by itself when `stopping` is set.

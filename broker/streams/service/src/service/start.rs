@@ -214,6 +214,7 @@ impl Streams {
             metadata_sync_lock: Mutex::default(),
             format_state: Default::default(),
             handlers: Default::default(),
+            metering: Default::default(),
             replica_manager: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),

@@ -259,6 +259,7 @@ impl View {
         self.streams.remove(&id);
         self.matcher.remove_stream(id);
         self.search_hints.remove(&id);
+        self.meter.forget(id);
         self.cx.searches.remove_stream(id);
         self.delete_rows(id);
         Ok(Outcome::Done { removed })

@@ -272,6 +272,11 @@ impl StreamState {
             cx.changed_bytes += consumer.row_bytes();
         }
         let before = consumer.delivered.stream;
+        let deliveries = progress
+            .delivered
+            .consumer
+            .saturating_sub(consumer.delivered.consumer);
+        self.counts.delivered = self.counts.delivered.saturating_add(deliveries);
         consumer.advance(
             progress,
             retention == Retention::Interest || (retention == Retention::WorkQueue && self.hold_count > 0),

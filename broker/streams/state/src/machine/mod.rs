@@ -24,6 +24,7 @@ mod liveness;
 mod marks;
 mod matcher;
 mod message;
+mod meter;
 mod move_in;
 mod move_out;
 mod move_state;
@@ -58,6 +59,7 @@ mod writers;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::{Machine, Reply, payload};
@@ -73,6 +75,7 @@ pub use length::Padding;
 pub use length::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_KEY};
 pub use marks::is_ahead;
 pub use message::Message;
+pub use meter::{Level, Turnover};
 pub use move_out::{Commands, MsgIdWatermark, OutgoingMove};
 pub use records::RecordSpan;
 pub use scan::{Scan, SubjectSet};
@@ -145,6 +148,11 @@ impl GroupMachine {
     /// Runs `query` with the state locked. Any disk reads happen under the lock.
     pub fn with<R>(&self, query: impl FnOnce(&mut View) -> R) -> R {
         query(&mut self.lock())
+    }
+
+    /// Like [`with`](Self::with), for a query that reads no rows. Gives up if the state stays locked for `timeout`.
+    pub fn try_with<R>(&self, timeout: Duration, query: impl FnOnce(&mut View) -> R) -> Option<R> {
+        Some(query(&mut *self.state.try_lock_for(timeout)?))
     }
 
     /// Reads a log entry's payload, for [`Message::read`].

@@ -17,8 +17,11 @@ const REFUSED_MOVING: Outcome = Outcome::Refused(Error::Moving);
 impl View {
     /// Returns a stream that this group serves, with the shared context; otherwise the refusal for its commands.
     pub(super) fn resident(&mut self, id: StreamId) -> Result<(&mut StreamState, &mut Context), Outcome> {
-        match self.stream_and_context(id) {
-            Some((stream, cx)) if stream.is_resident() => Ok((stream, cx)),
+        match self.streams.get_mut(&id) {
+            Some(stream) if stream.is_resident() => {
+                self.meter.touch(stream);
+                Ok((stream, &mut self.cx))
+            }
             Some(_) => Err(REFUSED_MOVING),
             None => Err(Outcome::Refused(Error::StreamNotFound)),
         }

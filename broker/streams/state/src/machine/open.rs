@@ -55,6 +55,7 @@ impl View {
             doubt,
             broken: None,
             matcher: Matcher::default(),
+            meter: Default::default(),
             commands_since_sweep: 0,
             search_hints: Default::default(),
         })

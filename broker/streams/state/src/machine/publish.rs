@@ -456,6 +456,7 @@ impl StreamState {
         cx.live.add(slot.index, u64::from(size) * count);
         self.state_changed = true;
         self.msgs += count;
+        self.counts.stored += count;
         self.bytes += u64::from(size) * count;
         self.record_message_change(cx, |change| change.stored = true);
         self.last_seq = seq;

@@ -69,6 +69,7 @@ pub struct StreamState {
     pub txn_state: Option<Box<TransactionState>>,
     /// Changes since the consumer engine last took them.
     pub(super) change: Change,
+    pub(super) counts: super::meter::Counts,
     /// The bytes currently charged to the account, and the index of its usage counter.
     charged: (u64, Option<usize>),
     /// Whether the last `Expire` left expired messages behind.
@@ -134,6 +135,7 @@ impl StreamState {
             deadline_cursors: None,
             txn_state: None,
             change: Change::default(),
+            counts: Default::default(),
             charged: (0, None),
             has_more_expired: false,
             move_state: MoveState::Resident,

@@ -35,6 +35,7 @@ pub struct View {
     /// The error that stopped the state machine, if any.
     pub(super) broken: Option<StorageError>,
     pub(super) matcher: Matcher,
+    pub(super) meter: super::meter::Meter,
     pub(super) commands_since_sweep: usize,
     /// Per-stream search hints for log cleaning.
     pub(super) search_hints: HashMap<StreamId, SearchHint>,

@@ -1,27 +1,30 @@
+<!-- @component Lines over time. The legend shows the latest values, or those under the pointer. -->
 <script lang="ts">
   import { untrack } from "svelte";
   import uPlot from "uplot";
   import "uplot/dist/uPlot.min.css";
-  import { compact, perSecond, time } from "../lib/format";
+  import { ABSENT, compact, time } from "../lib/format";
   import { preferences } from "../lib/preferences.svelte";
-  import { PROTOCOLS } from "../lib/protocols";
-  import type { Counter, Sample } from "./monitor.svelte";
+  import type { Line } from "./history.svelte";
 
-  const { samples, counter }: { samples: Sample[]; counter: Counter } = $props();
-  const height = 170;
-  const MAX_GAP_SECONDS = 30;
-  const protocols = Object.values(PROTOCOLS);
+  interface Props {
+    label: string;
+    /** In milliseconds. */
+    times?: number[];
+    /** Their number and colours must not change. */
+    lines: Line[];
+    format: (value: number) => string;
+    /** The values are whole numbers. */
+    whole?: boolean;
+    height?: number;
+  }
+
+  const { label, times = [], lines, format, whole = false, height = 170 }: Props = $props();
+  const WHOLE_STEPS = Array.from({ length: 16 }, (_, power) => [1, 2, 5].map((digit) => digit * 10 ** power)).flat();
   let width = $state(0);
   let hovered = $state<number | null>();
 
-  // An empty point breaks the lines where nothing was sampled.
-  const points = $derived(
-    samples.flatMap((sample, index) => {
-      const point = { time: sample.time, rates: sample[counter] };
-      const gap = sample.time - (samples[index - 1] ?? sample).time;
-      return gap > MAX_GAP_SECONDS ? [{ time: sample.time - 1, rates: [] }, point] : [point];
-    }),
-  );
+  const legend = (value?: number | null) => (typeof value === "number" ? format(value) : ABSENT);
 
   const axis = { stroke: "#7b8899", font: "11px Inter, system-ui, sans-serif", ticks: { show: false } };
   const options = (): uPlot.Options => ({
@@ -30,7 +33,7 @@
     legend: { show: false },
     cursor: { y: false, drag: { x: false } },
     scales: {
-      x: { range: (_, min, max) => [Math.min(min, max - 20), max] },
+      x: { range: (_, min, max) => [Math.min(min, max - 60), max] },
       y: { range: (_, __, max) => [0, Math.max(max * 1.15, 1)] },
     },
     axes: [
@@ -41,11 +44,18 @@
         grid: { show: false },
         values: (_, ticks) => ticks.map((tick) => time(tick * 1000).slice(11, 19)),
       },
-      { ...axis, size: 46, grid: { stroke: "#7b889926", width: 1 }, values: (_, ticks) => ticks.map(compact) },
+      {
+        ...axis,
+        ...(whole && { incrs: WHOLE_STEPS }),
+        size: 46,
+        space: 24,
+        grid: { stroke: "#7b889926", width: 1 },
+        values: (_, ticks) => ticks.map(compact),
+      },
     ],
     series: [
       {},
-      ...protocols.map(({ color }) => ({
+      ...lines.map(({ color }) => ({
         stroke: color,
         fill: `${color}0a`,
         width: 1.75,
@@ -61,27 +71,22 @@
     $effect(() => plot.setSize({ width, height }));
     $effect(() => {
       void preferences.utc;
-      plot.setData([
-        points.map((point) => point.time),
-        ...protocols.map((_, index) => points.map((point) => point.rates[index] ?? null)),
-      ]);
+      plot.setData([times.map((ms) => ms / 1000), ...lines.map(({ values = [] }) => values)]);
     });
     return () => plot.destroy();
   }
 </script>
 
 <div class="plot" bind:clientWidth={width} style:height="{height}px">
-  {#if points.length > 1 && width}<div
-      role="img"
-      aria-label="Rate by protocol over time"
-      {@attach draw}
-    ></div>{:else}<small>Measuring…</small>{/if}
+  {#if times.length > 1 && width}<div role="img" aria-label={label} {@attach draw}></div>{:else}<small>
+      No history yet
+    </small>{/if}
 </div>
 <ul>
-  {#each protocols as { label, color }, index (label)}
+  {#each lines as { name, color, values } (name)}
     <li style:border-color={color}>
-      <small>{label}</small>
-      {perSecond(points.at(hovered ?? -1)?.rates[index])}
+      <small>{name}</small>
+      {legend(values?.at(hovered ?? -1))}
     </li>
   {/each}
 </ul>

@@ -1,0 +1,142 @@
+//! Joins the changes that the successive leaders of a stream have recorded.
+
+use std::ops::Range;
+
+use super::calls::Changes;
+use super::recorder::Level;
+
+/// One stream, or one group's offset in it, for each slot of a window.
+pub(super) struct Timeline {
+    /// At the end of the slot; `None` if it is not known.
+    pub(super) levels: Vec<Option<Level>>,
+    pub(super) added: Vec<f64>,
+    pub(super) taken: Vec<f64>,
+    /// The slot of the first message or commit, if a node has seen it.
+    pub(super) began: Option<i64>,
+}
+
+impl Timeline {
+    pub(super) fn new(len: usize, mut changes: Changes) -> Self {
+        changes.sort_by_key(|(slots, change)| (slots.end, slots.start, change.since));
+        // Anything before a fresh start belongs to a deleted group of the same name.
+        let fresh = changes
+            .iter()
+            .rposition(|(_, change)| change.before.position == 0);
+        let mut timeline = Self {
+            levels: vec![None; len],
+            added: vec![0.0; len],
+            taken: vec![0.0; len],
+            began: fresh.map(|at| changes[at].0.start),
+        };
+        let mut previous: Option<(i64, Level)> = None;
+        for (slots, change) in &changes[fresh.unwrap_or(0)..] {
+            // If the levels match, nothing happened under the leaders in between.
+            let quiet_from = match previous {
+                Some((end, level)) if level == change.before => end,
+                Some((end, _)) => end.max(change.since),
+                None if fresh.is_some() => 0,
+                None => change.since,
+            };
+            for slot in clip(quiet_from..slots.start, len) {
+                timeline.levels[slot] = Some(change.before);
+            }
+            for slot in clip(slots.clone(), len) {
+                let between = |from: u64, to: u64| {
+                    let done = i128::from(slot as i64 + 1 - slots.start);
+                    let distance = i128::from(to) - i128::from(from);
+                    (i128::from(from) + distance * done / i128::from(slots.end - slots.start)) as u64
+                };
+                timeline.levels[slot] = Some(Level {
+                    position: between(change.before.position, change.after.position),
+                    messages: between(change.before.messages, change.after.messages),
+                });
+            }
+            spread(&mut timeline.added, slots, change.added);
+            spread(&mut timeline.taken, slots, change.taken);
+            previous = Some((slots.end, change.after));
+        }
+        timeline
+    }
+}
+
+/// Adds an equal share of `amount` to each of the slots.
+pub(super) fn spread(series: &mut [f64], slots: &Range<i64>, amount: u64) {
+    for slot in clip(slots.clone(), series.len()) {
+        series[slot] += amount as f64 / (slots.end - slots.start) as f64;
+    }
+}
+
+fn clip(slots: Range<i64>, len: usize) -> Range<usize> {
+    let index = |slot: i64| slot.clamp(0, len as i64) as usize;
+    index(slots.start)..index(slots.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::recorder::Change;
+    use super::*;
+
+    /// A change from one last sequence to another, seen by a node that has led since `since`.
+    fn grew(slots: Range<i64>, since: i64, from: u64, to: u64) -> (Range<i64>, Change) {
+        let level = |position| Level {
+            position,
+            messages: position,
+        };
+        let change = Change {
+            since,
+            added: to - from,
+            before: level(from),
+            after: level(to),
+            ..Change::default()
+        };
+        (slots, change)
+    }
+
+    /// The positions, with -1 where they are unknown, and the added messages.
+    fn joined(changes: Changes) -> (Vec<i64>, Vec<f64>) {
+        let timeline = Timeline::new(6, changes);
+        let levels = timeline.levels.iter();
+        let positions = levels.map(|level| level.map_or(-1, |level| level.position as i64));
+        (positions.collect(), timeline.added)
+    }
+
+    #[test]
+    fn the_series_of_two_leaders_are_joined() {
+        let changes = vec![
+            grew(6..6, 2, 20, 20),
+            grew(2..3, 2, 13, 20),
+            grew(2..3, -9, 10, 13),
+        ];
+        let (positions, added) = joined(changes);
+        assert_eq!(positions, [10, 10, 20, 20, 20, 20]);
+        assert_eq!(added, [0.0, 0.0, 10.0, 0.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn what_a_lost_leader_recorded_is_unknown_and_no_burst() {
+        let (positions, added) = joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 900, 900)]);
+        assert_eq!(positions, [10, -1, -1, -1, 900, 900]);
+        assert_eq!(added, [5.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
+        // An idle stream needs no record from that leader.
+        assert_eq!(
+            joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 10, 10)]).0,
+            [10; 6]
+        );
+        assert_eq!(joined(vec![grew(6..6, 4, 10, 10)]).0, [-1, -1, -1, -1, 10, 10]);
+    }
+
+    #[test]
+    fn a_change_over_several_slots_is_spread_also_across_the_edge_of_the_window() {
+        let (positions, added) = joined(vec![grew(-2..2, -9, 100, 140), grew(6..6, -9, 140, 140)]);
+        assert_eq!(positions, [130, 140, 140, 140, 140, 140]);
+        assert_eq!(added, [10.0, 10.0, 0.0, 0.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn a_fresh_start_discards_what_came_before() {
+        let changes = vec![grew(0..1, -9, 5, 50), grew(3..4, -9, 0, 2), grew(6..6, -9, 2, 2)];
+        let (positions, added) = joined(changes);
+        assert_eq!(positions, [0, 0, 0, 2, 2, 2]);
+        assert_eq!(added, [0.0, 0.0, 0.0, 2.0, 0.0, 0.0]);
+    }
+}
