@@ -30,6 +30,7 @@
   const options = (): uPlot.Options => ({
     width,
     height,
+    padding: [null, 36, null, null],
     legend: { show: false },
     cursor: { y: false, drag: { x: false } },
     scales: {
