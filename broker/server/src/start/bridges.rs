@@ -13,7 +13,7 @@ pub(super) fn new(options: &Options, mqtt: &Arc<front_mqtt::Front>) -> Arc<Bridg
 fn client_id_prefix(options: &Options) -> String {
     match (&options.cluster.listen, &*options.nats.server_name) {
         (Some(_), _) => options.cluster.name.clone(),
-        (None, "") => rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        (None, "") => super::node_name::host(),
         (None, name) => name.to_owned(),
     }
 }

@@ -113,7 +113,7 @@ impl Frontends {
             )
         }));
         let management = Service::new(ServiceParts {
-            node_name: nats.server_name(),
+            node_name: super::node_name::displayed(options, nats.server_name()),
             max_memory_bytes: super::process::memory::available(),
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),

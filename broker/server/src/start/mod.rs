@@ -12,6 +12,7 @@ mod fronts;
 mod http;
 mod identity;
 mod monitoring;
+mod node_name;
 mod process;
 mod reload;
 mod service_state;
@@ -39,6 +40,7 @@ pub use self::check::check;
 use self::config_watcher::ConfigWatcher;
 use self::data_dir::damage;
 pub use self::error::StartError;
+pub use self::fixtures::fixture_warnings;
 use self::fronts::Frontends;
 use self::monitoring::readiness::Readiness;
 use self::process::open_files::OpenFiles;
@@ -194,9 +196,11 @@ impl Broker {
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
         let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
+        let mut nats = options.nats.clone();
+        nats.server_name = node_name::announced(&options);
         let front = Arc::new(Front::new(
             Arc::clone(&node),
-            options.nats.clone(),
+            nats,
             Arc::clone(&access),
             options.auth.system_account.clone(),
         ));

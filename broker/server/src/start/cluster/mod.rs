@@ -455,6 +455,6 @@ fn own_address(options: &ClusterOptions, bound: SocketAddr) -> (String, bool) {
     if !bound.ip().is_unspecified() {
         return (bound.to_string(), false);
     }
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = super::node_name::host();
     (format!("{host}:{}", bound.port()), true)
 }

@@ -1,0 +1,26 @@
+//! The names of a node that has no `server_name`.
+
+use mainstem_config::options::{Options, Personality};
+
+pub(super) fn host() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The name that NATS clients and other nodes see. Empty stands for the server ID, as in nats-server.
+pub(super) fn announced(options: &Options) -> String {
+    let is_member = options.cluster.listen.is_some() && options.personality != Personality::NatsServer;
+    match &*options.nats.server_name {
+        // Nodes can share a host, and their names must differ.
+        "" if is_member => format!("{}-{:06x}", host(), rand::random::<u32>() >> 8),
+        name => name.to_owned(),
+    }
+}
+
+/// The name in the console and the admin API. In a cluster it must be the announced one.
+pub(super) fn displayed(options: &Options, announced: String) -> String {
+    if options.nats.server_name.is_empty() && options.cluster.listen.is_none() {
+        host()
+    } else {
+        announced
+    }
+}
