@@ -74,6 +74,7 @@ impl Service {
                     account: account.clone(),
                     ids: ids.to_vec(),
                     subscriptions: filter.subscriptions,
+                    filters_kafka_subscriptions: true,
                 })
                 .await;
             let mut found: HashMap<_, _> = replies
@@ -139,6 +140,7 @@ impl Service {
                 account: self.client_scope(actor),
                 ids: Vec::from_iter(ClusterConnectionId::parse(id)),
                 subscriptions: true,
+                filters_kafka_subscriptions: true,
             })
             .await;
         let found = cluster
@@ -250,6 +252,9 @@ pub(crate) struct DescribeConnections {
     account: Option<String>,
     ids: Vec<ClusterConnectionId>,
     subscriptions: bool,
+    /// The caller removes the topics and groups that its user may not see. Older releases do not, and so get none.
+    #[serde(default)]
+    filters_kafka_subscriptions: bool,
 }
 
 impl NodeCall for DescribeConnections {
@@ -258,7 +263,6 @@ impl NodeCall for DescribeConnections {
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let process = service.process_id;
-        let subscriptions = self.subscriptions;
         let numbers: Vec<u64> = self
             .ids
             .iter()
@@ -269,6 +273,8 @@ impl NodeCall for DescribeConnections {
         for &(protocol, ref source) in &service.connection_sources {
             let account = self.account.clone();
             let node = service.node_name.clone();
+            let subscriptions =
+                self.subscriptions && (protocol != Protocol::Kafka || self.filters_kafka_subscriptions);
             let show = move |client: &Client<'_>| {
                 is_in_account(client, account.as_deref())
                     .then(|| describe(client, protocol, (&node, process), subscriptions))
