@@ -257,6 +257,39 @@ fn schemas_decode_without_rounding() -> Result<()> {
 }
 
 #[test]
+fn avro_values_are_readable_and_can_be_published_again() -> Result<()> {
+    let (server, admin) = start()?;
+    admin.create_topic("t", 1, json!({}))?;
+    let schema = json!({"type": "record", "name": "R", "fields": [
+        {"name": "total", "type": {"type": "bytes", "logicalType": "decimal", "precision": 8, "scale": 2}},
+        {"name": "due", "type": {"type": "int", "logicalType": "date"}},
+    ]});
+    let registry = Client::for_api(&server, "registry")?.login("admin", "admin");
+    let registered = registry
+        .json(
+            "POST",
+            "/subjects/t-value/versions",
+            &json!({"schema": schema.to_string()}),
+        )?
+        .ok()?;
+    let publish = |payload| admin.publish("topic", "t", payload, json!({"schema_id": registered["id"]}));
+    let standard = r#"{"due":1,"total":"09"}"#;
+    let readable = r#"{"total":123.45,"due":"1970-01-02"}"#;
+    publish(standard)?.ok()?;
+    publish(readable)?.ok()?;
+    assert_eq!(publish(r#"{"total":123.456,"due":1}"#)?.status, 400);
+
+    assert_eq!(admin.browse("kind=topic&name=t")?, [readable; 2].join(" "));
+    assert_eq!(
+        admin.browse("kind=topic&name=t&readable=false")?,
+        [standard; 2].join(" ")
+    );
+    let exported = admin.get("messages/export?kind=topic&name=t&limit=1")?;
+    assert_eq!(exported["value"]["text"], standard);
+    Ok(())
+}
+
+#[test]
 fn retained_values_form_a_tree() -> Result<()> {
     let (_server, admin) = start()?;
     assert_eq!(admin.get("retained")?["items"], json!([]));

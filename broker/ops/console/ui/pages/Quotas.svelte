@@ -1,4 +1,5 @@
 <script lang="ts">
+  import Edit from "../actions/Edit.svelte";
   import Action from "../actions/Action.svelte";
   import type { QuotaUse } from "../api/identity";
   import Field from "../components/Field.svelte";
@@ -6,7 +7,6 @@
   import List from "../components/List.svelte";
   import AccountField from "../identity/AccountField.svelte";
   import { change, itemUrl } from "../identity/change.svelte";
-  import Edit from "../identity/Edit.svelte";
   import QuotaFields from "../identity/QuotaFields.svelte";
   import Remove from "../identity/Remove.svelte";
   import { rates, readQuota, source } from "../identity/values";

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::entry::Entry;
 use super::log::{Log, MAX_READ_ENTRIES};
 use super::model::{MessageQuery, RetainedLevel, RetainedPage, RetainedQuery, SourceKind};
+use super::payload::Decoding;
 use super::require;
 use crate::{Result, Service};
 
@@ -70,7 +71,7 @@ impl Service {
             .filter_map(|(_, value)| value.take())
             .collect();
         let mut messages = self
-            .render(actor, values, PREVIEW_BYTES, true)
+            .render(actor, values, PREVIEW_BYTES, Decoding::Readable)
             .await?
             .into_iter()
             .peekable();

@@ -1,7 +1,7 @@
 //! The service's request and response types, which are also the admin API's JSON.
 
-mod changes;
 mod bridges;
+mod changes;
 mod clients;
 mod cluster;
 mod history;
@@ -12,8 +12,8 @@ mod stored;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub use self::changes::*;
 pub use self::bridges::*;
+pub use self::changes::*;
 pub use self::clients::*;
 pub use self::cluster::*;
 pub use self::history::*;
