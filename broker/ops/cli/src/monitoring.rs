@@ -86,9 +86,12 @@ impl GroupView {
 #[serde(default)]
 pub struct Peer {
     pub name: String,
-    pub connected: bool,
+    /// nats-server does not send it.
+    pub connected: Option<bool>,
     /// Known only on the leader.
     pub lag: Option<u64>,
+    /// What nats-server sends instead of `lag`.
+    pub last_replicated_index: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]

@@ -100,7 +100,7 @@ pub(super) fn merge_status(servers: &[Report], responses: &[Report<Raftz>]) -> S
         group.name.clone_from(name);
         // If several nodes claim leadership, trust the one with the highest term.
         if group.replicas.is_empty() || (view.is_leader() && view.term >= group.term) {
-            update_group(group, view, &display_names);
+            update_group(group, view, &nodes, &display_names);
         }
     }
     let unavailable = add_unavailable(&mut groups, responses, &display_names);
@@ -161,7 +161,7 @@ fn add_unavailable(
                 .get(id)
                 .cloned()
                 .unwrap_or_else(|| escape::text(&peer.name)),
-            online: peer.connected,
+            online: peer.connected == Some(true),
             lag: None,
         };
         groups.entry(name.clone()).or_insert_with(|| Group {
@@ -257,7 +257,13 @@ pub(super) fn shared_names(nodes: &[Node]) -> BTreeSet<&str> {
 }
 
 /// Fills in `group` from one node's view of it. `display_names` maps node IDs to display names.
-fn update_group(group: &mut Group, view: &GroupView, display_names: &BTreeMap<String, String>) {
+fn update_group(
+    group: &mut Group,
+    view: &GroupView,
+    nodes: &[Node],
+    display_names: &BTreeMap<String, String>,
+) {
+    let has_responded = |id: &str| nodes.iter().any(|node| node.online && node.id == id);
     let display_names = |id: &str| display_names.get(id).cloned();
     let own = Replica {
         node: display_names(&view.id).unwrap_or_default(),
@@ -266,8 +272,11 @@ fn update_group(group: &mut Group, view: &GroupView, display_names: &BTreeMap<St
     };
     let others = view.peers.iter().map(|(id, peer)| Replica {
         node: display_names(id).unwrap_or_default(),
-        online: peer.connected,
-        lag: peer.lag,
+        online: peer.connected.unwrap_or_else(|| has_responded(id)),
+        lag: peer.lag.or_else(|| {
+            let index = peer.last_replicated_index.filter(|_| view.is_leader())?;
+            Some(view.committed.saturating_sub(index))
+        }),
     });
     group.replicas = std::iter::once(own).chain(others).collect();
     group.replicas.sort_by(|one, other| one.node.cmp(&other.node));
@@ -367,6 +376,21 @@ mod tests {
         );
         assert_eq!(status.groups.len(), 2);
         assert_eq!(format_replicas(&status.groups[1]), "n1 (0), n2 (5), n3 (OFFLINE)");
+    }
+
+    #[test]
+    fn a_replica_of_nats_server_is_online_if_its_node_responds() {
+        let peer = |name: &str| json!({"name": name, "known": true, "last_replicated_index": 7, "last_seen": "73.01ms"});
+        let servers = [server("n1"), server("n2")];
+        let leader = |n2: Value| raft_response("n1", "1", "LEADER", 4, &json!({"2": n2, "3": peer("n3")}));
+        let status = merge(&servers, &[leader(peer("n2"))]);
+        assert_eq!(format_replicas(&status.groups[0]), "n1 (0), n2 (2), n3 (OFFLINE)");
+        // Mainstem's leader knows better: it may be cut off from a node that responds.
+        let status = merge(&servers, &[leader(self::peer("n2", false, Some(2)))]);
+        assert_eq!(
+            format_replicas(&status.groups[0]),
+            "n1 (0), n2 (OFFLINE), n3 (OFFLINE)"
+        );
     }
 
     #[test]
