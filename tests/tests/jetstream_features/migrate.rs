@@ -236,6 +236,37 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_repeated_run_accepts_copies_that_have_caught_up_and_names_other_differences() -> Result<()> {
+    let origin = start_origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    // Only the target has the upstream stream, so the originals stay empty, as if they were stalled.
+    new.stream("o", json!({})).await?;
+    new.fill("o.a", 3).await?;
+    configure_stream(old, "CREATE", "mirror", json!({"mirror": {"name": "o"}})).await?;
+    configure_stream(old, "CREATE", "sourcing", json!({"sources": [{"name": "o"}]})).await?;
+    migrate_ok(&origin, &target, &[])?;
+    for name in ["mirror", "sourcing"] {
+        await_info(new, name, "/state/messages", 3).await?;
+    }
+    let printed = migrate_ok(&origin, &target, &[])?;
+    for text in ["already complete", "3 messages have reached the copy"] {
+        assert_eq!(printed.matches(text).count(), 2, "{printed}");
+    }
+
+    old.stream("o", json!({})).await?;
+    configure_stream(old, "CREATE", "other", json!({"sources": [{"name": "absent"}]})).await?;
+    configure_stream(new, "CREATE", "other", json!({"sources": [{"name": "o"}]})).await?;
+    await_info(new, "other", "/state/messages", 3).await?;
+    let errors = migrate_err(&origin, &target, &[])?;
+    let cause = "no message in common (the original ends at sequence 0, the target at 3)";
+    assert_eq!(errors.matches(cause).count(), 2, "{errors}");
+    assert!(!errors.contains("run the command again"), "{errors}");
+    Ok(())
+}
+
 /// A holding consumer keeps a work queue's messages until a source has copied them. nats-server acknowledges sourced messages
 /// only periodically, so that consumer can lag behind the copy. This broker acknowledges immediately, so the test imports the
 /// lagging state directly.

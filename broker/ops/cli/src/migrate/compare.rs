@@ -1,8 +1,9 @@
 //! Comparing a copy with its original, message by message.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use futures_util::future::try_join;
 use serde_json::json;
 
@@ -13,7 +14,17 @@ use super::stream::{PROGRESS_INTERVAL, StreamTask};
 use crate::jetstream::{StreamConfig, StreamInfo};
 
 const RANGES_PER_REQUEST: usize = 1024;
-const NOT_A_COPY_ERROR: &str = "the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed";
+
+/// A complete stream on the target differs from the original. Another run cannot change that.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{difference} (the original ends at sequence {original_end}, the target at {target_end}): the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed"
+)]
+pub(super) struct NotACopy {
+    difference: String,
+    original_end: u64,
+    target_end: u64,
+}
 
 enum Comparison {
     Same(Message),
@@ -163,6 +174,11 @@ pub(super) async fn check_complete(
 ) -> Result<Vec<String>> {
     let StreamInfo { config, state, .. } = original;
     let last_seq = state.last_seq;
+    let not_a_copy = |difference: String| NotACopy {
+        difference,
+        original_end: last_seq,
+        target_end: copy.state.last_seq,
+    };
     let is_same_end =
         copy.state.last_seq == last_seq && (state.messages == 0 || copy.state.last_ts == state.last_ts);
     let may_be_consumed = is_same_end && config.removes_acknowledged();
@@ -175,7 +191,9 @@ pub(super) async fn check_complete(
         match pair {
             Comparison::Same(_) => {
                 if let Some(seq) = first_generated {
-                    bail!("message {seq} is missing or different on the target: {NOT_A_COPY_ERROR}");
+                    bail!(not_a_copy(format!(
+                        "message {seq} is missing or different on the target"
+                    )));
                 }
                 same += 1;
             }
@@ -187,19 +205,38 @@ pub(super) async fn check_complete(
                 generated += 1;
             }
             Comparison::Missing(Message { seq, .. }) => {
-                bail!("message {seq} is missing from the target: {NOT_A_COPY_ERROR}")
+                bail!(not_a_copy(format!("message {seq} is missing from the target")))
             }
             Comparison::Different(Message { seq, .. }, description) => {
-                bail!("message {seq} has {description} on the target: {NOT_A_COPY_ERROR}")
+                bail!(not_a_copy(format!(
+                    "message {seq} has {description} on the target"
+                )))
             }
         }
     }
     let has_only_grown = same > 0 && (generated > 0 || copy.state.last_seq > last_seq);
     let is_empty_audit = state.messages == 0 && captures_audit(config);
-    ensure!(is_same_end || has_only_grown || is_empty_audit, NOT_A_COPY_ERROR);
+    // Completion starts the copy's mirror or sources, which fetch what the original's had not. An empty original has no message
+    // by which to recognize its copy.
+    let has_caught_up =
+        state.messages == 0 && copy.state.last_seq > last_seq && has_same_upstreams(config, &copy.config);
+    if !(is_same_end || has_only_grown || is_empty_audit || has_caught_up) {
+        let difference = if same == 0 {
+            "the two streams have no message in common"
+        } else {
+            "the two streams end with different messages"
+        };
+        bail!(not_a_copy(difference.to_owned()));
+    }
+    let fetched = if has_caught_up {
+        copy.state.messages.saturating_sub(extra)
+    } else {
+        0
+    };
     let notes = [
         (consumed, "messages have left the copy, as acknowledged ones do"),
         (extra, "messages of the copy have left the original"),
+        (fetched, "messages have reached the copy since it was completed"),
         (
             generated,
             "advisories, scheduled messages or delete markers are not in the copy",
@@ -209,6 +246,16 @@ pub(super) async fn check_complete(
     Ok(notes
         .map(|(count, description)| format!("{count} {description}"))
         .collect())
+}
+
+/// Whether the copy mirrors or sources the same streams as the original, and at least one.
+fn has_same_upstreams(original: &StreamConfig, copy: &StreamConfig) -> bool {
+    let names = |config: &StreamConfig| {
+        let local = config.upstreams().filter(|source| source.external.is_none());
+        BTreeSet::from_iter(local.map(|source| source.name.clone()))
+    };
+    let upstreams = names(original);
+    !upstreams.is_empty() && upstreams == names(copy)
 }
 
 #[cfg(test)]

@@ -118,8 +118,10 @@ impl Server {
         };
         let names = streams_in_copy_order(&origin, &args.stream).await?;
         let mut failures = 0;
+        let mut can_resume = false;
         let mut fail = |task: &StreamTask<'_>, error: &anyhow::Error| {
             failures += 1;
+            can_resume |= !error.is::<compare::NotACopy>();
             task.print(&describe(error));
         };
         let mut copied = Vec::new();
@@ -147,9 +149,14 @@ impl Server {
                 Err(error) => fail(&task, &error),
             }
         }
+        let advice = if can_resume {
+            "run the command again to resume"
+        } else {
+            "the target already has them, with different messages"
+        };
         ensure!(
             failures == 0,
-            "{failures} of {} streams were not copied; run the command again to resume",
+            "{failures} of {} streams were not copied; {advice}",
             names.len()
         );
         if args.keep_open {
