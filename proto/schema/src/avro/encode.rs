@@ -28,6 +28,14 @@ pub fn encode(
     }
 }
 
+/// Whether `value` is valid for a type without any readable form.
+pub(super) fn accepts(schema: &Schema, id: TypeId, value: &Value, budget: &Budget) -> bool {
+    let out = &mut Vec::new();
+    Encoder { schema, budget, out }
+        .value(id, value, &Value::Null)
+        .is_ok()
+}
+
 /// Converts the readable form of a logical type. Returns `None` for any other value.
 fn to_underlying(
     schema: &Schema,
@@ -128,12 +136,15 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value:
-    /// first as an underlying type, so that 1.5 is a `double` rather than a decimal.
+    /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
+    /// Readable forms are tried last, so that they change the meaning of no other value: 1.5 is a `double` rather than a decimal.
     fn union(&mut self, branches: &[TypeId], value: &Value, literal: &Value) -> Outcome {
         let types = &self.schema.types;
         let budget = self.budget;
         let start = self.out.len();
+        if !literal.is_null() && self.union(branches, value, &Value::Null).is_ok() {
+            return Ok(());
+        }
         budget.spend(STEP_COST * branches.len())?;
         let wrapped = value
             .as_object()
@@ -148,10 +159,11 @@ impl Encoder<'_> {
                     &literal[label],
                 ))
             });
-        let literals = [&Value::Null]
-            .into_iter()
-            .chain((!literal.is_null()).then_some(literal));
-        let bare = literals.flat_map(|literal| (0..branches.len()).map(move |index| (index, value, literal)));
+        // A readable form that its own branch refuses, such as a decimal with too many digits, must not become a map instead.
+        let may_be_bare = literal.is_null() || wrapped.is_none();
+        let bare = (0..branches.len())
+            .filter(|_| may_be_bare)
+            .map(|index| (index, value, literal));
         let attempts = wrapped.into_iter().chain(bare).map(|(index, value, literal)| {
             self.out.truncate(start);
             self.put_size(index);

@@ -6,6 +6,7 @@ mod decode;
 mod encode;
 mod logical;
 mod parse;
+mod shape;
 
 use std::collections::HashMap;
 
@@ -16,8 +17,6 @@ pub use self::decode::decode;
 pub use self::encode::encode;
 use self::logical::Logical;
 pub use self::parse::parse;
-use crate::budget::Budget;
-use crate::readable::Shape;
 use crate::{Error, invalid};
 
 /// An index into [`Schema::types`].
@@ -78,41 +77,10 @@ impl Schema {
         !self.logical.is_empty()
     }
 
-    pub fn shape(&self) -> impl Shape {
-        (self, self.root)
-    }
-
     pub fn check_names(&self) -> Result<(), Error> {
         match &self.illegal_name {
             Some(name) => Err(invalid(format!("illegal character in the name {name:?}"))),
             None => Ok(()),
-        }
-    }
-}
-
-impl Shape for (&Schema, TypeId) {
-    fn replacement(&self, value: &Value, budget: &Budget) -> Option<String> {
-        self.0.logical.get(&self.1)?.show(value, budget)
-    }
-
-    fn item(&self) -> Option<Self> {
-        match self.0.types[self.1] {
-            Type::Array(inner) | Type::Map(inner) => Some((self.0, inner)),
-            _ => None,
-        }
-    }
-
-    fn members(&self) -> Vec<(String, Option<Self>)> {
-        let (schema, id) = *self;
-        let member = |name: &str, id| (name.to_owned(), Some((schema, id)));
-        match &schema.types[id] {
-            Type::Record(_, fields) => {
-                Vec::from_iter(fields.iter().map(|field| member(&field.name, field.type_id)))
-            }
-            Type::Union(branches) => {
-                Vec::from_iter(branches.iter().map(|id| member(schema.types[*id].name(), *id)))
-            }
-            _ => Vec::new(),
         }
     }
 }

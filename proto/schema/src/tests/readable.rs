@@ -150,6 +150,64 @@ fn a_bare_union_value_prefers_an_underlying_type() {
 }
 
 #[test]
+fn a_shown_union_value_returns_to_its_branch() {
+    let map = |values: Value| json!({"type": "map", "values": values});
+    let date = logical("int", "date");
+    let record = |field: &str, of: Value| json!({"type": "record", "name": "R", "fields": [{"name": field, "type": of}]});
+    for (union, value, shown) in [
+        (
+            json!([date, map(json!("long"))]),
+            json!({"int": 0}),
+            r#"{"int":"1970-01-01"}"#,
+        ),
+        (
+            json!(["null", map(date.clone())]),
+            json!({"map": {"a": 0}}),
+            r#"{"map":{"a":"1970-01-01"}}"#,
+        ),
+        // The readable form would be a bare value of the other branch.
+        (
+            json!([date, map(json!("string"))]),
+            json!({"int": 0}),
+            r#"{"int":0}"#,
+        ),
+        (
+            json!([date, record("int", json!("string"))]),
+            json!({"int": 0}),
+            r#"{"int":0}"#,
+        ),
+        (
+            json!([decimal(2, 1), map(json!("double"))]),
+            json!({"bytes": "a"}),
+            r#"{"bytes":"a"}"#,
+        ),
+        (
+            json!([decimal(2, 1), map(json!("double"))]),
+            json!({"bytes": "abc"}),
+            r#"{"bytes":"abc"}"#,
+        ),
+        (
+            json!([record("a", date.clone()), map(map(json!("string")))]),
+            json!({"R": {"a": 0}}),
+            r#"{"R":{"a":0}}"#,
+        ),
+    ] {
+        let schema = avro(&union);
+        let bytes = schema.encode(7, &value).unwrap();
+        assert_eq!(schema.decode_readable(&bytes).unwrap(), shown);
+        assert_eq!(publish(&schema, shown).unwrap(), bytes, "{shown}");
+    }
+
+    let schema = avro(&json!([date, map(json!("string"))]));
+    assert_eq!(
+        publish(&schema, r#"{"int":"1970-01-01"}"#).unwrap(),
+        schema.encode(7, &json!({"map": {"int": "1970-01-01"}})).unwrap()
+    );
+    let schema = avro(&json!([decimal(2, 1), map(decimal(8, 1))]));
+    publish(&schema, r#"{"bytes":1234.5}"#).unwrap_err();
+}
+
+#[test]
 fn fields_keep_the_order_of_the_schema() {
     let money = json!({"type": "record", "name": "Money", "fields": [
         {"name": "value", "type": decimal(8, 2)}, {"name": "note", "type": "string"}]});
