@@ -29,6 +29,12 @@ fn now_ns() -> u64 {
     BURST_NS + START.elapsed().as_nanos() as u64
 }
 
+/// The nanoseconds that `amount` takes at `rate`.
+fn cost(amount: u64, rate: u64) -> u64 {
+    let cost = u128::from(amount) * u128::from(NS_PER_SECOND) / u128::from(rate.max(1));
+    u64::try_from(cost).unwrap_or(u64::MAX)
+}
+
 /// One rate, as the time at which everything charged so far is paid.
 #[derive(Default)]
 struct Bucket(AtomicU64);
@@ -37,8 +43,7 @@ impl Bucket {
     /// Charging nothing returns the current debt.
     fn charge(&self, now: u64, amount: u64, rate: Option<u64>) -> Debt {
         let Some(rate) = rate else { return Debt::default() };
-        let cost = u128::from(amount) * u128::from(NS_PER_SECOND) / u128::from(rate.max(1));
-        let cost = u64::try_from(cost).unwrap_or(u64::MAX);
+        let cost = cost(amount, rate);
         let paid_at = |before: u64| before.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
         let (Ok(before) | Err(before)) = self
             .0
@@ -47,6 +52,12 @@ impl Bucket {
             before: before.saturating_sub(now),
             after: paid_at(before).saturating_sub(now),
         }
+    }
+
+    fn refund(&self, amount: u64, rate: Option<u64>) {
+        let cost = rate.map_or(0, |rate| cost(amount, rate));
+        let refund = |paid_at: u64| (cost > 0).then(|| paid_at.saturating_sub(cost));
+        let _ = self.0.fetch_update(Relaxed, Relaxed, refund);
     }
 }
 
@@ -85,6 +96,16 @@ impl Meter {
             before: messages.before.max(bytes.before),
             after: self.record(now, messages.after.max(bytes.after)),
         }
+    }
+
+    /// Charges messages before they are handled. Returns how long they must wait for earlier charges.
+    fn take_turn(&self, messages: u64, bytes: u64) -> Duration {
+        Duration::from_nanos(self.charge(now_ns(), messages, bytes).before)
+    }
+
+    fn refund(&self, messages: u64, bytes: u64) {
+        self.messages.refund(messages, self.quota.messages_per_second);
+        self.bytes.refund(bytes, self.quota.bytes_per_second);
     }
 
     /// Counts a pause, without the part that an earlier one covers.
@@ -147,9 +168,13 @@ impl Throttle {
         self.longest(|meter, now| meter.charge(now, messages, bytes).after)
     }
 
-    /// Charges messages before they are handled. Returns how long they must wait for earlier charges.
-    fn take_turn(&self, messages: u64, bytes: u64) -> Duration {
-        self.longest(|meter, now| meter.charge(now, messages, bytes).before)
+    /// Charges input other than messages. It waits only for its own bytes, so that a publisher's debt cannot make the heartbeats
+    /// of another connection miss their timeout.
+    pub fn charge_control(&self, bytes: u64) -> Duration {
+        self.longest(|meter, now| {
+            let own_cost = meter.quota.bytes_per_second.map_or(0, |rate| cost(bytes, rate));
+            meter.charge(now, 0, bytes).after.min(own_cost)
+        })
     }
 
     /// Charges what a Kafka client has fetched. Returns how long it must wait before its next request.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
 use mainstem_core::quota::Pacer;
+use mainstem_net::disconnects::{self, Level};
 use tokio::time::{Sleep, sleep_until};
 
 use super::Connection;
@@ -61,6 +62,14 @@ impl<S: Session> Connection<S> {
         });
     }
 
+    /// Logs it if the connection ends before a message that a quota has delayed is handled.
+    pub(super) fn report_delayed_message(&self, conn: &Conn) {
+        if self.pace(conn, |pacer| pacer.has_delayed_message()) == Some(true) {
+            let text = "the connection ended while a quota delayed it: unacknowledged messages were lost";
+            disconnects::log_as(Level::WARN, self.label(conn), text);
+        }
+    }
+
     #[inline]
     fn pace<T>(&self, conn: &Conn, access: impl FnOnce(&mut Pacer) -> T) -> Option<T> {
         if conn.has_limits() && self.info.embedded.is_none() {
@@ -77,7 +86,7 @@ impl<S: Session> Connection<S> {
         pause: &mut Option<Pin<Box<Sleep>>>,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        while let Some(until) = conn.throttled_until().filter(|until| *until > Instant::now()) {
+        while let Some(until) = self.pace(conn, Pacer::current_pause).flatten() {
             self.update_budget();
             let wake_at = || until.min(Instant::now() + THROTTLE_POLL_INTERVAL);
             let sleep = pause.get_or_insert_with(|| Box::pin(sleep_until(wake_at().into())));

@@ -16,7 +16,6 @@ use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
 use mainstem_core::meter::Meter;
 use mainstem_core::{Conn, Traffic};
-use mainstem_net::disconnects::{self, Level};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
 use mainstem_net::{Accepted, SocketPermit, Transport, linger};
@@ -31,6 +30,8 @@ use crate::session::{Close, CommonClose, Front, InputDrain, Session};
 
 /// Maximum reads before a connection yields to the worker's other tasks.
 const MAX_READS_PER_POLL: usize = 4;
+/// Enough reads to empty the receive buffer that a quota has let fill up: 6 MiB by default on Linux.
+const MAX_THROTTLED_DRAIN_READS: usize = 128;
 /// Interval at which a publisher under backpressure checks whether it may resume.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -280,7 +281,12 @@ impl<S: Session> Connection<S> {
     /// Processes one more round of the input that is already in a closing connection's socket. Does not wait for more.
     fn poll_drain_input(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
         self.transport.borrow_mut().bypass_readiness();
-        for _ in 0..MAX_READS_PER_POLL {
+        let was_throttled = conn.throttled_until().is_some();
+        for _ in 0..if was_throttled {
+            MAX_THROTTLED_DRAIN_READS
+        } else {
+            MAX_READS_PER_POLL
+        } {
             let is_paused = self.session.borrow().is_paused();
             match (self.close_reason().input_drain(), is_paused) {
                 (InputDrain::Discard, _) | (InputDrain::UntilPaused, true) => break,
@@ -394,10 +400,7 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, cx));
     // Input that is not processed before the timeout is discarded.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
-    if connection.is_message_waiting.get() {
-        let text = "the connection ended while unacknowledged messages waited for a quota";
-        disconnects::log_as(Level::WARN, connection.label(&conn), text);
-    }
+    connection.report_delayed_message(&conn);
     connection.write_close_and_detach(&conn);
     // The timeout keeps a peer that does not read from holding the connection open.
     let _ = tokio::time::timeout(

@@ -72,7 +72,10 @@ impl<S: Session> Connection<S> {
 
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
         self.is_message_waiting.set(false);
-        let progress = S::process(self, conn, data, shared)?;
+        let progress = S::process(self, conn, data, shared).inspect_err(|_| {
+            let used = data.len();
+            self.charge_input(conn, &Progress { used, needs: 0 });
+        })?;
         self.count_traffic(|traffic| traffic.in_bytes += progress.used as u64);
         self.charge_input(conn, &progress);
         let has_stopped = || self.is_message_waiting.get() || self.session.borrow().is_paused();

@@ -240,7 +240,7 @@ impl Connection {
             && let Some(throttle) = self.login.principal().map(Principal::throttle)
         {
             self.pause
-                .extend(throttle, throttle::charge_request(throttle, frame.len()));
+                .extend(throttle, throttle.charge_control(frame.len() as u64));
         }
         while request.key != Api::PRODUCE.key
             && let Some(first) = self.pending_produces.next().await

@@ -36,16 +36,6 @@ pub(super) fn throttle_ms(delay: Duration) -> i32 {
     i32::try_from(delay.as_millis()).unwrap_or(i32::MAX)
 }
 
-/// Charges a request other than Produce. It waits only for its own bytes, so that a producer's debt cannot make the heartbeats
-/// on another connection miss their session timeout.
-pub(super) fn charge_request(throttle: &Throttle, bytes: usize) -> Duration {
-    let Some(rate) = throttle.lowest(|quota| quota.bytes_per_second) else {
-        return Duration::ZERO;
-    };
-    let own_cost = Duration::from_micros(bytes as u64 * 1_000_000 / rate.max(1));
-    throttle.charge(0, bytes as u64).min(own_cost)
-}
-
 /// Limits a Fetch response to one second's quota, so that the pause after it stays below the clients' request timeouts.
 pub(super) fn max_fetch_bytes(throttle: &Throttle) -> i32 {
     let rate = throttle.lowest(|quota| quota.fetch_bytes_per_second);
