@@ -19,34 +19,43 @@ pub(super) struct Field<'a> {
 impl Field<'_> {
     /// `path` has names and array indexes, separated by dots. Without an index, any item of an array can match.
     pub(super) fn is_in(self, json: &str, path: &str) -> bool {
-        self.is_at(json.trim(), Some(path), 0)
+        self.is_at(json.trim(), &[Some(path)], 0)
     }
 
-    fn is_at(self, json: &str, path: Option<&str>, depth: usize) -> bool {
-        if path.is_none() && self.expected.is_none_or(|expected| has_value(json, expected)) {
+    /// `paths` are the possible remainders of the path, with `None` for its end. Trying them in turn would take exponential time.
+    fn is_at(self, json: &str, paths: &[Option<&str>], depth: usize) -> bool {
+        if paths.contains(&None) && self.expected.is_none_or(|expected| has_value(json, expected)) {
             return true;
         }
         if depth == MAX_DEPTH {
             return false;
         }
-        let is_below = |child: &RawValue, path| self.is_at(child.get(), path, depth + 1);
-        let is_under = |name: &str, child| match path.and_then(|path| path.strip_prefix(name)) {
-            Some("") => is_below(child, None),
-            Some(rest) => rest
-                .strip_prefix('.')
-                .is_some_and(|rest| is_below(child, Some(rest))),
-            None => false,
+        let is_under = |name: &str, child: &RawValue, is_name_optional: bool| {
+            let rests = paths
+                .iter()
+                .filter_map(|path| match (*path)?.strip_prefix(name)? {
+                    "" => Some(None),
+                    rest => rest.strip_prefix('.').map(Some),
+                });
+            let mut rests = Vec::from_iter(rests);
+            if is_name_optional {
+                rests.extend_from_slice(paths);
+            }
+            // All are suffixes of one path, so their lengths identify them.
+            rests.sort_unstable_by_key(|rest| rest.map(str::len));
+            rests.dedup_by_key(|rest| rest.map(str::len));
+            !rests.is_empty() && self.is_at(child.get(), &rests, depth + 1)
         };
         if json.starts_with('[') {
             let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
             let mut items = items.into_iter().enumerate();
-            return items.any(|(index, item)| is_under(&index.to_string(), item) || is_below(item, path));
+            return items.any(|(index, item)| is_under(&index.to_string(), item, true));
         }
         let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
         let is_wrapper = self.has_unions && depth > 0 && members.len() == 1;
         members
             .into_iter()
-            .any(|(name, member)| is_under(&name, member) || (is_wrapper && is_below(member, path)))
+            .any(|(name, member)| is_under(&name, member, is_wrapper))
     }
 }
 
@@ -82,6 +91,19 @@ mod tests {
         ] {
             let field = Field { expected, has_unions };
             assert_eq!(field.is_in(json, path), is_found, "{path} {expected:?}");
+        }
+    }
+
+    #[test]
+    fn optional_names_do_not_multiply_the_work() {
+        let field = Field {
+            expected: None,
+            has_unions: true,
+        };
+        for (open, close) in [("[", "]"), (r#"{"0":"#, "}")] {
+            let json = format!(r#"{}{{"a":1}}{}"#, open.repeat(60), close.repeat(60));
+            assert!(field.is_in(&json, &("0.".repeat(30) + "a")));
+            assert!(!field.is_in(&json, &("0.".repeat(30) + "b")));
         }
     }
 

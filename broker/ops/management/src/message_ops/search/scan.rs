@@ -233,7 +233,7 @@ impl Scan<'_> {
             }
             read = self.read(next..end).await;
             sweep = examining.await.map_err(failure)?;
-            if sweep.is_full() && !limits.is_backward {
+            if sweep.is_cut || (sweep.is_full() && !limits.is_backward) {
                 return Ok(sweep);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -18,6 +19,11 @@ use crate::message_ops::entry::{Entry, ITEM_OVERHEAD_BYTES, is_readable};
 use crate::message_ops::model::{ScanCounts, SourceKind};
 use crate::message_ops::stream_calls::WireMessage;
 use crate::message_ops::window::PageLimits;
+
+/// A small chunk can expand to gigabytes through compression or a schema, so its rest is left after this time.
+const MAX_CHUNK_TIME: Duration = Duration::from_millis(500);
+/// The clock is read once for this many messages.
+const CLOCK_INTERVAL: u64 = 16;
 
 /// The result of one read.
 pub(super) enum Chunk {
@@ -64,6 +70,9 @@ pub(super) struct Sweep {
     end: u64,
     /// The position at which to continue.
     pub(super) next: u64,
+    /// It stopped at `next` because a chunk took too long.
+    pub(super) is_cut: bool,
+    visited: u64,
     pub(super) reads: u64,
     pub(super) matches: VecDeque<Match>,
     pub(super) bytes: usize,
@@ -76,6 +85,8 @@ impl Sweep {
             limits,
             end,
             next: 0,
+            is_cut: false,
+            visited: 0,
             reads: 0,
             matches: VecDeque::new(),
             bytes: 0,
@@ -85,6 +96,18 @@ impl Sweep {
 
     pub(super) fn is_full(&self) -> bool {
         self.matches.len() >= self.limits.entries || self.bytes >= self.limits.bytes
+    }
+
+    /// Whether to stop before the message at `position`, in a chunk that was begun at `began`.
+    fn stops_at(&mut self, position: u64, began: Instant) -> bool {
+        if position >= self.end {
+            return true;
+        }
+        self.visited += 1;
+        if self.visited.is_multiple_of(CLOCK_INTERVAL) && began.elapsed() >= MAX_CHUNK_TIME {
+            (self.next, self.is_cut) = (position, true);
+        }
+        self.is_cut
     }
 
     fn add(&mut self, found: Match) -> ControlFlow<()> {
@@ -115,10 +138,11 @@ pub(super) struct Examiner {
 
 impl Examiner {
     pub(super) fn examine(&mut self, chunk: &Chunk, sweep: &mut Sweep) {
+        let began = Instant::now();
         match chunk {
             Chunk::Messages(messages) => {
                 for WireMessage(message) in messages {
-                    if message.seq >= sweep.end
+                    if sweep.stops_at(message.seq, began)
                         || (self.is_match(message, &mut sweep.counts) && sweep.add(copy(message)).is_break())
                     {
                         break;
@@ -127,7 +151,7 @@ impl Examiner {
             }
             Chunk::Batches(batches) => {
                 let unreadable = batches.visit(&mut |offset, timestamp_ms, record| {
-                    if offset as u64 >= sweep.end {
+                    if sweep.stops_at(offset as u64, began) {
                         return ControlFlow::Break(());
                     }
                     let headers = record.headers();
