@@ -68,7 +68,7 @@ pub struct Service {
     pub(crate) process_id: u32,
     pub(crate) started: jiff::Timestamp,
     pub(crate) caches: Caches,
-    pub(crate) history: crate::history::Recorder,
+    pub(crate) history: Arc<crate::history::Recorder>,
     pub(crate) captures: Captures,
     pub(crate) large_replies: LargeReplies,
     pub(crate) logins: Logins,

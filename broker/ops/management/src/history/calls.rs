@@ -14,7 +14,7 @@ use super::recorder::{Change, Level, READS, Recorder, ResourceSample, STATE};
 use super::ring::{Ring, Sample};
 use crate::calls::{NodeCall, READ_TIMEOUT};
 use crate::model::{GapReason, Protocol};
-use crate::{Result, Service};
+use crate::{Result, Service, Store};
 
 /// About the most changes that a node returns for one series of all requested streams. It merges neighbors to stay below.
 const MAX_CHANGES: i64 = 20_000;
@@ -126,11 +126,25 @@ impl NodeCall for ReadResourceHistory {
         let Ok(store) = service.store() else {
             return Ok(ResourceHistory::default());
         };
-        let recorder = &service.history;
-        let now = recorder.clock.now();
+        // Taken before waiting for the lock, because it is compared with the caller's time.
+        let now = service.history.clock.now();
+        service
+            .history
+            .with_resources(move |recorder, ring| self.read(recorder, ring, &store, now))
+            .await
+    }
+}
+
+impl ReadResourceHistory {
+    fn read(
+        &self,
+        recorder: &Recorder,
+        ring: &Ring<ResourceSample>,
+        store: &Store,
+        now: Now,
+    ) -> ResourceHistory {
         let first = self.window.local_first(now);
-        let ring = recorder.resources.lock().await;
-        let read = |series| read_changes(&ring, series, &self.streams, first);
+        let read = |series| read_changes(ring, series, &self.streams, first);
         let current = |stream, since, before, after| {
             let change = Change {
                 stream,
@@ -142,7 +156,7 @@ impl NodeCall for ReadResourceHistory {
             (now.slot() - first..now.slot() - first, change)
         };
         let mut reply = ResourceHistory {
-            gap: gap(recorder, &ring, first),
+            gap: gap(recorder, ring, first),
             streams: read(STATE),
             ..ResourceHistory::default()
         };
@@ -158,7 +172,7 @@ impl NodeCall for ReadResourceHistory {
         }));
         let Some(group) = &self.group else {
             reply.reads = read(READS);
-            return Ok(reply);
+            return reply;
         };
         reply.commits = read(recorder.series_of(&group.name));
         if let Ok(offsets) = store.streams.find(&group.account, reserved::KAFKA_OFFSETS)
@@ -175,7 +189,7 @@ impl NodeCall for ReadResourceHistory {
                 reply.commits.push(current(stream, since, before, after));
             }
         }
-        Ok(reply)
+        reply
     }
 }
 

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use mainstem_core::auth::Actor;
+use tokio::task::coop::consume_budget;
 
 use self::calls::{Changes, Gap, GroupOffsets, ResourceHistory, Window};
 pub(crate) use self::calls::{ReadResourceHistory, ReadTrafficHistory};
@@ -101,6 +102,7 @@ impl Service {
         let replies = cluster.call_all(&call).await;
         let mut changes = by_stream(&replies, |reply| &reply.streams);
         for stream in &call.streams {
+            consume_budget().await;
             let timeline = Timeline::new(len, changes.remove(stream).unwrap_or_default());
             let stored = timeline.levels.iter().map(|level| Some((*level)?.messages));
             series.add(&timeline.added, &timeline.taken, stored);
@@ -139,6 +141,7 @@ impl Service {
         let mut commits = by_stream(&replies, |reply| &reply.commits);
         let mut first_commits = Vec::new();
         for (stream, partition) in call.streams.iter().zip(&partitions) {
+            consume_budget().await;
             let log = Timeline::new(len, changes.remove(stream).unwrap_or_default());
             let group = Timeline::new(len, commits.remove(stream).unwrap_or_default());
             let latest = log.levels.last().copied().flatten();

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use super::clock::Clock;
 use super::ring::{Ring, Sample};
 use crate::model::Protocol;
-use crate::{Service, Store};
+use crate::{Kind, Result, Service, Store};
 
 const MAX_TRAFFIC_BYTES: usize = 4 << 20;
 const MAX_RESOURCE_BYTES: usize = 32 << 20;
@@ -30,7 +30,7 @@ pub(crate) struct Recorder {
     pub(super) clock: Clock,
     pub(super) traffic: Mutex<Ring<TrafficSample>>,
     /// Locked from taking changes until they are stored, so that a reader finds each in one of the two places.
-    pub(super) resources: Mutex<Ring<ResourceSample>>,
+    resources: Arc<Mutex<Ring<ResourceSample>>>,
     hasher: RandomState,
 }
 
@@ -39,13 +39,26 @@ impl Default for Recorder {
         Self {
             clock: Clock::default(),
             traffic: Mutex::new(Ring::new(MAX_TRAFFIC_BYTES)),
-            resources: Mutex::new(Ring::new(MAX_RESOURCE_BYTES)),
+            resources: Arc::new(Mutex::new(Ring::new(MAX_RESOURCE_BYTES))),
             hasher: RandomState::new(),
         }
     }
 }
 
 impl Recorder {
+    /// Runs `work` on a blocking thread: it waits for the locks of stream groups, and clients share the service's threads.
+    #[expect(clippy::disallowed_methods, reason = "the lock admits one job at a time")]
+    pub(super) async fn with_resources<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut Ring<ResourceSample>) -> T + Send + 'static,
+    ) -> Result<T> {
+        let mut ring = Arc::clone(&self.resources).lock_owned().await;
+        let recorder = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&recorder, &mut ring))
+            .await
+            .map_err(|error| Kind::Unavailable.with(error))
+    }
+
     /// Stands for a group's name, which can be long. The hasher's key is random, so clients cannot provoke a collision.
     pub(super) fn series_of(&self, group: &str) -> u64 {
         self.hasher.hash_one(group).max(READS + 1)
@@ -157,15 +170,19 @@ pub(crate) async fn record(weak: Weak<Service>) -> Option<()> {
         // A late sample covers several slots, so that it does not look like a burst.
         end = service.history.clock.now().slot().max(start + 1);
         if let Ok(store) = service.store() {
-            sample_resources(&service.history, &store, start..end).await;
+            let sampling = service
+                .history
+                .with_resources(move |recorder, ring| sample_resources(recorder, ring, &store, start..end));
+            if let Err(error) = sampling.await {
+                tracing::debug!(%error, "the history of resources was not sampled");
+            }
         }
         let samples = take_traffic(&service, &mut produced).await;
         service.history.traffic.lock().await.push(start..end, samples);
     }
 }
 
-async fn sample_resources(recorder: &Recorder, store: &Store, slots: Range<i64>) {
-    let mut ring = recorder.resources.lock().await;
+fn sample_resources(recorder: &Recorder, ring: &mut Ring<ResourceSample>, store: &Store, slots: Range<i64>) {
     let now = recorder.clock.now();
     let mut samples = Vec::new();
     let mut add = |series, change| samples.push(ResourceSample { series, change });
