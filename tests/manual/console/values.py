@@ -1,4 +1,4 @@
-"""Avro's logical types in the message browser. Expects what fixtures/values.yaml declares."""
+"""How values are shown: Avro's logical types, and control characters. Expects what fixtures/values.yaml declares."""
 
 import re
 
@@ -37,4 +37,20 @@ def publish_what_is_shown(console: Console) -> None:
     expect(console.inspect(f"-{TOTAL}").locator("pre")).to_have_text(SHOWN.replace(TOTAL, f"-{TOTAL}"))
 
 
-STEPS = [readable_values, publish_what_is_shown]
+def direction_controls_are_escaped(console: Console) -> None:
+    console.post("queues", name="bill\u202egpj")
+    console.visit("queues", search="gpj")
+    console.follow(r"bill\u202egpj")
+    expect(console.main.get_by_role("heading", level=1)).to_have_text(r"bill\u202egpj")
+    console.act("Publish", {"Payload": "pay\u2066load"})
+    expect(console.inspect(r"pay\u2066load").locator("pre")).to_have_text(r"pay\u2066load")
+    assert not re.search("[\u202e\u2066]", console.page.inner_text("body") + console.page.title())
+    console.screenshot("direction-controls")
+    console.confirm("Delete", r"bill\u202egpj")
+
+
+def unknown_node(console: Console) -> None:
+    console.visit("connections", 'There is no node "nowhere"', node="nowhere")
+
+
+STEPS = [readable_values, publish_what_is_shown, direction_controls_are_escaped, unknown_node]

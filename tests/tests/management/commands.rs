@@ -36,3 +36,11 @@ pub fn run_failing(server: &Server, line: &str) -> Result<String> {
     ensure!(!output.status.success(), "{line} succeeded");
     Ok(String::from_utf8(output.stderr)?)
 }
+
+/// Runs a command that must succeed, and returns its standard error.
+pub fn run_notes(server: &Server, line: &str) -> Result<String> {
+    let output = run(server, line)?;
+    let notes = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success(), "{line}: {notes}");
+    Ok(notes)
+}

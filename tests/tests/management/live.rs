@@ -7,6 +7,7 @@ use mainstem_tests::protocols::{Client as _, Message, Mqtt, Nats, Protocol, retr
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
+use crate::management::commands::run_ok;
 use crate::management::support::{Api, endpoint, percent_encode};
 
 const USERS: &str = "
@@ -190,7 +191,7 @@ fn buffers_and_views_are_bounded() -> Result<()> {
     assert!(view.skipped > 0);
     assert_eq!(shown + view.skipped, 5_000);
 
-    Nats::connect(&endpoint(&server, "app")?)?.publish("a", &Message::new(&"€".repeat(30_000)))?;
+    Nats::connect(&endpoint(&server, "app")?)?.publish("a", &Message::new("€".repeat(30_000)))?;
     let value = &view.take(1)?[0]["value"];
     assert_eq!(
         (&value["size"], &value["truncated"]),
@@ -207,4 +208,35 @@ fn buffers_and_views_are_bounded() -> Result<()> {
     );
     drop(view);
     retry(WAIT_TIMEOUT, || View::open(&api, "subject", "c")).map(drop)
+}
+
+#[test]
+fn a_restricted_view_has_no_replies_or_api_requests() -> Result<()> {
+    let narrow = "    - {name: narrow, password: narrow, admin_role: viewer, permissions: {subscribe: {allow: ['_INBOX.>']}}}\n";
+    let server = kafka::start(&format!("{USERS}{narrow}"))?;
+    let api = Api::new(&server)?;
+    for (user, kind, filter) in [
+        ("viewer", "subject", "_INBOX.>"),
+        ("viewer", "subject", "$JS.API.*.PRODUCE"),
+        ("viewer", "mqtt", "$SYS/#"),
+        ("narrow", "subject", "_INBOX.>"),
+    ] {
+        let status = api
+            .login(user)
+            .refusal_status("GET", &path(kind, filter), &Value::Null)?;
+        assert_eq!(status, 403, "{user} {filter}");
+    }
+    let mut restricted = View::open(&api.login("viewer"), "subject", ">")?;
+    let mut replies = View::open(&api.login("admin"), "subject", "_INBOX.>")?;
+    for line in [
+        "topic produce a.secret hidden",
+        "topic consume a.secret --no-follow",
+        "pub a.open shown",
+    ] {
+        run_ok(&server, &format!("{line} --user app --password app"))?;
+    }
+    assert_eq!(restricted.addresses(1)?, json!(["a.open"]));
+    assert_eq!(restricted.skipped, 0);
+    assert!(!replies.take(1)?.is_empty());
+    Ok(())
 }

@@ -9,7 +9,7 @@ use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
 use crate::management::access::USERS;
-use crate::management::commands::{run, run_failing, run_json, run_ok};
+use crate::management::commands::{run, run_failing, run_json, run_notes, run_ok};
 use crate::management::support::{Api, endpoint, json_contains};
 
 fn expect_json(server: &Server, line: &str, expected: &Value) -> Result<Value> {
@@ -95,12 +95,14 @@ fn schemas_are_versioned_and_checked_within_a_small_max_payload() -> Result<()> 
     let second = file("2.avsc", json!([{"name": "a", "type": "int"}]))?;
     let large = json!([{"name": "a", "type": "int", "doc": "é".repeat(2000)}]);
     let large_file = file("3.avsc", large)?;
-    for _ in 0..2 {
-        expect_json(
-            &server,
-            &format!("schema create s {first}"),
-            &json!({"version": 1}),
-        )?;
+    for (verb, note) in [
+        ("check", "has no versions"),
+        ("create", "registered s version 1"),
+        ("create", "unchanged: the schema is already s version 1"),
+        ("update", "unchanged: the schema is already s version 1"),
+    ] {
+        let notes = run_notes(&server, &format!("schema {verb} s {first}"))?;
+        assert!(notes.contains(note), "{verb}: {notes}");
     }
     for (line, cause) in [
         (format!("create s {second}"), "already exists"),
@@ -169,6 +171,10 @@ fn groups_connections_and_flows_are_served_by_any_node() -> Result<()> {
         "connection ls --protocol mqtt",
         &json!([{"node": "n2"}]),
     )?;
+    assert_eq!(run_notes(&nodes[0], "connection ls --node n1")?, "");
+    let unknown = r#"there is no node "n9"; the nodes are: n0, n1, n2"#;
+    assert!(run_notes(&nodes[0], "connection ls --node n9")?.contains(unknown));
+    assert_eq!(api.get("connections?node=n9")?["warnings"], json!([unknown]));
     let id = listed[0]["id"].as_str().context("no ID")?;
     let shown = run_ok(&nodes[1], &format!("connection info {id}"))?;
     assert!(

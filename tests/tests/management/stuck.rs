@@ -1,12 +1,13 @@
 //! Finding who is stuck: the members of groups, what Kafka connections consume, sessions by backlog, and bridges.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use mainstem_tests::process::Process;
 use mainstem_tests::protocols::{Client as _, Message, Mqtt, Protocol, retry};
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{clients, kafka};
 use serde_json::{Value, json};
 
+use crate::management::commands::{run_notes, run_ok};
 use crate::management::support::{Api, cli, endpoint, json_contains};
 
 /// One member of each group protocol, which names its group and its client.
@@ -128,4 +129,49 @@ bridges:
         );
     }
     Ok(())
+}
+
+#[test]
+fn answers_without_a_leader_say_what_they_lack() -> Result<()> {
+    let mut nodes = kafka::start_cluster()?;
+    let api = Api::new(&nodes[0])?;
+    retry(WAIT_TIMEOUT, || {
+        api.await_matching("overview", &json!({"nodes": [{}, {}, {}]}))?;
+        api.create("topics", &json!({"name": "t", "partitions": 1, "replicas": 1}))
+            .or_else(|_| api.get("topic?name=t").map(drop))?;
+        run_ok(&nodes[0], "group reset g --topic t --to earliest -f")
+    })?;
+    endpoint(&nodes[0], "app")?
+        .connect(Protocol::Mqtt)?
+        .create_durable("away", "a")?;
+    retry(WAIT_TIMEOUT, || {
+        for line in ["mqtt clients", "mqtt retained", "kafka groups", "group info g"] {
+            let notes = run_notes(&nodes[0], line)?;
+            ensure!(notes.is_empty(), "{line}: {notes}");
+        }
+        Ok(())
+    })?;
+
+    // The topic's only replica is lost, and its group stays.
+    let stream: Value = serde_json::from_str(&run_ok(&nodes[0], "stream info t --json")?)?;
+    let leader = stream["cluster"]["leader"].as_str().context("no leader")?;
+    let mut killed = nodes.remove(leader.trim_start_matches('n').parse()?);
+    killed.signal(Signal::KILL)?;
+    killed.await_exit()?;
+    let notes = run_notes(&nodes[0], "mqtt clients")?;
+    assert!(notes.contains("did not answer"), "{notes}");
+    let notes = retry(WAIT_TIMEOUT, || run_notes(&nodes[0], "group info g"))?;
+    assert!(notes.contains("lag of 1 of 1 partitions are unknown"), "{notes}");
+    let group =
+        Api::new(&nodes[0])?.await_matching("group?name=g", &json!({"partitions": [{"lag": null}]}))?;
+    assert!(group["warnings"][0].is_string(), "{group}");
+
+    // Without a quorum, the sessions have no leader.
+    nodes[1].signal(Signal::KILL)?;
+    nodes[1].await_exit()?;
+    retry(WAIT_TIMEOUT, || {
+        let notes = run_notes(&nodes[0], "mqtt clients")?;
+        ensure!(notes.contains("offline sessions were left out"), "{notes}");
+        Ok(())
+    })
 }

@@ -10,7 +10,7 @@ use mainstem_tests::server::Server;
 use mainstem_tests::{binaries, kafka};
 use serde_json::{Value, json};
 
-use crate::management::commands::{run_failing, run_json, run_ok};
+use crate::management::commands::{run_failing, run_json, run_notes, run_ok};
 
 #[test]
 fn update_keeps_other_settings_and_purge_keeps_the_resource() -> Result<()> {
@@ -231,5 +231,110 @@ auth:
         )?,
         "[0:0] v\n"
     );
+    Ok(())
+}
+
+#[test]
+fn commands_say_what_they_act_on_and_what_they_did() -> Result<()> {
+    let server = kafka::start("")?;
+    for line in [
+        "queue create q",
+        "exchange create e",
+        "exchange bind e q --key k",
+        "stream create S",
+        "topic create t",
+    ] {
+        run_ok(&server, line)?;
+    }
+    for (line, note) in [
+        ("exchange unbind e q", "nothing was removed"),
+        ("exchange unbind e q --key other", "nothing was removed"),
+        ("exchange unbind e q --key k", "binding removed\n"),
+        ("exchange unbind e q --key k", "nothing was removed"),
+        ("topic ls", "JetStream streams: S\n"),
+        ("topic purge S -f", "is the JetStream stream S"),
+    ] {
+        let notes = run_notes(&server, line)?;
+        assert!(notes.contains(note), "{line}: {notes}");
+    }
+    for (line, error) in [
+        ("topic rm S", "Delete the JetStream stream S"),
+        ("topic purge S", "messages of the JetStream stream S"),
+        ("policy set p a colour=1", "unknown policy key 'colour'"),
+        ("policy set p a x-expires=1", "unknown policy key 'x-expires'"),
+        ("policy set p a max-length=a", "invalid policy key 'max-length'"),
+        (
+            "policy set p ( max-length=1",
+            "invalid pattern \"(\": unclosed group\n",
+        ),
+    ] {
+        let errors = run_failing(&server, line)?;
+        assert!(errors.contains(error), "{line}: {errors}");
+    }
+    assert_eq!(run_notes(&server, "topic rm t -f")?, "deleted topic t\n");
+    Ok(())
+}
+
+#[test]
+fn tail_counts_the_messages_that_it_prints() -> Result<()> {
+    let server = kafka::start("")?;
+    run_ok(
+        &server,
+        "stream create S --subjects s.> --max-msgs-per-subject 20",
+    )?;
+    for (subject, count) in [("s.a", 3), ("s.b", 50), ("s.a", 1), ("s.b", 9)] {
+        let input = "x\n".repeat(count);
+        assert!(pipe(&server, &format!("pub {subject} --request"), input.as_bytes())?.0);
+    }
+    for (flags, first, count) in [
+        ("--subject s.a -n 1", "[54]", 1),
+        ("--subject s.a -n 3", "[2]", 3),
+        ("--subject s.a -n 9", "[1]", 4),
+        ("--subject s.* -n 2", "[62]", 2),
+        ("--subject s.c -n 1", "", 0),
+        ("--subject s.a -n 0", "", 0),
+        ("-n 22", "[3]", 22),
+    ] {
+        let output = run_ok(&server, &format!("stream tail S --no-follow {flags}"))?;
+        assert!(
+            output.starts_with(first) && output.lines().count() == count,
+            "{flags}: {output}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn headers_take_either_separator_and_times_are_rfc_3339() -> Result<()> {
+    let server = kafka::start("")?;
+    for line in ["stream create s", "queue create q", "kv create b", "kv put b k v"] {
+        run_ok(&server, line)?;
+    }
+    let is_rfc_3339 = |time: &Value| {
+        let digits = time
+            .as_str()
+            .map(|time| time.replace(|c: char| c.is_ascii_digit(), "0"));
+        digits.as_deref() == Some("0000-00-00T00:00:00.000000000Z")
+    };
+    for (send, read, value) in [
+        ("pub -r s", "stream tail s --no-follow", "f=g"),
+        ("topic produce t", "topic consume t --no-follow", "f=g"),
+        ("queue publish q", "queue get q", "f:g"),
+    ] {
+        // With both separators, the command's own one ends the name.
+        let both = if value == "f=g" { "e:f=g" } else { "e=f:g" };
+        run_ok(&server, &format!("{send} v -H a:b -H c=d -H {both}"))?;
+        let message = run_json(&server, read)?;
+        assert_eq!(
+            message["headers"],
+            json!({"a": ["b"], "c": ["d"], "e": [value]}),
+            "{send}"
+        );
+        assert!(
+            message["time"].is_null() || is_rfc_3339(&message["time_rfc3339"]),
+            "{message}"
+        );
+    }
+    assert!(is_rfc_3339(&run_json(&server, "kv get b k")?["created_rfc3339"]));
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Admin requests to Mainstem's protocol frontends.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -9,6 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::admin::warn;
+use super::response::WithJson;
 use super::{Server, escape};
 
 /// Timeout for each further node's response once the first has arrived.
@@ -78,6 +81,44 @@ impl Server {
             self.timeout
         );
         Ok(all)
+    }
+}
+
+/// Warns if the responses of all nodes may lack something. `stored` names what only a stream's leader reports.
+pub(super) fn warn_if_incomplete<T>(responses: &[NodeResponse<WithJson<T>>], stored: &str) {
+    #[derive(Deserialize)]
+    struct Coverage {
+        streams: u64,
+        led: u64,
+        missing: Vec<String>,
+    }
+    // An older node reports none.
+    let coverage =
+        |response: &NodeResponse<WithJson<T>>| Coverage::deserialize(&response.data.json["coverage"]).ok();
+    let all = Vec::from_iter(responses.iter().filter_map(coverage));
+    let mut missing = BTreeSet::from_iter(all.iter().flat_map(|one| &one.missing));
+    missing.retain(|name| {
+        responses
+            .iter()
+            .all(|response| response.node.as_ref() != Some(*name))
+    });
+    for node in &missing {
+        warn(&format!(
+            "node {node:?} did not answer, so the result may be incomplete"
+        ));
+    }
+    if missing.is_empty()
+        && responses
+            .iter()
+            .any(|response| response.nodes > Some(responses.len() as u64))
+    {
+        warn("a node did not answer in time, so the result may be incomplete");
+    }
+    let led: u64 = all.iter().map(|one| one.led).sum();
+    if all.len() == responses.len() && all.iter().any(|one| one.streams > led) {
+        warn(&format!(
+            "{stored} were left out, because no leader answered for them: try again"
+        ));
     }
 }
 

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::admin_request::NodeResponse;
+use super::admin_request::{NodeResponse, warn_if_incomplete};
 use super::args::Client;
 use super::response::WithJson;
 use super::{Server, escape, print};
@@ -86,9 +86,10 @@ impl Server {
     pub(super) async fn kafka(&self, Verb::Groups { group, account }: Verb) -> Result<()> {
         let request = json!({"group": group, "account": account});
         // The coordinator responds seconds after the other nodes if it waits for a partition's leader.
-        let responses: Vec<NodeResponse<Groups>> = self
+        let responses: Vec<NodeResponse<WithJson<Groups>>> = self
             .admin_request_within(("$JS.API.KAFKA.", "GROUPS"), &request, None, self.timeout)
             .await?;
+        warn_if_incomplete(&responses, "groups");
         let groups = Vec::from_iter(responses.iter().flat_map(|response| &response.data.groups));
         let left_out: u64 = responses.iter().map(|response| response.data.left_out).sum();
         let is_complete = left_out == 0

@@ -24,6 +24,7 @@ pub type Header = (Vec<u8>, Option<Vec<u8>>);
 pub struct StoredMessage {
     pub seq: u64,
     pub time: String,
+    pub time_rfc3339: Option<String>,
     pub subject: String,
     pub headers: Vec<Header>,
     pub payload: Vec<u8>,
@@ -36,6 +37,7 @@ impl TryFrom<RawMessage> for StoredMessage {
         Ok(Self {
             seq: raw.sequence,
             time: raw.time.to_string(),
+            time_rfc3339: rfc3339(raw.time.unix_timestamp_nanos()),
             subject: raw.subject,
             headers: parse_headers(&BASE64_STANDARD.decode(raw.headers.unwrap_or_default())?),
             payload: BASE64_STANDARD.decode(raw.payload)?,
@@ -59,6 +61,7 @@ impl Delivery {
             message: StoredMessage {
                 seq: info.stream_sequence,
                 time: info.published.to_string(),
+                time_rfc3339: rfc3339(info.published.unix_timestamp_nanos()),
                 subject: message.subject.to_string(),
                 headers: headers_of(message.headers.as_ref()),
                 payload: message.payload.to_vec(),
@@ -86,6 +89,22 @@ impl Server {
         let found: Option<Found> = none_if(NO_MESSAGE_FOUND, self.api_request(&subject, &request).await)?;
         Ok(found.and_then(|found| found.message))
     }
+}
+
+/// Formats a time as RFC 3339 in UTC. The NATS client's own format, which scripts may rely on, is not a standard.
+pub fn rfc3339(unix_ns: i128) -> Option<String> {
+    Some(format!("{:.9}", jiff::Timestamp::from_nanosecond(unix_ns).ok()?))
+}
+
+/// Splits the value of `--header` at `separator`. Only without one, it splits at the other of `:` and `=`.
+pub fn split_header(text: &str, separator: char) -> Result<(String, String), String> {
+    let at = text
+        .find(separator)
+        .or_else(|| text.find([':', '=']))
+        .filter(|at| *at > 0);
+    let (name, rest) = text.split_at(at.ok_or("expected name:value or name=value")?);
+    let value = rest.strip_prefix(':').map_or(&rest[1..], str::trim_start);
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 pub fn headers_of(map: Option<&HeaderMap>) -> Vec<Header> {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::escape;
 pub use crate::escape::cell as text;
-use crate::message::{StoredMessage, put_headers, put_text_and_bytes};
+use crate::message::{StoredMessage, put_headers, put_text_and_bytes, rfc3339};
 
 /// Formats an array as a comma-separated list.
 pub fn list(value: &Value) -> String {
@@ -128,7 +128,7 @@ pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
 /// Prints a stream message on one line.
 pub fn message(as_json: bool, message: &StoredMessage) -> Result<()> {
     let StoredMessage { seq, subject, .. } = message;
-    let mut fields = json!({"seq": seq, "time": message.time, "subject": subject, "headers": null});
+    let mut fields = json!({"seq": seq, "time": message.time, "time_rfc3339": message.time_rfc3339, "subject": subject, "headers": null});
     if !message.headers.is_empty() {
         put_headers(&mut fields, &message.headers);
     }
@@ -143,6 +143,7 @@ pub fn entry_json(entry: &Entry) -> Value {
         "key": entry.key,
         "revision": entry.revision,
         "created": entry.created.to_string(),
+        "created_rfc3339": rfc3339(entry.created.unix_timestamp_nanos()),
         "operation": operation(entry.operation),
     });
     put_text_and_bytes(&mut fields, "value", &entry.value);

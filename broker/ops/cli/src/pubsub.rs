@@ -57,12 +57,8 @@ pub struct Content {
     pub(crate) headers: Vec<(String, String)>,
 }
 
-fn header(text: &str) -> Result<(String, String)> {
-    let (name, value) = text
-        .split_once(':')
-        .filter(|(name, _)| !name.is_empty())
-        .context("expected name:value")?;
-    Ok((name.into(), value.trim_start().into()))
+fn header(text: &str) -> Result<(String, String), String> {
+    crate::message::split_header(text, ':')
 }
 
 impl Content {

@@ -1,5 +1,6 @@
 //! `mainstem stream`.
 
+use std::cmp::Ordering;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -209,15 +210,60 @@ impl Server {
         no_follow: bool,
     ) -> Result<()> {
         let stream = self.context.get_stream(name).await?;
-        let state = &stream.cached_info().state;
-        let end = state.last_sequence;
-        let mut start = Some(seq.unwrap_or((end + 1).saturating_sub(last)).max(1));
+        let first = match seq {
+            Some(seq) => seq,
+            None => self.start_of_last(&stream, subject.as_deref(), last).await?,
+        };
+        let mut start = Some(first.max(1));
         while let Some(seq) = start {
             start = self
                 .tail_from(&stream, subject.as_deref(), seq, no_follow)
                 .await?;
         }
         Ok(())
+    }
+
+    /// Finds the sequence from which the stream has its last `count` messages on `subject`.
+    async fn start_of_last(
+        &self,
+        stream: &jetstream::stream::Stream,
+        subject: Option<&str>,
+        count: u64,
+    ) -> Result<u64> {
+        let state = &stream.cached_info().state;
+        let end = state.last_sequence + 1;
+        let has_gaps = state.messages < end.saturating_sub(state.first_sequence);
+        if count == 0 || (subject.is_none() && !has_gaps) {
+            return Ok(end.saturating_sub(count));
+        }
+        // Too few messages follow `high`. Step back from it in growing steps, and then bisect.
+        let (mut low, mut high) = (state.first_sequence, (end + 1).saturating_sub(count));
+        let mut step = 1_u64;
+        while low + 1 < high {
+            let probe = high.saturating_sub(step).max(low.midpoint(high));
+            match self.count_from(stream, subject, probe).await?.cmp(&count) {
+                Ordering::Equal => return Ok(probe),
+                Ordering::Greater => low = probe,
+                Ordering::Less => high = probe,
+            }
+            step = step.saturating_mul(8);
+        }
+        Ok(low)
+    }
+
+    /// Counts the messages on `subject` from `seq` on. In the JetStream API, only a consumer can do that.
+    async fn count_from(
+        &self,
+        stream: &jetstream::stream::Stream,
+        subject: Option<&str>,
+        seq: u64,
+    ) -> Result<u64> {
+        let consumer = stream.create_consumer(ordered_from(subject, seq)).await?;
+        let info = consumer.cached_info();
+        let delete = async { anyhow::Ok(stream.delete_consumer(&info.name).await?) };
+        // If the user may not delete it, the consumer expires.
+        let _ = self.unless_denied("CONSUMER.DELETE", delete).await;
+        Ok(info.num_pending)
     }
 
     /// Prints messages through one ordered consumer. If a binary header disconnects the NATS client, fetches that message
@@ -229,12 +275,7 @@ impl Server {
         mut next: u64,
         no_follow: bool,
     ) -> Result<Option<u64>> {
-        let config = pull::OrderedConfig {
-            filter_subject: subject.unwrap_or_default().to_owned(),
-            deliver_policy: DeliverPolicy::ByStartSequence { start_sequence: next },
-            ..pull::OrderedConfig::default()
-        };
-        let mut consumer = stream.create_consumer(config).await?;
+        let mut consumer = stream.create_consumer(ordered_from(subject, next)).await?;
         if no_follow && consumer.info().await?.num_pending == 0 {
             return Ok(None);
         }
@@ -265,6 +306,14 @@ impl Server {
                 }
             }
         }
+    }
+}
+
+fn ordered_from(subject: Option<&str>, start_sequence: u64) -> pull::OrderedConfig {
+    pull::OrderedConfig {
+        filter_subject: subject.unwrap_or_default().to_owned(),
+        deliver_policy: DeliverPolicy::ByStartSequence { start_sequence },
+        ..pull::OrderedConfig::default()
     }
 }
 

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::admin::{joined, note};
 use crate::args::Client;
 use crate::lines::{FailedLine, Line};
 use crate::message::{Header, put_bytes, put_headers};
@@ -116,6 +117,8 @@ struct ListedTopic {
     topic: String,
     partitions: u32,
     replicas: i64,
+    /// Set if the topic is a JetStream stream that was not created as a topic.
+    stream: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -190,11 +193,16 @@ impl Server {
             }
             Verb::Info { topic } => self.show_topic(&topic).await,
             Verb::Update(settings) => {
+                self.note_stream(&settings.topic).await?;
                 self.change_topic("UPDATE", &settings.topic, &settings.request(None))
                     .await
             }
             Verb::Purge { topic, force } => {
-                confirm(force, &format!("Delete all records of topic {topic}"))?;
+                let prompt = match self.note_stream(&topic).await? {
+                    Some(stream) => format!("Delete all messages of the JetStream stream {stream}"),
+                    None => format!("Delete all records of topic {topic}"),
+                };
+                confirm(force, &prompt)?;
                 let done: WithJson<Purged> = self
                     .topic_request("PURGE", &topic, &json!({"topic": topic}))
                     .await?;
@@ -202,7 +210,13 @@ impl Server {
                 self.report_success(&done, &format!("deleted {records} from {topic}"))
             }
             Verb::Rm { topic, force } => {
-                confirm(force, &format!("deleting topic {topic:?}"))?;
+                let prompt = match self.note_stream(&topic).await? {
+                    Some(stream) => {
+                        format!("Delete the JetStream stream {stream} with its messages and consumers")
+                    }
+                    None => format!("deleting topic {topic:?}"),
+                };
+                confirm(force, &prompt)?;
                 self.change_topic("DELETE", &topic, &json!({"topic": topic}))
                     .await
             }
@@ -231,6 +245,22 @@ impl Server {
         }
     }
 
+    /// If the topic is a JetStream stream, says so and returns the stream's name. A user who may not list topics gets no note.
+    async fn note_stream(&self, topic: &str) -> Result<Option<String>> {
+        let request = json!({"topic": topic});
+        let list = self.admin_data::<Vec<ListedTopic>>((PREFIX, "LIST"), &request);
+        // An older node lists all topics, which may not fit in a response.
+        let listed = self.unless_denied(PREFIX, list).await.unwrap_or_default();
+        let stream = listed
+            .into_iter()
+            .find(|one| one.topic == topic)
+            .and_then(|one| one.stream);
+        if let Some(stream) = &stream {
+            note(&format!("note: topic {topic} is the JetStream stream {stream}"))?;
+        }
+        Ok(stream)
+    }
+
     async fn topic_request<T: DeserializeOwned>(
         &self,
         verb: &str,
@@ -248,6 +278,18 @@ impl Server {
 
     async fn list_topics(&self) -> Result<()> {
         let topics: Vec<WithJson<ListedTopic>> = self.admin_data((PREFIX, "LIST"), &json!({})).await?;
+        let streams = Vec::from_iter(
+            topics
+                .iter()
+                .filter(|one| one.stream.is_some())
+                .map(|one| &one.topic),
+        );
+        if !streams.is_empty() {
+            note(&format!(
+                "note: these topics are JetStream streams: {}",
+                joined(streams)
+            ))?;
+        }
         if self.as_json {
             return print::json(&topics);
         }

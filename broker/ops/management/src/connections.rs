@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{
-    ChannelState, ClientSubscription, Connection, ConnectionFilter, ListQuery, Page, Protocol, time,
+    ChannelState, ClientSubscription, Connection, ConnectionFilter, ConnectionPage, ListQuery, Protocol, time,
 };
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
@@ -52,7 +52,7 @@ impl Service {
         actor: &Actor,
         query: &ListQuery,
         filter: &ConnectionFilter,
-    ) -> Result<Page<Connection>> {
+    ) -> Result<ConnectionPage> {
         query.sort_key(&SORT_KEYS)?;
         let account = self.client_scope(actor);
         let mut cluster = self.cluster_query()?;
@@ -63,7 +63,7 @@ impl Service {
                 filter: filter.clone(),
             })
             .await;
-        let total = replies.iter().map(|(total, _)| total).sum();
+        let total: usize = replies.iter().map(|(total, _)| total).sum();
         let mut keys: Vec<SortKey> = replies.into_iter().flat_map(|(_, keys)| keys).collect();
         query.sort_and_truncate(&mut keys, compare(query));
         let ids: Vec<ClusterConnectionId> = query.take_page(keys).into_iter().map(|(_, _, id)| id).collect();
@@ -85,9 +85,23 @@ impl Service {
             items.extend(ids.iter().filter_map(|id| found.remove(&id.to_string())));
         }
         self.link_connections(&mut cluster, actor, &mut items).await?;
-        Ok(Page {
+        let names = cluster
+            .nodes
+            .iter()
+            .map(|node| &node.name)
+            .chain(&cluster.missing);
+        let mut names = Vec::from_iter(names.map(String::as_str));
+        names.sort_unstable();
+        let unknown = filter
+            .node
+            .as_deref()
+            .filter(|node| total == 0 && !names.contains(node));
+        let warning =
+            unknown.map(|node| format!("there is no node {node:?}; the nodes are: {}", names.join(", ")));
+        Ok(ConnectionPage {
             items,
             total,
+            warnings: Vec::from_iter(warning),
             missing: cluster.missing,
         })
     }

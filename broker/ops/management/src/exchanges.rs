@@ -13,6 +13,7 @@ use wire_amqp::Table;
 
 use crate::calls::READ_TIMEOUT;
 use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page};
+use crate::paging::MAX_LIMIT;
 use crate::queues::require_name;
 use crate::{Error, Kind, Result, Service, table};
 
@@ -184,11 +185,14 @@ impl Service {
             .await
     }
 
-    /// Deletes the binding with these fields, if there is one.
-    pub(crate) async fn unbind(&self, actor: &Actor, old: &Binding) -> Result<()> {
+    /// Deletes the binding with these fields, and returns whether there was one.
+    pub(crate) async fn unbind(&self, actor: &Actor, old: &Binding) -> Result<bool> {
         let work = async {
+            let topology = self.topology(actor).await?;
+            let candidates = similar_bindings(&topology, old);
             self.remove_link(actor, old.link()?, &encode_arguments(&old.arguments)?)
-                .await
+                .await?;
+            Ok(candidates.iter().any(|id| find_binding(&topology, id).is_none()))
         };
         actor
             .change(Role::Administrator, "binding.delete", &old.label(), work)
@@ -256,6 +260,19 @@ impl Binding {
     fn label(&self) -> String {
         format!("{} -> {} ({})", self.source, self.destination, self.routing_key)
     }
+}
+
+/// The IDs of the bindings that differ from `wanted` at most in their arguments.
+fn similar_bindings(topology: &Topology, wanted: &Binding) -> Vec<String> {
+    let pages = std::iter::successors(Some(topology.bindings(None, MAX_LIMIT)), |page| {
+        Some(topology.bindings(Some(page.last()?.0), MAX_LIMIT))
+    });
+    let similar = pages.flatten().filter(|(_, found)| {
+        *found.source == *wanted.source
+            && *found.destination == *wanted.destination
+            && *found.key == *wanted.routing_key.as_bytes()
+    });
+    similar.map(|found| binding(&found).id).collect()
 }
 
 fn find_binding(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {

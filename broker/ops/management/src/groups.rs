@@ -52,22 +52,18 @@ impl Service {
         let mut cluster = self.cluster_query()?;
         let mut groups = self.groups_with_offsets(&mut cluster, actor, Some(name)).await?;
         self.add_lag(&cluster, actor, &mut groups).await?;
-        if let Some(group) = groups.pop() {
-            return Ok(group);
+        let mut group = groups.pop().ok_or_else(|| Error::not_found("group", name))?;
+        let unknown = group
+            .partitions
+            .iter()
+            .filter(|partition| partition.lag.is_none());
+        if let count @ 1.. = unknown.count() {
+            group.warnings.push(format!(
+                "the end offset and lag of {count} of {} partitions are unknown, because no leader answered for them",
+                group.partitions.len()
+            ));
         }
-        // While a node is missing, the coordinator can still confirm that there is no such group.
-        let call = ListGroups {
-            account: actor.account().name.clone(),
-            name: Some(name.to_owned()),
-        };
-        let store = self.store()?;
-        if !cluster.missing.is_empty()
-            && let Ok(stream) = store.streams.find(&call.account, OFFSETS_STREAM)
-            && !self.call_leader(&stream, &call).await?.is_empty()
-        {
-            return Err(cluster.not_found("group", name));
-        }
-        Err(Error::not_found("group", name))
+        Ok(group)
     }
 
     /// Deletes the offsets of a group without members.
@@ -111,14 +107,20 @@ impl Service {
         actor: &Actor,
         name: Option<&str>,
     ) -> Result<Vec<Group>> {
-        let replies = cluster
-            .call_all(&ListGroups {
-                account: actor.account().name.clone(),
-                name: name.map(str::to_owned),
-            })
-            .await;
+        let call = ListGroups {
+            account: actor.account().name.clone(),
+            name: name.map(str::to_owned),
+        };
+        let replies = cluster.call_all(&call).await;
         let store = self.store()?;
         let mut groups = replies.into_iter().max_by_key(Vec::len).unwrap_or_default();
+        // Only the coordinator can confirm that there is no such group. This waits for its election.
+        if groups.is_empty()
+            && name.is_some()
+            && let Ok(stream) = store.streams.find(&call.account, OFFSETS_STREAM)
+        {
+            groups = self.call_leader(&stream, &call).await?;
+        }
         let scope = store.topics.scope(actor.principal());
         groups.retain(|group| scope.check_group(&group.name).is_ok());
         for group in &mut groups {

@@ -124,6 +124,29 @@ async fn run_detached<T: Send + 'static>(
         .map_err(|error| match error {
             PolicyError::Streams(error) => error.into(),
             PolicyError::Denied(denied) => denied.into(),
-            error => Kind::Invalid.with(error),
+            error => Kind::Invalid.with(explain(&error)),
         })
+}
+
+/// Describes an invalid policy on one line, with its keys as they were written: the queue arguments' names have `x-` added.
+fn explain(error: &PolicyError) -> String {
+    let text = error.to_string();
+    match error {
+        PolicyError::Pattern(pattern, cause) => {
+            // The lines before the last point at the position.
+            let cause = cause.to_string();
+            let reason = cause
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ");
+            format!("invalid pattern {pattern:?}: {reason}")
+        }
+        PolicyError::Argument(_) => {
+            text.replacen("arg 'x-", "policy key '", 1)
+                .replacen("requires 'x-", "requires '", 1)
+        }
+        PolicyError::Fixed(_) => text.replacen("'x-", "'", 1),
+        _ => text,
+    }
 }

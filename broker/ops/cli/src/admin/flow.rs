@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Api, warn};
-use crate::amqp::args::{AccountArgs, argument};
+use crate::amqp::args::{AccountArgs, typed_header};
 use crate::{Server, escape};
 
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub struct Flow {
     #[arg(long, short, value_name = "key")]
     key: Option<String>,
     /// A header, for a headers exchange; may be repeated
-    #[arg(long = "header", short = 'H', value_name = "name=value", value_parser = argument)]
+    #[arg(long = "header", short = 'H', value_name = "name=value", value_parser = typed_header)]
     headers: Vec<(String, Value)>,
     #[command(flatten)]
     pub target: AccountArgs,

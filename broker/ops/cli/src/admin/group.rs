@@ -75,6 +75,8 @@ struct GroupInfo {
     partitions: Vec<Partition>,
     #[serde(default)]
     member_list: Vec<Member>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -151,7 +153,9 @@ impl Server {
             }
             Verb::Info { name } => {
                 let params = json!({"name": name});
-                api.show("GROUP.INFO", &params, print_group).await.map(drop)
+                let group = api.show("GROUP.INFO", &params, print_group).await?;
+                group.warnings.iter().for_each(|warning| warn(warning));
+                Ok(())
             }
             Verb::Rm { name, force } => {
                 confirm(force, &format!("Delete group {name} and its offsets"))?;

@@ -125,6 +125,8 @@ impl Api<'_> {
             items: Vec<WithJson<T>>,
             total: usize,
             missing: Vec<String>,
+            #[serde(default)]
+            warnings: Vec<String>,
         }
         let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
         params["search"] = json!(args.search);
@@ -140,6 +142,7 @@ impl Api<'_> {
             let page_items = page.items.into_iter();
             items.extend(page_items.filter(|item| seen.insert(item.key().to_owned())));
             missing.extend(page.missing);
+            page.warnings.iter().for_each(|warning| warn(warning));
             offset += count;
             let wanted = page.total.min(limit);
             if offset >= wanted {
@@ -209,7 +212,7 @@ pub(crate) fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
 }
 
 /// Reports the outcome of a change on standard error.
-fn note(line: &str) -> Result<()> {
+pub(crate) fn note(line: &str) -> Result<()> {
     eprintln!("{}", escape::text(line));
     Ok(())
 }

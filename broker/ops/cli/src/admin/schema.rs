@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Api, ListArgs, Refusal, Row, joined, note};
+use super::{Api, ListArgs, Refusal, Row, joined, note, warn};
 use crate::amqp::args::AccountArgs;
 use crate::{Server, confirm, escape, print, text};
 
@@ -189,7 +189,7 @@ impl Server {
                         new.subject
                     );
                 }
-                register(&api, &new).await
+                register(&api, &new, latest.as_ref()).await
             }
             Verb::Update {
                 source,
@@ -200,7 +200,7 @@ impl Server {
                     format!("subject {subject:?} not found: `mainstem schema create` registers it")
                 })?;
                 let Some(level) = compatibility else {
-                    return register(&api, &source.read(Some(&latest))?).await;
+                    return register(&api, &source.read(Some(&latest))?, Some(&latest)).await;
                 };
                 let own = (!level.eq_ignore_ascii_case(INHERIT)).then(|| level.to_uppercase());
                 let params = json!({"subject": subject, "compatibility": own});
@@ -227,7 +227,14 @@ impl Server {
                 api.show("SCHEMA.DELETE", &params, report).await.map(drop)
             }
             Verb::Check(source) => {
-                let new = source.read(latest(&api, &source.subject).await?.as_ref())?;
+                let latest = latest(&api, &source.subject).await?;
+                let new = source.read(latest.as_ref())?;
+                if latest.is_none() {
+                    warn(&format!(
+                        "subject {:?} has no versions, so any valid schema is compatible",
+                        new.subject
+                    ));
+                }
                 let verdict = api.show("SCHEMA.CHECK", &new, print_verdict).await?;
                 ensure!(
                     verdict.compatible,
@@ -249,9 +256,15 @@ async fn latest(api: &Api<'_>, subject: &str) -> Result<Option<SchemaInfo>> {
     }
 }
 
-async fn register(api: &Api<'_>, new: &NewSchema) -> Result<()> {
+async fn register(api: &Api<'_>, new: &NewSchema, latest: Option<&SchemaInfo>) -> Result<()> {
     let report = |Registered { subject, version, id }: &Registered| {
-        note(&format!("registered {subject} version {version} with ID {id}"))
+        note(
+            &if latest.is_some_and(|latest| latest.versions.contains(version)) {
+                format!("unchanged: the schema is already {subject} version {version} with ID {id}")
+            } else {
+                format!("registered {subject} version {version} with ID {id}")
+            },
+        )
     };
     api.show("SCHEMA.REGISTER", new, report).await.map(drop)
 }

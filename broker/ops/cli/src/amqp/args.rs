@@ -251,7 +251,12 @@ fn parse_pair(text: &str) -> Result<(&str, &str), String> {
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
-    parse_pair(text).map(|(name, value)| (name.to_owned(), value.to_owned()))
+    crate::message::split_header(text, '=')
+}
+
+/// Parses a header whose value has a type, as in [`argument`].
+pub(crate) fn typed_header(text: &str) -> Result<(String, Value), String> {
+    header(text).and_then(|(name, value)| argument(&format!("{name}={value}")))
 }
 
 /// Parses `NAME=VALUE`. Integers, `true` and `false` keep their JSON types; any other value is a string.

@@ -80,16 +80,31 @@ impl Server {
                 self.amqp_change("BINDING.ADD", account, binding_request(binding), "bound")
                     .await
             }
-            ExchangeVerb::Unbind(binding) => {
-                self.amqp_change(
-                    "BINDING.REMOVE",
-                    account,
-                    binding_request(binding),
-                    "binding removed",
-                )
-                .await
-            }
+            ExchangeVerb::Unbind(binding) => self.unbind(account, binding).await,
         }
+    }
+
+    async fn unbind(&self, account: Option<&str>, binding: Binding) -> Result<()> {
+        #[derive(Deserialize)]
+        struct Unbound {
+            /// An older node does not say.
+            removed: Option<bool>,
+        }
+        let Binding {
+            exchange, to, key, ..
+        } = &binding;
+        let absent = format!(
+            "nothing was removed: {exchange} has no binding to {to} with the key {key:?} and these arguments; `mainstem exchange info` lists its bindings"
+        );
+        let done: WithJson<Unbound> = self
+            .amqp_request("BINDING.REMOVE", account, binding_request(binding))
+            .await?;
+        let line = match done.removed {
+            Some(true) => "binding removed",
+            Some(false) => &absent,
+            None => "binding removed, if it existed",
+        };
+        self.report_success(&done, line)
     }
 
     pub(super) async fn exchanges(&self, account: Option<&str>) -> Result<Vec<WithJson<ExchangeInfo>>> {

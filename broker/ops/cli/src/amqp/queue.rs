@@ -231,7 +231,8 @@ impl Server {
     }
 
     pub(super) fn print_queued(&self, message: &StoredMessage, redelivered: bool) -> Result<()> {
-        let mut fields = json!({"time": message.time, "redelivered": redelivered});
+        let mut fields =
+            json!({"time": message.time, "time_rfc3339": message.time_rfc3339, "redelivered": redelivered});
         put_headers(&mut fields, &message.headers);
         put_text_and_bytes(&mut fields, "payload", &message.payload);
         let payload = String::from_utf8_lossy(&message.payload);

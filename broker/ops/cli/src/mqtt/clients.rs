@@ -8,8 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::args::{ClientVerb, ListClients, State};
-use super::{PREFIX, node_name, sort_key};
-use crate::admin_request::NodeResponse;
+use super::{node_name, sort_key};
 use crate::response::WithJson;
 use crate::{Server, confirm, escape, print};
 
@@ -156,9 +155,7 @@ impl Server {
 
     pub(super) async fn kick(&self, account: Option<&str>, client_id: &str, forget: bool) -> Result<()> {
         let request = json!({ "account": account, "client_id": client_id, "forget": forget });
-        let responses: Vec<NodeResponse<Kicked>> = self
-            .admin_request_as((PREFIX, "CLIENT.KICK"), &request, None)
-            .await?;
+        let responses = self.ask_all_nodes::<Kicked>("CLIENT.KICK", &request).await?;
         let kicked: u64 = responses.iter().map(|response| response.data.kicked).sum();
         let forgotten: u64 = responses.iter().map(|response| response.data.forgotten).sum();
         ensure!(

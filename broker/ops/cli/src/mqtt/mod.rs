@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::args::{ClientVerb, ListClients, Mqtt, MqttVerb, RetainedVerb};
-use super::admin_request::NodeResponse;
+use super::admin_request::{NodeResponse, warn_if_incomplete};
 use super::response::WithJson;
 use super::{Server, print};
 
@@ -66,6 +66,22 @@ impl Server {
         }
     }
 
+    /// Sends a request to all nodes, and warns if their responses are incomplete.
+    async fn ask_all_nodes<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        request: &Value,
+    ) -> Result<Vec<NodeResponse<WithJson<T>>>> {
+        let responses = self.admin_request_as((PREFIX, verb), request, None).await?;
+        let stored = if verb.starts_with("CLIENT.") {
+            "offline sessions"
+        } else {
+            "retained messages"
+        };
+        warn_if_incomplete(&responses, stored);
+        Ok(responses)
+    }
+
     /// Fetches all pages of a list from every node, and tags each item with the node that reported it.
     async fn list_from_all_nodes<T: DeserializeOwned>(
         &self,
@@ -73,14 +89,13 @@ impl Server {
         mut request: Value,
     ) -> Result<Vec<WithJson<T>>> {
         let mut all = Vec::new();
-        let mut pending: Vec<NodeResponse<Page>> =
-            self.admin_request_as((PREFIX, verb), &request, None).await?;
+        let mut pending = self.ask_all_nodes::<Page>(verb, &request).await?;
         while let Some(response) = pending.pop() {
-            for mut item in response.data.items {
+            for mut item in response.data.typed.items {
                 item.insert("node".to_owned(), json!(response.node));
                 all.push(serde_json::from_value(item.into())?);
             }
-            if let Some(next) = response.data.next {
+            if let Some(next) = response.data.typed.next {
                 request["after"] = next.into();
                 request["process"] = json!(response.process);
                 pending.extend(self.admin_request_as((PREFIX, verb), &request, Some(1)).await?);

@@ -7,8 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::args::RetainedVerb;
-use super::{PREFIX, sort_key};
-use crate::admin_request::NodeResponse;
+use super::sort_key;
 use crate::response::WithJson;
 use crate::{Server, confirm, escape, print};
 
@@ -66,9 +65,7 @@ impl Server {
                 let shown = escape::text(&filter);
                 confirm(force, &format!("Delete the retained messages of {shown}"))?;
                 let request = json!({ "account": account, "filter": filter });
-                let responses: Vec<NodeResponse<Deleted>> = self
-                    .admin_request_as((PREFIX, "RETAINED.DELETE"), &request, None)
-                    .await?;
+                let responses = self.ask_all_nodes::<Deleted>("RETAINED.DELETE", &request).await?;
                 let deleted: u64 = responses.iter().map(|response| response.data.deleted).sum();
                 self.report_success(
                     &json!({ "deleted": deleted }),

@@ -1,10 +1,12 @@
 <!-- @component Keeps its form from being submitted until the name is typed. -->
 <script lang="ts">
+  import { escaped } from "../lib/bidi";
+
   const { name }: { name: string } = $props();
   let typed = $state("");
 
   // Line breaks and control characters cannot be typed or copied from the page.
-  const visible = (text: string) => text.replace(/[\s\p{C}]/gu, "");
+  const visible = (text: string) => escaped(text).replace(/[\s\p{C}]/gu, "");
   const problem = $derived(visible(typed) === visible(name) ? "" : "Type the name as it is shown.");
 </script>
 

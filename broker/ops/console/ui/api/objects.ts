@@ -9,6 +9,7 @@ export interface Page<T> {
   items: T[];
   total: number;
   missing?: string[];
+  warnings?: string[];
 }
 
 export interface Stats {
@@ -207,6 +208,7 @@ export interface Group {
   lag: number | null;
   consumed: U64;
   member_list: GroupMember[];
+  warnings?: string[];
   partitions: {
     owner: string | null;
     topic: string;

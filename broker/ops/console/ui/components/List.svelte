@@ -15,6 +15,7 @@
   import Missing from "./Missing.svelte";
   import Search from "./Search.svelte";
   import Table from "./Table.svelte";
+  import Warnings from "./Warnings.svelte";
 
   interface Props {
     path: string;
@@ -63,8 +64,9 @@
     {@render tools?.()}
   </header>
   <Loaded resource={list}>
-    {#snippet content({ items, total, missing })}
+    {#snippet content({ items, total, missing, warnings })}
       <Missing nodes={missing} />
+      <Warnings {warnings} />
       {#if rows.length}
         <Table
           {rows}

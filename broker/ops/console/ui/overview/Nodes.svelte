@@ -46,7 +46,11 @@
     { label: "Memory", numeric: true, cell: ({ stats }) => bytes(stats?.memory_bytes) },
     { label: "Disk free", numeric: true, cell: ({ stats }) => bytes(stats?.disk_free_bytes) },
     { label: "Open files", numeric: true, cell: ({ stats }) => stats?.open_files },
-    { label: "Groups led", numeric: true, cell: ({ stats }) => stats && `${stats.groups_led} of ${stats.groups}` },
+    {
+      label: "Raft replicas",
+      numeric: true,
+      cell: ({ stats }) => stats && `${stats.groups} (${stats.groups_led} leading)`,
+    },
   ];
 </script>
 

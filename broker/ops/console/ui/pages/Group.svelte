@@ -8,6 +8,7 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
+  import Warnings from "../components/Warnings.svelte";
   import Charts from "../history/Charts.svelte";
   import { code, lag, link, type Column } from "../lib/cells";
   import { downloadCsv } from "../lib/download";
@@ -43,6 +44,7 @@
       <Delete noun="group" {name} list="lag" loses="committed offsets" />
       <ResetOffsets target={{ group: name }} topics={group.topics} />
     </Heading>
+    <Warnings warnings={group.warnings} />
     <Figures
       figures={{
         Lag: group.lag,

@@ -9,7 +9,9 @@ use utoipa_axum::routes;
 
 use super::{Admin, Id, Json, List, Name, Routes};
 use crate::Result;
-use crate::model::{Bridge, Connection, ConnectionFilter, Consumer, Group, ListQuery, MqttSession, Page};
+use crate::model::{
+    Bridge, Connection, ConnectionFilter, ConnectionPage, Consumer, Group, ListQuery, MqttSession, Page,
+};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -64,14 +66,14 @@ struct GroupFilter {
 /// Sort keys: `since`, `name`, `messages_in`, `messages_out`, `pending_bytes`, `subscriptions`.
 #[utoipa::path(
     get, path = "/api/v1/connections", tag = "connections", params(ListQuery, ConnectionFilter),
-    responses((status = 200, body = Page<Connection>))
+    responses((status = 200, body = ConnectionPage))
 )]
 async fn connections(
     service: Admin,
     RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<ConnectionFilter>,
-) -> Result<Json<Page<Connection>>> {
+) -> Result<Json<ConnectionPage>> {
     service.connections(&actor, &query, &filter).await.map(Json)
 }
 

@@ -183,6 +183,21 @@ pub struct Group {
     /// Empty in lists, and while a node of an earlier release coordinates the group.
     #[serde(default)]
     pub member_list: Vec<GroupMember>,
+    /// What the answer lacks. Absent in lists, and if it is complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ConnectionPage {
+    pub items: Vec<Connection>,
+    /// Matching items on all pages.
+    pub total: usize,
+    /// Nodes that did not answer. Their connections are absent.
+    pub missing: Vec<String>,
+    /// Present if the `node` filter names no node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

@@ -126,7 +126,7 @@ impl Change {
             "EXCHANGE.DELETE" => service.delete_exchange(actor, &self.name, self.if_unused).await?,
             "POLICY.REMOVE" => service.delete_policy(actor, &self.name).await?,
             "BINDING.ADD" => service.create_binding(actor, &self.binding()?).await?,
-            _ => service.unbind(actor, &self.binding()?).await?,
+            _ => return Ok(json!({ "removed": service.unbind(actor, &self.binding()?).await? })),
         }
         Ok(json!({}))
     }

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::auth::{Principal, WildcardScope};
+use mainstem_core::reserved;
 use mainstem_topics::groups::lag;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::coverage::Coverage;
 use crate::Service;
 
 /// Size limit for the groups in a response, which must fit in one NATS message.
@@ -57,6 +59,7 @@ async fn groups(
 ) -> Result<Value, String> {
     let params: GroupsParams = admin_endpoint::parse_body(&request.body)?;
     let scope = endpoint.scope(request.account, params.account.as_deref())?;
+    let coverage = Coverage::new(service, scope.as_deref(), reserved::KAFKA_OFFSETS);
     let mut groups = Vec::new();
     let mut bytes = 0;
     let mut left_out = 0;
@@ -85,5 +88,5 @@ async fn groups(
             }
         }
     }
-    Ok(json!({"groups": groups, "left_out": left_out}))
+    Ok(json!({"groups": groups, "left_out": left_out, "coverage": coverage}))
 }

@@ -5,6 +5,7 @@
 
 mod admin;
 mod amqp;
+mod coverage;
 mod groups;
 mod mqtt;
 mod queue_list;

@@ -6,12 +6,14 @@ use std::time::Duration;
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Principal, Role, WildcardScope};
+use mainstem_core::reserved;
 use mainstem_mqtt_store::admin::client_info::State;
 use mainstem_mqtt_store::admin::clients::{self, ClientQuery};
 use mainstem_mqtt_store::admin::{TraceRequest, retained};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::coverage::Coverage;
 use super::{actor, ambiguous_account, invalid, own_account, parse_body};
 use crate::calls::NodeCall;
 use crate::connections::may_disconnect;
@@ -115,7 +117,14 @@ impl MqttHandler {
         let account = endpoint
             .scope(request.account, params.account.as_deref())
             .map_err(invalid)?;
-        let data = match request.verb {
+        let stream = match request.verb {
+            LIST_CLIENTS => Some(reserved::MQTT_SESSIONS),
+            KICK if params.forget => Some(reserved::MQTT_SESSIONS),
+            LIST_RETAINED | DELETE_RETAINED => Some(reserved::MQTT_RETAINED),
+            _ => None,
+        };
+        let coverage = stream.map(|stream| Coverage::new(service, account.as_deref(), stream));
+        let mut data = match request.verb {
             LIST_CLIENTS => {
                 let wanted = ClientQuery {
                     client_id: params.client_id,
@@ -191,6 +200,9 @@ impl MqttHandler {
                     .await?
             }
         };
+        if let Some(coverage) = coverage {
+            data["coverage"] = json!(coverage);
+        }
         Ok(Some(data))
     }
 

@@ -94,8 +94,11 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
     };
     match admin_request.verb {
         "LIST" => {
-            let row = |topic: Topic| json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
-            return Ok(scope.topics().into_iter().map(row).collect());
+            let topics = match name {
+                "" => scope.topics(),
+                name => Vec::from_iter(scope.topic(name).filter(|topic| scope.may_see(topic))),
+            };
+            return Ok(topics.iter().map(list_row).collect());
         }
         "INFO" => return Ok(info(scope, &scope.open_topic(name, false).await?).await?),
         "FETCH" => return Ok(fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await?),
@@ -115,6 +118,15 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         _ => service.delete_topic(&actor, name).await?,
     }
     Ok(json!({"topic": name}))
+}
+
+fn list_row(topic: &Topic) -> Value {
+    let mut row =
+        json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
+    if !topic.is_created_as_topic() {
+        row["stream"] = mainstem_topics::stream_of(&topic.name, 0).into();
+    }
+    row
 }
 
 async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> Result<i64, Refused> {

@@ -6,10 +6,11 @@ mod http;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_core::auth::{Actor, Principal, WildcardScope};
 use mainstem_core::{address, subject};
 use mainstem_mqtt_store::admin::retained;
 use mainstem_streams::StoredMessage;
+use mainstem_streams::config::is_republish_target;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -92,8 +93,18 @@ impl Selection {
         let is_hidden = self.kind == LiveKind::Mqtt
             && subject.starts_with(b"$")
             && !self.filters.iter().any(|filter| filter.starts_with('$'));
-        !is_hidden && principal.may_receive(subject)
+        !is_hidden && principal.may_receive(subject) && !is_withheld(principal, subject)
     }
+}
+
+/// Whether the subject, or all that the filter matches, is only for users who may read everything. Replies and requests to the
+/// broker's APIs carry the messages of other subjects.
+fn is_withheld(principal: &Principal, subject: &[u8]) -> bool {
+    let carries_others = !is_republish_target(subject)
+        || subject::is_inbox(subject)
+        || subject::is_reserved_reply(subject)
+        || subject.starts_with(subject::CORRELATED_PREFIX);
+    carries_others && !(principal.may_receive_all(b">", WildcardScope::All) && principal.may_use_all_groups())
 }
 
 /// An open view. Dropping it ends its captures.
@@ -136,7 +147,14 @@ impl LiveView {
         self.call.restricted = owner.map(|owner| (owner.to_owned(), login.account().name.clone()));
         let first = self.call.selection.filters.first();
         let is_allowed = first.is_some_and(|filter| principal.may_subscribe(filter.as_bytes(), None));
-        authorize(is_allowed, "subscribe to", &self.filter)
+        authorize(is_allowed, "subscribe to", &self.filter)?;
+        if first.is_some_and(|filter| is_withheld(principal, filter.as_bytes())) {
+            return Err(Kind::Forbidden.with(format!(
+                "permission denied to watch {:?}: inboxes and the broker's API subjects carry other subjects' messages, so they require permission to read everything",
+                self.filter
+            )));
+        }
+        Ok(())
     }
 
     /// Returns what was published since the last call. After the first, all nodes that are not `missing` capture.

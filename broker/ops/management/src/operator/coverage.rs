@@ -1,0 +1,45 @@
+//! Lets the sender of a request that all nodes answer find out whether the answers are complete.
+
+use mainstem_core::account::Account;
+use mainstem_streams::LeaderLocation;
+use serde::Serialize;
+
+use crate::Service;
+
+/// One node's view. Only a stream's leader reports its contents, so the nodes' `led` must add up to `streams`.
+#[derive(Default, Serialize)]
+pub(super) struct Coverage {
+    streams: usize,
+    led: usize,
+    /// The nodes that this one cannot reach.
+    missing: Vec<String>,
+}
+
+impl Coverage {
+    /// Counts the internal streams named `stream` in one account or in all. Call it before reading them, so that a leader that
+    /// is elected meanwhile does not count.
+    pub(super) fn new(service: &Service, account: Option<&Account>, stream: &str) -> Self {
+        let Ok(store) = service.store() else {
+            return Self::default();
+        };
+        let streams = &store.streams;
+        let accounts = account.map_or_else(
+            || streams.accounts(),
+            |account| vec![account.name.as_str().into()],
+        );
+        let leaders = Vec::from_iter(
+            accounts
+                .iter()
+                .filter_map(|account| streams.leader_location_by_name(account, stream)),
+        );
+        let unreachable = streams.roster().into_iter().filter(|node| !node.is_connected);
+        Self {
+            streams: leaders.len(),
+            led: leaders
+                .iter()
+                .filter(|leader| **leader == LeaderLocation::Local)
+                .count(),
+            missing: unreachable.map(|node| node.name).collect(),
+        }
+    }
+}
