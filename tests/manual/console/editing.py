@@ -78,7 +78,7 @@ def edit_topic(console: Console) -> None:
     console.create("topic", "edited", Partitions="1")
     console.begin("Edit", {"max.message.bytes": "5000"})
     expect(console.dialog).not_to_contain_text(DATA_LOSS)
-    console.fill({"retention.ms": "86400000"})
+    console.fill({"retention.ms": "1d"})
     expect(console.dialog).to_contain_text("Records older than 1 d will be removed")
     console.button("Add setting").click()
     console.fill({"setting name": "compression.type", "setting value": MARKUP})

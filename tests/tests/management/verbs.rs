@@ -19,13 +19,14 @@ fn update_keeps_other_settings_and_purge_keeps_the_resource() -> Result<()> {
         "stream create s --subjects a.> --max-msgs 5 --max-bytes 1MiB --allow-rollup",
         "kv create b --history 3",
         "kv put b k v",
-        "topic create t --partitions 2",
+        "topic create t --partitions 2 --config retention.ms=7d",
         "topic produce t v",
         "policy create p ^q max-length=1 message-ttl=5 --priority 7",
         "policy update p expires=9000 --unset message-ttl",
     ] {
         run_ok(&server, line)?;
     }
+    assert!(run_ok(&server, "topic info t")?.contains("604800000"));
     let mut expected = run_json(&server, "stream info s")?["config"].take();
     for (field, value) in [
         ("max_msgs", -1),

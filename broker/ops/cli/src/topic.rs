@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
+use mainstem_text::units;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -103,7 +104,11 @@ pub struct Settings {
 
 fn setting(text: &str) -> Result<(String, Option<String>)> {
     let (name, value) = text.split_once('=').context("expected name=value")?;
-    Ok((name.into(), (!value.is_empty()).then(|| value.into())))
+    let value = match units::parse_duration_ms(value) {
+        Ok(ms) if name.ends_with(".ms") => ms.to_string(),
+        _ => value.to_owned(),
+    };
+    Ok((name.into(), Some(value).filter(|value| !value.is_empty())))
 }
 
 impl Settings {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mainstem_text::units;
 use serde_json::Value;
 
 use crate::args::Client;
@@ -43,7 +44,7 @@ pub enum QueueVerb {
         #[arg(long)]
         auto_delete: bool,
         /// Queue argument, such as x-message-ttl=60000; may be repeated
-        #[arg(long = "arg", short, value_name = "name=value", value_parser = argument)]
+        #[arg(long = "arg", short, value_name = "name=value", value_parser = queue_argument)]
         arguments: Vec<(String, Value)>,
     },
     /// Delete all messages of a queue
@@ -189,7 +190,7 @@ pub struct NewPolicy {
     /// Regular expression matched against queue names (unanchored)
     pub pattern: String,
     /// Queue arguments without the x- prefix, such as message-ttl=60000
-    #[arg(value_name = "name=value", value_parser = argument, required = true)]
+    #[arg(value_name = "name=value", value_parser = queue_argument, required = true)]
     pub arguments: Vec<(String, Value)>,
     /// If several policies match, the highest priority wins
     #[arg(long, value_name = "number", default_value_t = 0)]
@@ -203,7 +204,7 @@ pub struct NewPolicy {
 pub struct PolicyChanges {
     pub name: String,
     /// Queue arguments to set, without the x- prefix, such as message-ttl=60000
-    #[arg(value_name = "name=value", value_parser = argument)]
+    #[arg(value_name = "name=value", value_parser = queue_argument)]
     pub arguments: Vec<(String, Value)>,
     /// A queue argument to remove; may be repeated
     #[arg(long, value_name = "name")]
@@ -272,13 +273,24 @@ pub(crate) fn argument(text: &str) -> Result<(String, Value), String> {
     Ok((name.to_owned(), parsed))
 }
 
+/// Like [`argument`], and those in milliseconds also take a unit.
+fn queue_argument(text: &str) -> Result<(String, Value), String> {
+    let (name, value) = parse_pair(text)?;
+    match (name.trim_start_matches("x-"), units::parse_duration_ms(value)) {
+        ("message-ttl" | "expires", Ok(ms)) => Ok((name.to_owned(), ms.into())),
+        _ => argument(text),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn arguments_have_types() {
-        let value = |text| argument(text).map(|(_, value)| value);
+        let value = |text| queue_argument(text).map(|(_, value)| value);
+        assert_eq!(value("message-ttl=1m"), Ok(Value::from(60_000)));
+        assert_eq!(value("x-max-age=1h"), Ok(Value::from("1h")));
         assert_eq!(value("x-message-ttl=60000"), Ok(Value::from(60_000)));
         assert_eq!(value("x-single-active-consumer=true"), Ok(Value::from(true)));
         assert_eq!(value("x-dead-letter-exchange="), Ok(Value::from("")));

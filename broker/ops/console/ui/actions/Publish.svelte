@@ -2,6 +2,7 @@
   import { api, post } from "../api/client";
   import type { EntryKind } from "../api/data";
   import type { U64 } from "../api/objects";
+  import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Pairs from "../components/Pairs.svelte";
   import type { Form } from "../lib/form";
@@ -68,7 +69,7 @@
       <Field name="partition" label="Partition" placeholder="By key" integer />
       <Field name="schema_id" label="Schema ID" hint="Encodes a JSON payload" integer />
     {/if}
-    {#if amqp || kind === "mqtt"}<Field name="expiry_ms" label="Expiry (ms)" integer />{/if}
+    {#if amqp || kind === "mqtt"}<DurationField name="expiry_ms" label="Expiry (ms)" unit="ms" />{/if}
     {#if amqp}<Field name="priority" label="Priority" integer />{/if}
   </div>
   <Pairs name="headers" noun={kind === "mqtt" ? "user property" : "header"} />

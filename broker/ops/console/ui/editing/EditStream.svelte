@@ -2,9 +2,9 @@
   import Action from "../actions/Action.svelte";
   import { api, request } from "../api/client";
   import type { Stream } from "../api/objects";
+  import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Notice from "../components/Notice.svelte";
-  import { duration } from "../lib/format";
   import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
   import { difference, limitOf } from "./limits";
@@ -19,7 +19,6 @@
     { name: "max_consumers", label: "Max consumers" },
   ] as const;
   const OTHERS = ["description", "subjects", "retention", "discard", "replicas", "duplicate_window_seconds"] as const;
-  const SECONDS = { inputmode: "decimal", pattern: "[0-9]+(\\.[0-9]+)?", title: "A number of seconds" } as const;
 
   let before = $state.raw<Record<string, string>>({});
   let values = $state<Record<string, string>>({});
@@ -32,8 +31,6 @@
   );
   const dropped = $derived(subjects(before.subjects).filter((subject) => !subjects(values.subjects).includes(subject)));
   const becomes = (name: string, value: string) => values[name] === value && before[name] !== value;
-  const spelled = (text?: string) =>
-    limitOf(text) >= 60 && limitOf(text) < Infinity ? duration(Number(text)) : undefined;
 
   function open() {
     const names = [...OTHERS, ...LIMITS.map(({ name }) => name)];
@@ -75,21 +72,22 @@
       />
       <Field name="replicas" label="Replicas" integer required bind:value={values.replicas} />
       {#each LIMITS as { name, label } (name)}
-        <Field
-          {name}
-          {label}
-          placeholder="Unlimited"
-          {...name === "max_age_seconds" ? { ...SECONDS, hint: spelled(values[name]) } : { integer: true }}
-          bind:value={values[name]}
-        />
+        {#if name === "max_age_seconds"}<DurationField
+            {name}
+            {label}
+            unit="s"
+            placeholder="Unlimited"
+            bind:value={values[name]}
+          />
+        {:else}<Field {name} {label} placeholder="Unlimited" integer bind:value={values[name]} />{/if}
       {/each}
     </div>
-    <Field
+    <DurationField
       name="duplicate_window_seconds"
       label="Duplicate window (seconds)"
       placeholder="Default"
       hint="How long a message ID is remembered. At most the maximum age."
-      {...SECONDS}
+      unit="s"
       bind:value={values.duplicate_window_seconds}
     />
     <DataLoss

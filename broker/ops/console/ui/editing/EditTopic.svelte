@@ -2,8 +2,10 @@
   import Action from "../actions/Action.svelte";
   import { api, request } from "../api/client";
   import type { Topic } from "../api/objects";
+  import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Pairs, { type Pair } from "../components/Pairs.svelte";
+  import { settingValue } from "../lib/form";
   import { bytes, duration } from "../lib/format";
   import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
@@ -29,7 +31,10 @@
   let before = $state.raw<Record<string, string>>({});
   let common = $state<Record<string, string>>({});
   let others = $state<Pair[]>([]);
-  const after = $derived({ ...common, ...Object.fromEntries(others.map(({ name, value }) => [name.trim(), value])) });
+  const after = $derived({
+    ...common,
+    ...Object.fromEntries(others.map(({ name, value }) => [name.trim(), settingValue(name.trim(), value)])),
+  });
 
   const effective = (settings: Record<string, string>, name: string) => settings[name] || (topic.defaults[name] ?? "");
   const cleans = (settings: Record<string, string>, policy: string) => effective(settings, POLICY).includes(policy);
@@ -61,7 +66,15 @@
     <p class="muted">Empty a field, or remove a setting, to restore its default.</p>
     <div class="fields">
       {#each Object.keys(NUMBERS) as (keyof typeof NUMBERS)[] as name (name)}
-        <Field {name} label={name} placeholder="Default" hint={spelled(name)} bind:value={common[name]} />
+        {#if name === "retention.ms"}<DurationField
+            {name}
+            label={name}
+            unit="ms"
+            placeholder="Default"
+            hint={spelled(name)}
+            bind:value={common[name]}
+          />
+        {:else}<Field {name} label={name} placeholder="Default" hint={spelled(name)} bind:value={common[name]} />{/if}
       {/each}
     </div>
     <Field

@@ -3,7 +3,7 @@
   import type { Policy } from "../api/objects";
   import Field from "../components/Field.svelte";
   import Pairs from "../components/Pairs.svelte";
-  import { argumentText } from "../lib/form";
+  import { argumentText, settingValue } from "../lib/form";
   import DataLoss from "./DataLoss.svelte";
   import { limitOf } from "./limits";
   import { POLICY_TARGETS } from "./policies";
@@ -35,7 +35,9 @@
     mayReachMore ||
     (value !== old.get(name) && !(limitOf(value) < Infinity && limitOf(value) >= limitOf(old.get(name))));
   const stricter = $derived(
-    rows.filter(({ name, value }) => LIMITS.includes(name) && isStricter(name, value)).map(({ name }) => name),
+    rows
+      .filter(({ name, value }) => LIMITS.includes(name) && isStricter(name, settingValue(name, value)))
+      .map(({ name }) => name),
   );
   const refuses = (overflow?: string) => overflow?.startsWith("reject-publish");
   const startsDropping = $derived(

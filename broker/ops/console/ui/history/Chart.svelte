@@ -87,7 +87,7 @@
   {#each lines as { name, color, values } (name)}
     <li style:border-color={color}>
       <small>{name}</small>
-      {legend(values?.at(hovered ?? -1))}
+      {times.length > 1 ? legend(values?.at(hovered ?? -1)) : ABSENT}
     </li>
   {/each}
 </ul>

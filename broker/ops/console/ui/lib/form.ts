@@ -38,8 +38,21 @@ export class Form {
 
   /** AMQP arguments: integers and booleans get their type unless they are quoted. */
   arguments(name: string): Arguments {
-    return Object.fromEntries(this.pairs(name).map(([key, value]) => [key, typed(value)]));
+    return Object.fromEntries(this.pairs(name).map(([key, value]) => [key, typed(settingValue(key, value))]));
   }
+}
+
+const UNITS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** Converts a duration such as `7d` to a number of `unit`. Any other text is unchanged. */
+export function inUnit(text: string, unit: "s" | "ms"): string {
+  const [, number, from] = /^(\d+) *(ms|s|m|h|d)$/.exec(text) ?? [];
+  return from ? String((Number(number) * UNITS[from as keyof typeof UNITS]) / UNITS[unit]) : text;
+}
+
+/** The value of a topic's setting or a queue's argument. Those in milliseconds can be typed with a unit. */
+export function settingValue(name: string, text: string): string {
+  return /\.ms$|^(x-)?(message-ttl|expires)$/.test(name) ? inUnit(text, "ms") : text;
 }
 
 /** An argument as `Form.arguments` reads it. */
@@ -56,6 +69,7 @@ function typed(text: string): string | number | boolean {
 }
 
 function safeInteger(text: string): number {
-  if (!Number.isSafeInteger(Number(text))) throw new Error(`${text} is too large for this field.`);
+  if (!Number.isSafeInteger(Number(text)))
+    throw new Error(`${text} is not a whole number, or too large for this field.`);
   return Number(text);
 }

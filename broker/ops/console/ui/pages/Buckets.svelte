@@ -1,6 +1,7 @@
 <script lang="ts">
   import Create from "../actions/Create.svelte";
   import type { Bucket } from "../api/objects";
+  import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Heading from "../components/Heading.svelte";
   import List from "../components/List.svelte";
@@ -36,7 +37,7 @@
       <Field name="kind" label="Kind" options={KINDS} bind:value={kind} />
       {#if kind === "kv"}<Field name="history" label="Values per key" placeholder="1" integer />{/if}
       <Field name="replicas" label="Replicas" placeholder="Default" integer />
-      <Field name="ttl" label="TTL (seconds)" placeholder="Unlimited" integer />
+      <DurationField name="ttl" label="TTL (seconds)" unit="s" placeholder="Unlimited" />
       <Field name="max_bytes" label="Max bytes" placeholder="Unlimited" integer />
     </div>
   </Create>

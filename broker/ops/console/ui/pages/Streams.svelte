@@ -1,6 +1,7 @@
 <script lang="ts">
   import Create from "../actions/Create.svelte";
   import type { Stream } from "../api/objects";
+  import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Filter from "../components/Filter.svelte";
   import Heading from "../components/Heading.svelte";
@@ -44,7 +45,7 @@
       <Field name="replicas" label="Replicas" placeholder="Default" integer />
       <Field name="max_messages" label="Max messages" placeholder="Unlimited" integer />
       <Field name="max_bytes" label="Max bytes" placeholder="Unlimited" integer />
-      <Field name="max_age" label="Max age (seconds)" placeholder="Unlimited" integer />
+      <DurationField name="max_age" label="Max age (seconds)" unit="s" placeholder="Unlimited" />
     </div>
   </Create>
 </Heading>

@@ -6,7 +6,7 @@
   import List from "../components/List.svelte";
   import Pairs from "../components/Pairs.svelte";
   import { code, link, type Column } from "../lib/cells";
-  import type { Form } from "../lib/form";
+  import { type Form, settingValue } from "../lib/form";
   import { bytes } from "../lib/format";
 
   const SETTINGS = ["cleanup.policy", "retention.ms", "retention.bytes", "mainstem.from", "mainstem.to"];
@@ -25,7 +25,7 @@
   const body = (form: Form) => ({
     partitions: form.number("partitions"),
     replicas: form.number("replicas"),
-    settings: Object.fromEntries(form.pairs("settings")),
+    settings: Object.fromEntries(form.pairs("settings").map(([name, value]) => [name, settingValue(name, value)])),
   });
 </script>
 

@@ -85,6 +85,7 @@
     nav {
       flex: 1;
       flex-direction: column;
+      border-bottom: 1px solid var(--line);
     }
     small {
       display: block;
