@@ -3,6 +3,7 @@
 //! The node that has the data scans it, under the caller's permissions: a hidden message is neither compared nor counted.
 
 mod field;
+mod governor;
 mod matcher;
 mod scan;
 mod sweep;

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use wire_kafka::ErrorCode;
 
+use super::governor;
 use super::matcher::{Conditions, Matcher};
 use super::sweep::{Chunk, Examiner, Match, Sweep};
 use crate::calls::NodeCall;
@@ -41,13 +42,15 @@ const FIRST_SPAN: u64 = 16;
 const READS_PER_SPAN: u64 = 8;
 const MAX_READS_PER_SPAN: u64 = 32;
 
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
+
 static SCANS: Semaphore = Semaphore::const_new(MAX_SCANS);
 
 /// Only its blocking pool is used, whose threads end when they are idle.
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     Builder::new_current_thread()
-        .max_blocking_threads(cores.div_ceil(4))
+        .max_blocking_threads(CORES.div_ceil(4))
         .thread_name("search")
         .thread_stack_size(mainstem_schema::STACK_SIZE)
         .on_thread_start(|| {
@@ -63,7 +66,10 @@ static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 
 /// Starts a job on a search thread.
 fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
-    Ok(THREADS.as_ref().map_err(failure)?.spawn_blocking(job))
+    Ok(THREADS
+        .as_ref()
+        .map_err(failure)?
+        .spawn_blocking(|| governor::as_search(job)))
 }
 
 fn failure(error: impl std::fmt::Display) -> Error {
@@ -243,6 +249,7 @@ impl Scan<'_> {
     async fn read(&self, range: Range<u64>) -> Result<(Chunk, u64)> {
         // Reads from memory never wait, so a scan would otherwise hold up other connections.
         tokio::task::yield_now().await;
+        governor::give_way(*CORES).await;
         let (chunk, next) = match self.call.partition {
             Some(partition) => self.read_batches(partition, range.start).await?,
             None => {
