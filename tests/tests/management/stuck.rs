@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::process::Process;
-use mainstem_tests::protocols::{Client as _, Message, Mqtt, Protocol, retry};
+use mainstem_tests::protocols::{Client as _, Message, Mqtt, Nats, Protocol, retry};
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{clients, kafka};
 use serde_json::{Value, json};
@@ -10,16 +10,19 @@ use serde_json::{Value, json};
 use crate::management::commands::{run_notes, run_ok};
 use crate::management::support::{Api, cli, endpoint, json_contains};
 
-/// One member of each group protocol, which names its group and its client.
+/// One member of each group protocol, which names its group and its client. They start at a fixed offset, because librdkafka does
+/// not repeat an OffsetFetch that gets NOT_COORDINATOR, and a new cluster moves its coordinator.
 const CONSUMERS: &str = "
 import sys
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, TopicPartition
 consumers = [
     Consumer({'bootstrap.servers': sys.argv[1], 'group.id': name, 'client.id': name + '-7', 'group.protocol': name})
     for name in ('classic', 'consumer')
 ]
-for consumer in consumers:
-    consumer.subscribe(['t'])
+def from_start(assign):
+    return lambda _, partitions: assign([TopicPartition(each.topic, each.partition, 0) for each in partitions])
+consumers[0].subscribe(['t'], on_assign=from_start(consumers[0].assign))
+consumers[1].subscribe(['t'], on_assign=from_start(consumers[1].incremental_assign))
 while True:
     for consumer in consumers:
         consumer.poll(0.1)
@@ -174,4 +177,38 @@ fn answers_without_a_leader_say_what_they_lack() -> Result<()> {
         ensure!(notes.contains("offline sessions were left out"), "{notes}");
         Ok(())
     })
+}
+
+#[test]
+fn lists_do_not_look_empty_during_a_leader_change() -> Result<()> {
+    const STEP_DOWNS: usize = 8;
+    let nodes = kafka::start_cluster()?;
+    let api = Api::new(&nodes[0])?;
+    retry(WAIT_TIMEOUT, || {
+        api.await_matching("overview", &json!({"nodes": [{}, {}, {}]}))?;
+        api.create("topics", &json!({"name": "t", "partitions": 1}))
+            .or_else(|_| api.get("topic?name=t").map(drop))?;
+        run_ok(&nodes[0], "group reset g --topic t --to earliest -f")
+    })?;
+    let app = endpoint(&nodes[0], "app")?;
+    app.connect(Protocol::Mqtt)?.create_durable("away", "a")?;
+    for (list, stream) in [("groups", "$KAFKA_offsets"), ("mqtt/sessions", "$MQTT_sess")] {
+        api.await_matching(list, &json!({"total": 1}))?;
+        let mut nats = Nats::connect(&app)?;
+        let subject = format!("STREAM.LEADER.STEPDOWN.{stream}");
+        std::thread::scope(|scope| {
+            let step_downs = scope.spawn(move || {
+                (0..STEP_DOWNS)
+                    .try_for_each(|_| retry(WAIT_TIMEOUT, || nats.call(&subject, &json!({}))).map(drop))
+            });
+            while !step_downs.is_finished() {
+                let response = api.0.send("GET", &format!("/api/v1/{list}"), b"")?;
+                let page = response.json()?;
+                let is_flagged = response.status == 503 || page["missing"][0].is_string();
+                ensure!(is_flagged || page["total"] == 1, "{list}: {page}");
+            }
+            step_downs.join().ok().context("the step-downs panicked")?
+        })?;
+    }
+    Ok(())
 }

@@ -118,6 +118,24 @@ impl Service {
         }
     }
 
+    /// Runs a read whose empty result means nothing unless this node leads the stream, and fails if it does not.
+    pub(crate) async fn as_leader<T>(
+        &self,
+        account: &str,
+        stream: &str,
+        read: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let streams = &self.store()?.streams;
+        let leads = || streams.leader_location_by_name(account, stream) == Some(LeaderLocation::Local);
+        if leads()
+            && let result = read.await
+            && leads()
+        {
+            return result;
+        }
+        Err(Kind::Unavailable.with(format!("the leader of stream {stream:?} is changing: try again")))
+    }
+
     pub(crate) fn cluster_query(&self) -> Result<ClusterQuery<'_>> {
         let store = self.store()?;
         let own = store.streams.node_id();

@@ -107,18 +107,21 @@ impl Service {
         actor: &Actor,
         name: Option<&str>,
     ) -> Result<Vec<Group>> {
-        let call = ListGroups {
+        let mut call = ListGroups {
             account: actor.account().name.clone(),
+            must_lead: false,
             name: name.map(str::to_owned),
         };
         let replies = cluster.call_all(&call).await;
         let store = self.store()?;
         let mut groups = replies.into_iter().max_by_key(Vec::len).unwrap_or_default();
-        // Only the coordinator can confirm that there is no such group. This waits for its election.
+        // Only the coordinator can confirm that there is no such group. This waits for its election, unless a list names a
+        // missing node anyway.
         if groups.is_empty()
-            && name.is_some()
+            && (name.is_some() || cluster.missing.is_empty())
             && let Ok(stream) = store.streams.find(&call.account, OFFSETS_STREAM)
         {
+            call.must_lead = true;
             groups = self.call_leader(&stream, &call).await?;
         }
         let scope = store.topics.scope(actor.principal());
@@ -202,6 +205,8 @@ impl ClusterQuery<'_> {
 /// Node call that returns the groups that the node coordinates, sorted by name, with their offsets.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct ListGroups {
+    #[serde(default)]
+    must_lead: bool,
     account: String,
     name: Option<String>,
 }
@@ -214,7 +219,13 @@ impl NodeCall for ListGroups {
         let Ok(store) = service.store() else {
             return Ok(Vec::new());
         };
-        let found = lag::group_positions(&store.topics, &self.account, self.name.as_deref()).await?;
+        let read =
+            async { Ok(lag::group_positions(&store.topics, &self.account, self.name.as_deref()).await?) };
+        let found = if self.must_lead {
+            service.as_leader(&self.account, OFFSETS_STREAM, read).await?
+        } else {
+            read.await?
+        };
         let mut groups: Vec<_> = found.into_iter().map(group).collect();
         for group in &mut groups {
             if !group.member_list.is_empty() {

@@ -45,7 +45,7 @@ impl Service {
         let directory = if by_backlog {
             self.sessions_by_backlog(&mut cluster, account).await?
         } else {
-            self.session_directory(&mut cluster, account).await
+            self.session_directory(&mut cluster, account).await?
         };
         let mut names: Vec<_> = directory
             .names
@@ -134,17 +134,25 @@ impl Service {
         &self,
         cluster: &mut ClusterQuery<'_>,
         account: &str,
-    ) -> Arc<SessionDirectory> {
+    ) -> Result<Arc<SessionDirectory>> {
         if let Some(directory) = self.caches.sessions.get(account) {
-            return directory;
+            return Ok(directory);
+        }
+        let mut call = ListSessionIds {
+            account: account.to_owned(),
+            must_lead: false,
+        };
+        let mut replies = cluster.call_all(&call).await;
+        // During an election, no node returns the stored sessions although none is missing.
+        if cluster.missing.is_empty()
+            && replies.iter().all(|(_, stored)| stored.is_empty())
+            && let Ok(stream) = self.store()?.streams.find(account, SESSIONS_STREAM)
+        {
+            call.must_lead = true;
+            replies.push(self.call_leader(&stream, &call).await?);
         }
         let mut names = Vec::new();
-        for (connected, stored) in cluster
-            .call_all(&ListSessionIds {
-                account: account.to_owned(),
-            })
-            .await
-        {
+        for (connected, stored) in replies {
             names.extend(
                 connected
                     .into_iter()
@@ -154,15 +162,13 @@ impl Service {
         }
         names.sort_by(|one, other| one.0.cmp(&other.0).then(other.1.cmp(&one.1)));
         names.dedup_by(|later, first| later.0 == first.0);
-        self.caches.sessions.insert_if_large(
-            account,
-            names.len(),
-            SessionDirectory {
-                names,
-                backlogs: HashMap::new(),
-                missing: cluster.missing.clone(),
-            },
-        )
+        let count = names.len();
+        let directory = SessionDirectory {
+            names,
+            backlogs: HashMap::new(),
+            missing: cluster.missing.clone(),
+        };
+        Ok(self.caches.sessions.insert_if_large(account, count, directory))
     }
 
     /// The directory in ascending order of backlog.
@@ -175,7 +181,7 @@ impl Service {
         if let Some(directory) = cache.get(account) {
             return Ok(directory);
         }
-        let directory = self.session_directory(cluster, account).await;
+        let directory = self.session_directory(cluster, account).await?;
         let call = CountBacklogs {
             account: account.to_owned(),
         };
@@ -207,6 +213,8 @@ impl Service {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct ListSessionIds {
     account: String,
+    #[serde(default)]
+    must_lead: bool,
 }
 
 impl NodeCall for ListSessionIds {
@@ -215,10 +223,13 @@ impl NodeCall for ListSessionIds {
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let account = service.node.accounts.get_or_create(&self.account);
-        Ok((
-            service.mqtt.connected_names(account.id).await,
-            directory::stored_session_names(&*service.mqtt, &self.account).await?,
-        ))
+        let read = async { Ok(directory::stored_session_names(&*service.mqtt, &self.account).await?) };
+        let stored = if self.must_lead {
+            service.as_leader(&self.account, SESSIONS_STREAM, read).await?
+        } else {
+            read.await?
+        };
+        Ok((service.mqtt.connected_names(account.id).await, stored))
     }
 }
 

@@ -135,7 +135,10 @@ impl LiveView {
         };
         view.authorize(login)?;
         // Start here first, so that the limit on views refuses the request.
-        view.call.clone().run(service).await?;
+        let started = view.call.clone().run(service).await;
+        started.inspect_err(|error| {
+            tracing::warn!(account = view.call.account, "refused a live view: {error}")
+        })?;
         Ok(view)
     }
 

@@ -121,7 +121,8 @@ impl ScanMessages {
     pub(super) async fn scan(&self, service: &Service, principal: &Principal) -> Result<Slice> {
         let permit = timeout(MAX_QUEUE_TIME, SCANS.acquire())
             .await
-            .map_err(|_| Kind::Unavailable.with("too many searches are running on the node"))?
+            .map_err(|_| Kind::Unavailable.with("too many searches are running on the node"))
+            .inspect_err(|error| tracing::warn!("refused a search: {error}"))?
             .map_err(failure)?;
         let registry = if self.conditions.decoding != Decoding::Off && self.conditions.reads_data() {
             let scope = service.store()?.topics.schema_registry().scope(principal);
