@@ -227,6 +227,7 @@ prop_compose! {
             max_subscriptions_per_connection: limits,
             max_payload_bytes: payload,
             quota,
+            ..AccountConfig::default()
         }
     }
 }

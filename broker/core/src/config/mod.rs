@@ -2,12 +2,18 @@
 //!
 //! These types are independent of protocols and file formats: every configuration source is converted to them.
 
+mod nats_auth;
+mod sharing;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::Role;
 use crate::pools::Pools;
+
+pub use nats_auth::{CalloutConfig, OperatorConfig, ResolverConfig};
+pub use sharing::{ExportConfig, ImportConfig, MappingConfig, MappingDestination, ResponseType, ShareKind};
 
 /// The account of users that have none configured, named as in nats-server.
 pub const GLOBAL_ACCOUNT: &str = "$G";
@@ -92,6 +98,8 @@ pub struct AuthConfig {
     pub system_account: Option<String>,
     /// The OpenID Connect providers whose tokens are accepted.
     pub issuers: Vec<IssuerConfig>,
+    pub operator: Option<OperatorConfig>,
+    pub callout: Option<CalloutConfig>,
 }
 
 /// An OpenID Connect provider, and the mapping of its claims to a user, an account and roles.
@@ -191,6 +199,9 @@ pub struct AccountConfig {
     pub max_payload_bytes: Option<u32>,
     /// Shared by all users of the account.
     pub quota: Quota,
+    pub mappings: Vec<MappingConfig>,
+    pub exports: Vec<ExportConfig>,
+    pub imports: Vec<ImportConfig>,
 }
 
 /// A named set of permissions.
