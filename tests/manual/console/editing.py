@@ -95,6 +95,13 @@ def edit_topic(console: Console) -> None:
     console.finish()
     expect(console.main.get_by_role("region", name="Changed from the defaults").locator("dd")).to_have_text(["5000"])
 
+    console.begin("Edit", {})
+    console.button("Add setting").click()
+    console.fill({"setting name": "remote.storage.enable", "setting value": "true"})
+    console.finish()
+    console.sees("There is no tiered storage")
+    console.screenshot("topic-warning")
+
     console.button("Partitions").click()
     console.begin("Add partitions", {"New total": "1"})
     fails(console, "can only be increased")

@@ -24,6 +24,7 @@ fn java_command() -> Result<Command> {
 /// stdin.
 const TOOL_STEPS: &str = "\
 TopicCommand --create --topic t --partitions 2 --config segment.bytes=10000000 | Created topic t
+FeatureCommand describe | FinalizedVersionLevel: 4.3-IV0
 TopicCommand --describe --topic t | PartitionCount: 2
 ConsoleProducer --topic t |
 consumer.ConsoleConsumer --topic t --from-beginning --max-messages 2 --group classic | two

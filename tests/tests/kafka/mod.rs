@@ -13,4 +13,5 @@ mod malformed;
 mod parity;
 mod records;
 mod routes;
+mod tools;
 mod users;

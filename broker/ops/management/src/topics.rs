@@ -197,6 +197,7 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
         settings: overrides(&entry.stream.config)
             .filter_map(|(name, value)| Some((name, value?)))
             .collect(),
+        warnings: Vec::from_iter(settings::warning(&entry.stream.config).map(str::to_owned)),
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
         produced: sum(|stats| stats.last_sequence.0).map(U64),

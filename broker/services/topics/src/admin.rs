@@ -177,6 +177,7 @@ impl Scope<'_> {
             return Err(refused);
         }
         self.await_config_on_all_nodes(&topic, &topic.config).await;
+        self.log_warning(spec.name, &topic.config);
         Ok((partitions, (*topic.config).clone()))
     }
 
@@ -220,6 +221,7 @@ impl Scope<'_> {
             }
         }
         self.await_config_on_all_nodes(&topic, &config).await;
+        self.log_warning(name, &config);
         Ok(())
     }
 
@@ -277,6 +279,12 @@ impl Scope<'_> {
                 self.delete_streams(&self.existing_partitions(name, 0)).await
             }
             Err(refused) => Err(refused),
+        }
+    }
+
+    fn log_warning(&self, topic: &str, config: &StreamConfig) {
+        if let Some(warning) = settings::warning(config) {
+            tracing::warn!(account = self.account(), topic, "{warning}");
         }
     }
 

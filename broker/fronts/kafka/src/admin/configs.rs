@@ -13,6 +13,10 @@ use wire_kafka::messages::{
 use crate::admin::topics::{MAX_DESCRIBED, too_many_entries};
 use crate::connection::{Client, Context};
 
+/// The Kafka version that the broker follows, and its feature level. Tools enable their features by one or the other.
+const METADATA_VERSION: &str = "4.3-IV0";
+pub(crate) const METADATA_VERSION_LEVEL: i16 = 30;
+
 /// Config resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -193,6 +197,7 @@ fn resource_configs(
                 settings::describe_broker_setting("log.retention.bytes", limit(config.retention_bytes)),
                 settings::describe_broker_setting("group.min.session.timeout.ms", config.min_session_ms),
                 settings::describe_broker_setting("group.max.session.timeout.ms", config.max_session_ms),
+                settings::describe_broker_setting("inter.broker.protocol.version", METADATA_VERSION),
                 settings::describe_broker_setting("num.partitions", config.partitions),
                 settings::describe_broker_setting("message.max.bytes", config.max_batch_bytes),
             ];

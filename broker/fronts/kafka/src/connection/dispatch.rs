@@ -15,14 +15,19 @@ use wire_kafka::messages::{
 use wire_kafka::{APIS, Api, ErrorCode, Reader, Request, Value, write_response_frame};
 
 use super::{Client, throttle};
+use crate::admin::configs::METADATA_VERSION_LEVEL;
 use crate::admin::{configs, topics};
 use crate::consume::{fetch, offsets};
 use crate::error::CloseReason;
 use crate::publish::transactions;
 use crate::session::{groups, offset_fetch};
 
-/// Features in ApiVersions, by which clients detect support for KIP-848 and KIP-890.
-const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+/// Features in ApiVersions, by which clients detect Kafka's version, and support for KIP-848 and KIP-890.
+const FEATURES: [(&str, i16); 3] = [
+    ("group.version", 1),
+    ("metadata.version", METADATA_VERSION_LEVEL),
+    ("transaction.version", 2),
+];
 
 /// The context of a request handler. Dereferences to the topic service, scoped to the principal.
 pub(crate) struct Context<'a> {

@@ -64,6 +64,7 @@ export interface Topic {
   messages: number | null;
   bytes: number | null;
   produced: U64 | null;
+  warnings: string[];
   partition_list: Partition[];
 }
 

@@ -12,6 +12,7 @@
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
   import Tabs from "../components/Tabs.svelte";
+  import Warnings from "../components/Warnings.svelte";
   import AddPartitions from "../editing/AddPartitions.svelte";
   import EditTopic from "../editing/EditTopic.svelte";
   import TraceLink from "../flow/TraceLink.svelte";
@@ -43,6 +44,7 @@
         {topic}
       /><TraceLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
     </Heading>
+    <Warnings warnings={topic.warnings} />
     <Figures
       figures={{
         Messages: topic.messages,

@@ -124,6 +124,9 @@ pub struct Topic {
     pub bytes: Option<u64>,
     /// The sum of the end offsets.
     pub produced: Option<U64>,
+    /// Settings that do not do what they say.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// Empty in lists.
     pub partition_list: Vec<Partition>,
 }

@@ -150,6 +150,14 @@ pub(crate) fn has_policy(config: &StreamConfig, policy: &str) -> bool {
     table::CLEANUP_POLICY.get(config).0.contains(policy)
 }
 
+/// A warning if the settings promise a bound on disk use that does not hold.
+pub fn warning(config: &StreamConfig) -> Option<&'static str> {
+    (table::REMOTE_STORAGE.get(config).0 == "true").then_some(
+        "there is no tiered storage: remote.storage.enable and local.retention.* have no effect, \
+         and only retention.ms and retention.bytes limit the topic's disk use",
+    )
+}
+
 /// Whether records get the log append time as their timestamp.
 pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
     table::TIMESTAMP_TYPE.get(config).0 == "LogAppendTime"

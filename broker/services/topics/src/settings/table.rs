@@ -60,6 +60,7 @@ pub(super) const MIN_DIRTY_RATIO: Setting = setting("min.cleanable.dirty.ratio",
 pub(super) const COMPRESSION: Setting = setting("compression.type", CODECS, "producer");
 pub(super) const GZIP_LEVEL: Setting = setting("compression.gzip.level", Int(-1, 9), "-1");
 pub(super) const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-131_072, 22), "3");
+pub(super) const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Switch, "false");
 
 pub(super) const STRATEGIES: [&str; 3] = [
     "io.confluent.kafka.serializers.subject.TopicNameStrategy",
@@ -110,7 +111,7 @@ pub(super) const STANDARD: &[Setting] = &[
     setting("unclean.leader.election.enable", Switch, "false"),
     setting("leader.replication.throttled.replicas", REPLICAS, ""),
     setting("follower.replication.throttled.replicas", REPLICAS, ""),
-    setting("remote.storage.enable", Switch, "false"),
+    REMOTE_STORAGE,
     setting("remote.log.copy.disable", Switch, "false"),
     setting("remote.log.delete.on.disable", Switch, "false"),
     setting("local.retention.ms", Long(-2), "-2"),
