@@ -133,6 +133,11 @@ pub mod topics {
         type Response = BacklogResponse;
     }
 
+    impl crate::Call for CommittedRequest {
+        const NUMBER: u8 = 148;
+        type Response = CommittedResponse;
+    }
+
     impl crate::Call for PositionRequest {
         const NUMBER: u8 = 144;
         type Response = PositionResponse;

@@ -7,6 +7,7 @@ use mainstem_tests::server::Server;
 use mainstem_tests::{operator, watch};
 use serde_json::Value;
 
+const OFFSET_FETCH: i16 = 9;
 const FIND_COORDINATOR: i16 = 10;
 const JOIN_GROUP: i16 = 11;
 const HEARTBEAT: i16 = 12;
@@ -119,5 +120,27 @@ async fn a_pending_member_id_survives_a_metrics_scrape() -> Result<()> {
     ensure!(metrics.contains("mainstem_kafka_"), "{metrics}");
     send_join_group(&mut client, 4, &member)?;
     assert_eq!(read_join_response(&mut client)?, (0, member));
+    Ok(())
+}
+
+/// librdkafka does not repeat an OffsetFetch that a former coordinator refuses.
+#[tokio::test]
+async fn every_node_answers_offset_fetch() -> Result<()> {
+    let nodes = start_cluster()?;
+    kcat(&nodes[0], &["-t", "t", "-P"], "x\ny\n")?;
+    let consume = ["-G", "g", "-X", "auto.offset.reset=earliest", "-c", "2", "t"];
+    assert_eq!(kcat(&nodes[0], &consume, "")?, "x\ny\n");
+    let one = 1_i32.to_be_bytes();
+    let request = [&encode_string("g")[..], &one, &encode_string("t"), &one, &[0; 4]].concat();
+    for node in &nodes {
+        let mut client = Client::open(node)?;
+        // A leader change can still cause an error, but without forwarding only one node would ever answer.
+        let response = operator::until("an offset", async || {
+            client.send(OFFSET_FETCH, 2, &request)?;
+            Ok(Some(client.read_response()?).filter(|response| response.ends_with(&[0, 0])))
+        });
+        // The topic count, its name, the partition count and its number precede the offset.
+        assert_eq!(response.await?[15..23], 2_i64.to_be_bytes());
+    }
     Ok(())
 }

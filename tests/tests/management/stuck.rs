@@ -10,19 +10,16 @@ use serde_json::{Value, json};
 use crate::management::commands::{run_notes, run_ok};
 use crate::management::support::{Api, cli, endpoint, json_contains};
 
-/// One member of each group protocol, which names its group and its client. They start at a fixed offset, because librdkafka does
-/// not repeat an OffsetFetch that gets NOT_COORDINATOR, and a new cluster moves its coordinator.
+/// One member of each group protocol, which names its group and its client.
 const CONSUMERS: &str = "
 import sys
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer
 consumers = [
     Consumer({'bootstrap.servers': sys.argv[1], 'group.id': name, 'client.id': name + '-7', 'group.protocol': name})
     for name in ('classic', 'consumer')
 ]
-def from_start(assign):
-    return lambda _, partitions: assign([TopicPartition(each.topic, each.partition, 0) for each in partitions])
-consumers[0].subscribe(['t'], on_assign=from_start(consumers[0].assign))
-consumers[1].subscribe(['t'], on_assign=from_start(consumers[1].incremental_assign))
+for consumer in consumers:
+    consumer.subscribe(['t'])
 while True:
     for consumer in consumers:
         consumer.poll(0.1)

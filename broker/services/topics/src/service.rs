@@ -149,6 +149,7 @@ impl Topics {
         self.streams.serve_call(self, reader::serve_read);
         self.streams.serve_call(self, reader::serve_offset);
         self.streams.serve_call(self, backlog::serve);
+        self.streams.serve_call(self, crate::groups::fetch::serve);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }

@@ -1,6 +1,6 @@
 //! `OffsetCommit` and `OffsetFetch`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use wire_kafka::ErrorCode;
@@ -9,6 +9,7 @@ use wire_kafka::messages::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetsTopic,
 };
 
+use super::fetch::{self, Committed};
 use super::group::MemberRef;
 use super::offsets::{CommittedOffset, Partition};
 use crate::records::epochs;
@@ -103,20 +104,18 @@ impl Scope<'_> {
         must_be_stable: bool,
     ) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let entry = self.group_entry(group).await?;
-        let account = self.account();
-        let mut guard = entry.offsets.lock().await;
-        let loaded = entry.load_offsets(self.store, guard.take()).await?;
-        let known = &guard.insert(loaded).0;
-        let pending = if must_be_stable {
-            self.store
-                .transaction_table(account)
-                .await?
-                .pending_offset_partitions(group)
-        } else {
-            BTreeSet::new()
-        };
-        self.store.confirm_leadership(account, entry.leadership).await?;
+        self.authorize_group(group)?;
+        let read = fetch::read(
+            self.store,
+            self.account(),
+            group,
+            wanted.as_deref(),
+            must_be_stable,
+        );
+        let Committed {
+            offsets: known,
+            pending,
+        } = read.await?;
         let is_all = wanted.is_none();
         let wanted = wanted.unwrap_or_else(|| {
             let mut all = BTreeMap::<&str, Vec<i32>>::new();
@@ -149,7 +148,7 @@ impl Scope<'_> {
                         error: ErrorCode::UNSTABLE_OFFSET_COMMIT,
                         ..no_offset(partition)
                     },
-                    (Ok(stream), Some((_, committed))) if stream.id().0 == committed.stream => FoundOffset {
+                    (Ok(stream), Some(committed)) if stream.id().0 == committed.stream => FoundOffset {
                         offset: committed.offset,
                         // After disaster recovery, clients would wait for the partition to reach that epoch again.
                         leader_epoch: match epochs::current_epoch(&self.store.streams, &stream) {

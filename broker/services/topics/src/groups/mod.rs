@@ -5,6 +5,7 @@ mod admin;
 mod assigned;
 mod commits;
 pub(crate) mod expiry;
+pub(crate) mod fetch;
 mod group;
 mod instances;
 pub mod lag;

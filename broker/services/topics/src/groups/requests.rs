@@ -26,11 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Scope<'_> {
     pub(crate) async fn group_entry(&self, group: &str) -> Result<Arc<GroupEntry>, ErrorCode> {
+        self.authorize_group(group)?;
+        self.store.group(self.account(), group).await
+    }
+
+    pub(super) fn authorize_group(&self, group: &str) -> Result<(), ErrorCode> {
         if !self.is_enabled {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
-        self.check_group(group)?;
-        self.store.group(self.account(), group).await
+        self.check_group(group)
     }
 
     /// Returns the group after reserving `bytes` of its account's memory.
