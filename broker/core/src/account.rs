@@ -1,4 +1,4 @@
-//! Accounts: isolated subject namespaces, between which no message crosses.
+//! Accounts: isolated subject namespaces, between which messages cross only through [imports](crate::crossing).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use send_sync::SendSync;
 
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
 use crate::counters::Counters;
+use crate::crossing::{Crossings, NodeCrossings};
 use crate::interest::{Members, NodeInterest};
 use crate::limits::{Limit, Usage};
 use crate::message::Run;
@@ -34,6 +35,7 @@ pub struct Account {
     /// Redelivery counts by queue, kept in each counter's `consumed` field.
     pub redeliveries: Counters,
     limits: ArcSwap<AccountConfig>,
+    pub(crate) crossings: Crossings,
     connections: AtomicU32,
     subscriptions: AtomicU32,
     /// Number of taps ever added, which provides their IDs.
@@ -43,6 +45,11 @@ pub struct Account {
 }
 
 impl Account {
+    /// The account's current configuration, from whichever source.
+    pub fn config(&self) -> Arc<AccountConfig> {
+        self.limits.load_full()
+    }
+
     /// Counts a new connection. Returns false if the account is at its limit.
     pub(crate) fn try_connect(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
@@ -168,22 +175,26 @@ impl Account {
         self.peers.notify_interest(self.id, filter, Some((name, members)));
     }
 
-    /// Whether the subject has a subscriber on any worker of any node.
+    /// Whether the subject has a subscriber on any worker of any node, also behind a stream import or as a pending reply.
     pub fn has_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_subscribers(subject)
+            || self.holds_beyond(subject, |account, subject| {
+                account.interest.has_subscribers(subject)
+            })
     }
 
-    /// Like [`has_interest`](Self::has_interest), but ignores catch-all subscriptions, such as those used for debugging.
+    /// Like [`has_interest`](Self::has_interest), but ignores other accounts, and catch-all subscriptions such as those used for
+    /// debugging.
     pub fn has_named_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_named_subscribers(subject)
     }
 
-    /// Whether a subscriber or a tap would get a message on this subject.
+    /// Whether a subscriber, a tap or another account would get a message on this subject.
     pub fn has_receivers(&self, subject: &[u8]) -> bool {
         let mut is_tapped = false;
         self.interest
             .visit(subject, |interest| is_tapped |= !interest.taps.is_empty());
-        is_tapped || self.has_interest(subject)
+        is_tapped || self.interest.has_subscribers(subject) || self.holds_beyond(subject, |_, _| true)
     }
 
     /// Whether a subscription without wildcards has this subject.
@@ -210,10 +221,15 @@ fn try_add(count: &AtomicU32, limit: u32) -> bool {
         .is_ok()
 }
 
+type CreationHook = Box<dyn Fn(&Arc<Account>) + Send>;
+
 /// All accounts of the node. Lookup by ID takes no lock, and accounts are never removed.
 pub struct Accounts {
-    list: ArcSwap<Vec<Arc<Account>>>,
+    list: Arc<ArcSwap<Vec<Arc<Account>>>>,
+    pub(crate) crossings: Arc<NodeCrossings>,
     names: Mutex<HashMap<String, AccountId>>,
+    /// Locked after `names`.
+    creation_hooks: Mutex<Vec<CreationHook>>,
     peers: Arc<Peers>,
 }
 
@@ -225,9 +241,12 @@ impl Default for Accounts {
 
 impl Accounts {
     pub(crate) fn new(peers: Arc<Peers>) -> Self {
+        let list = Arc::default();
         let accounts = Self {
-            list: ArcSwap::default(),
+            crossings: NodeCrossings::new(&list),
+            list,
             names: Mutex::default(),
+            creation_hooks: Mutex::default(),
             peers,
         };
         accounts.get_or_create(GLOBAL_ACCOUNT);
@@ -255,6 +274,19 @@ impl Accounts {
         self.all()
     }
 
+    /// Looks up an account without creating it.
+    pub fn by_name(&self, name: &str) -> Option<Arc<Account>> {
+        let id = *self.names.lock().get(name)?;
+        self.get(id)
+    }
+
+    /// Calls `hook` once for each existing and each future account. It must not look up accounts by name.
+    pub fn on_create(&self, hook: impl Fn(&Arc<Account>) + Send + 'static) {
+        let _guard = self.names.lock();
+        self.all().iter().for_each(&hook);
+        self.creation_hooks.lock().push(Box::new(hook));
+    }
+
     pub fn get_or_create(&self, name: &str) -> Arc<Account> {
         let mut names = self.names.lock();
         let list = self.list.load();
@@ -269,6 +301,7 @@ impl Accounts {
                 name: name.to_owned(),
                 ..AccountConfig::default()
             }),
+            crossings: Crossings::new(&self.crossings),
             connections: AtomicU32::new(0),
             subscriptions: AtomicU32::new(0),
             next_tap_id: AtomicU64::new(0),
@@ -281,10 +314,12 @@ impl Accounts {
         extended.push(Arc::clone(&account));
         self.list.store(Arc::new(extended));
         names.insert(name.to_owned(), account.id);
+        self.creation_hooks.lock().iter().for_each(|hook| hook(&account));
         account
     }
 
-    /// Creates missing accounts and applies the configured limits. Accounts that are no longer configured lose theirs.
+    /// Creates missing accounts and applies the configured limits, mappings, exports and imports. Accounts that are no longer
+    /// configured lose theirs.
     pub fn configure(&self, configs: &[AccountConfig]) {
         let configured: HashSet<&str> = configs.iter().map(|config| &*config.name).collect();
         for account in self
@@ -295,10 +330,12 @@ impl Accounts {
             account.limits.store(Arc::default());
         }
         for config in configs {
-            self.get_or_create(&config.name)
-                .limits
-                .store(Arc::new(config.clone()));
+            let account = self.get_or_create(&config.name);
+            if **account.limits.load() != *config {
+                account.limits.store(Arc::new(config.clone()));
+            }
         }
+        self.compile_tables(configs);
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::account::AccountId;
-use crate::auth::{Guards, Principal, Proof};
+use crate::auth::{AuthError, Guards, JwtUser, Principal, Proof};
 use crate::config::ResponsePermission;
 use crate::message::{Entry, Run, Span};
 use crate::meter::Meter;
@@ -51,6 +51,10 @@ pub trait ConnIo {
     /// enabled. `own` is true if this connection published the run. The frontend may write its own frames to `out`.
     fn select(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
         RunSelection::All
+    }
+    /// Describes the client to a service that is imported with `share`, in the keys of `Nats-Request-Info`.
+    fn client_details(&self) -> Vec<(&'static str, String)> {
+        Vec::new()
     }
     /// Identifies the frontend in [meters](crate::meter). `None` for an in-process client.
     fn frontend(&self) -> Option<TypeId> {
@@ -279,6 +283,24 @@ impl Conn {
         self.proof.borrow().owner().map(Box::from)
     }
 
+    /// As [`Principal::jwt_user`].
+    pub fn jwt_user(&self) -> Option<Arc<JwtUser>> {
+        self.proof.borrow().jwt_user().cloned()
+    }
+
+    /// As [`Principal::expiry_error`].
+    pub fn expiry_error(&self) -> AuthError {
+        self.proof.borrow().expiry_error()
+    }
+
+    /// As [`JwtUser::allows_subscription`]. Other users have no such limit.
+    pub fn allows_subscription(&self, count: usize) -> bool {
+        let proof = self.proof.borrow();
+        proof
+            .jwt_user()
+            .is_none_or(|user| user.allows_subscription(count))
+    }
+
     /// A pause continues only while the quotas are unchanged.
     fn set_limits(&self, principal: &Principal) {
         let throttle = principal.throttle();
@@ -332,6 +354,20 @@ impl Conn {
             Some(restrictions) => restrictions.principal.may_subscribe(filter, queue),
             None => !subject::is_internal(filter),
         }
+    }
+
+    /// As [`Principal::may_reply_to`].
+    pub(crate) fn may_reply_to(&self, reply: &[u8]) -> bool {
+        match &*self.restrictions.borrow() {
+            Some(restrictions) => restrictions.principal.may_reply_to(reply),
+            None => !subject::is_reserved(reply),
+        }
+    }
+
+    /// Whether the shared taps of other nodes may get the run. Those for system requests would answer to a denied reply subject.
+    #[inline]
+    pub(crate) fn may_ask_peers(&self, run: &Run<'_>) -> bool {
+        !run.subject.starts_with(b"$SYS.") || self.without_denied_replies(run).is_none()
     }
 
     /// Returns the run's entries with denied reply subjects removed, or `None` if none is denied.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// Minimum time between log lines for one limit and account.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a refusal counts as recent.
 const RECENT: Duration = Duration::from_secs(60);
 /// The share of a limit from which its usage is near it. The alert rules use the same value.
@@ -103,10 +103,16 @@ limits! {
     ManagementBody = "management.max_body",
     ClientSockets = "client_sockets",
     PasswordChecks = "password_checks",
+    PendingCallouts = "pending_callouts",
+    ResolverAccounts = "auth.operator.resolver.limit",
+    ResolverRequests = "resolver_requests",
     QueueGroups = "queue_groups",
+    PendingReplies = "pending_replies",
     PendingWrites = "pending_writes",
     PendingReads = "pending_reads",
     ApiRequests = "jetstream_api_requests",
+    SystemRequests = "system_requests",
+    SystemEvents = "system_events",
     BatchMemory = "atomic_batch_memory",
     KafkaGroupMemory = "kafka_group_memory",
     KafkaFetchSessions = "kafka_fetch_sessions",

@@ -10,6 +10,7 @@ use send_sync::SendSync;
 use crate::account::Accounts;
 use crate::auth::Guards;
 use crate::budget::Budget;
+use crate::client_events::ClientEvents;
 use crate::config::CoreLimits;
 use crate::inbox::Inbox;
 use crate::interest::MAX_WORKERS;
@@ -39,6 +40,7 @@ pub struct Node {
     pub guards: Guards,
     pub budget: Arc<Budget>,
     pub usage_sources: UsageSources,
+    pub client_events: Arc<ClientEvents>,
     /// Gets a permit when a [meter](crate::meter) counts something after it was read.
     pub traffic_began: Arc<tokio::sync::Notify>,
     workers: Box<[WorkerHandle]>,
@@ -71,6 +73,7 @@ impl Node {
             limits,
             guards: Guards::default(),
             usage_sources: UsageSources::default(),
+            client_events: Arc::default(),
             traffic_began: Arc::default(),
             workers: (0..count).map(|_| WorkerHandle::default()).collect(),
             peers,

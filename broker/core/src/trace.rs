@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::account::{Account, AccountId};
 use crate::conn::Conn;
+use crate::crossing::Exits;
 use crate::deliver::report_local_no_responders;
 use crate::inject::{merge_queue, pick_worker};
 use crate::interest::QueueInterest;
@@ -23,6 +24,8 @@ use crate::worker::{LocalAccount, Worker};
 pub trait MessageTracer: Send + Sync + 'static {
     /// Whether the message is only traced, and not delivered.
     fn is_dry_run(&self) -> bool;
+    /// Reports the subject that a mapping gave the message, before any recipient.
+    fn mapping(&self, _subject: &[u8]) {}
     /// Reports a matching subscription, and whether it gets the message.
     fn subscription(&self, subscription: &Subscription, outcome: Result<(), SkipReason>);
     /// Reports a matching tap.
@@ -96,7 +99,8 @@ impl TracedPublish<'_> {
         self.worker.send_outgoing();
         let route = self.worker.route(self.local, self.run.subject);
         let is_real = !self.tracer.is_dry_run();
-        let mut reached = route.destinations != 0;
+        let has_crossed = route.exits.as_ref().is_some_and(|exits| self.cross(exits));
+        let mut reached = has_crossed || route.destinations != 0;
         for target in &route.plain {
             reached |= self.offer(target);
         }
@@ -114,6 +118,18 @@ impl TracedPublish<'_> {
         if !reached {
             report_local_no_responders(self.publisher, self.run);
         }
+    }
+
+    /// Delivers the message in other accounts, where it is not traced. Returns whether it has a recipient there.
+    fn cross(&self, exits: &Exits) -> bool {
+        if self.tracer.is_dry_run() {
+            return true;
+        }
+        let is_received = self
+            .worker
+            .cross_one_way(exits, self.publisher, self.local, self.run);
+        let reached = self.worker.cross_services(exits, self.publisher, self.run, false);
+        is_received || reached.is_some_and(|reached| reached.contains(&true))
     }
 
     fn offer(&self, target: &Rc<Subscription>) -> bool {
@@ -168,7 +184,7 @@ impl TracedPublish<'_> {
                 conn: self.publisher.id(),
             }),
             from_peer: false,
-            tapped: queue.is_none(),
+            tapped: queue.is_none() && self.publisher.may_ask_peers(self.run),
             route: None,
         };
         self.worker.outgoing.borrow_mut().push(address, self.run);

@@ -197,7 +197,11 @@ fn timed_out(what: &str) -> Error {
     std::io::Error::new(ErrorKind::TimedOut, what).into()
 }
 
-fn block_on<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+/// Runs `work` from synchronous code.
+///
+/// # Errors
+/// It fails, or takes longer than `limit`.
+pub fn block_on<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     static RUNTIME: LazyLock<std::io::Result<Runtime>> =
         LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build());
     let runtime = RUNTIME.as_ref().map_err(|error| anyhow!("no runtime: {error}"))?;

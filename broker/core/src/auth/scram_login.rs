@@ -37,7 +37,7 @@ enum Secret {
 /// A login that waits for the client's proof.
 pub struct ScramLogin {
     /// The user that the client claims to be.
-    pub(super) name: String,
+    pub name: String,
     mechanism: Mechanism,
     exchange: Exchange,
     secret: Secret,

@@ -1,8 +1,11 @@
 //! Delivery from a publisher to its recipients: runs, queue groups, and batches from other workers and nodes.
 
 mod encoded_run;
+mod inspect;
 mod publisher;
+mod queue;
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,13 +16,24 @@ use crate::conn::{Conn, LONG_SUBJECT_BYTES, MAX_STALL, RunSelection, Stall};
 use crate::inject::MatchCache;
 use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
-use crate::route::{Pick, QueueRoute, Route};
+use crate::route::Route;
 use crate::subscription::Subscription;
-use crate::tap::Source;
+use crate::tap::{Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
 /// Pending output at which a recipient is flushed at once, while the data is still in the CPU cache.
 const EAGER_FLUSH_BYTES: usize = 64 << 10;
+
+/// What is known about a run that goes on to other workers, peers and queue groups.
+#[derive(Clone, Copy)]
+pub(crate) struct Onward {
+    /// The number of leading messages that have a recipient already.
+    pub(crate) delivered: usize,
+    /// The others have no recipient outside this route.
+    pub(crate) may_be_sole: bool,
+    /// Whether peers pass the run to their shared taps.
+    pub(crate) tapped: bool,
+}
 
 impl Worker {
     fn publish_run(&self, publisher: &Rc<Conn>, local: &LocalAccount, run: &Run<'_>) {
@@ -31,46 +45,91 @@ impl Worker {
 
     fn send_run(&self, publisher: &Rc<Conn>, local: &LocalAccount, run: &Run<'_>) {
         let route = self.route(local, run.subject);
+        match &route.exits {
+            None => self.send_within(&route, publisher, local, run, false),
+            Some(exits) => self.send_across((&route, exits), publisher, local, run),
+        }
+    }
+
+    /// Delivers a run in its publisher's account. `has_crossed` means that it has a recipient in another.
+    #[inline]
+    pub(crate) fn send_within(
+        &self,
+        route: &Route,
+        publisher: &Rc<Conn>,
+        local: &LocalAccount,
+        run: &Run<'_>,
+        has_crossed: bool,
+    ) {
+        let mut delivered = self.deliver_plain(&route.plain, run, Some(publisher));
+        if has_crossed {
+            delivered = run.entries.len();
+        }
+        if !route.taps.is_empty() {
+            if delivered < run.entries.len() && route.taps.iter().any(|tap| tap.responds(run)) {
+                delivered = run.entries.len();
+            }
+            self.feed_taps(route, publisher, run);
+        }
+        let onward = Onward {
+            delivered,
+            may_be_sole: true,
+            tapped: publisher.may_ask_peers(run),
+        };
+        self.send_onward(route, publisher, local, run, onward, |undelivered| {
+            report_local_no_responders(
+                publisher,
+                &run.first(undelivered.end).skip_first(undelivered.start),
+            );
+        });
+    }
+
+    /// Sends a run to other workers, peers and queue groups, and passes the indexes of the messages without any recipient to
+    /// `undelivered`.
+    #[inline]
+    pub(crate) fn send_onward(
+        &self,
+        route: &Route,
+        publisher: &Rc<Conn>,
+        local: &LocalAccount,
+        run: &Run<'_>,
+        onward: Onward,
+        mut undelivered: impl FnMut(Range<usize>),
+    ) {
+        let mut delivered = onward.delivered;
         let origin = Origin {
             peer: None,
             worker: self.index,
             conn: publisher.id(),
         };
-        let mut delivered = self.deliver_plain(&route.plain, run, Some(publisher));
-        if !route.taps.is_empty() {
-            if delivered < run.entries.len() && route.taps.iter().any(|tap| tap.responds(run)) {
-                delivered = run.entries.len();
-            }
-            self.feed_taps(&route, publisher, run);
-        }
         if route.destinations != 0 {
+            let is_only_destination = route.queues.is_empty() && route.destinations.is_power_of_two();
             let address = RunAddress {
                 account: local.account.id,
                 destinations: route.destinations,
                 queue: None,
                 redirected: false,
-                sole: delivered == 0 && route.queues.is_empty() && route.destinations.is_power_of_two(),
+                sole: onward.may_be_sole && delivered == 0 && is_only_destination,
                 origin: Some(origin),
                 from_peer: false,
-                tapped: true,
+                tapped: onward.tapped,
                 route: None,
             };
             delivered = run.entries.len();
             self.outgoing.borrow_mut().push(address, run);
         }
         if route.queues.is_empty() {
-            report_local_no_responders(publisher, &run.skip_first(delivered));
-            return;
+            return undelivered(delivered..run.entries.len());
         }
         for index in 0..run.entries.len() {
             let single = run.single(index);
             let mut taken = index < delivered;
             for queue in &route.queues {
-                let sole = !taken && route.queues.len() == 1;
+                let sole = onward.may_be_sole && !taken && route.queues.len() == 1;
                 taken |= self.deliver_queue(queue, &single, local, (origin, sole), Some(publisher));
             }
             if !taken {
-                report_local_no_responders(publisher, &single);
+                undelivered(index..index + 1);
             }
         }
     }
@@ -98,77 +157,20 @@ impl Worker {
             if skips_storing_taps && tap.stores() {
                 continue;
             }
-            let collector = tap.collector();
-            if collector.is_some() || !tap.is_observer() {
-                self.switch_collector(collector);
-            }
-            tap.take(source, run);
+            self.feed_tap(&**tap, source, run);
             if tap.is_full() {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
             }
         }
     }
 
-    /// Delivers one message to one member of a queue group. Returns false if it has none. `sole` means that the message has no
-    /// other recipient.
-    fn deliver_queue(
-        &self,
-        queue: &QueueRoute,
-        run: &Run<'_>,
-        local: &LocalAccount,
-        (origin, sole): (Origin, bool),
-        publisher: Option<&Rc<Conn>>,
-    ) -> bool {
-        match queue.pick(self.random()) {
-            None => false,
-            Some(Pick::Remote(destination)) => {
-                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
-                true
-            }
-            Some(Pick::Member(first)) => {
-                if self.deliver_to_member(queue, (run.subject, run), first, publisher) {
-                    return true;
-                }
-                // All local members declined (no echo, or message limit reached), so try another worker or peer.
-                let Some(destination) = queue.fallback(true) else {
-                    return false;
-                };
-                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
-                true
-            }
+    #[inline]
+    pub(crate) fn feed_tap(&self, tap: &dyn Tap, source: Source, run: &Run<'_>) {
+        let collector = tap.collector();
+        if collector.is_some() || !tap.is_observer() {
+            self.switch_collector(collector);
         }
-    }
-
-    /// Tries this worker's members in turn, starting at index `first`. Returns whether one accepted.
-    fn deliver_to_member(
-        &self,
-        queue: &QueueRoute,
-        (route, run): (&[u8], &Run<'_>),
-        first: usize,
-        publisher: Option<&Rc<Conn>>,
-    ) -> bool {
-        let members = queue.members[first..].iter().chain(&queue.members[..first]);
-        for member in members.filter(|member| !member.conn().denies_stored(route, protected_subject(run))) {
-            if self.deliver_plain(std::slice::from_ref(member), run, publisher) > 0 {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn redirect(&self, queue: &QueueRoute, run: &Run<'_>, local: &LocalAccount, hop: QueueGroupHop<'_>) {
-        let address = RunAddress {
-            account: local.account.id,
-            destinations: 1 << hop.destination,
-            queue: Some(&queue.name),
-            redirected: hop.redirected,
-            sole: hop.is_sole_recipient,
-            origin: hop.origin,
-            from_peer: hop.from_peer,
-            tapped: false,
-            route: hop.route,
-        };
-        self.outgoing.borrow_mut().push(address, run);
+        tap.take(source, run);
     }
 
     /// Delivers a run to subscriptions of this worker. Returns the number of leading messages that had a recipient.
@@ -280,46 +282,8 @@ impl Worker {
                 }
             }
             if self.slow_recipient.take().is_some() {
-                self.stall_publisher(batch_run.origin, batch);
+                self.stall_publisher(batch_run, batch);
             }
-        }
-    }
-
-    /// Delivers a message that was routed here for a queue group. The local members may have unsubscribed since.
-    fn deliver_routed_to_queue(
-        &self,
-        local: &LocalAccount,
-        name: &[u8],
-        run: &Run<'_>,
-        batch: &Batch,
-        batch_run: &BatchRun,
-    ) {
-        let subject = batch.route(batch_run);
-        let route = self.route(local, subject);
-        let queue = route.queues.iter().find(|queue| *queue.name == *name);
-        if let Some(queue) = queue {
-            let members = queue.members.len() as u64;
-            if members > 0
-                && self.deliver_to_member(queue, (subject, run), (self.random() % members) as usize, None)
-            {
-                return;
-            }
-            if let Some(destination) = queue.fallback(!batch_run.from_peer)
-                && !batch_run.redirected
-            {
-                let hop = QueueGroupHop {
-                    destination,
-                    redirected: true,
-                    is_sole_recipient: batch_run.sole,
-                    origin: batch_run.origin,
-                    from_peer: batch_run.from_peer,
-                    route: Some(subject),
-                };
-                return self.redirect(queue, run, local, hop);
-            }
-        }
-        if batch_run.sole {
-            self.report_undelivered(batch_run.origin, run);
         }
     }
 
@@ -329,8 +293,8 @@ impl Worker {
         }
     }
 
-    fn stall_publisher(&self, origin: Option<Origin>, batch: &Batch) {
-        let Some(origin) = origin else {
+    fn stall_publisher(&self, batch_run: &BatchRun, batch: &Batch) {
+        let Some(origin) = batch_run.origin else {
             return batch.gate.iter().for_each(|gate| gate.close_for(MAX_STALL));
         };
         if origin.peer.is_some() {
@@ -338,8 +302,10 @@ impl Worker {
             return;
         }
         let end = Instant::now() + MAX_STALL;
+        let account = batch_run.account;
         let call = Box::new(move |worker: &Rc<Worker>| {
-            if let Some(conn) = worker.conn(origin.conn) {
+            // A slow subscriber does not stall a publisher of another account.
+            if let Some(conn) = worker.conn(origin.conn).filter(|conn| conn.account() == account) {
                 *conn.stall.borrow_mut() = Some(Stall::Until(end));
             }
         });
@@ -378,8 +344,8 @@ impl Node {
         if let Some(peer) = origin.peer {
             return self.peers.send_no_responders(peer, origin, subject, reply);
         }
-        let subject = subject.to_vec();
-        let reply = reply.to_vec();
+        let original = self.accounts.abandon_request(reply);
+        let [subject, reply] = original.unwrap_or_else(|| [subject.into(), reply.into()]);
         let call = Box::new(move |worker: &Rc<Worker>| {
             if let Some(conn) = worker.conn(origin.conn) {
                 conn.io().no_responders(&subject, &reply);
@@ -393,7 +359,7 @@ impl Node {
 /// Returns the subject that permissions apply to. Rows of Kafka's internal streams have ordinary subjects, so only the
 /// acknowledgement subject identifies them.
 #[inline]
-fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
+pub(crate) fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
     match run.entries.first() {
         Some(entry) if run.reply(entry).starts_with(b"$JS.ACK.$KAFKA_") => b"$KAFKA",
         _ => run.subject,
@@ -403,30 +369,5 @@ fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
 pub(crate) fn report_local_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
     for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
         publisher.io().no_responders(run.subject, run.reply(entry));
-    }
-}
-
-/// The forwarding of a queue group message to another worker or peer.
-struct QueueGroupHop<'a> {
-    destination: usize,
-    /// Whether this is the message's second hop between workers or nodes. There is never a third.
-    redirected: bool,
-    /// The message has no other recipient.
-    is_sole_recipient: bool,
-    origin: Option<Origin>,
-    from_peer: bool,
-    route: Option<&'a [u8]>,
-}
-
-impl QueueGroupHop<'_> {
-    fn first(origin: Origin, is_sole_recipient: bool, destination: usize) -> Self {
-        Self {
-            destination,
-            redirected: false,
-            is_sole_recipient,
-            origin: Some(origin),
-            from_peer: false,
-            route: None,
-        }
     }
 }

@@ -1,10 +1,11 @@
 //! Node-wide interest: the workers and peers that subscribe to each filter.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use super::destinations::{self, Destinations};
 use super::members::Members;
@@ -51,6 +52,7 @@ pub(super) struct Shard {
     /// Incremented for each new version of the trie, after that is readable.
     generation: AtomicU64,
     writer: Mutex<ShardWriter>,
+    changed: OnceLock<Arc<Notify>>,
 }
 
 /// A shard's writer state, with the previous trie version. That version is updated in place to become the next one, unless
@@ -120,6 +122,14 @@ impl NodeInterest {
         (of_shard(shard), of_shard(WILDCARD_SHARD))
     }
 
+    /// Gives `changed` a permit whenever the interest in subjects with this first token may have changed. There is room for one
+    /// such watcher.
+    pub fn notify_changes(&self, token: &[u8], changed: &Arc<Notify>) {
+        for shard in [shard_of(token), WILDCARD_SHARD] {
+            self.shards[shard].changed.get_or_init(|| Arc::clone(changed));
+        }
+    }
+
     /// Visits the interest of every matching filter. Returns the number of significant tokens, as [`Trie::visit`] does.
     pub fn visit(&self, subject: &[u8], mut visit: impl FnMut(&Interest)) -> usize {
         let shard = shard_of(subject);
@@ -170,6 +180,11 @@ impl NodeInterest {
     /// Records that a worker lost its last member of a queue group.
     pub fn remove_queue(&self, filter: &[u8], name: &[u8], worker: usize) {
         self.update(filter, |interest| interest.remove_members(name, worker));
+    }
+
+    /// Makes all cached routes stale, since each depends on the wildcard shard.
+    pub(crate) fn invalidate_routes(&self) {
+        self.update(b">", |_| ());
     }
 
     /// Adds a tap. Returns whether the node's interest, as peers see it, changed.
@@ -274,6 +289,9 @@ impl Shard {
         self.queue_or_tap_filters
             .store(writer.counts.queue_or_tap_filters, Ordering::Release);
         self.generation.fetch_add(1, Ordering::Release);
+        if let Some(changed) = self.changed.get() {
+            changed.notify_one();
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! A user's permissions, compiled for fast checks.
 
+mod describe;
 mod merge;
 mod names;
 mod pattern;

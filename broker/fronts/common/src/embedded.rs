@@ -37,6 +37,11 @@ impl Embedded {
 }
 
 impl ConnectionInfo {
+    /// Whether the client is a part of the broker, whose pipe has no port.
+    pub fn is_in_process(&self) -> bool {
+        self.peer.port() == 0
+    }
+
     /// Counts this connection against its account's limit, like [`Principal::connect`]. An in-process connection is exempt,
     /// because the external connection that it serves, if any, is already counted.
     pub fn connect(&self, principal: Principal) -> Result<Connected, AuthError> {

@@ -10,6 +10,7 @@ pub mod admin_endpoint;
 mod connection;
 pub mod connection_registry;
 pub mod embedded;
+pub mod events;
 mod local;
 pub mod login;
 pub mod ports;

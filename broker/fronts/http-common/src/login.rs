@@ -52,23 +52,21 @@ impl Client {
         let access = &self.front.access;
         let endpoint = self.endpoint(config);
         let generation = access.generation();
-        let principal = match authorization {
-            None => endpoint
-                .implicit_principal(access)
-                .ok_or_else(|| Rejection::new(StatusCode::UNAUTHORIZED, "authentication required"))?,
-            Some(header) => {
-                let malformed = || {
-                    Rejection::new(
-                        StatusCode::UNAUTHORIZED,
-                        "malformed Authorization header; supported: Basic, Bearer",
-                    )
-                };
-                let (user, password) = parse_authorization(header).ok_or_else(malformed)?;
-                let label = format!("{} - {}", self.peer, config.api.section());
-                let login = endpoint.authenticate(access, &label, Credentials::password(&user, &password));
-                login.wait().await?
-            }
+        let unauthorized = |text| Rejection::new(StatusCode::UNAUTHORIZED, text);
+        let (user, password) = match authorization {
+            None => match endpoint.implicit_principal(access) {
+                Some(principal) => return self.admit(config, principal, generation),
+                None if endpoint.offers_certificate_to_callout(access) => Default::default(),
+                None => return Err(unauthorized("authentication required")),
+            },
+            Some(header) => parse_authorization(header)
+                .ok_or_else(|| unauthorized("malformed Authorization header; supported: Basic, Bearer"))?,
         };
+        let label = format!("{} - {}", self.peer, config.api.section());
+        let mut credentials = Credentials::password(&user, &password);
+        credentials.client.repeats_login = true;
+        let login = endpoint.authenticate(access, &label, credentials);
+        let principal = self.registration.watch_login("http", &user, login).wait().await?;
         self.admit(config, principal, generation)
     }
 

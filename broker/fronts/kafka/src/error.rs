@@ -1,7 +1,9 @@
 //! Reasons for closing a connection.
 
+use std::borrow::Cow;
 use std::io;
 
+use front_common::events::reason;
 use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Exhausted;
 use mainstem_net::disconnects::Level;
@@ -53,6 +55,20 @@ pub(crate) enum CloseReason {
 }
 
 impl CloseReason {
+    /// The reason in a disconnect event.
+    pub(crate) fn in_event(&self) -> Cow<'static, str> {
+        match self {
+            Self::Closed => reason::CLIENT_CLOSED.into(),
+            Self::Io(_) => reason::READ_ERROR.into(),
+            Self::WriteTimeout => reason::WRITE_DEADLINE.into(),
+            Self::Refused => reason::AUTHENTICATION_FAILURE.into(),
+            Self::TokenExpired => reason::AUTHENTICATION_EXPIRED.into(),
+            Self::Kicked => reason::KICKED.into(),
+            Self::Stopping => reason::SHUTDOWN.into(),
+            other => other.to_string().into(),
+        }
+    }
+
     /// The level at which to log this; `None` if the client ended the connection.
     pub(crate) fn log_level(&self) -> Option<Level> {
         match self {
@@ -79,7 +95,7 @@ impl From<AuthError> for CloseReason {
     fn from(error: AuthError) -> Self {
         match error {
             AuthError::ConnectionLimit => Self::ConnectionLimit,
-            AuthError::Expired => Self::TokenExpired,
+            _ if error.is_expiry() => Self::TokenExpired,
             _ => Self::UserRevoked,
         }
     }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use mainstem_core::{Conn, Subscription, Worker};
+use mainstem_core::account::Account;
+use mainstem_core::auth::{AccountJwt, unix_now};
+use mainstem_core::{Conn, Subscription};
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::process::{CpuPercent, usage};
 
@@ -13,8 +15,9 @@ use crate::connection::{Connection, Local};
 use crate::error::CloseReason;
 use crate::front::{Front, NATS_VERSION};
 use crate::monitor::snapshot::{
-    AccountSnapshot, ClientKind, CloseInfo, ConnSnapshot, InterestSnapshot, MonitoringAddress,
-    PeerCertificate, ResourceUsage, ServerSnapshot, SubSnapshot, TlsSnapshot, Traffic,
+    AccountJwtSnapshot, AccountSnapshot, ClientKind, CloseInfo, ConnSnapshot, InterestSnapshot,
+    MonitoringAddress, PeerCertificate, ResourceUsage, ServerSnapshot, Sharing, SubSnapshot, TlsSnapshot,
+    Traffic,
 };
 use crate::monitor::{ConnectionFilter, MonitorSource};
 
@@ -40,7 +43,7 @@ impl Collector {
 impl MonitorSource for Collector {
     fn server(&self) -> BoxFuture<'_, ServerSnapshot> {
         Box::pin(async {
-            let traffic = self.front.node.query_workers(worker_traffic).await;
+            let traffic = self.front.node.query_workers(|worker| worker.traffic()).await;
             self.server_snapshot(sum(traffic))
         })
     }
@@ -50,18 +53,16 @@ impl MonitorSource for Collector {
             let mut all = Vec::new();
             if wanted.open {
                 let subscriptions = wanted.subscriptions;
+                let account = wanted.account.clone();
                 let open = self
                     .front
                     .node
-                    .query_workers(move |_| open_connections(subscriptions))
+                    .query_workers(move |_| open_connections(account.as_deref(), subscriptions))
                     .await;
                 all.extend(open.into_iter().flatten());
             }
             if wanted.closed {
-                all.extend(self.front.closed());
-            }
-            if let Some(account) = wanted.account {
-                all.retain(|conn| conn.account.as_ref() == Some(&account));
+                all.extend(self.front.closed(wanted.account.as_deref()));
             }
             all
         })
@@ -69,44 +70,57 @@ impl MonitorSource for Collector {
 
     fn subscriptions(&self, account: Option<String>) -> BoxFuture<'_, Vec<SubSnapshot>> {
         Box::pin(async move {
-            let all = self.front.node.query_workers(|_| open_connections(true)).await;
-            let subscriptions = all.into_iter().flatten().flat_map(|conn| conn.subscriptions);
-            subscriptions
-                .filter(|sub| account.as_ref().is_none_or(|account| sub.account == *account))
+            let open = move |_: &_| open_connections(account.as_deref(), true);
+            let all = self.front.node.query_workers(open).await;
+            all.into_iter()
+                .flatten()
+                .flat_map(|conn| conn.subscriptions)
                 .collect()
         })
     }
 
     fn accounts(&self) -> BoxFuture<'_, Vec<AccountSnapshot>> {
-        Box::pin(async {
-            let jetstream = self.front.jetstream();
-            let jetstream = jetstream
-                .map(|jetstream| jetstream.enabled_accounts())
-                .unwrap_or_default();
-            let mut snapshots = Vec::new();
-            for account in self.front.node.accounts.all().iter() {
-                let id = account.id;
-                let traffic = self
-                    .front
-                    .node
-                    .query_workers(move |worker| convert_traffic(worker.account_traffic(id)))
-                    .await;
-                snapshots.push(AccountSnapshot {
-                    name: account.name.clone(),
-                    updated: self.front.start,
-                    is_system: account.name == self.front.system_account,
-                    jetstream: jetstream.contains(&account.name),
-                    connections: account.connections() as usize,
-                    traffic: sum(traffic),
-                    slow_consumers: 0,
-                    interest: InterestSnapshot {
-                        subscriptions: account.subscriptions() as usize,
-                        ..InterestSnapshot::default()
-                    },
-                });
-            }
-            snapshots
-        })
+        Box::pin(async { account_snapshots(&self.front, &self.front.node.accounts.all()).await })
+    }
+}
+
+pub(crate) async fn account_snapshots(front: &Front, accounts: &[Arc<Account>]) -> Vec<AccountSnapshot> {
+    let jetstream = front.jetstream();
+    let jetstream = jetstream
+        .map(|jetstream| jetstream.enabled_accounts())
+        .unwrap_or_default();
+    let mut snapshots = Vec::new();
+    for account in accounts {
+        let id = account.id;
+        let traffic = front
+            .node
+            .query_workers(move |worker| worker.account_traffic(id))
+            .await;
+        snapshots.push(AccountSnapshot {
+            name: account.name.clone(),
+            updated: front.start,
+            is_system: account.name == front.system_account,
+            jetstream: jetstream.contains(&account.name),
+            connections: account.connections() as usize,
+            traffic: sum(traffic),
+            slow_consumers: 0,
+            interest: InterestSnapshot {
+                subscriptions: account.subscriptions() as usize,
+                ..InterestSnapshot::default()
+            },
+            sharing: Sharing::new(&account.config(), account.imports()),
+            jwt: front.access.users().account_jwt(&account.name).map(jwt_snapshot),
+        });
+    }
+    snapshots
+}
+
+fn jwt_snapshot(jwt: &AccountJwt) -> AccountJwtSnapshot {
+    AccountJwtSnapshot {
+        text: jwt.text().to_owned(),
+        issuer: jwt.issuer.clone(),
+        name: jwt.name.clone(),
+        is_expired: jwt.check_time(unix_now()).is_err(),
     }
 }
 
@@ -116,6 +130,9 @@ impl Collector {
         let info = front.info(false);
         let usage = usage();
         let accounts = front.node.accounts.all();
+        let reloaded = front.reloaded.lock().clone();
+        let (config_load_time, config_digest) =
+            reloaded.unwrap_or_else(|| (front.start, self.config_digest.clone()));
         ServerSnapshot {
             server_id: front.server_id.clone(),
             server_name: front.server_name(),
@@ -149,8 +166,8 @@ impl Collector {
                 .iter()
                 .map(|account| account.subscriptions() as usize)
                 .sum(),
-            config_load_time: front.start,
-            config_digest: self.config_digest.clone(),
+            config_load_time,
+            config_digest,
             tags: Vec::new(),
             metadata: Default::default(),
             system_account: Some(front.system_account.clone()),
@@ -161,24 +178,13 @@ impl Collector {
     }
 }
 
-fn worker_traffic(worker: &Rc<Worker>) -> Traffic {
-    let accounts = worker.node().accounts.all();
-    sum(accounts
-        .iter()
-        .map(|account| convert_traffic(worker.account_traffic(account.id))))
+fn sum(parts: Vec<mainstem_core::Traffic>) -> Traffic {
+    let mut all = mainstem_core::Traffic::default();
+    parts.iter().for_each(|part| all.add(part));
+    convert_traffic(all)
 }
 
-fn sum(parts: impl IntoIterator<Item = Traffic>) -> Traffic {
-    parts.into_iter().fold(Traffic::default(), |mut all, part| {
-        all.in_messages += part.in_messages;
-        all.in_bytes += part.in_bytes;
-        all.out_messages += part.out_messages;
-        all.out_bytes += part.out_bytes;
-        all
-    })
-}
-
-fn convert_traffic(traffic: mainstem_core::Traffic) -> Traffic {
+pub(crate) fn convert_traffic(traffic: mainstem_core::Traffic) -> Traffic {
     Traffic {
         in_messages: traffic.in_msgs,
         in_bytes: traffic.in_bytes,
@@ -187,11 +193,19 @@ fn convert_traffic(traffic: mainstem_core::Traffic) -> Traffic {
     }
 }
 
-/// Snapshots of the calling worker's connections.
-fn open_connections(subscriptions: bool) -> Vec<ConnSnapshot> {
+/// Snapshots of the calling worker's connections, of one account or of all.
+fn open_connections(account: Option<&str>, subscriptions: bool) -> Vec<ConnSnapshot> {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
     pairs
         .iter()
+        .filter(|pair| {
+            let session = pair.connection.session.borrow();
+            let own = session
+                .identity
+                .as_ref()
+                .map(|identity| &*identity.account().name);
+            account.is_none() || own == account
+        })
         .map(|pair| snapshot(&pair.connection, &pair.conn, subscriptions))
         .collect()
 }
@@ -282,7 +296,7 @@ fn subscription(subscription: &Subscription, account: &str, cid: u64) -> SubSnap
     }
 }
 
-fn wall_clock(instant: Instant) -> SystemTime {
+pub(crate) fn wall_clock(instant: Instant) -> SystemTime {
     SystemTime::now()
         .checked_sub(instant.elapsed())
         .unwrap_or(SystemTime::UNIX_EPOCH)

@@ -35,6 +35,8 @@ pub struct Front {
     pub access: Arc<Access>,
     /// Public NKey of this process, generated at each start.
     pub server_id: String,
+    /// Its key pair, which signs auth callout requests.
+    pub server_key: Arc<nkeys::KeyPair>,
     pub start: SystemTime,
     pub system_account: String,
     listening: OnceLock<ListenAddrs>,
@@ -49,6 +51,10 @@ pub struct Front {
     pub stalls: AtomicU64,
     /// Number of message trace reports published.
     pub(crate) trace_reports: AtomicU64,
+    /// Number of system events and responses sent.
+    pub(crate) system_messages: AtomicU64,
+    /// The time of the last reload, and the digest of its configuration.
+    pub(crate) reloaded: Mutex<Option<(SystemTime, String)>>,
     closed: Mutex<VecDeque<ConnSnapshot>>,
 }
 
@@ -69,7 +75,8 @@ impl Front {
         access: Arc<Access>,
         system_account: Option<String>,
     ) -> Self {
-        let server_id = nkeys::KeyPair::new_server().public_key();
+        let server_key = Arc::new(nkeys::KeyPair::new_server());
+        let server_id = server_key.public_key();
         let server_name = if config.server_name.is_empty() {
             &server_id
         } else {
@@ -86,6 +93,7 @@ impl Front {
             },
             access,
             server_id,
+            server_key,
             start: SystemTime::now(),
             system_account,
             listening: OnceLock::new(),
@@ -99,6 +107,8 @@ impl Front {
             stale_connections: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
             trace_reports: AtomicU64::new(0),
+            system_messages: AtomicU64::new(0),
+            reloaded: Mutex::default(),
             closed: Mutex::default(),
         }
     }
@@ -148,6 +158,11 @@ impl Front {
     /// The configured server name, or the server ID if none is set.
     pub fn server_name(&self) -> String {
         self.jetstream_context.server_name()
+    }
+
+    /// The `server` object of a response in the system account.
+    pub fn server_json(&self) -> serde_json::Value {
+        serde_json::json!(crate::system::ServerInfo::next(self))
     }
 
     pub fn is_lame_duck(&self) -> bool {
@@ -233,9 +248,15 @@ impl Front {
         closed.push_back(snapshot);
     }
 
-    /// Recently closed connections, oldest first.
-    pub fn closed(&self) -> Vec<ConnSnapshot> {
-        self.closed.lock().iter().cloned().collect()
+    /// Recently closed connections of one account or of all, oldest first.
+    pub fn closed(&self, account: Option<&str>) -> Vec<ConnSnapshot> {
+        let is_wanted = |conn: &&ConnSnapshot| account.is_none() || conn.account.as_deref() == account;
+        self.closed.lock().iter().filter(is_wanted).cloned().collect()
+    }
+
+    /// Records a reload for monitoring.
+    pub fn record_reload(&self, config_digest: String) {
+        *self.reloaded.lock() = Some((SystemTime::now(), config_digest));
     }
 }
 

@@ -1,5 +1,8 @@
 //! Exposes NATS connections to the administration service.
 
+use std::borrow::Cow;
+use std::time::Duration;
+
 use front_common::ConnectionPair;
 use front_common::connection_registry::{ClientProfile, InspectSession, SubscriptionInfo};
 use mainstem_core::auth::Principal;
@@ -9,6 +12,8 @@ use crate::error::CloseReason;
 use crate::session::Session;
 
 impl InspectSession for Session {
+    const PROTOCOL: &'static str = "nats";
+
     fn principal(&self) -> Option<&Principal> {
         self.identity.as_deref()
     }
@@ -38,6 +43,14 @@ impl InspectSession for Session {
                 group: subscription.queue().map(text),
                 ..SubscriptionInfo::default()
             })
+    }
+
+    fn event_reason(close: &CloseReason) -> Cow<'_, str> {
+        close.name().into()
+    }
+
+    fn rtt(&self) -> Option<Duration> {
+        self.rtt
     }
 
     fn kick_reason() -> CloseReason {

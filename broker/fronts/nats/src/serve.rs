@@ -254,11 +254,7 @@ impl Front {
         let send_on_worker = |_: &_| {
             let Some(local) = Local::current() else { return };
             for pair in local.pairs() {
-                let takes_info = {
-                    let session = pair.connection.session.borrow();
-                    // Until its first PONG, a client expects nothing else.
-                    session.first_pong_sent && session.options.protocol >= 1
-                };
+                let takes_info = pair.connection.session.borrow().takes_info();
                 if takes_info {
                     ops::info::send(&pair.connection, &pair.conn, false);
                 }
@@ -278,9 +274,8 @@ fn reload_worker() {
             continue;
         }
         let mut session = pair.connection.session.borrow_mut();
-        session.apply_limits(&config);
-        let exceeds_subscription_limit = pair.conn.subscription_count() > session.max_subscriptions();
         let Some(connected) = &mut session.identity else {
+            session.apply_limits(&config);
             continue;
         };
         let rechecked = local
@@ -288,6 +283,8 @@ fn reload_worker() {
             .access
             .recheck(connected)
             .map(|()| Principal::clone(connected));
+        session.apply_limits(&config);
+        let exceeds_subscription_limit = pair.conn.subscription_count() > session.max_subscriptions();
         drop(session);
         match rechecked {
             // Close without `-ERR`, as nats-server does: clients may treat an error as fatal, and these only need to reconnect.
@@ -295,9 +292,7 @@ fn reload_worker() {
                 mainstem_net::disconnects::log(pair.connection.label(&pair.conn), error);
                 pair.connection.close(CloseReason::ClientClosed);
             }
-            Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
-            Err(AuthError::Expired) => pair.connection.close(CloseReason::AuthenticationExpired),
-            Err(_) => pair.connection.close(CloseReason::CredentialsChanged),
+            Err(error) => pair.connection.close(CloseReason::of_lost_access(error)),
             Ok(_) if exceeds_subscription_limit => pair.connection.close(CloseReason::MaxSubscriptions),
             Ok(principal) => ops::sub::apply_permissions(&pair.connection, &pair.conn, &principal),
         }

@@ -51,7 +51,9 @@ impl Session {
     pub fn new(front: &Front, nonce: Option<String>) -> Self {
         let config = front.config.load();
         let now = Instant::now();
-        let token_bytes = if front.access.users().accepts_tokens() {
+        let users = front.access.users();
+        // A NATS JWT must fit `max_control_line`, as in nats-server.
+        let token_bytes = if users.accepts_tokens() && !users.is_operator_mode() {
             MAX_TOKEN_BYTES
         } else {
             0
@@ -90,16 +92,23 @@ impl Session {
         let account = self
             .identity
             .as_ref()
-            .and_then(|identity| identity.account().max_payload_bytes())
-            .map_or(usize::MAX, |limit| limit as usize);
+            .map_or(usize::MAX, |identity| identity.max_payload());
         self.limits.max_payload = config.max_payload_bytes.min(account);
     }
 
-    /// The account's limit on subscriptions per connection.
+    /// Whether the client accepts an unsolicited INFO. Until its first PONG, it expects nothing else.
+    pub(crate) fn takes_info(&self) -> bool {
+        self.first_pong_sent && self.options.protocol >= 1
+    }
+
+    /// The limit of the account or the user's JWT on subscriptions per connection.
     pub(crate) fn max_subscriptions(&self) -> usize {
         self.identity
             .as_ref()
-            .and_then(|identity| identity.account().max_subscriptions_per_connection())
+            .and_then(|identity| {
+                let of_jwt = identity.jwt_user().and_then(|user| user.max_subscriptions());
+                of_jwt.or_else(|| identity.account().max_subscriptions_per_connection())
+            })
             .map_or(usize::MAX, |limit| limit as usize)
     }
 }
@@ -321,7 +330,11 @@ fn send<'a>(
         Ok(()) => {}
         Err(_) => {
             publisher.end_run();
-            ops::publish::report_forbidden_subject(connection, conn, message.subject);
+            ops::publish::report_forbidden_subject(
+                connection,
+                conn,
+                publisher.checked_subject(message.subject),
+            );
         }
     }
 }

@@ -19,6 +19,7 @@ use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
 use super::identity::Identity;
+use super::nats_auth::{CalloutMetrics, ResolverMetrics};
 use super::monitoring::identity_metrics::IdentityMetrics;
 use super::monitoring::traffic_metrics::TrafficMetrics;
 use super::{NOTIFY_TIMEOUT, announce};
@@ -28,6 +29,8 @@ pub(super) struct Frontends {
     pub(super) identity: Identity,
     pub(super) management: Arc<Service>,
     operator_subjects: OnceLock<OperatorSubjects>,
+    /// The connections of each protocol, by its name.
+    pub(super) connections: Vec<(&'static str, ConnectionSource)>,
     pub(super) mqtt: Serving<front_mqtt::Front>,
     pub(super) stomp: Serving<front_stomp::Front>,
     pub(super) amqp: Serving<front_amqp::Front>,
@@ -46,6 +49,17 @@ pub(super) struct PreparedConfigs {
     kafka: PreparedReload<front_kafka::Front>,
     kafka_external: PreparedReload<front_kafka::External>,
     http: Vec<PreparedReload<front_http_common::Front>>,
+}
+
+fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Nats => "nats",
+        Protocol::Mqtt => "mqtt",
+        Protocol::Amqp => "amqp",
+        Protocol::Stomp => "stomp",
+        Protocol::Kafka => "kafka",
+        Protocol::Http => "http",
+    }
 }
 
 impl Frontends {
@@ -90,7 +104,7 @@ impl Frontends {
             access(),
             rack,
         ));
-        let identity = Identity::new(nats);
+        let identity = Identity::new(options, nats);
         kafka.front.set_directory(Arc::clone(&identity.directory));
         let mut connections = vec![
             (Protocol::Nats, front_nats::Local::source()),
@@ -112,6 +126,9 @@ impl Frontends {
                 ConnectionSource::Tasks(Arc::clone(&http.front.registry)),
             )
         }));
+        let named = connections.iter();
+        let named = named.map(|(protocol, source)| (protocol_name(*protocol), source.clone()));
+        let named = named.collect();
         let management = Service::new(ServiceParts {
             node_name: super::node_name::displayed(options, nats.server_name()),
             max_memory_bytes: super::process::memory::available(),
@@ -127,6 +144,7 @@ impl Frontends {
             identity,
             management,
             operator_subjects: OnceLock::new(),
+            connections: named,
             mqtt,
             stomp,
             amqp,
@@ -187,6 +205,10 @@ impl Frontends {
             access: Arc::clone(&nats.access),
             oidc: Arc::clone(&self.identity.oidc),
         }));
+        registry.add_metric_source(Arc::new(CalloutMetrics(Arc::clone(&self.identity.callout))));
+        if let Some(resolver) = &self.identity.resolver {
+            registry.add_metric_source(Arc::new(ResolverMetrics(Arc::clone(resolver))));
+        }
         front_stomp::register(registry, &self.stomp.front);
         front_amqp::register(registry, &self.amqp.front, nats.server_name());
         front_kafka::register(registry, &self.kafka.front);

@@ -12,6 +12,7 @@ mod fronts;
 mod http;
 mod identity;
 mod monitoring;
+mod nats_auth;
 mod node_name;
 mod process;
 mod reload;
@@ -108,6 +109,7 @@ struct Broker {
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
     admin: mainstem_monitoring::MonitoringServer,
+    system: front_nats::system::System,
     /// Publishes the monitoring port's TLS configuration on reload.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
     stop_admin: watch::Sender<bool>,
@@ -193,6 +195,8 @@ impl Broker {
         open_files.cap_connections(&mut options.nats);
         let issuers = PreparedIssuers::load(&options.auth.issuers).map_err(StartError::Issuer)?;
         let node = Node::new(options.limits.clone());
+        node.accounts.set_header_rewriter(mainstem_routing::rewrite_headers);
+        node.accounts.set_cluster_name(&options.cluster.name);
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
         let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
@@ -204,6 +208,7 @@ impl Broker {
             Arc::clone(&access),
             options.auth.system_account.clone(),
         ));
+        let resolver = nats_auth::load_resolver(&options, &front)?;
         let mut frontends = Frontends::new(&options, &front);
         let bridges = bridges::new(&options, &frontends.mqtt.front);
         frontends.management.set_bridges(Arc::<Bridges>::clone(&bridges));
@@ -230,6 +235,9 @@ impl Broker {
             None => streams::start_client_only(&options, cluster.as_ref(), &front, &frontends),
         };
         frontends.identity.set_issuers(issuers, &options);
+        if let Some(resolver) = resolver {
+            frontends.identity.resolver = Some(nats_auth::start_resolver(resolver, &front)?);
+        }
         let bound = early.map_or_else(bind, Ok)?;
         let admits_anonymous = access.users().admits_anonymous();
         frontends.bind(&options, admits_anonymous, &permits)?;
@@ -250,7 +258,7 @@ impl Broker {
         current_streams.set(streams.as_ref());
         let readiness = Arc::new(Readiness::default());
         let fronts = (&front, &frontends, &bridges);
-        let admin = monitoring::start(
+        let (admin, system) = monitoring::start(
             &options,
             tls,
             fronts,
@@ -283,6 +291,7 @@ impl Broker {
             bridges,
             fixtures: None,
             admin,
+            system,
             admin_tls,
             stop_admin,
             stop_workers,

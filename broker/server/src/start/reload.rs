@@ -10,20 +10,24 @@ use crate::logging::LogHandle;
 
 impl Broker {
     /// Rereads and applies the configuration. An invalid configuration or an unusable certificate changes nothing.
-    pub(super) async fn reload(&mut self, log: &LogHandle, reload: &Reload) {
+    pub(super) async fn reload(&mut self, log: &LogHandle, reload: &Reload) -> Result<(), String> {
         systemd::reloading();
         let outcome = match reload(&self.options) {
             Ok(new) => self.apply_options(new, log).await,
             Err(error) => Err(error),
         };
-        match outcome {
+        match &outcome {
             Ok(()) => tracing::info!("Reloaded server configuration"),
             Err(error) => tracing::error!("Failed to reload server configuration: {error}"),
         }
         systemd::ready();
+        outcome
     }
 
     async fn apply_options(&mut self, mut new: Options, log: &LogHandle) -> Result<(), String> {
+        if self.options.auth.operator.is_some() != new.auth.operator.is_some() {
+            return Err("turning operator mode on or off requires a restart".to_owned());
+        }
         self.open_files.cap_connections(&mut new.nats);
         let needs_restart = revert_restart_only_settings(&self.options, &mut new);
         if let Some(listener) = new.listeners_bypassing_client_certs().next() {
@@ -45,6 +49,9 @@ impl Broker {
         let was_open = front.access.users().admits_anonymous();
         front.access.reload(&new.auth, &front.node.accounts);
         self.frontends.identity.set_issuers(issuers, &new);
+        if let (Some(resolver), Some(operator)) = (&self.frontends.identity.resolver, &new.auth.operator) {
+            resolver.reload(&operator.preload);
+        }
         self.serving.reload(nats).await;
         self.frontends.reload(frontends).await;
         if let Some(running) = &self.streams {
@@ -82,6 +89,8 @@ impl Broker {
         if let Err(error) = log.reload(&new.log) {
             tracing::error!("cannot reconfigure logging: {error}");
         }
+        let digest = new.config_digest.clone().unwrap_or_default();
+        self.serving.front.record_reload(digest);
         self.options = new;
         if self.is_in_service() {
             self.update_fixtures().await;
@@ -251,6 +260,9 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         &old.auth.system_account,
         &mut new.auth.system_account,
     );
+    if let (Some(old), Some(new)) = (&old.auth.operator, &mut new.auth.operator) {
+        pending.revert_if_changed("the account resolver", &old.resolver, &mut new.resolver);
+    }
     // These limits sized the threads and their buffers at startup.
     pending.revert_if_changed(
         "max_pending and other process limits",

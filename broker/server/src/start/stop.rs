@@ -24,14 +24,24 @@ impl Broker {
     ) -> ExitCode {
         let mut service_states = ServiceStates::of(self.streams.as_ref());
         let directory = Arc::clone(&self.frontends.identity.directory);
+        let front = Arc::clone(&self.serving.front);
         loop {
             let trapped = tokio::select! {
+                () = front.access.next_account_change(&front.node.accounts) => {
+                    self.enforce_access().await;
+                    continue;
+                }
                 revision = directory.next_unenforced() => {
                     self.enforce_directory(revision).await;
                     continue;
                 }
                 state = service_states.next() => {
                     self.apply_service_state(state).await;
+                    continue;
+                }
+                Some(requester) = self.system.next_reload() => {
+                    // The requester may have stopped waiting.
+                    let _ = requester.send(self.reload(log, reload).await);
                     continue;
                 }
                 trapped = signals.next() => trapped,
@@ -63,7 +73,8 @@ impl Broker {
                     return ExitCode::SUCCESS;
                 }
                 SignalAction::ReopenLog => reopen_log(log),
-                SignalAction::Reload => self.reload(log, reload).await,
+                // A failure has been logged.
+                SignalAction::Reload => drop(self.reload(log, reload).await),
             }
         }
     }
@@ -103,6 +114,7 @@ impl Broker {
 
     /// Marks the node as not ready, and stops advertising it to the cluster's clients.
     fn stop_advertising(&self) {
+        self.system.announce_lame_duck();
         self.readiness.mark_leaving();
         if let Some(cluster) = &self.cluster {
             cluster.withdraw_urls();
@@ -133,7 +145,9 @@ impl Broker {
             // Pending pull requests that are not ended within the timeout only see their connection close.
             let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.end_requests()).await;
         }
+        self.system.announce_shutdown().await;
         self.serving.close_all(&CloseReason::ServerShutdown).await;
+        self.system.flush().await;
         self.readiness.mark_leaving();
         self.stop_admin.send_replace(true);
         if let Some(streams) = &self.streams {

@@ -1,6 +1,9 @@
 //! Describes an AMQP connection for the connection registry.
 
+use std::borrow::Cow;
+
 use front_common::connection_registry::{ClientProfile, InspectSession, OpenChannel, SubscriptionInfo};
+use front_common::events::reason;
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use wire_amqp::ReplyCode;
@@ -12,6 +15,8 @@ use crate::session::channel::Mode;
 use crate::session::presence::has_exclusive_consumer;
 
 impl InspectSession for Session {
+    const PROTOCOL: &'static str = "amqp";
+
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }
@@ -71,6 +76,16 @@ impl InspectSession for Session {
                 },
             })
             .collect()
+    }
+
+    fn event_reason(close: &CloseReason) -> Cow<'_, str> {
+        match close {
+            CloseReason::Ended(ended) => ended.event_reason().into(),
+            CloseReason::Closed => reason::CLIENT_CLOSED.into(),
+            CloseReason::WriteDeadline => reason::WRITE_DEADLINE.into(),
+            _ if *close == <Self as front_queues::Protocol>::shutdown_reason() => reason::SHUTDOWN.into(),
+            other => other.name().into(),
+        }
     }
 
     fn kick_reason() -> CloseReason {

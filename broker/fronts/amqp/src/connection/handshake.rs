@@ -230,6 +230,7 @@ pub(crate) fn open(
     connection.session.borrow_mut().client = Some(Box::new(Client::new(principal, &tuned, vhost)));
     send_method(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
     tracing::debug!("{} - connected", connection.label(conn));
+    connection.report_connect(conn);
     Ok(())
 }
 

@@ -78,6 +78,9 @@ pub(crate) fn authenticate(
     let front = &connection.local.front;
     let config = connection.local.front.config.load();
     let mut credentials = Credentials::password(&login.user, &login.password);
+    let name = connection.session.borrow().name.clone();
+    credentials.client.id = conn.id();
+    credentials.client.name = &name;
     if login.is_external {
         credentials.certificate = Certificate::UnknownUser;
     }
@@ -91,7 +94,8 @@ pub(crate) fn authenticate(
         }
     };
     let endpoint = Session::endpoint(&config, &connection.info);
-    match endpoint.authenticate(&front.access, &connection.label(conn), credentials) {
+    let outcome = endpoint.authenticate(&front.access, &connection.label(conn), credentials);
+    match connection.watch_login(conn, (&login.user, None), outcome) {
         auth::Login::Done(outcome) => conclude(connection, conn, outcome),
         auth::Login::PendingLogin(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {

@@ -25,6 +25,7 @@ use tokio::time::Sleep;
 use self::read::Input;
 use self::write::IoHandle;
 use crate::embedded::Embedded;
+use crate::events::DisconnectReporter;
 use crate::local::{ConnectionPair, Local};
 use crate::session::{Close, CommonClose, Front, InputDrain, Session};
 
@@ -84,6 +85,8 @@ pub struct Connection<S: Session> {
     throttle_check_at: Cell<Option<Instant>>,
     /// The time of the scheduled check of the token's expiry.
     expiry_check_at: Cell<Option<Instant>>,
+    /// Set between the reports of a connect and of its disconnect.
+    pub(crate) disconnect_reporter: Cell<Option<DisconnectReporter<S>>>,
 }
 
 impl<S: Session> Connection<S> {
@@ -155,6 +158,7 @@ impl<S: Session> Connection<S> {
             has_input_ended: Cell::new(false),
             throttle_check_at: Cell::new(None),
             expiry_check_at: Cell::new(None),
+            disconnect_reporter: Cell::new(None),
         });
         let account = node.accounts.global();
         let io = Box::new(IoHandle(Rc::downgrade(&connection)));
@@ -373,6 +377,7 @@ impl<S: Session> Connection<S> {
     fn end(&self, conn: &Rc<Conn>) {
         drop(self.close_transport());
         let reason = self.close_reason();
+        self.report_disconnect(conn, &reason);
         S::on_closed(self, conn, &reason);
         conn.discard_pending();
         self.local.remove(conn.id());

@@ -3,9 +3,10 @@
 mod tasks;
 
 use std::any::TypeId;
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::Principal;
@@ -19,6 +20,9 @@ const MAX_NAME_CHARS: usize = 256;
 
 /// A session that can be inspected through the admin API.
 pub trait InspectSession: Session {
+    /// The protocol's name in [events](crate::events).
+    const PROTOCOL: &'static str;
+
     /// `None` until the client is authenticated.
     fn principal(&self) -> Option<&Principal>;
 
@@ -32,6 +36,15 @@ pub trait InspectSession: Session {
 
     /// The reason for a disconnect by an operator.
     fn kick_reason() -> Self::Close;
+
+    /// The reason in a disconnect event: [nats-server's name](crate::events::reason), or else the text in the log. A kick and an
+    /// expired token need no case.
+    fn event_reason(reason: &Self::Close) -> Cow<'_, str>;
+
+    /// The latest round-trip time, if the protocol measures it.
+    fn rtt(&self) -> Option<Duration> {
+        None
+    }
 
     fn traffic(pair: &ConnectionPair<Self>) -> Traffic {
         pair.connection.traffic(&pair.conn)
@@ -85,6 +98,8 @@ pub struct Client<'a> {
     pub is_tls: bool,
     pub is_websocket: bool,
     pub since: SystemTime,
+    /// `None` for a connection that runs as a task.
+    pub last_activity: Option<Instant>,
     pub pending_bytes: usize,
     pub traffic: Traffic,
     /// Lists the subscriptions, up to the given limit.
@@ -157,6 +172,7 @@ impl<S: InspectSession> Local<S> {
                     is_tls: facts.tls.is_some(),
                     is_websocket: facts.ws.is_some(),
                     since: facts.started_at,
+                    last_activity: Some(connection.last_activity.get()),
                     pending_bytes: conn.pending_bytes(),
                     traffic: S::traffic(pair),
                     subscriptions: &|limit| session.subscriptions(conn).take(limit).collect(),

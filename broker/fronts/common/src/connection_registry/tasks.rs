@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use mainstem_core::account::AccountId;
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{Login, Principal};
+use mainstem_core::client_events::{ClientDetails, ClientEvent, ClientEvents};
 use mainstem_core::{Node, Traffic};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{Client, ClientProfile, SubscriptionInfo, Totals, Visitor, truncate_name};
+use crate::events::{self, reason};
 
 /// The open task-based connections of one frontend. Lock order: the registry, then an entry.
 #[derive(Default)]
@@ -43,6 +45,7 @@ struct State {
     traffic: Traffic,
     /// The part of `traffic` that has not been [taken](Registry::take_recent_traffic).
     recent_traffic: Option<Traffic>,
+    close_reason: Option<String>,
 }
 
 /// Keeps a connection registered until dropped.
@@ -51,6 +54,9 @@ pub struct Registration {
     id: u64,
     entry: Arc<Entry>,
     traffic_began: Arc<Notify>,
+    events: Arc<ClientEvents>,
+    /// The protocol's name, if connects and disconnects are reported.
+    reported_as: Option<&'static str>,
 }
 
 impl Registry {
@@ -69,6 +75,8 @@ impl Registry {
             id,
             entry,
             traffic_began: Arc::clone(&node.traffic_began),
+            events: Arc::clone(&node.client_events),
+            reported_as: None,
         }
     }
 
@@ -128,6 +136,7 @@ impl Registry {
                     is_tls: entry.is_tls,
                     is_websocket: false,
                     since: entry.since,
+                    last_activity: None,
                     pending_bytes: 0,
                     traffic: state.traffic,
                     subscriptions: &|limit| state.subscriptions.iter().take(limit).cloned().collect(),
@@ -161,12 +170,53 @@ impl State {
 }
 
 impl Registration {
+    /// Reports the connection's logins and its end as [events](crate::events) of `protocol`.
+    #[must_use]
+    pub fn reported_as(mut self, protocol: &'static str) -> Self {
+        self.reported_as = Some(protocol);
+        self
+    }
+
     /// Sets the connection's user, which makes it visible in listings. Traffic under a previous user stays with that user's
     /// account.
     pub fn identify(&self, principal: &Principal, name: &str) {
         let mut connections = self.registry.0.lock();
-        let mut state = self.move_traffic_to_closed(&mut connections);
+        let is_same = self.entry.state.lock().principal.as_ref().is_some_and(|before| {
+            before.user() == principal.user() && before.account().id == principal.account().id
+        });
+        let mut state = if is_same {
+            self.entry.state.lock()
+        } else {
+            self.move_traffic_to_closed(&mut connections)
+        };
         (state.principal, state.name) = (Some(principal.clone()), truncate_name(name).to_owned());
+        if let Some(protocol) = self.reported_as.filter(|_| !is_same) {
+            let event = ClientEvent::Connect(principal.account());
+            self.events.report(event, || self.describe(protocol, &state));
+        }
+    }
+
+    /// As [`events::watch_login`].
+    pub fn watch_login<T: 'static>(&self, protocol: &'static str, user: &str, login: Login<T>) -> Login<T> {
+        events::watch_login(&self.events, user, login, || ClientDetails {
+            id: self.id,
+            ..ClientDetails::new(protocol, self.entry.peer.ip(), self.entry.since)
+        })
+    }
+
+    /// Sets the reason in the disconnect event.
+    pub fn set_close_reason(&self, reason: &str) {
+        self.entry.state.lock().close_reason = Some(truncate_name(reason).to_owned());
+    }
+
+    fn describe(&self, protocol: &'static str, state: &State) -> ClientDetails {
+        ClientDetails {
+            id: self.id,
+            principal: state.principal.clone(),
+            name: state.name.clone(),
+            traffic: state.traffic,
+            ..ClientDetails::new(protocol, self.entry.peer.ip(), self.entry.since)
+        }
     }
 
     pub fn set_subscriptions(&self, subscriptions: Vec<SubscriptionInfo>) {
@@ -192,6 +242,15 @@ impl Registration {
 
     fn move_traffic_to_closed(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
         let mut state = self.entry.state.lock();
+        if let Some((protocol, principal)) = self.reported_as.zip(state.principal.as_ref()) {
+            let reason = state.close_reason.as_deref().unwrap_or(reason::CLIENT_CLOSED);
+            let describe = || ClientDetails {
+                reason: reason.to_owned(),
+                ..self.describe(protocol, &state)
+            };
+            self.events
+                .report(ClientEvent::Disconnect(principal.account()), describe);
+        }
         if state.principal.is_some() {
             state.move_recent_traffic(&mut connections.recent_traffic);
         }

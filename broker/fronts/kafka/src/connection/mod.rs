@@ -49,6 +49,8 @@ const MAX_PENDING_PRODUCES: usize = 64;
 const MAX_PENDING_PRODUCE_BYTES: usize = 64 << 20;
 /// Replaces [`MAX_PENDING_PRODUCES`] for `acks=0`, whose producers do not limit their requests in flight.
 const MAX_PENDING_ACKS_0_PRODUCES: usize = 16_384;
+/// The protocol's name in events.
+const PROTOCOL: &str = "kafka";
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 const _: () = assert!(MAX_UNAUTHENTICATED_BYTES >= 2 * MAX_TOKEN_BYTES);
 
@@ -94,7 +96,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         listener,
         registration: front
             .connections
-            .register(&front.node, peer, accepted.tls.is_some()),
+            .register(&front.node, peer, accepted.tls.is_some())
+            .reported_as(PROTOCOL),
         tls: accepted.tls.take(),
         sequences: ProducerSequences::default(),
         fetch_session: Mutex::default(),
@@ -150,6 +153,7 @@ impl Connection {
                 {
                     Limit::KafkaRequest.report(format_args!("refused {length} bytes"));
                 }
+                self.client.registration.set_close_reason(&reason.in_event());
                 return (reason, self.socket);
             }
             self.client.memory.release();
@@ -234,6 +238,10 @@ impl Connection {
             .registration
             .count_traffic(|traffic| traffic.in_bytes += frame.len() as u64);
         if !self.is_identified {
+            let precedes_login = [Api::API_VERSIONS.key, Api::SASL_HANDSHAKE.key, Api::SASL_AUTHENTICATE.key];
+            if self.login.principal().is_none() && !precedes_login.contains(&request.key) {
+                Box::pin(self.login.offer_certificate(&self.client)).await?;
+            }
             self.identify(&request);
         }
         if request.key != Api::PRODUCE.key

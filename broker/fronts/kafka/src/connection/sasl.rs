@@ -149,6 +149,20 @@ impl Login {
         Ok(())
     }
 
+    /// Lets an auth callout decide on the certificate of a client that has skipped SASL.
+    pub(super) async fn offer_certificate(&mut self, client: &Client) -> Result<(), CloseReason> {
+        let is_offered = matches!(self.step, SaslStep::None)
+            && (client.endpoint(&client.front.config.load()))
+                .offers_certificate_to_callout(&client.front.access);
+        if is_offered {
+            let label = format!("{} - kafka", client.peer);
+            let verified = verify(client, &label, Some(Credentials::default())).await;
+            let (principal, _) = verified.inspect_err(|_| count(&client.front.counts.refused, 1))?;
+            self.connected = Some(principal.connect()?);
+        }
+        Ok(())
+    }
+
     /// Handles SaslHandshake or SaslAuthenticate.
     pub(super) async fn respond(
         &mut self,
@@ -252,7 +266,15 @@ impl Login {
                     Err(error) => Err(error),
                 }
             }
-            SaslStep::Proof(proof) => access.finish_scram(&label, *proof, message).wait().await,
+            SaslStep::Proof(proof) => {
+                let user = proof.name.clone();
+                let login = access.finish_scram(&label, *proof, message);
+                client
+                    .registration
+                    .watch_login(super::PROTOCOL, &user, login)
+                    .wait()
+                    .await
+            }
             SaslStep::None | SaslStep::Failed => {
                 return Ok(failed(
                     ErrorCode::ILLEGAL_SASL_STATE,
@@ -316,6 +338,9 @@ async fn verify(
         client
             .endpoint(&client.front.config.load())
             .authenticate(&client.front.access, label, credentials);
+    let login = client
+        .registration
+        .watch_login(super::PROTOCOL, credentials.user, login);
     Ok((login.wait().await?, String::new()))
 }
 

@@ -1,6 +1,9 @@
 //! Describes an MQTT connection for the connection registry.
 
+use std::borrow::Cow;
+
 use front_common::connection_registry::{ClientProfile, InspectSession, SubscriptionInfo};
+use front_common::events::reason;
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use wire_mqtt::{QoS, ReasonCode};
@@ -10,6 +13,8 @@ use crate::connection::dispatch::Session;
 use crate::error::CloseReason;
 
 impl InspectSession for Session {
+    const PROTOCOL: &'static str = "mqtt";
+
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }
@@ -33,6 +38,18 @@ impl InspectSession for Session {
             acknowledges: options.qos != QoS::AtMostOnce,
             ..SubscriptionInfo::default()
         })
+    }
+
+    fn event_reason(close: &CloseReason) -> Cow<'_, str> {
+        match close {
+            CloseReason::Ended(ended) => ended.event_reason().into(),
+            CloseReason::Disconnected { .. } => reason::CLIENT_CLOSED.into(),
+            CloseReason::WriteDeadline => reason::WRITE_DEADLINE.into(),
+            CloseReason::WithCode { code, .. } if *code == ReasonCode::SERVER_SHUTTING_DOWN => {
+                reason::SHUTDOWN.into()
+            }
+            other => other.name().into(),
+        }
     }
 
     fn kick_reason() -> CloseReason {

@@ -53,7 +53,7 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
 fn authenticate(connection: &Connection, conn: &Conn, data: &[u8]) -> Login {
     let front = &connection.local.front;
     let label = connection.label(conn);
-    match str::from_utf8(data).ok().filter(|token| is_jwt(token)) {
+    let login = match str::from_utf8(data).ok().filter(|token| is_jwt(token)) {
         Some(token) => endpoint(&front.config.load(), connection).authenticate(
             &front.access,
             &label,
@@ -63,7 +63,8 @@ fn authenticate(connection: &Connection, conn: &Conn, data: &[u8]) -> Login {
             tracing::error!("{label} - authentication error - the authentication data is not a JWT");
             Login::Done(Err(AuthError::Credentials))
         }
-    }
+    };
+    connection.watch_login(conn, ("", None), login)
 }
 
 fn renew(connection: &Connection, conn: &Rc<Conn>, principal: Principal) -> Result<(), CloseReason> {

@@ -91,6 +91,8 @@ pub(crate) fn connect(
         return scram::connect(connection, conn, packet, connect_options);
     }
     let login = authentication::authenticate(connection, conn, packet);
+    let claimed = (packet.username.unwrap_or_default(), Some(packet.client_id));
+    let login = connection.watch_login(conn, claimed, login);
     authentication::complete(connection, conn, login, |connection, conn, principal| {
         admit(connection, conn, connect_options, principal)
     })
@@ -509,6 +511,7 @@ pub(crate) fn send_connack(connection: &Connection, conn: &Rc<Conn>, acceptance:
     connection.session.borrow_mut().is_connack_sent = true;
     connection.session.borrow_mut().pending_connect = None;
     tracing::debug!("{} - connected", connection.label(conn));
+    connection.report_connect(conn);
     crate::connection::dispatch::check_keep_alive(connection, conn, Instant::now());
     outbox::redeliver(connection, conn, &acceptance.redeliveries);
     outbox::pump(connection, conn);

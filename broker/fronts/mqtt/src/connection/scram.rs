@@ -143,7 +143,10 @@ fn verify_proof(
 ) -> Result<(), CloseReason> {
     set_stage(connection, mechanism, Stage::Verifying);
     let access = &connection.local.front.access;
+    let user = login.name.clone();
     let login = access.finish_scram(&connection.label(conn), login, message);
+    let client_id = connect_options.as_ref().map(|options| &*options.id);
+    let login = connection.watch_login(conn, (&user, client_id), login);
     complete(connection, conn, login, move |connection, conn, accepted| {
         on_verified(connection, conn, mechanism, accepted, connect_options)
     })

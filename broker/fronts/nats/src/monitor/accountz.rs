@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::BadRequest;
 use super::format::is_default;
-use super::snapshot::{AccountSnapshot, ServerSnapshot};
+use super::snapshot::{AccountSnapshot, ServerSnapshot, Sharing};
 use super::subsz::SublistStats;
 
 /// The `/accountz` response: all account names, or one account's details.
@@ -20,11 +20,11 @@ pub struct Accountz {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     accounts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    account_detail: Option<AccountInfo>,
+    pub(crate) account_detail: Option<AccountInfo>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct AccountInfo {
+pub(crate) struct AccountInfo {
     account_name: String,
     update_time: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -35,6 +35,12 @@ struct AccountInfo {
     leafnode_connections: usize,
     client_connections: usize,
     subscriptions: usize,
+    #[serde(flatten)]
+    sharing: Sharing,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    jwt: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    issuer_key: Option<String>,
     name_tag: String,
     sublist_stats: SublistStats,
 }
@@ -48,7 +54,7 @@ pub struct AccountStatz {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct AccountStat {
+pub(crate) struct AccountStat {
     acc: String,
     name: String,
     conns: usize,
@@ -101,17 +107,21 @@ pub fn accountz(
 }
 
 fn account_info(account: &AccountSnapshot) -> AccountInfo {
+    let jwt = account.jwt.as_ref();
     AccountInfo {
         account_name: account.name.clone(),
         update_time: timestamp(account.updated),
         is_system: account.is_system,
-        expired: false,
-        complete: true,
+        expired: jwt.is_some_and(|jwt| jwt.is_expired),
+        complete: account.sharing.is_complete(),
         jetstream_enabled: account.jetstream,
         leafnode_connections: 0,
         client_connections: account.connections,
         subscriptions: account.interest.subscriptions,
-        name_tag: account.name.clone(),
+        sharing: account.sharing.clone(),
+        jwt: jwt.map(|jwt| jwt.text.clone()),
+        issuer_key: jwt.map(|jwt| jwt.issuer.clone()),
+        name_tag: jwt.map_or(&account.name, |jwt| &jwt.name).clone(),
         sublist_stats: SublistStats::sum([&account.interest].into_iter()),
     }
 }
@@ -134,7 +144,7 @@ pub fn accstatz(
     }
 }
 
-fn account_stat(account: &AccountSnapshot) -> AccountStat {
+pub(crate) fn account_stat(account: &AccountSnapshot) -> AccountStat {
     let traffic = &account.traffic;
     AccountStat {
         acc: account.name.clone(),

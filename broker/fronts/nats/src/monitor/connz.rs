@@ -156,7 +156,7 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
         client_type: match connection.kind {
             ClientKind::Nats => "nats",
             ClientKind::Websocket => "websocket",
-            ClientKind::Mqtt => "mqtt",
+            ClientKind::Other(protocol) => protocol,
         },
         ip: connection.ip,
         port: connection.port,

@@ -8,6 +8,7 @@
 //! - A query for an unknown account returns the server's ID and an empty list. nats-server omits both.
 //! - `acc=$G` finds closed connections of the global account.
 //! - `/connz` accepts `filter_subject`, which nats-server accepts only through its system account.
+//! - `/accountz` shows a mapping's weights as configured, not as running totals. It omits `decoded_jwt` and the built-in imports.
 //! - There is one route per peer. Its `remote_id` is the node ID, and its subscriptions are counted but not listed.
 
 mod accountz;
@@ -16,6 +17,7 @@ mod connz_options;
 mod families;
 mod format;
 mod routez;
+mod sharing;
 mod subsz;
 mod varz;
 
@@ -27,6 +29,7 @@ use std::time::SystemTime;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BadQuery, BoxFuture, HealthCheck, Registry, Reply, Request, Unhealthy, handler};
 
+pub(crate) use accountz::account_stat;
 pub use accountz::{AccountStatz, Accountz, accountz, accstatz};
 pub use connz::{Connz, connz};
 pub use connz_options::{ConnState, ConnzOptions};

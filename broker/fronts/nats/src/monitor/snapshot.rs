@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+pub use super::sharing::Sharing;
 use crate::config::NatsConfig;
 
 /// The state of a server at one point in time.
@@ -180,7 +181,8 @@ pub enum ClientKind {
     #[default]
     Nats,
     Websocket,
-    Mqtt,
+    /// Another protocol, by its name.
+    Other(&'static str),
 }
 
 /// The time and reason of a connection's close.
@@ -238,6 +240,17 @@ pub struct AccountSnapshot {
     pub traffic: Traffic,
     pub slow_consumers: u64,
     pub interest: InterestSnapshot,
+    pub sharing: Sharing,
+    pub jwt: Option<AccountJwtSnapshot>,
+}
+
+/// The JWT of an account in operator mode.
+#[derive(Clone, Debug)]
+pub struct AccountJwtSnapshot {
+    pub text: String,
+    pub issuer: String,
+    pub name: String,
+    pub is_expired: bool,
 }
 
 /// An account's subscription and route cache statistics.

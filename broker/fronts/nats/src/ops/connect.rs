@@ -18,6 +18,8 @@ use crate::quote::quote;
 const MAX_PROTOCOL: i64 = 1;
 
 pub(crate) fn connect(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> Result<(), CloseReason> {
+    // A second CONNECT ends the first login.
+    connection.report_disconnect(conn, &CloseReason::ClientClosed);
     let was_connected = {
         let mut session = connection.session.borrow_mut();
         let session = &mut *session;
@@ -72,6 +74,7 @@ fn fill_from_cookies(
         (&mut options.user, &websocket.username_cookie),
         (&mut options.pass, &websocket.password_cookie),
         (&mut options.auth_token, &websocket.token_cookie),
+        (&mut options.jwt, &websocket.jwt_cookie),
     ] {
         if field.is_empty()
             && let Some(value) = cookie(name)
@@ -83,12 +86,15 @@ fn fill_from_cookies(
 
 fn login(connection: &Connection, conn: &Conn) -> Login {
     let label = connection.label(conn);
-    handshake::authenticate(
+    let login = handshake::authenticate(
         &connection.local.front,
+        conn.id(),
         &label,
         &connection.info,
         &connection.session.borrow(),
-    )
+    );
+    let user = connection.session.borrow().display_user();
+    connection.watch_login(conn, (&user.unwrap_or_default(), None), login)
 }
 
 fn authenticate(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
@@ -121,7 +127,9 @@ pub(crate) fn authenticate_without_connect(
         return Err(CloseReason::AuthenticationViolation);
     };
     connection.session.borrow_mut().connected = true;
-    join_account(connection, conn, principal)
+    join_account(connection, conn, principal)?;
+    connection.report_connect(conn);
+    Ok(())
 }
 
 /// Completes CONNECT after successful authentication, validating the remaining options.
@@ -143,6 +151,7 @@ pub(crate) fn on_authenticated(
     if options.no_responders && !session.limits.headers {
         return Err(CloseReason::NoRespondersWithoutHeaders);
     }
+    connection.report_connect(conn);
     if options.verbose {
         connection
             .local
@@ -177,6 +186,10 @@ fn join_account(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -
     session.awaits_auth = false;
     session.identity = Some(identity);
     session.apply_limits(&connection.local.front.config.load());
+    // As in nats-server, a JWT that allows no subscription allows no connection.
+    if !conn.allows_subscription(0) {
+        return Err(CloseReason::MaxSubscriptions);
+    }
     Ok(())
 }
 
@@ -228,12 +241,15 @@ impl crate::session::Session {
             .collect()
     }
 
-    /// The user of an OIDC token, which replaces any name that the client sent with it.
+    /// The user of an OIDC token, a JWT or a callout, which replaces any name that the client sent.
     fn token_user(&self) -> Option<&str> {
-        self.identity
-            .as_ref()
-            .filter(|identity| identity.source() == Some(UserSource::Oidc))?
-            .user()
+        let identity = self.identity.as_ref()?;
+        match identity.jwt_user() {
+            Some(user) => Some(user.nats_name()),
+            None => identity
+                .user()
+                .filter(|_| identity.source() == Some(UserSource::Oidc)),
+        }
     }
 
     /// The user name for logs and monitoring. Never contains a secret.

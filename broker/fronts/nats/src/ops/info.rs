@@ -7,9 +7,29 @@ use mainstem_core::Conn;
 use crate::connection::Connection;
 use crate::error::CloseReason;
 use crate::handshake;
+use crate::info::Info;
 
 /// Sends INFO; `connect_info` marks the one that answers the first PING.
 pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool) {
+    let info = build(connection, conn, connect_info);
+    connection.local.worker.enqueue(conn, |out| info.encode(out));
+}
+
+/// Asks one client to reconnect to another node. Returns false if it does not take asynchronous INFO.
+pub(crate) fn send_lame_duck(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let takes_info = connection.session.borrow().takes_info();
+    if takes_info {
+        let info = Info {
+            ldm: true,
+            ..build(connection, conn, false)
+        };
+        connection.local.worker.enqueue(conn, |out| info.encode(out));
+        connection.local.worker.finish_batch();
+    }
+    takes_info
+}
+
+fn build(connection: &Connection, conn: &Conn, connect_info: bool) -> Info {
     let front = &connection.local.front;
     let facts = &connection.info;
     let mut session = connection.session.borrow_mut();
@@ -40,7 +60,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
         }
     }
     session.info_sent = true;
-    connection.local.worker.enqueue(conn, |out| info.encode(out));
+    info
 }
 
 /// Handles INFO from a client. It has no effect, but must be a JSON object.

@@ -1,8 +1,10 @@
-//! The envelope of system responses, which identifies the responding server.
+//! The envelope of system responses and events, which identifies the server.
 
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use mainstem_text::time::timestamp;
+use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -11,10 +13,12 @@ use crate::monitor::is_default;
 
 /// Capability flag: JetStream is enabled.
 const JETSTREAM_FLAG: u64 = 1;
+/// The length of nats-server's event IDs.
+const EVENT_ID_CHARS: usize = 22;
 
 /// The `server` object of a system response.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct ServerInfo {
+pub struct ServerInfo {
     pub(super) name: String,
     pub(super) host: String,
     pub(super) id: String,
@@ -75,7 +79,15 @@ struct Health {
 }
 
 impl ServerInfo {
-    pub(crate) fn new(front: &Front) -> Self {
+    /// Describes the server, with the next sequence number.
+    pub fn next(front: &Front) -> Self {
+        Self {
+            seq: front.system_messages.fetch_add(1, Ordering::Relaxed) + 1,
+            ..Self::new(front)
+        }
+    }
+
+    pub fn new(front: &Front) -> Self {
         let info = front.info(false);
         Self {
             name: info.server_name,
@@ -105,7 +117,7 @@ impl ServerInfo {
     }
 
     /// Wraps `data`, which must be JSON.
-    pub(super) fn data_response(&self, data: &str) -> String {
+    pub fn data_response(&self, data: &str) -> String {
         format!(r#"{{"server":{},"data":{data}}}"#, json(self))
     }
 
@@ -123,7 +135,7 @@ impl ServerInfo {
         }
     }
 
-    pub(super) fn error_response(&self, code: u16, description: &str) -> String {
+    pub fn error_response(&self, code: u16, description: &str) -> String {
         json(&ErrorResponse {
             server: self,
             error: ErrorBody { code, description },
@@ -131,8 +143,72 @@ impl ServerInfo {
     }
 }
 
+/// The outcome of a request.
+pub(super) enum Answer {
+    /// The request does not apply to this server.
+    None,
+    /// Success without data.
+    Done,
+    /// JSON for the `data` field.
+    Data(String),
+    Error(u16, String),
+    /// A complete response.
+    Bare(String),
+}
+
+impl Answer {
+    pub(super) fn data(value: &impl Serialize) -> Self {
+        Self::Data(json(value))
+    }
+
+    pub(super) fn into_response(self, front: &Front) -> Option<String> {
+        let server = || ServerInfo::next(front);
+        Some(match self {
+            Self::None => return None,
+            Self::Done => format!(r#"{{"server":{}}}"#, json(&server())),
+            Self::Data(data) => server().data_response(&data),
+            Self::Error(code, description) => server().error_response(code, &description),
+            Self::Bare(response) => response,
+        })
+    }
+}
+
+/// The fields that start an advisory.
+#[derive(Serialize)]
+pub(super) struct TypedEvent {
+    #[serde(rename = "type")]
+    kind: String,
+    id: String,
+    timestamp: String,
+    server: ServerInfo,
+}
+
+impl TypedEvent {
+    pub(super) fn new(front: &Front, kind: &str, at: SystemTime) -> Self {
+        let letters = rand::rng().sample_iter(rand::distr::Alphanumeric);
+        Self {
+            kind: format!("io.nats.server.advisory.v1.{kind}"),
+            id: letters.take(EVENT_ID_CHARS).map(char::from).collect(),
+            timestamp: timestamp(at),
+            server: ServerInfo::next(front),
+        }
+    }
+
+    /// The advisory, with the fields of `body` after these.
+    pub(super) fn with<T: Serialize>(self, body: &T) -> String {
+        #[derive(Serialize)]
+        struct Advisory<'a, T> {
+            #[serde(flatten)]
+            head: TypedEvent,
+            #[serde(flatten)]
+            body: &'a T,
+        }
+        json(&Advisory { head: self, body })
+    }
+}
+
 /// Serializes a value. Strings, numbers and maps with string keys cannot fail.
-fn json<T: Serialize>(value: &T) -> String {
+pub(super) fn json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 

@@ -6,6 +6,9 @@ use serde_json::{Map, Value};
 
 use super::envelope::ServerInfo;
 
+/// A request's JSON body.
+pub(super) type Options = Map<String, Value>;
+
 /// An endpoint's options, as pairs of JSON name and query parameter name.
 type OptionNames = &'static [(&'static str, &'static str)];
 
@@ -59,7 +62,7 @@ const STATES: [&str; 3] = ["open", "closed", "any"];
 ///
 /// # Errors
 /// The body is not a JSON object.
-pub(super) fn read(body: &[u8]) -> Result<Map<String, Value>, String> {
+pub(super) fn read(body: &[u8]) -> Result<Options, String> {
     if body.trim_ascii().is_empty() {
         return Ok(Map::new());
     }
@@ -67,7 +70,7 @@ pub(super) fn read(body: &[u8]) -> Result<Map<String, Value>, String> {
 }
 
 /// Builds the HTTP query for `path` that is equivalent to `options`.
-pub(super) fn query(path: &str, options: &Map<String, Value>) -> Query {
+pub(super) fn query(path: &str, options: &Options) -> Query {
     let names = match path {
         "/connz" => CONNZ_OPTIONS,
         "/jsz" => JSZ_OPTIONS,
@@ -97,7 +100,7 @@ pub(super) fn query(path: &str, options: &Map<String, Value>) -> Query {
     query
 }
 
-fn is_set(options: &Map<String, Value>, name: &str) -> bool {
+pub(super) fn is_set(options: &Options, name: &str) -> bool {
     options.get(name) == Some(&Value::Bool(true))
 }
 
@@ -116,7 +119,7 @@ pub(super) struct ServerFilter {
 
 impl ServerFilter {
     /// Extracts the filter. If a field has the wrong type, the whole filter is ignored.
-    pub(super) fn read(options: &Map<String, Value>) -> Self {
+    pub(super) fn read(options: &Options) -> Self {
         Self::deserialize(Value::Object(options.clone())).unwrap_or_default()
     }
 

@@ -1,10 +1,12 @@
-//! Server statistics for `STATSZ` and `PING` requests on the system account.
+//! Server statistics for the `STATSZ` event, and for `STATSZ` and `PING` requests.
 
 use front_jetstream::JetStreamVarz;
 use mainstem_text::time::timestamp;
 use serde::Serialize;
 
-use crate::monitor::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSnapshot};
+use super::Context;
+use super::envelope::ServerInfo;
+use crate::monitor::snapshot::{ClusterSnapshot, RouteSnapshot, ServerSnapshot};
 use crate::monitor::{GoNumber, is_default};
 
 /// The `statsz` object of the response.
@@ -37,9 +39,9 @@ pub(super) struct Statsz {
 }
 
 #[derive(Debug, Serialize)]
-struct Count {
-    msgs: u64,
-    bytes: u64,
+pub(super) struct Count {
+    pub(super) msgs: u64,
+    pub(super) bytes: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -52,7 +54,15 @@ struct Route {
     pending: u64,
 }
 
-pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> Statsz {
+/// The event, which is also the response.
+pub(super) async fn message(context: &Context) -> String {
+    let server = context.source.server().await;
+    let accounts = context.front.node.accounts.all();
+    let active = accounts.iter().filter(|account| account.connections() > 0);
+    ServerInfo::next(&context.front).statsz(&statsz(&server, active.count()))
+}
+
+fn statsz(server: &ServerSnapshot, active_accounts: usize) -> Statsz {
     let traffic = &server.traffic;
     let route_traffic = server
         .cluster
@@ -69,7 +79,7 @@ pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> S
         cpu: GoNumber(server.usage.cpu_percent),
         connections: server.connections,
         total_connections: server.total_connections,
-        active_accounts: accounts.iter().filter(|account| account.connections > 0).count(),
+        active_accounts,
         subscriptions: server.subscriptions,
         sent: count(
             traffic.out_messages + route_traffic.out_messages,
@@ -128,7 +138,7 @@ mod tests {
     #[test]
     fn key_order_matches_nats_server() {
         let server = recording("routez").server();
-        let ours = serde_json::to_string_pretty(&statsz(&server, &[])).unwrap_or_default();
+        let ours = serde_json::to_string_pretty(&statsz(&server, 0)).unwrap_or_default();
         let recorded = keys(RECORDED, 2);
         let from = recorded
             .iter()
@@ -148,7 +158,7 @@ mod tests {
     #[test]
     fn totals_include_route_traffic() {
         let server = recording("routez").server();
-        let response = statsz(&server, &[]);
+        let response = statsz(&server, 0);
         let route_traffic = server
             .cluster
             .as_ref()

@@ -1,6 +1,9 @@
 //! Describes STOMP connections and their subscriptions to the administration service.
 
+use std::borrow::Cow;
+
 use front_common::connection_registry::{ClientProfile, InspectSession, SubscriptionInfo};
+use front_common::events::reason;
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use wire_stomp::{AckMode, Version};
@@ -10,6 +13,8 @@ use crate::error::CloseReason;
 use crate::session::client::Subscribed::{Dedicated, Live, Queue};
 
 impl InspectSession for Session {
+    const PROTOCOL: &'static str = "stomp";
+
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }
@@ -65,6 +70,16 @@ impl InspectSession for Session {
                 ..SubscriptionInfo::default()
             })
         })
+    }
+
+    fn event_reason(close: &CloseReason) -> Cow<'_, str> {
+        match close {
+            CloseReason::Ended(ended) => ended.event_reason().into(),
+            CloseReason::Disconnected => reason::CLIENT_CLOSED.into(),
+            CloseReason::WriteDeadline => reason::WRITE_DEADLINE.into(),
+            _ if *close == <Self as front_queues::Protocol>::shutdown_reason() => reason::SHUTDOWN.into(),
+            other => other.description().into(),
+        }
     }
 
     fn kick_reason() -> CloseReason {

@@ -46,11 +46,10 @@ pub(crate) fn connect(
     let config = connection.local.front.config.load();
     let [user, password] = ["login", "passcode"].map(|name| frame.headers.get(name).unwrap_or_default());
     let endpoint = Session::endpoint(&config, &connection.info);
-    match endpoint.authenticate(
-        &front.access,
-        &connection.label(conn),
-        Credentials::password(&user, &password),
-    ) {
+    let mut credentials = Credentials::password(&user, &password);
+    credentials.client.id = conn.id();
+    let login = endpoint.authenticate(&front.access, &connection.label(conn), credentials);
+    match connection.watch_login(conn, (&user, None), login) {
         Login::Done(outcome) => admit(connection, conn, &params, outcome),
         Login::PendingLogin(pending) => {
             connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
@@ -72,7 +71,9 @@ fn admit(
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
     // Ignore a `host` that is not an account, because clients also send the server's host name there.
-    let account = params.host.as_deref().filter(|host| {
+    let users = front.access.users();
+    let host = params.host.as_deref().map(|host| users.account_of_host(host));
+    let account = host.filter(|host| {
         front
             .node
             .accounts
@@ -136,6 +137,7 @@ fn admit(
         encode::connected(out, params.version, &name, SERVER, ours)
     });
     tracing::debug!("{} - connected", connection.label(conn));
+    connection.report_connect(conn);
     heartbeat::check_deadlines(connection, conn, now);
     Ok(())
 }

@@ -15,10 +15,12 @@ use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use front_common::events::watch_login;
 use front_http_common::{
     Api, App, Caller, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, cookie,
 };
 use mainstem_core::auth::{Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
+use mainstem_core::client_events::ClientDetails;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
@@ -112,14 +114,15 @@ async fn log_in(
     let via = Api::Console.section();
     let credentials = Credentials {
         connection_type: via,
+        address: Some(request.peer.ip()),
         refuses_anonymous: true,
         ..Credentials::password(&login.user, &login.password)
     };
-    let principal = service
-        .access
-        .authenticate(&format!("{} - {via}", request.peer), &credentials)
-        .wait()
-        .await;
+    let label = format!("{} - {via}", request.peer);
+    let outcome = service.access.authenticate(&label, &credentials);
+    let describe = || ClientDetails::new("http", request.peer.ip(), std::time::SystemTime::now());
+    let outcome = watch_login(&service.node.client_events, &login.user, outcome, describe);
+    let principal = outcome.wait().await;
     let mut entry = audit_entry(
         &service,
         &request,

@@ -1,6 +1,7 @@
 //! Starts the monitoring port, with the routes and metrics of all components.
 
 mod apply_stalls;
+mod crossing_metrics;
 pub(super) mod identity_metrics;
 pub(super) mod limits;
 pub(super) mod readiness;
@@ -9,6 +10,7 @@ pub(super) mod traffic_metrics;
 
 use std::sync::Arc;
 
+use front_nats::system::System;
 use front_nats::{Collector, Front};
 use mainstem_bridge::Bridges;
 use mainstem_config::options::{Options, Personality};
@@ -42,7 +44,7 @@ pub(super) async fn start(
     (streams, readiness): (&streams::CurrentStreams, &Arc<Readiness>),
     mut stopping: watch::Receiver<bool>,
     runtime: &Handle,
-) -> Result<mainstem_monitoring::MonitoringServer, StartError> {
+) -> Result<(mainstem_monitoring::MonitoringServer, System), StartError> {
     let monitoring = announce::monitoring_address(options);
     let digest = options.config_digest.clone().unwrap_or_default();
     let source: Arc<dyn front_nats::monitor::MonitorSource> =
@@ -58,12 +60,15 @@ pub(super) async fn start(
         node: Arc::clone(&front.node),
         streams: streams.clone(),
     }));
+    registry.add_metric_source(Arc::new(crossing_metrics::CrossingMetrics(Arc::clone(
+        &front.node,
+    ))));
     front_jetstream::register(&mut registry, &front.jetstream_context);
     frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);
     registry.add_metric_source(Arc::new(streams.clone()));
     registry.add_health_check("JETSTREAM", streams.health());
-    front_nats::system::serve(front, &source, &registry);
+    let system = System::start(front, &source, &registry, frontends.connections.clone());
     readiness::register(&mut registry, readiness, &front.node);
     let stopped = async move {
         // An error means that the broker has been dropped.
@@ -72,7 +77,8 @@ pub(super) async fn start(
     let config = options.admin.clone();
     let serving =
         runtime.spawn(async move { mainstem_monitoring::serve(&config, tls, registry, stopped).await });
-    Ok(serving
+    let server = serving
         .await
-        .map_err(|panic| StartError::Threads(panic.into()))??)
+        .map_err(|panic| StartError::Threads(panic.into()))??;
+    Ok((server, system))
 }

@@ -1,0 +1,80 @@
+//! Connects, disconnects and failed logins of all protocols, on their way from the frontends to whoever publishes them.
+
+use std::net::IpAddr;
+use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
+
+use crate::account::Account;
+use crate::auth::Principal;
+use crate::conn::Traffic;
+
+#[derive(Clone, Copy)]
+pub enum ClientEvent<'a> {
+    Connect(&'a Account),
+    Disconnect(&'a Account),
+    LoginFailure,
+}
+
+/// What an event says about a client. Its texts hold no credentials, and have a bounded length.
+#[derive(Clone)]
+pub struct ClientDetails {
+    /// The connection's ID, or 0 if it is unknown.
+    pub id: u64,
+    pub host: IpAddr,
+    pub since: SystemTime,
+    /// The protocol or API, in lower case.
+    pub protocol: &'static str,
+    pub is_websocket: bool,
+    /// `None` unless the client is logged in.
+    pub principal: Option<Principal>,
+    /// The user that the client claims to be, if there is no principal.
+    pub user: String,
+    /// The client ID or connection name.
+    pub name: String,
+    /// A library or protocol, and its version.
+    pub software: [String; 2],
+    pub rtt: Option<Duration>,
+    pub traffic: Traffic,
+    /// Why the connection ended; empty while it is open.
+    pub reason: String,
+}
+
+impl ClientDetails {
+    pub fn new(protocol: &'static str, host: IpAddr, since: SystemTime) -> Self {
+        Self {
+            id: 0,
+            host: host.to_canonical(),
+            since,
+            protocol,
+            is_websocket: false,
+            principal: None,
+            user: String::new(),
+            name: String::new(),
+            software: Default::default(),
+            rtt: None,
+            traffic: Traffic::default(),
+            reason: String::new(),
+        }
+    }
+}
+
+pub trait ClientObserver: Send + Sync + 'static {
+    /// Runs on the connection's thread, and must not block. Calls `describe` only if someone wants the event.
+    fn observe(&self, event: ClientEvent<'_>, describe: &dyn Fn() -> ClientDetails);
+}
+
+#[derive(Default)]
+pub struct ClientEvents(OnceLock<Box<dyn ClientObserver>>);
+
+impl ClientEvents {
+    /// Only the first call has an effect.
+    pub fn set_observer(&self, observer: impl ClientObserver) {
+        self.0.get_or_init(|| Box::new(observer));
+    }
+
+    pub fn report(&self, event: ClientEvent<'_>, describe: impl Fn() -> ClientDetails) {
+        if let Some(observer) = self.0.get() {
+            observer.observe(event, &describe);
+        }
+    }
+}
