@@ -16,16 +16,20 @@ pub struct TlsInfo {
     pub cipher: String,
     /// The client's verified certificate.
     pub peer: Option<PeerCertificate>,
+    /// That certificate and the intermediates that the client sent, in DER.
+    pub chain: Vec<Vec<u8>>,
 }
 
 impl TlsInfo {
     pub(crate) fn from_connection(connection: &ServerConnection) -> Self {
         let suite = connection.negotiated_cipher_suite();
         let suite = suite.and_then(|suite| suite.suite().as_str()).unwrap_or_default();
+        let chain = connection.peer_certificates().unwrap_or_default();
         Self {
             version: version_name(connection),
             cipher: suite.replacen("TLS13_", "TLS_", 1),
             peer: PeerCertificate::from_connection(connection),
+            chain: chain.iter().map(|der| der.to_vec()).collect(),
         }
     }
 }

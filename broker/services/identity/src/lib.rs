@@ -1,16 +1,20 @@
-//! Identity beyond the configuration file: the replicated [`Directory`] of managed users, roles, accounts and quotas, and the
-//! verification of [OIDC](Oidc) tokens.
+//! Identity beyond the configuration file: the replicated [`Directory`] of managed users, roles, accounts and quotas, the
+//! verification of [OIDC](Oidc) tokens, and NATS's auth [`Callout`] and account [`Resolver`].
 //!
-//! Both feed `mainstem_core::auth::Access`, which evaluates every login. The admin API, RabbitMQ's routes and Kafka's calls are
+//! All feed `mainstem_core::auth::Access`, which evaluates every login. The admin API, RabbitMQ's routes and Kafka's calls are
 //! adapters: validation, authorization, auditing and replication of a change all happen in [`Directory::change`].
 
 pub mod acl;
+mod callout;
 mod directory;
 mod error;
 pub mod model;
 mod oidc;
 pub mod rabbitmq;
+mod resolver;
 
+pub use callout::{Callout, CalloutCounts, CalloutServer};
 pub use directory::{Applied, Change, Directory, Rows};
 pub use error::{Error, Result};
 pub use oidc::{AuthorizationRequest, IssuerStatus, Oidc, PreparedIssuers};
+pub use resolver::{LoadedResolver, Resolver, ResolverCounts};

@@ -86,6 +86,11 @@ fn on_ping_time(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
         || session
             .last_ping
             .is_none_or(|sent| now - sent > RTT_REFRESH_INTERVAL);
+    // A client that waits for the answer to its CONNECT takes a PING for a protocol error.
+    if session.pending_verification.is_some() {
+        drop(session);
+        return schedule_first(connection, conn);
+    }
     if needs_rtt
         || now.saturating_duration_since(connection.last_heard(conn, session.last_inbound)) >= interval
     {

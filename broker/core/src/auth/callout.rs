@@ -1,0 +1,128 @@
+//! The auth callout: which logins a service decides on, and the interface to the code that asks it.
+
+use std::sync::Arc;
+
+use nats_jwt::{Claims, User};
+
+use super::{
+    Access, AccountJwt, AuthError, Authenticator, Certificate, Credentials, Login, Principal, Verdict,
+};
+use crate::config::{CalloutConfig, GLOBAL_ACCOUNT};
+
+/// Sends logins to their callout service.
+pub trait CalloutClient: Send + Sync {
+    /// Must not block. Logs a refusal.
+    fn ask(self: Arc<Self>, label: &str, delegation: Delegation, presented: &Credentials<'_>) -> Login;
+}
+
+/// The service that decides on a login.
+pub enum Delegation {
+    Configured {
+        config: Arc<CalloutConfig>,
+        /// The user that a certificate maps to, or the `no_auth_user`.
+        implied_user: Option<String>,
+    },
+    /// In operator mode, the service of the account whose user JWT the client has presented.
+    Account {
+        account: AccountJwt,
+        user: Box<Claims<User>>,
+        jwt: String,
+    },
+}
+
+/// What a callout service is told about a client, apart from its credentials and address. Absent fields are empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CalloutDetails<'a> {
+    /// The connection's ID.
+    pub id: u64,
+    pub name: &'a str,
+    pub mqtt_id: &'a str,
+    /// The library's language and version, the protocol level and the signed nonce, as in NATS's CONNECT.
+    pub lang: &'a str,
+    pub version: &'a str,
+    pub protocol: i64,
+    pub signature: &'a str,
+    pub tls: Option<TlsDetails<'a>>,
+    /// The credentials come with every request, so an answer may be reused.
+    pub repeats_login: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct TlsDetails<'a> {
+    pub version: &'a str,
+    pub cipher: &'a str,
+    /// The client's verified certificate and the intermediates that it sent, in DER.
+    pub chain: &'a [Vec<u8>],
+}
+
+impl CalloutConfig {
+    /// Whether the service decides on a known user of this account.
+    fn covers(&self, user: &str, account: &str) -> bool {
+        let is_listed = |names: &[String], name: &str| names.iter().any(|listed| listed == name);
+        !is_listed(&self.auth_users, user)
+            && (self.allowed_accounts.is_empty()
+                || account == GLOBAL_ACCOUNT
+                || is_listed(&self.allowed_accounts, account))
+    }
+}
+
+impl Access {
+    /// Installs the client of callout services. Until then their logins are refused.
+    pub fn set_callout_client(&self, client: Arc<dyn CalloutClient>) {
+        self.callout.get_or_init(|| client);
+    }
+
+    pub(super) fn call_out(&self, label: &str, delegation: Delegation, presented: &Credentials<'_>) -> Login {
+        let Some(client) = self.callout.get() else {
+            tracing::error!("{label} - authentication error - the auth callout has not started");
+            return Login::Done(Err(AuthError::Credentials));
+        };
+        Arc::clone(client).ask(label, delegation, presented)
+    }
+}
+
+impl Authenticator {
+    /// Whether a callout may decide on some logins.
+    pub fn may_call_out(&self) -> bool {
+        self.file.callout.is_some() || self.is_operator_mode()
+    }
+
+    /// Whether the configured callout, and not the broker, decides on this user's logins.
+    pub(super) fn delegates(&self, principal: &Principal) -> bool {
+        let user = principal.user().unwrap_or_default();
+        let callout = self.file.callout.as_ref();
+        callout.is_some_and(|callout| callout.covers(user, &principal.account.name))
+    }
+
+    /// Returns the configured callout if it replaces the broker's own verdict. A user that bypasses it does so with a wrong
+    /// password too, and an OIDC token is always left to its issuer.
+    pub(super) fn delegation(
+        &self,
+        presented: &Credentials<'_>,
+        verdict: &Verdict<'_>,
+    ) -> Option<Delegation> {
+        let config = self.file.callout.as_ref()?;
+        let mut implied_user = None;
+        let is_delegated = match verdict {
+            Verdict::Accepted(identity) | Verdict::NeedsHash { identity, .. } => {
+                implied_user = identity.user().map(str::to_owned);
+                self.delegates(identity)
+            }
+            Verdict::Refused => {
+                let name = match (presented.certificate, presented.nkey) {
+                    (Certificate::User(name), _) => name,
+                    (_, "") => presented.user,
+                    (_, nkey) => nkey,
+                };
+                let configured = self.configured_user(name).map(|user| &*user.account);
+                let account = configured.or_else(|| Some(&self.managed_user(name)?.account));
+                config.covers(name, account.unwrap_or(GLOBAL_ACCOUNT))
+            }
+            _ => false,
+        };
+        is_delegated.then(|| Delegation::Configured {
+            config: Arc::clone(config),
+            implied_user,
+        })
+    }
+}

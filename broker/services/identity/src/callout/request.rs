@@ -1,0 +1,129 @@
+//! The claims of a callout request, as nats-server writes them.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use mainstem_core::auth::{Credentials, Delegation, TlsDetails, is_jwt};
+use nats_jwt::{Body, KeyKind, User};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// Characters in a line of a PEM block.
+const PEM_LINE_CHARS: usize = 64;
+
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Request {
+    pub(super) server_id: Value,
+    /// A fresh key that the answer must name, so that no other login's answer fits.
+    pub(super) user_nkey: String,
+    client_info: Value,
+    connect_opts: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_tls: Option<Value>,
+}
+
+impl Body for Request {
+    const TYPE: &'static str = "authorization_request";
+    const ISSUERS: &'static [KeyKind] = &[KeyKind::Server];
+}
+
+impl Request {
+    /// The parts that describe the client.
+    pub(super) fn describe(delegation: &Delegation, presented: &Credentials<'_>) -> Self {
+        let client = &presented.client;
+        let token = match presented.token {
+            "" if presented.password_may_be_token => presented.password,
+            token => token,
+        };
+        let (user, jwt, claims) = match delegation {
+            Delegation::Configured { implied_user, .. } => {
+                let implied = implied_user.as_deref().filter(|name| *name != presented.nkey);
+                let is_user_jwt =
+                    presented.password_may_be_token && nats_jwt::decode::<User>(presented.password).is_ok();
+                let jwt = if is_user_jwt {
+                    presented.password
+                } else {
+                    presented.jwt
+                };
+                (implied.unwrap_or(presented.user), jwt, None)
+            }
+            Delegation::Account { user, jwt, .. } => (presented.user, jwt.as_str(), Some(user)),
+        };
+        let names = [
+            presented.nkey,
+            user,
+            claims.map_or("", |claims| claims.subject.as_str()),
+            if token.is_empty() { "" } else { "[REDACTED]" },
+        ];
+        let nonce = str::from_utf8(presented.nonce).ok();
+        let client_info = without_empty(json!({
+            "host": presented.address.map(|address| address.to_canonical().to_string()),
+            "id": Some(client.id).filter(|id| *id != 0),
+            "user": names.into_iter().find(|name| !name.is_empty()),
+            "name": client.name,
+            "tags": claims.map(|claims| &claims.nats.tags),
+            "name_tag": claims.map(|claims| &claims.name),
+            "kind": "Client",
+            "type": client_type(presented.connection_type),
+            "mqtt_id": client.mqtt_id,
+            "nonce": nonce.filter(|_| !client.signature.is_empty()),
+        }));
+        let connect_opts = without_empty(json!({
+            "jwt": jwt,
+            "nkey": presented.nkey,
+            "sig": client.signature,
+            "auth_token": token,
+            "user": user,
+            "pass": presented.password,
+            "name": client.name,
+            "lang": client.lang,
+            "version": client.version,
+            "protocol": client.protocol,
+        }));
+        Self {
+            client_info,
+            connect_opts,
+            client_tls: client.tls.map(describe_tls),
+            ..Self::default()
+        }
+    }
+
+    /// The name of the user if the answer gives none.
+    pub(super) fn presented_name(&self) -> &str {
+        let mut names = ["nkey", "user"].into_iter();
+        let name = names.find_map(|field| self.connect_opts[field].as_str());
+        name.filter(|name| !is_jwt(name)).unwrap_or_default()
+    }
+
+    /// Everything that the service is told about the client.
+    pub(super) fn client_text(&self) -> String {
+        json!([self.client_info, self.connect_opts, self.client_tls]).to_string()
+    }
+}
+
+/// Maps an entry of `allowed_connection_types` to nats-server's client type, or to our protocol's or API's name.
+fn client_type(connection_type: &str) -> String {
+    match connection_type {
+        "STANDARD" => "nats".to_owned(),
+        other => other.trim_end_matches("_WS").to_ascii_lowercase(),
+    }
+}
+
+fn describe_tls(tls: TlsDetails<'_>) -> Value {
+    let chain: Vec<_> = tls.chain.iter().map(|der| pem(der)).collect();
+    let chains = (!chain.is_empty()).then_some([chain]);
+    without_empty(json!({"version": tls.version, "cipher": tls.cipher, "verified_chains": chains}))
+}
+
+fn pem(der: &[u8]) -> String {
+    let lines = der.chunks(PEM_LINE_CHARS / 4 * 3);
+    let body: String = lines.map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n")
+}
+
+/// Removes the fields that Go's `omitempty` would.
+pub(super) fn without_empty(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null() && *value != json!("") && *value != json!([]));
+    }
+    object
+}

@@ -1,0 +1,119 @@
+//! The resolver's directory. As with nats-server, an account is `KEY.jwt`, which its deletion renames to `KEY.jwt.deleted`. In
+//! addition, `KEY.jwt.tombstone` holds a deletion's `iat`, and a file's modification time is when its record was received.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use mainstem_core::auth::Authenticator;
+use nats_jwt::{KeyKind, MAX_JWT_BYTES};
+
+use super::record::{Record, unix_ms};
+
+const JWT: &str = "jwt";
+const TOMBSTONE: &str = "jwt.tombstone";
+const DELETED: &str = "jwt.deleted";
+const TEMPORARY: &str = "tmp";
+
+/// A file's path and its account's key and record, or the reason why it is unusable.
+pub(super) type Loaded = (PathBuf, Result<(String, Record), String>);
+
+/// Reads and verifies all records. A missing directory is empty.
+pub(super) fn load(dir: &Path, users: &Authenticator) -> io::Result<Vec<Loaded>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut loaded = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        if let Some((key, extension @ (JWT | TOMBSTONE))) = name.to_string_lossy().split_once('.') {
+            let path = entry.path();
+            let record = read(&path, key, extension, users).map(|record| (key.to_owned(), record));
+            loaded.push((path, record));
+        }
+    }
+    Ok(loaded)
+}
+
+fn read(path: &Path, key: &str, extension: &str, users: &Authenticator) -> Result<Record, String> {
+    if !KeyKind::Account.matches(key) {
+        return Err("its name is not an account's public key".to_owned());
+    }
+    let (text, received_ms) = read_text(path).map_err(|error| error.to_string())?;
+    if extension == TOMBSTONE {
+        return Ok(Record {
+            issued_at: text.trim().parse().map_err(|_| "it does not hold a time")?,
+            received_ms,
+            jwt: None,
+        });
+    }
+    let jwt = users.verify_account(nats_jwt::undecorate(&text));
+    let jwt = jwt.map_err(|error| error.to_string())?;
+    if jwt.subject != key {
+        return Err(format!("it holds the JWT of account {}", jwt.subject));
+    }
+    Ok(Record::of(jwt, received_ms))
+}
+
+fn read_text(path: &Path) -> io::Result<(String, u64)> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut text = String::new();
+    File::open(path)?
+        .take(2 * MAX_JWT_BYTES as u64)
+        .read_to_string(&mut text)?;
+    Ok((text, unix_ms(metadata.modified()?)))
+}
+
+/// Replaces an account's record atomically and durably.
+pub(super) fn save(dir: &Path, key: &str, record: &Record) -> io::Result<()> {
+    create(dir)?;
+    let path = |extension: &str| dir.join(format!("{key}.{extension}"));
+    let (extension, text) = match &record.jwt {
+        Some(jwt) => (JWT, jwt.text().to_owned()),
+        None => (TOMBSTONE, record.issued_at.to_string()),
+    };
+    let written = write(&path(TEMPORARY), &text, record.received_ms)
+        .and_then(|()| fs::rename(path(TEMPORARY), path(extension)));
+    if written.is_err() {
+        // Frees its space. If that fails too, the next write replaces it.
+        let _ = fs::remove_file(path(TEMPORARY));
+        return written;
+    }
+    File::open(dir)?.sync_all()?;
+    // The replaced file usually does not exist. If it remains, it loses against the new one when they are loaded.
+    let _ = match record.jwt {
+        Some(_) => fs::remove_file(path(TOMBSTONE)),
+        None => fs::rename(path(JWT), path(DELETED)),
+    };
+    Ok(())
+}
+
+fn write(path: &Path, text: &str, modified_ms: u64) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.set_modified(UNIX_EPOCH + Duration::from_millis(modified_ms))?;
+    file.sync_all()
+}
+
+fn create(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.map_or(Ok(()), create)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}

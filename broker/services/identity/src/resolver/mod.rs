@@ -1,0 +1,266 @@
+//! The full resolver: stores the account JWTs that `nsc push` sends, and exchanges them with the other nodes. It needs neither
+//! streams nor a quorum. One thread does all of its work, including the disk writes.
+
+mod files;
+mod record;
+mod requests;
+mod store;
+mod sync;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant, SystemTime};
+
+use mainstem_core::account::Account;
+use mainstem_core::auth::Access;
+use mainstem_core::config::ResolverConfig;
+use mainstem_core::limits::Limit;
+use mainstem_core::{Injection, Node, Run, Source, Tap};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use self::requests::Response;
+use self::store::Store;
+use self::sync::Sync as PeerSync;
+
+/// Capacity of the queue of requests and peers' messages. Further ones are dropped.
+const MAX_QUEUED_MESSAGES: usize = 4_096;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// Messages whose changes are applied to the accounts together.
+const MAX_BATCH: usize = 64;
+/// Delay before another attempt to save records that are in effect.
+const SAVE_RETRY: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub struct ResolverCounts {
+    /// The current numbers of account JWTs, and of records that are in effect but not on disk.
+    pub accounts: AtomicU64,
+    pub unsaved: AtomicU64,
+    /// Pushes, deletions and peers' records that were refused.
+    pub refused: AtomicU64,
+    /// Files that could not be used or written.
+    pub file_errors: AtomicU64,
+    /// Times that the node gave up on agreeing with its peers.
+    pub sync_failures: AtomicU64,
+}
+
+/// A resolver whose accounts are in effect, but which has not written anything and takes no requests yet.
+pub struct LoadedResolver(Store);
+
+/// The handle of a running resolver.
+pub struct Resolver {
+    /// `None` only wakes the thread.
+    queue: SyncSender<Option<Message>>,
+    queued_bytes: Arc<Semaphore>,
+    /// The preloaded JWTs of a reload that the thread has yet to apply.
+    reloaded: Mutex<Option<Vec<String>>>,
+    pub counts: Arc<ResolverCounts>,
+}
+
+struct Message {
+    subject: String,
+    reply: String,
+    body: Vec<u8>,
+    received_ms: u64,
+    _bytes: OwnedSemaphorePermit,
+}
+
+impl LoadedResolver {
+    /// Installs the accounts of the directory. Unusable files are logged and skipped.
+    ///
+    /// # Errors
+    /// The directory exists, but cannot be listed.
+    pub fn load(
+        node: &Arc<Node>,
+        access: &Arc<Access>,
+        config: &ResolverConfig,
+        preload: &[String],
+    ) -> io::Result<Self> {
+        let mut store = Store::new(node, access, config);
+        store.load(preload.to_vec())?;
+        store.apply();
+        Ok(Self(store))
+    }
+
+    /// Starts serving. `server` returns the `server` object of a response.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(self, server: impl Fn() -> Value + Send + 'static) -> io::Result<Arc<Resolver>> {
+        let store = self.0;
+        let (queue, messages) = sync_channel(MAX_QUEUED_MESSAGES);
+        let resolver = Arc::new(Resolver {
+            queue,
+            queued_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
+            reloaded: Mutex::default(),
+            counts: Arc::clone(&store.counts),
+        });
+        let account = store
+            .node
+            .accounts
+            .get_or_create(store.access.users().system_account());
+        let sync = PeerSync::new();
+        let own = format!("{}.*", sync.address);
+        for filter in requests::FILTERS.into_iter().chain([sync::OFFER, &own]) {
+            account.add_tap(filter.as_bytes(), Arc::<Resolver>::clone(&resolver));
+        }
+        let woken = Arc::clone(&resolver);
+        store.node.on_link_opened(move || woken.wake());
+        let thread = ResolverThread {
+            resolver: Arc::clone(&resolver),
+            store,
+            sync,
+            account,
+            server: Box::new(server),
+        };
+        let builder = std::thread::Builder::new().name("resolver".to_owned());
+        let runtime = tokio::runtime::Handle::current();
+        builder.spawn(move || {
+            // Setting up a new account may spawn tasks.
+            let _context = runtime.enter();
+            thread.run(&messages);
+        })?;
+        Ok(resolver)
+    }
+}
+
+impl Resolver {
+    /// Reads the directory again, and takes the preloaded JWTs of a new configuration.
+    pub fn reload(&self, preload: &[String]) {
+        *self.reloaded.lock() = Some(preload.to_vec());
+        self.wake();
+    }
+
+    fn wake(&self) {
+        // With a full queue, the thread is awake.
+        let _ = self.queue.try_send(None);
+    }
+
+    fn enqueue(&self, subject: &str, reply: &[u8], body: &[u8]) -> Option<()> {
+        let bytes = u32::try_from(subject.len() + reply.len() + body.len()).ok()?;
+        let message = Message {
+            _bytes: Arc::clone(&self.queued_bytes)
+                .try_acquire_many_owned(bytes)
+                .ok()?,
+            subject: subject.to_owned(),
+            reply: String::from_utf8_lossy(reply).into_owned(),
+            body: body.to_vec(),
+            received_ms: record::unix_ms(SystemTime::now()),
+        };
+        self.queue.try_send(Some(message)).ok()
+    }
+}
+
+impl Tap for Resolver {
+    fn take(&self, source: Source, run: &Run<'_>) {
+        let subject = String::from_utf8_lossy(run.subject);
+        let is_local = source.node == 0;
+        if (subject == requests::PACK && !is_local) || (subject.starts_with(sync::PREFIX) && is_local) {
+            return;
+        }
+        for entry in run.entries {
+            let body = &run.body(entry)[entry.header_len as usize..];
+            if self.enqueue(&subject, run.reply(entry), body).is_none() {
+                Limit::ResolverRequests.report("dropped a request");
+            }
+        }
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn sends_replies(&self) -> bool {
+        true
+    }
+}
+
+struct ResolverThread {
+    resolver: Arc<Resolver>,
+    store: Store,
+    sync: PeerSync,
+    /// The system account.
+    account: Arc<Account>,
+    server: Box<dyn Fn() -> Value + Send>,
+}
+
+impl ResolverThread {
+    fn run(mut self, messages: &Receiver<Option<Message>>) {
+        let mut links_opened = 0;
+        let mut next_save = Some(Instant::now());
+        loop {
+            let first = match [next_save, self.sync.due].into_iter().flatten().min() {
+                Some(due) => messages.recv_timeout(due.saturating_duration_since(Instant::now())),
+                None => messages.recv().map_err(RecvTimeoutError::from),
+            };
+            if matches!(first, Err(RecvTimeoutError::Disconnected)) {
+                return;
+            }
+            self.reload();
+            let batch = first.into_iter().chain(messages.try_iter()).take(MAX_BATCH);
+            let responses: Vec<_> = batch.flatten().map(|message| self.handle(&message)).collect();
+            let has_changed = self.store.apply();
+            for injection in responses {
+                self.store.node.inject(injection);
+            }
+            if has_changed || next_save.is_some_and(|due| due <= Instant::now()) {
+                next_save = (!self.store.save_adopted()).then(|| Instant::now() + SAVE_RETRY);
+            }
+            let links = self.store.node.links_opened();
+            if std::mem::replace(&mut links_opened, links) != links || has_changed {
+                self.sync.restart();
+            }
+            if let Some(offer) = self.sync.offer(&self.store) {
+                self.store.node.inject(self.to_peers([offer]));
+            }
+        }
+    }
+
+    fn reload(&mut self) {
+        let preload = self.resolver.reloaded.lock().take();
+        if let Some(Err(error)) = preload.map(|preload| self.store.load(preload)) {
+            tracing::error!(
+                "account resolver: cannot read {:?}: {error}",
+                self.store.config.dir
+            );
+        }
+    }
+
+    /// Returns the responses, which must wait until the changes are in effect.
+    fn handle(&mut self, message: &Message) -> Injection {
+        let Message {
+            subject, reply, body, ..
+        } = message;
+        if subject.starts_with(sync::PREFIX) {
+            let outgoing = self.sync.receive(&mut self.store, subject, reply, body);
+            return self.to_peers(outgoing);
+        }
+        let responses = self.store.respond(subject, body, message.received_ms);
+        let mut injection = Injection::new(&self.account);
+        for response in responses.into_iter().filter(|_| !reply.is_empty()) {
+            let payload = match response {
+                Response::Raw(text) => text,
+                Response::Json(mut object) => {
+                    object["server"] = (self.server)();
+                    object.to_string()
+                }
+            };
+            injection.push(reply.as_bytes(), reply.as_bytes(), b"", b"", payload.as_bytes());
+        }
+        injection
+    }
+
+    fn to_peers(&self, outgoing: impl IntoIterator<Item = sync::Outgoing>) -> Injection {
+        let mut injection = Injection::new(&self.account).deliver_to_taps();
+        for (subject, payload) in outgoing {
+            let subject = subject.as_bytes();
+            injection.push(subject, subject, self.sync.address.as_bytes(), b"", &payload);
+        }
+        injection
+    }
+}

@@ -1,0 +1,52 @@
+//! What the resolver knows about one account, and the order that decides between two such records.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use mainstem_core::auth::AccountJwt;
+
+/// An account's JWT, or the tombstone of its deletion.
+#[derive(Clone)]
+pub(super) struct Record {
+    /// The `iat` of the JWT or of the deletion request.
+    pub(super) issued_at: i64,
+    /// When a node received it, in Unix milliseconds. It orders records of one second.
+    pub(super) received_ms: u64,
+    pub(super) jwt: Option<AccountJwt>,
+}
+
+/// A total order, so that all nodes keep the same record.
+pub(super) type Rank<'a> = (i64, u64, bool, &'a str);
+
+/// `jwt` is empty for a tombstone, which wins a tie.
+pub(super) fn rank(issued_at: i64, received_ms: u64, jwt: &str) -> Rank<'_> {
+    (issued_at, received_ms, jwt.is_empty(), jwt)
+}
+
+impl Record {
+    pub(super) fn of(jwt: AccountJwt, received_ms: u64) -> Self {
+        Self {
+            issued_at: jwt.issued_at,
+            received_ms,
+            jwt: Some(jwt),
+        }
+    }
+
+    /// Empty for a tombstone.
+    pub(super) fn text(&self) -> &str {
+        self.jwt.as_ref().map_or("", AccountJwt::text)
+    }
+
+    pub(super) fn rank(&self) -> Rank<'_> {
+        rank(self.issued_at, self.received_ms, self.text())
+    }
+
+    /// Whether the records differ at most in when they were received.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.issued_at == other.issued_at && self.text() == other.text()
+    }
+}
+
+pub(super) fn unix_ms(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as u64)
+}

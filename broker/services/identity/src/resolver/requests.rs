@@ -1,0 +1,169 @@
+//! The resolver's services in the system account, with nats-server's responses.
+
+use std::sync::atomic::Ordering;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_core::auth::unix_now;
+use nats_jwt::{Generic, KeyKind};
+use serde_json::{Value, json};
+
+use super::record::Record;
+use super::store::Store;
+
+pub(super) const FILTERS: [&str; 7] = [
+    "$SYS.REQ.CLAIMS.UPDATE",
+    "$SYS.REQ.CLAIMS.LIST",
+    "$SYS.REQ.CLAIMS.DELETE",
+    PACK,
+    "$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE",
+    "$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP",
+    "$SYS.ACCOUNT.*.CLAIMS.UPDATE",
+];
+/// Only the requester's node answers it, because the response is a series of messages.
+pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
+
+/// How far an `iat` may be ahead of this node's clock. Nothing can replace a record until that time.
+const MAX_FUTURE_S: i64 = 24 * 3_600;
+
+pub(super) enum Response {
+    /// An object that still lacks its `server`.
+    Json(Value),
+    Raw(String),
+}
+
+impl Store {
+    /// Handles a request on one of the [`FILTERS`].
+    pub(super) fn respond(&mut self, subject: &str, body: &[u8], received_ms: u64) -> Vec<Response> {
+        let text = String::from_utf8_lossy(body);
+        let tokens: Vec<_> = subject.split('.').collect();
+        let response = match tokens[..] {
+            [_, "REQ", "CLAIMS", "UPDATE"] => self.update(None, text.trim(), received_ms),
+            [.., key, "CLAIMS", "UPDATE"] => self.update(Some(key), text.trim(), received_ms),
+            [.., key, "CLAIMS", "LOOKUP"] => {
+                Response::Raw(self.records.get(key).map_or("", Record::text).to_owned())
+            }
+            [.., "LIST"] => {
+                let keys: Vec<_> = self.jwts().map(|(key, _)| key).collect();
+                Response::Json(json!({"data": keys}))
+            }
+            [.., "DELETE"] => self.delete(text.trim(), received_ms),
+            _ => return self.pack(body),
+        };
+        vec![response]
+    }
+
+    fn update(&mut self, expected: Option<&str>, text: &str, received_ms: u64) -> Response {
+        const FAILED: &str = "jwt update resulted in error";
+        let jwt = match self.access.users().verify_account(text) {
+            Ok(jwt) => jwt,
+            Err(error) => {
+                let claims = nats_jwt::decode::<nats_jwt::Account>(text);
+                let key = claims.as_ref().map_or("n/a", |claims| &claims.subject);
+                return self.failure(Some(key), FAILED, &error.to_string());
+            }
+        };
+        let key = jwt.subject.clone();
+        let outcome = if expected.is_some_and(|expected| expected != key) {
+            Err("subject does not match jwt content".to_owned())
+        } else {
+            check_issue_time(jwt.issued_at).and_then(|()| self.push(&key, Record::of(jwt, received_ms)))
+        };
+        match outcome {
+            Ok(()) => success(Some(&key), "jwt updated"),
+            Err(error) => self.failure(Some(expected.unwrap_or(&key)), FAILED, &error),
+        }
+    }
+
+    fn delete(&mut self, text: &str, received_ms: u64) -> Response {
+        let claims = nats_jwt::decode::<Generic>(text).map_err(|error| error.to_string());
+        let signer = claims.as_ref().map_or("", |claims| &claims.subject);
+        let failed = format!("delete accounts request by {signer} failed");
+        let checked = claims.and_then(|claims| Ok((self.keys_to_delete(&claims)?, claims.issued_at)));
+        let (keys, issued_at) = match checked {
+            Ok(checked) => checked,
+            Err(error) => return self.failure(None, &failed, &error),
+        };
+        let tombstone = Record {
+            issued_at,
+            received_ms,
+            jwt: None,
+        };
+        let errors: Vec<_> = (keys.iter())
+            .filter_map(|key| self.push(key, tombstone.clone()).err())
+            .collect();
+        let deleted = format!("deleted {} accounts", keys.len() - errors.len());
+        if errors.is_empty() {
+            return success(None, &deleted);
+        }
+        self.failure(
+            None,
+            &format!("{deleted}, failed for {}", errors.len()),
+            &errors.join("\n"),
+        )
+    }
+
+    fn keys_to_delete(&self, claims: &nats_jwt::Claims<Generic>) -> Result<Vec<String>, String> {
+        let users = self.access.users();
+        let account = |key: &Value| {
+            key.as_str()
+                .filter(|key| KeyKind::Account.matches(key))
+                .map(str::to_owned)
+        };
+        let listed = claims.nats.0.get("accounts").and_then(Value::as_array);
+        let keys: Option<Vec<_>> = listed.and_then(|keys| keys.iter().map(account).collect());
+        let problem = match keys {
+            _ if !self.config.allow_delete => "delete must be enabled in server config",
+            _ if claims.subject != claims.issuer => "not self signed",
+            _ if !users.is_operator_key(&claims.issuer) => "not trusted",
+            None => "malformed request",
+            Some(keys) if keys.iter().any(|key| key == users.system_account()) => {
+                "not allowed to delete system account"
+            }
+            Some(keys) => {
+                claims.check_time(unix_now()).map_err(|error| error.to_string())?;
+                return check_issue_time(claims.issued_at).map(|()| keys);
+            }
+        };
+        Err(problem.to_owned())
+    }
+
+    /// Lists all JWTs unless the requester has them, which it shows by the XOR of their hashes. An empty message ends the list.
+    fn pack(&self, their_hash: &[u8]) -> Vec<Response> {
+        let mut hash = [0; 32];
+        for (_, jwt) in self.jwts() {
+            let own = digest(&SHA256, jwt.as_bytes());
+            hash.iter_mut()
+                .zip(own.as_ref())
+                .for_each(|(all, own)| *all ^= own);
+        }
+        let jwts = self.jwts().filter(|_| hash != their_hash);
+        let lines = jwts.map(|(key, jwt)| format!("{key}|{jwt}"));
+        lines.chain([String::new()]).map(Response::Raw).collect()
+    }
+
+    fn failure(&self, account: Option<&str>, message: &str, error: &str) -> Response {
+        let description = format!("{message} - {error}");
+        self.counts.refused.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(account, "account resolver: {}", description.escape_debug());
+        status("error", account, json!({"code": 500, "description": description}))
+    }
+}
+
+fn check_issue_time(issued_at: i64) -> Result<(), String> {
+    if issued_at > unix_now() + MAX_FUTURE_S {
+        return Err("it is issued in the future: check the clocks".to_owned());
+    }
+    Ok(())
+}
+
+fn success(account: Option<&str>, message: &str) -> Response {
+    tracing::info!(account, "account resolver: {message}");
+    status("data", account, json!({"code": 200, "message": message}))
+}
+
+fn status(field: &str, account: Option<&str>, mut status: Value) -> Response {
+    if let Some(account) = account {
+        status["account"] = account.into();
+    }
+    Response::Json(json!({field: status}))
+}

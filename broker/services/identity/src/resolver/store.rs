@@ -1,0 +1,189 @@
+//! The account records of this node: decides which record wins, saves it, and applies it to the accounts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
+
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
+use mainstem_core::config::ResolverConfig;
+use mainstem_core::limits::Limit;
+
+use super::record::{Record, unix_ms};
+use super::{ResolverCounts, files};
+
+/// After so many failures, the cause is probably the disk, so the other records wait for the next attempt.
+const MAX_SAVE_FAILURES: usize = 8;
+
+pub(super) struct Store {
+    pub(super) node: Arc<Node>,
+    pub(super) access: Arc<Access>,
+    pub(super) config: ResolverConfig,
+    pub(super) counts: Arc<ResolverCounts>,
+    /// By account key.
+    pub(super) records: BTreeMap<String, Record>,
+    /// The preloaded JWTs of the last configuration; `None` before the first.
+    preload: Option<Vec<String>>,
+    /// Accounts whose record is not in the directory yet.
+    unsaved: BTreeSet<String>,
+    /// Accounts whose record has changed since the last [`apply`](Self::apply).
+    unapplied: BTreeSet<String>,
+}
+
+impl Store {
+    pub(super) fn new(node: &Arc<Node>, access: &Arc<Access>, config: &ResolverConfig) -> Self {
+        Self {
+            node: Arc::clone(node),
+            access: Arc::clone(access),
+            config: config.clone(),
+            counts: Arc::default(),
+            records: BTreeMap::new(),
+            preload: None,
+            unsaved: BTreeSet::new(),
+            unapplied: BTreeSet::new(),
+        }
+    }
+
+    /// Merges the directory and the preloaded JWTs into the records, without writing anything.
+    pub(super) fn load(&mut self, preload: Vec<String>) -> io::Result<()> {
+        let users = self.access.users();
+        self.records.retain(|_, record| {
+            record
+                .jwt
+                .as_ref()
+                .is_none_or(|jwt| users.is_operator_key(&jwt.issuer))
+        });
+        let mut saved = Vec::new();
+        for (path, loaded) in files::load(&self.config.dir, &users)? {
+            match loaded {
+                Ok((key, record)) => {
+                    self.adopt(&key, record.clone());
+                    saved.push((key, record));
+                }
+                Err(reason) => {
+                    self.counts.file_errors.fetch_add(1, Ordering::Relaxed);
+                    tracing::error!("account resolver: ignored {path:?}: {}", reason.escape_debug());
+                }
+            }
+        }
+        for text in &preload {
+            // A JWT that a reload adds is the latest of its second. Otherwise it is the earliest, and only fills a gap.
+            let is_added = self.preload.as_ref().is_some_and(|before| !before.contains(text));
+            let received_ms = if is_added { unix_ms(SystemTime::now()) } else { 0 };
+            if let Ok(jwt) = users.verify_account(text) {
+                self.adopt(&jwt.subject.clone(), Record::of(jwt, received_ms));
+            }
+        }
+        self.preload = Some(preload);
+        self.unapplied = self.records.keys().cloned().collect();
+        self.unsaved = self.unapplied.clone();
+        for (key, record) in saved {
+            if self.records.get(&key).is_some_and(|kept| kept.is_same(&record)) {
+                self.unsaved.remove(&key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a record from a file, the configuration or a peer, if it wins. It takes effect even if it cannot be saved, because
+    /// it may revoke users.
+    pub(super) fn adopt(&mut self, key: &str, record: Record) {
+        let is_beaten = |own: &Record| own.rank() >= record.rank() || own.is_same(&record);
+        let deletes_system = record.jwt.is_none() && key == self.access.users().system_account();
+        if !deletes_system && !self.records.get(key).is_some_and(is_beaten) {
+            self.unsaved.insert(key.to_owned());
+            self.unapplied.insert(key.to_owned());
+            self.records.insert(key.to_owned(), record);
+        }
+    }
+
+    /// Stores a pushed JWT or a deletion, which follows all earlier ones of its second. After an error, nothing has changed.
+    pub(super) fn push(&mut self, key: &str, mut record: Record) -> Result<(), String> {
+        let own = self.records.get(key);
+        if let Some(own) = own {
+            if own.issued_at > record.issued_at {
+                return Err(match own.jwt {
+                    Some(_) => format!("the stored JWT of {key} is newer"),
+                    None => format!("{key} was deleted later: edit the account to issue a new JWT"),
+                });
+            }
+            if own.is_same(&record) && !self.unsaved.contains(key) {
+                return Ok(());
+            }
+            record.received_ms = record.received_ms.max(own.received_ms.saturating_add(1));
+        }
+        let is_added = record.jwt.is_some() && own.is_none_or(|own| own.jwt.is_none());
+        if is_added
+            && self
+                .config
+                .limit
+                .is_some_and(|limit| self.jwts().count() >= limit as usize)
+        {
+            Limit::ResolverAccounts.report(format_args!("refused account {key}"));
+            return Err("jwt store is full".to_owned());
+        }
+        self.save(key, &record)?;
+        self.unsaved.remove(key);
+        self.unapplied.insert(key.to_owned());
+        self.records.insert(key.to_owned(), record);
+        Ok(())
+    }
+
+    /// The key and JWT of each account.
+    pub(super) fn jwts(&self) -> impl Iterator<Item = (&str, &str)> {
+        let live = self.records.iter().filter(|(_, record)| record.jwt.is_some());
+        live.map(|(key, record)| (key.as_str(), record.text()))
+    }
+
+    /// Applies the changed records to the accounts and their clients. Returns whether there were any.
+    pub(super) fn apply(&mut self) -> bool {
+        if self.unapplied.is_empty() {
+            return false;
+        }
+        let mut jwts = Vec::new();
+        let mut deleted = Vec::new();
+        for key in std::mem::take(&mut self.unapplied) {
+            match self.records.get(&key).and_then(|record| record.jwt.clone()) {
+                Some(jwt) => jwts.push(jwt),
+                None => deleted.push(key),
+            }
+        }
+        self.access.delete_accounts(&self.node.accounts, &deleted);
+        let installed = self.access.install_accounts(&self.node.accounts, jwts);
+        for error in installed.into_iter().filter_map(Result::err) {
+            tracing::warn!("account resolver: a stored JWT is not in effect: {error}");
+        }
+        self.counts
+            .accounts
+            .store(self.jwts().count() as u64, Ordering::Relaxed);
+        true
+    }
+
+    /// Saves the adopted records. Returns false if some remain.
+    pub(super) fn save_adopted(&mut self) -> bool {
+        for key in std::mem::take(&mut self.unsaved) {
+            let is_saved = self.unsaved.len() < MAX_SAVE_FAILURES
+                && (self.records.get(&key)).is_none_or(|record| self.save(&key, record).is_ok());
+            if !is_saved {
+                self.unsaved.insert(key);
+            }
+        }
+        self.counts
+            .unsaved
+            .store(self.unsaved.len() as u64, Ordering::Relaxed);
+        self.unsaved.is_empty()
+    }
+
+    fn save(&self, key: &str, record: &Record) -> Result<(), String> {
+        files::save(&self.config.dir, key, record).map_err(|error| {
+            self.counts.file_errors.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(
+                "account resolver: cannot save {key} in {:?}: {error}",
+                self.config.dir
+            );
+            format!("cannot save {key}: {error}")
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! Brings the nodes' records into agreement, over internal subjects of the system account.
+//!
+//! After a change, and when a link opens, a node offers its peers a digest of each bucket of its records. A peer answers with
+//! its own digests, and both send their records in the buckets that differ. The node repeats this, ever more slowly, until all
+//! peers agree with it; then nothing is sent.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use nats_jwt::KeyKind;
+
+use super::record::{Record, rank};
+use super::store::Store;
+
+pub(super) const PREFIX: &str = "$MAINSTEM.RESOLVER.";
+/// The subject of offers. Answers and records go to `PREFIX`, a node's random token, and one of the following.
+pub(super) const OFFER: &str = "$MAINSTEM.RESOLVER.OFFER";
+const ANSWER: &str = ".ANSWER";
+const RECORDS: &str = ".RECORDS";
+
+const BUCKETS: usize = 256;
+const DIGEST_BYTES: usize = 16;
+/// A message of records ends once it has this size.
+const RECORDS_BYTES: usize = 256 << 10;
+/// The delay before the first offer, which doubles for each further one. Peers usually get a push themselves within it.
+const FIRST_DELAY: Duration = Duration::from_millis(50);
+/// Offers after which a node stops, about 100 seconds after the first.
+const MAX_OFFERS: u32 = 11;
+
+/// A subject and a payload.
+pub(super) type Outgoing = (String, Vec<u8>);
+
+pub(super) struct Sync {
+    /// The prefix of this node's subjects.
+    pub(super) address: String,
+    /// The time of the next offer, or `None` if all peers agree.
+    pub(super) due: Option<Instant>,
+    offers: u32,
+    /// The addresses of the peers that have had the same records since the last restart.
+    agreeing: HashSet<String>,
+}
+
+impl Sync {
+    pub(super) fn new() -> Self {
+        Self {
+            address: format!("{PREFIX}{:032x}", rand::random::<u128>()),
+            due: None,
+            offers: 0,
+            agreeing: HashSet::new(),
+        }
+    }
+
+    /// Starts offering anew, because the records or the peers have changed.
+    pub(super) fn restart(&mut self) {
+        self.due = Some(Instant::now() + FIRST_DELAY);
+        self.offers = 0;
+        self.agreeing.clear();
+    }
+
+    /// Returns the next offer if it is due.
+    pub(super) fn offer(&mut self, store: &Store) -> Option<Outgoing> {
+        self.due.take_if(|due| *due <= Instant::now())?;
+        if self.agreeing.len() >= store.node.connected_peers() {
+            return None;
+        }
+        if self.offers == MAX_OFFERS {
+            store.counts.sync_failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(
+                "account resolver: some nodes do not have this node's account JWTs; check that all have the same operator and a \
+                 full resolver"
+            );
+            return None;
+        }
+        self.offers += 1;
+        self.due = Some(Instant::now() + FIRST_DELAY * 2u32.pow(self.offers - 1));
+        Some((OFFER.to_owned(), digests(store)))
+    }
+
+    /// Handles a message from the peer with this address, and returns the messages for it.
+    pub(super) fn receive(
+        &mut self,
+        store: &mut Store,
+        subject: &str,
+        peer: &str,
+        body: &[u8],
+    ) -> Vec<Outgoing> {
+        if subject.ends_with(RECORDS) {
+            for line in String::from_utf8_lossy(body).lines() {
+                if let Err(reason) = adopt_line(store, line) {
+                    store.counts.refused.fetch_add(1, Ordering::Relaxed);
+                    tracing::debug!(
+                        "account resolver: ignored a peer's record: {}",
+                        reason.escape_debug()
+                    );
+                }
+            }
+            return Vec::new();
+        }
+        let own = digests(store);
+        if own == body {
+            self.agreeing.insert(peer.to_owned());
+        }
+        let mut outgoing: Vec<_> = differing_records(store, &own, body)
+            .into_iter()
+            .map(|lines| (format!("{peer}{RECORDS}"), lines.into_bytes()))
+            .collect();
+        if subject == OFFER {
+            outgoing.push((format!("{peer}{ANSWER}"), own));
+        }
+        outgoing
+    }
+}
+
+/// The position of an account's bucket in the digests.
+fn bucket(key: &str) -> std::ops::Range<usize> {
+    let hash = (key.bytes()).fold(0usize, |hash, byte| {
+        hash.wrapping_mul(31).wrapping_add(byte.into())
+    });
+    let start = hash % BUCKETS * DIGEST_BYTES;
+    start..start + DIGEST_BYTES
+}
+
+pub(super) fn digests(store: &Store) -> Vec<u8> {
+    let mut digests = vec![0; BUCKETS * DIGEST_BYTES];
+    for (key, record) in &store.records {
+        // A JWT's signature stands for all of it.
+        let signature = record.text().rsplit('.').next().unwrap_or_default();
+        let own = digest(
+            &SHA256,
+            format!("{key} {} {signature}", record.issued_at).as_bytes(),
+        );
+        let bytes = digests[bucket(key)].iter_mut().zip(own.as_ref());
+        bytes.for_each(|(all, own)| *all ^= own);
+    }
+    digests
+}
+
+/// Encodes the records of the buckets that differ, each as a line `KEY IAT RECEIVED JWT`.
+fn differing_records(store: &Store, own: &[u8], theirs: &[u8]) -> Vec<String> {
+    let mut messages: Vec<String> = Vec::new();
+    for (key, record) in &store.records {
+        if own.get(bucket(key)) == theirs.get(bucket(key)) {
+            continue;
+        }
+        let line = format!(
+            "{key} {} {} {}\n",
+            record.issued_at,
+            record.received_ms,
+            record.text()
+        );
+        match messages
+            .last_mut()
+            .filter(|message| message.len() < RECORDS_BYTES)
+        {
+            Some(message) => message.push_str(&line),
+            None => messages.push(line),
+        }
+    }
+    messages
+}
+
+fn adopt_line(store: &mut Store, line: &str) -> Result<(), String> {
+    let fields: Vec<_> = line.split(' ').collect();
+    let [key, issued_at, received_ms, text] = fields[..] else {
+        return Err("malformed".to_owned());
+    };
+    let (Ok(issued_at), Ok(received_ms)) = (issued_at.parse(), received_ms.parse()) else {
+        return Err("malformed".to_owned());
+    };
+    // Most records of a bucket are known, and verifying them is slow.
+    let is_beaten = |own: &Record| {
+        own.rank() >= rank(issued_at, received_ms, text) || (!text.is_empty() && own.text() == text)
+    };
+    if store.records.get(key).is_some_and(is_beaten) {
+        return Ok(());
+    }
+    let jwt = (!text.is_empty()).then(|| store.access.users().verify_account(text));
+    let jwt = jwt.transpose().map_err(|error| format!("{key}: {error}"))?;
+    let is_consistent = (jwt.as_ref()).is_none_or(|jwt| jwt.subject == key && jwt.issued_at == issued_at);
+    if !is_consistent || !KeyKind::Account.matches(key) {
+        return Err("malformed".to_owned());
+    }
+    let record = Record {
+        issued_at,
+        received_ms,
+        jwt,
+    };
+    store.adopt(key, record);
+    Ok(())
+}
