@@ -39,6 +39,7 @@ config:
       - name: sys
         account: $SYS
     # OpenID Connect providers go in `issuers` (docs/oidc.md). Users, roles and accounts can have a `quota` (docs/quotas.md).
+    # `accounts` can have mappings, exports and imports (docs/accounts.md). With `operator` (docs/nats-jwt.md), set `users: []`.
 
 # An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
 # Set it with Argo CD or `helm template`, which would generate new passwords each time.

@@ -3,7 +3,7 @@
 use mainstem_text::url::redact;
 
 use super::units::{self, BadQuantity};
-use crate::secret;
+use crate::{nkey, secret};
 
 /// Error text for a key that is present but empty.
 pub const EMPTY: &str = "the value is empty";
@@ -45,6 +45,8 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
+    /// 0 to 100. The percent sign is optional.
+    Percentage,
     /// Bytes.
     Size {
         min: u64,
@@ -108,6 +110,7 @@ impl Kind {
                     text,
                 )
             }
+            Self::Percentage => Self::Count { min: 0, max: 100 }.read(text.strip_suffix('%').unwrap_or(text)),
             Self::Size { min, max } => {
                 let bytes =
                     units::parse_size(text).map_err(|error| describe_quantity_error(&error, text, "size"))?;
@@ -144,6 +147,7 @@ impl Kind {
             Self::Texts(rule) => format!("a list, each {}", rule.allowed),
             Self::Choice(words) => words.join(", "),
             Self::Port | Self::ProtocolPort => "1 to 65535, 0 for any free port, or off".to_owned(),
+            Self::Percentage => "0 to 100, with or without %".to_owned(),
             Self::Count { min, max } => format!("an integer from {min} to {max}"),
             Self::Size { min, max } => {
                 let min = units::print_size(*min);
@@ -205,6 +209,7 @@ impl Kind {
             Self::Choice(_) => "choice",
             Self::Port | Self::ProtocolPort => "port",
             Self::Count { .. } => "count",
+            Self::Percentage => "percentage",
             Self::Size { .. } => "size",
             Self::Duration { .. } | Self::Seconds { .. } => "duration",
             Self::ChoiceOrDuration { .. } => "choice or duration",
@@ -217,7 +222,11 @@ impl Rule {
         if (self.accepts)(text) {
             Ok(text.to_owned())
         } else {
-            Err(format!("{:?} is not {}", redact(text), self.allowed))
+            Err(format!(
+                "{:?} is not {}",
+                redact(nkey::redact(text)),
+                self.allowed
+            ))
         }
     }
 }

@@ -11,6 +11,7 @@ mod cross_checks;
 mod key_table;
 mod kind;
 mod leaves;
+mod nats_auth;
 pub mod nats_server;
 mod nkey;
 pub mod options;
@@ -21,6 +22,7 @@ mod report;
 mod samples;
 mod schema;
 mod secret;
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod topic_filters;
@@ -191,6 +193,7 @@ impl Sources {
                     .push(format!("{}: {key}: {warning}", report.origin(&key)));
             }
             users::load(&mut options.auth, &mut variables, &mut report);
+            cross_checks::accounts::resolve(&mut options, &mut report);
             if is_auth_disabled(&options.auth) && report.is_given("auth.users") {
                 let origin = report.exact_origin("auth.users");
                 let warning = format!("{origin}: auth.users is empty: authentication is disabled");
@@ -360,7 +363,12 @@ fn set_key(
 
 /// Whether authentication is disabled.
 pub fn is_auth_disabled(auth: &AuthConfig) -> bool {
-    auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none() && auth.issuers.is_empty()
+    auth.token.is_none()
+        && auth.users.is_empty()
+        && auth.users_file.is_none()
+        && auth.issuers.is_empty()
+        && auth.operator.is_none()
+        && auth.callout.is_none()
 }
 
 /// Treats an explicit `enabled: true` with `port: off` as the default port, and warns. Files that `--print-config` of earlier

@@ -7,15 +7,28 @@ pub enum Role {
     User = 20 << 3,
     /// Starts with `A`.
     Account = 0,
+    /// Starts with `X`.
+    Curve = 23 << 3,
 }
 
 const KEY_BYTES: usize = 35;
+const SEED_CHARS: usize = 58;
 
 /// Whether `text` is a public key for `role`.
 pub fn is_public(text: &str, role: Role) -> bool {
     match decode(text) {
         Some(bytes) => bytes[0] == role as u8 && crc16(&bytes[..33]).to_le_bytes() == bytes[33..],
         None => false,
+    }
+}
+
+/// Hides a seed, which is easily written in place of its public key, from an error message.
+pub fn redact(text: &str) -> &str {
+    let is_base32 = text.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
+    if is_base32 && text.len() == SEED_CHARS && text.starts_with('S') {
+        "(a seed)"
+    } else {
+        text
     }
 }
 

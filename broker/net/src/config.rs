@@ -86,10 +86,11 @@ pub struct WebsocketConfig {
     pub advertise: Option<String>,
     /// User for connections without credentials. Overrides the global `no_auth_user`.
     pub no_auth_user: Option<String>,
-    /// Names of the cookies that substitute for the user name, password and token in CONNECT.
+    /// Names of the cookies that substitute for the user name, password, token and JWT in CONNECT.
     pub username_cookie: Option<String>,
     pub password_cookie: Option<String>,
     pub token_cookie: Option<String>,
+    pub jwt_cookie: Option<String>,
 }
 
 impl Default for WebsocketConfig {
@@ -109,6 +110,7 @@ impl Default for WebsocketConfig {
             username_cookie: None,
             password_cookie: None,
             token_cookie: None,
+            jwt_cookie: None,
         }
     }
 }

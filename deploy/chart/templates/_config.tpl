@@ -94,7 +94,7 @@ management: {port: 15672, http: true, optional: true}
 {{- $root := index . 0 -}}
 {{- $config := index . 1 -}}
 {{- $auth := $config.auth | default dict -}}
-{{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token $auth.issuers)) -}}
+{{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token $auth.issuers $auth.operator $auth.callout)) -}}
 {{- $directory := "/etc/mainstem/clients-tls/" -}}
 {{- if include "mainstem.tlsSecret" (list $root "clients") -}}
   {{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}

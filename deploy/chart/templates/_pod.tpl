@@ -206,6 +206,7 @@ volumes:
 {{- define "mainstem.checksum" -}}
 {{- $config := include "mainstem.config" . | fromYaml -}}
 {{- $_ := unset $config.cluster "peers" -}}
+{{- with ($config.auth).operator }}{{ $_ := set $config "operator" (pick . "resolver") }}{{ end -}}
 {{- $_ := set $config "auth" (pick ($config.auth | default dict) "system_account") -}}
 {{- $external := and (.Values.externalKafka).enabled (pick .Values.externalKafka "type" "firstNodePort") | default dict -}}
 {{- list $config $external (include "mainstem.mebibytes" .Values.persistence.size) | toYaml | sha256sum -}}

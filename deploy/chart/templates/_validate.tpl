@@ -21,6 +21,9 @@
 {{- if and $config.admin.tls (or $config.nats.tls.verify $config.nats.tls.verify_and_map) -}}
   {{- fail "config.admin.tls: config.nats.tls.verify requires a client certificate, which probes cannot present" -}}
 {{- end -}}
+{{- if and ($config.auth).operator ($config.auth).users -}}
+  {{- fail "config.auth.operator cannot be combined with users, and the chart has two by default: set config.auth.users to []" -}}
+{{- end -}}
 {{- include "mainstem.validate.ports" . -}}
 {{- include "mainstem.validate.issuerSecrets" . -}}
 {{- if (.Values.externalKafka).enabled }}{{ include "mainstem.validate.externalKafka" . }}{{ end -}}

@@ -4,6 +4,7 @@ use mainstem_bridge::config::{BridgeConfig, TlsConfig};
 use mainstem_bridge::tls::client_config;
 use mainstem_core::config::{GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 
+use crate::nats_auth::is_account;
 use crate::options::Options;
 use crate::report::Report;
 
@@ -12,8 +13,7 @@ pub(super) fn check(options: &Options, report: &mut Report) {
     for (index, bridge) in options.bridges.iter().enumerate() {
         let key = |name: &str| format!("bridges[{index}].{name}");
         let account = &*bridge.account;
-        let is_known = account == GLOBAL_ACCOUNT
-            || (account != system && options.auth.accounts.iter().any(|one| one.name == account));
+        let is_known = account == GLOBAL_ACCOUNT || (account != system && is_account(&options.auth, account));
         if !is_known {
             report.problem_at_key(
                 &key("account"),

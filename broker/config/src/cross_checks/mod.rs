@@ -1,16 +1,18 @@
 //! Validates constraints between keys, and against the file system, before any port is bound.
 
+pub mod accounts;
 mod bridges;
 pub mod issuers;
 mod tls;
 
 use front_common::serving::FrontLifecycle as _;
 use front_http_common::Api;
-use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+use mainstem_core::config::{AuthConfig, SYSTEM_ACCOUNT};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 use super::report::Report;
 use super::{is_auth_disabled, units};
+use crate::nats_auth::is_account;
 use crate::options::Options;
 use crate::secret;
 
@@ -222,7 +224,10 @@ fn hosts_overlap(one: &str, other: &str) -> bool {
 fn check_auth(options: &Options, report: &mut Report) {
     let auth = &options.auth;
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
-    if system != SYSTEM_ACCOUNT && !auth.accounts.iter().any(|account| account.name == system) {
+    if system != SYSTEM_ACCOUNT
+        && auth.operator.is_none()
+        && !auth.accounts.iter().any(|account| account.name == system)
+    {
         report.problem_at_key(
             "auth.system_account",
             format!("unknown account {system:?}; allowed: a name from auth.accounts"),
@@ -235,9 +240,7 @@ fn check_auth(options: &Options, report: &mut Report) {
         let mut seen = Vec::new();
         for (key, name) in std::iter::once(("account".to_owned(), user.account.as_str())).chain(hosts) {
             let key = format!("auth.users[{index}].{key}");
-            let is_known =
-                name == GLOBAL_ACCOUNT || name == system || auth.accounts.iter().any(|one| one.name == name);
-            if !is_known {
+            if !is_account(auth, name) {
                 report.problem_at_key(
                     &key,
                     format!("unknown account {name:?}; allowed: a name from auth.accounts"),
@@ -268,12 +271,17 @@ fn check_stream_accounts(options: &Options, report: &mut Report) {
     for (index, account) in options.streams.accounts.iter().enumerate() {
         let name = account.name.as_str();
         let key = format!("streams.accounts[{index}].name");
-        if name == system {
+        if options.auth.operator.is_some() {
+            report.problem_at_key(
+                &key,
+                "cannot be combined with auth.operator: account JWTs hold the limits",
+            );
+        } else if name == system {
             report.problem_at_key(
                 &key,
                 format!("{name:?} is the system account, which cannot have streams"),
             );
-        } else if name != GLOBAL_ACCOUNT && !options.auth.accounts.iter().any(|one| one.name == name) {
+        } else if !is_account(&options.auth, name) {
             report.problem_at_key(
                 &key,
                 format!("unknown account {name:?}; allowed: a name from auth.accounts, or $G"),

@@ -11,8 +11,10 @@ use mainstem_core::config::{
 
 use super::fields::{FieldValue, at};
 use super::issuers::ISSUERS;
+use super::nats_auth::{CALLOUT, OPERATOR};
 use super::permissions::PERMISSIONS;
 use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
+use super::sharing::{EXPORTS, GLOBAL_MAPPINGS, IMPORTS, MAPPINGS};
 use super::{MAX_COUNT, MIB, TIB};
 use crate::kind::{Kind, Value};
 use crate::schema::{Key, KeyError, Records, Section};
@@ -37,14 +39,18 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         "system_account",
         Kind::Text(WORD),
         at!(AuthConfig, system_account),
-        "$SYS",
+        "$SYS, or the operator's system account",
         "Account for system requests and events.",
     ),
+    Key::tree("mappings", &GLOBAL_MAPPINGS, "Subject mappings of the global account ($G)."),
     Key::tree(
         "accounts",
         &Records {
             keys: ACCOUNT,
-            get: |auth: &AuthConfig| auth.accounts.clone(),
+            get: |auth: &AuthConfig| {
+                let listed = auth.accounts.iter().filter(|one| one.name != GLOBAL_ACCOUNT);
+                listed.cloned().collect()
+            },
             push: push_account,
             fresh: Default::default,
         },
@@ -84,6 +90,8 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         &ISSUERS,
         "OpenID Connect providers whose tokens are accepted on every protocol.",
     ),
+    Key::tree("operator", &OPERATOR, "Operator mode, in which accounts and users are NATS JWTs. Cannot be combined with other users or accounts."),
+    Key::tree("callout", &CALLOUT, "A NATS service that decides on the logins of every protocol."),
 ];
 
 static QUOTA: &[Key<Quota>] = &[
@@ -205,6 +213,17 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
             fresh: Default::default,
         },
         "Rate limits that all users of the account share.",
+    ),
+    Key::tree(
+        "mappings",
+        &MAPPINGS,
+        "Rewrites the subjects that the account's clients publish to.",
+    ),
+    Key::tree("exports", &EXPORTS, "Subjects that other accounts may import."),
+    Key::tree(
+        "imports",
+        &IMPORTS,
+        "Subjects that other accounts export to this one.",
     ),
 ];
 

@@ -14,8 +14,10 @@ mod issuers;
 mod kafka;
 mod mqtt;
 mod nats;
+mod nats_auth;
 mod permissions;
 mod rules;
+mod sharing;
 mod stomp;
 mod streams;
 
@@ -219,7 +221,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, auth| options.auth = auth,
             fresh: Default::default,
         },
-        "Authentication and authorization. Disabled unless a token or users are configured.",
+        "Authentication and authorization. Disabled unless a token, users, issuers or an operator are configured.",
     ),
     Key::tree(
         "log",

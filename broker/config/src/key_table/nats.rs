@@ -351,6 +351,13 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "no cookie",
         "Cookie that supplies the token for CONNECT.",
     ),
+    Key::optional(
+        "jwt_cookie",
+        Kind::Text(WORD),
+        at!(WebsocketConfig, jwt_cookie),
+        "no cookie",
+        "Cookie that supplies the bearer JWT for CONNECT, in operator mode.",
+    ),
     Key::tree(
         "tls",
         &Section {

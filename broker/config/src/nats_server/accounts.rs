@@ -4,11 +4,12 @@ use mainstem_core::config::{AccountConfig, GLOBAL_ACCOUNT, UserConfig};
 use nats_conf::{Node, Value};
 
 use super::draft::Draft;
-use super::jetstream;
 use super::permissions::{display_value, permissions};
-use super::reading::{ReadResult, Report, array_or, error_at, integer, map, map_or, text};
+use super::reading::{ReadResult, Report, error_at, integer, map_or, text};
 use super::users::{apply_default_permissions, duplicate_user_error, users};
+use super::{jetstream, mappings, sharing};
 use crate::nkey;
+use crate::sharing::global_account;
 
 pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     match &node.value {
@@ -71,9 +72,15 @@ fn read_account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report)
                 .jetstream
                 .accounts
                 .extend(jetstream::account_limits(name, node, report)?),
-            "imports" => reject_sharing(node, "Imports should be an array, got %T", report)?,
-            "exports" => reject_sharing(node, "Exports should be an array, got %T", report)?,
-            "mappings" | "maps" => reject_mappings(node, report)?,
+            "imports" => {
+                account.imports = draft.locate(name, "imports", sharing::read_imports(node, report)?)
+            }
+            "exports" => {
+                account.exports = draft.locate(name, "exports", sharing::read_exports(node, report)?)
+            }
+            "mappings" | "maps" => {
+                account.mappings = draft.locate(name, "mappings", mappings::read_block(node, report)?)
+            }
             "msg_trace" | "trace_dest" => check_message_trace(key, node, report)?,
             _ => report.unknown_field(written, node),
         }
@@ -106,17 +113,11 @@ fn add_users(draft: &mut Draft, members: Vec<UserConfig>, node: &Node) -> ReadRe
     Ok(())
 }
 
-fn reject_sharing(node: &Node, expected: &str, report: &mut Report) -> ReadResult<()> {
-    if !array_or(node, expected)?.is_empty() {
-        report.refuse(node, "sharing subjects between accounts");
-    }
-    Ok(())
-}
-
-/// Rejects subject mappings, whether in an account or at the top level.
-pub(super) fn reject_mappings(node: &Node, report: &mut Report) -> ReadResult<()> {
-    if !map(node)?.is_empty() {
-        report.refuse(node, "subject mapping");
+/// Reads the top-level mappings, which are those of the global account.
+pub(super) fn read_global_mappings(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
+    let mappings = draft.locate(GLOBAL_ACCOUNT, "mappings", mappings::read_block(node, report)?);
+    if !mappings.is_empty() {
+        global_account(&mut draft.accounts).mappings = mappings;
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! The `authorization` block: a single user, a token, or a list of users, all in the global account.
 
-use mainstem_core::config::{Permissions, UserConfig};
-use nats_conf::Node;
+use mainstem_core::config::{CalloutConfig, Permissions, UserConfig};
+use nats_conf::{Node, Position};
 
+use super::callout;
 use super::draft::Draft;
 use super::permissions::permissions;
 use super::reading::{
@@ -25,6 +26,7 @@ pub(super) struct Authorization {
     /// `Some` if the `users` key is present, even with an empty list.
     pub users: Option<Vec<UserConfig>>,
     pub default_permissions: Option<Permissions>,
+    pub callout: Option<(CalloutConfig, Position)>,
 }
 
 impl Authorization {
@@ -58,7 +60,9 @@ pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<Authori
             "default_permission" | "default_permissions" | "permissions" => {
                 auth.default_permissions = Some(permissions(node, report)?);
             }
-            "auth_callout" | "auth_hook" => report.refuse(node, "auth callout"),
+            "auth_callout" | "auth_hook" => {
+                auth.callout = Some((callout::read_block(node, report)?, node.at.clone()))
+            }
             "proxy_required" if boolean(node)? => report.refuse(node, "a connection through a trusted proxy"),
             "proxy_required" => {}
             _ => report.unknown_field(written, node),
@@ -96,6 +100,10 @@ pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report
     draft.password.clone_from(&auth.password);
     draft.token.clone_from(&auth.token);
     draft.auth_timeout_seconds = auth.timeout_seconds;
+    if let Some((callout, at)) = auth.callout {
+        draft.callout = Some(callout);
+        draft.key_positions.insert("auth.callout", at);
+    }
     let has_user = !auth.user.is_empty() || !auth.password.is_empty();
     if has_user && !auth.token.is_empty() {
         return Err(error_at(node, "Cannot have a user/pass and token"));
@@ -113,7 +121,7 @@ pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report
         return Err(error_at(node, "Can not have a token and a users array"));
     }
     let users = auth.users.unwrap_or_default();
-    if users.is_empty() && draft.users.is_empty() {
+    if users.is_empty() && draft.users.is_empty() && draft.callout.is_none() {
         report.notices.push(format!(
             "{}: authorization defines no users: authentication is disabled",
             node.at

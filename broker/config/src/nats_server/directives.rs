@@ -16,10 +16,14 @@ const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
 /// Reads all top-level keys into `draft`.
 pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
     report.each_key(file, |report, key, written, node| {
+        if let Some(yaml_key) = yaml_key(key) {
+            draft.key_positions.insert(yaml_key, node.at.clone());
+        }
         let is_read = read_listener_key(draft, key, node, report)?
             || read_logging_key(draft, key, node, report)?
             || read_limit_key(draft, key, node, report)?
             || read_identity_key(draft, key, node, report)?
+            || draft.operator.read_key(key, node, report)?
             || read_block_key(draft, key, node, report)?
             || check_ignored_key(key, node)?;
         if !is_read {
@@ -27,6 +31,21 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
         }
         Ok(())
     });
+}
+
+/// Returns the key under which [`crate::nats_auth::resolve`] reports a problem with a directive.
+fn yaml_key(directive: &str) -> Option<&'static str> {
+    Some(match directive {
+        "accounts" => "auth.accounts",
+        "mappings" | "maps" => "auth.mappings",
+        "authorization" => "auth.users",
+        "no_auth_user" => "auth.no_auth_user",
+        "system_account" | "system" => "auth.system_account",
+        "resolver" | "account_resolver" | "accounts_resolver" => "auth.operator.resolver",
+        "resolver_preload" => "auth.operator.preload",
+        "default_sentinel" => "auth.operator.default_sentinel",
+        _ => return None,
+    })
 }
 
 /// Reads `key` into `draft` if it is a listener setting. Returns whether the key was recognized.
@@ -181,23 +200,6 @@ fn read_identity_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Rep
         "no_system_account" | "no_system" | "no_sys_acc" => {
             boolean(node)?;
         }
-        "operator"
-        | "operators"
-        | "roots"
-        | "root"
-        | "root_operators"
-        | "root_operator"
-        | "resolver"
-        | "account_resolver"
-        | "accounts_resolver"
-        | "resolver_tls"
-        | "resolver_preload"
-        | "resolver_pinned_accounts"
-        | "trusted"
-        | "trusted_keys"
-        | "default_sentinel" => {
-            report.refuse(node, "JWT authentication");
-        }
         _ => return Ok(false),
     }
     Ok(true)
@@ -213,7 +215,7 @@ fn read_block_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report
         "mqtt" => mqtt::read_directive(&mut draft.mqtt, node, report)?,
         "ocsp" => check_ocsp(node, report)?,
         "ocsp_cache" => check_ocsp_cache(node, report)?,
-        "mappings" | "maps" => accounts::reject_mappings(node, report)?,
+        "mappings" | "maps" => accounts::read_global_mappings(draft, node, report)?,
         "proxies" => {
             map_or(node, "expected proxies to be a map/struct, got %T")?;
             report.warn_unsupported(node, "trusting proxies");

@@ -1,16 +1,19 @@
 //! Options as read from flags and the file, before defaults are applied. As in nats-server, zero or an empty string means unset:
 //! `port: 0` is the default port.
 
-use mainstem_core::config::{AccountConfig, UserConfig};
+use std::collections::HashMap;
 
-use nats_conf::Node;
+use mainstem_core::config::{AccountConfig, CalloutConfig, UserConfig};
+use nats_conf::{Node, Position};
 
 use super::cluster::Cluster;
 use super::mqtt::Mqtt;
-use super::reading::{ReadResult, error_at};
+use super::operator::Operator;
+use super::reading::{Located, ReadResult, error_at};
 use super::tls::Tls;
 use super::websocket::Websocket;
 use crate::options::{AccountStreams, StreamLimits};
+use crate::sharing::Entry;
 
 pub(super) const DEFAULT_HOST: &str = "0.0.0.0";
 
@@ -53,6 +56,12 @@ pub(super) struct Draft {
     pub has_authorization: bool,
     pub no_auth_user: String,
     pub system_account: String,
+    pub operator: Operator,
+    pub callout: Option<CalloutConfig>,
+    /// Where the directives are that correspond to these YAML keys, for errors that are found after reading.
+    pub key_positions: HashMap<&'static str, Position>,
+    /// Likewise for mappings, exports and imports.
+    pub entry_positions: HashMap<Entry, Position>,
 
     pub tls: Option<Tls>,
     /// TLS flags, which override the file.
@@ -122,6 +131,17 @@ impl Default for JetStream {
 }
 
 impl Draft {
+    /// Records the positions of an account's mappings, exports or imports, and returns the list.
+    pub fn locate<T>(&mut self, account: &str, list: &'static str, entries: Located<T>) -> Vec<T> {
+        let (entries, positions): (Vec<T>, Vec<Position>) = entries.into_iter().unzip();
+        for (index, position) in positions.into_iter().enumerate() {
+            let account = account.to_owned();
+            self.entry_positions
+                .insert(Entry { account, list, index }, position);
+        }
+        entries
+    }
+
     /// Sets the store directory. It is an error if the file or a flag has already set it.
     pub fn set_store_dir(&mut self, node: &Node, dir: &str) -> ReadResult<()> {
         if !self.store_dir.is_empty() {

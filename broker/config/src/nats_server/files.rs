@@ -18,7 +18,7 @@ impl Source for Disk {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| {
         let call = if error.kind() == io::ErrorKind::IsADirectory {
             "read"

@@ -2,13 +2,14 @@
 //!
 //! As in nats-server, flags are applied both before and after the file, so that they take precedence and conflicts with the file
 //! are detected. An unsupported directive becomes one of the [`Options::warnings`], unless ignoring it would weaken security
-//! (JWT or callout authentication, shared and mapped subjects, OCSP, trusted proxies). That is an error, reported with its
+//! (the URL and cache resolvers, pinned accounts, OCSP, trusted proxies). That is an error, reported with its
 //! location in the file.
 //!
 //! Differences from nats-server 2.14.5:
 //! - Errors are reported in file order, and all errors of a block are shown. nats-server uses any order, and stops at the first
 //!   in some blocks.
-//! - An error about a permission's subject always includes its location.
+//! - An error about a permission's subject, or about a conflict with operator mode, always includes its location. One about an
+//!   import or export has the location of that entry, not of `accounts`.
 //! - A password without a user is refused, and so is an empty token or password; nats-server then admits everyone. Only an entry
 //!   of `users` may have the password `""`, and only if it does not come from a variable.
 //! - A negative `max_connections` means no limit; in nats-server it admits no client, as 0 does in both.
@@ -18,18 +19,23 @@
 
 mod accounts;
 mod authorization;
+mod callout;
 mod cluster;
 mod directives;
 mod draft;
-mod files;
+pub(crate) mod files;
 mod flags;
 mod help;
 mod jetstream;
+mod mappings;
 mod mqtt;
+mod operator;
 mod permissions;
 mod reading;
 mod resolve;
+mod resolve_auth;
 mod schema;
+mod sharing;
 mod signal;
 mod subject;
 #[cfg(test)]

@@ -5,13 +5,16 @@
 use std::fmt::Display;
 
 use mainstem_text::duration::{self, SECOND};
-use nats_conf::{Map, Node, Value};
+use nats_conf::{Map, Node, Position, Value};
 
 /// A one-line error message that starts with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ConfigError(pub String);
 
 pub(super) type ReadResult<T> = Result<T, ConfigError>;
+
+/// The entries of a list, each with its place in the file.
+pub(super) type Located<T> = Vec<(T, Position)>;
 
 /// Builds an error located at `node`.
 pub(super) fn error_at(node: &Node, reason: impl Display) -> ConfigError {
@@ -154,6 +157,19 @@ pub(super) fn array_or<'n>(node: &'n Node, expected: &str) -> ReadResult<&'n [No
         Value::Array(nodes) => Ok(nodes),
         other => Err(error_at(node, expected.replace("%T", go_type(other)))),
     }
+}
+
+/// Like [`map_or`], for a string.
+pub(super) fn text_or<'n>(node: &'n Node, expected: &str) -> ReadResult<&'n str> {
+    text(node).map_err(|_| error_at(node, expected.replace("%T", go_type(&node.value))))
+}
+
+/// Reads an array of strings.
+pub(super) fn text_array(node: &Node) -> ReadResult<Vec<String>> {
+    let Value::Array(nodes) = &node.value else {
+        return Err(wrong_type(node, "[]interface {}"));
+    };
+    nodes.iter().map(|node| text(node).map(str::to_owned)).collect()
 }
 
 /// Reads a duration in nanoseconds. A bare number means seconds, and produces a warning.

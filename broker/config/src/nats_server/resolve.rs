@@ -7,14 +7,14 @@ use front_http_common::{Api, HttpConfig};
 use front_kafka::config::KafkaConfig;
 use front_nats::config::{NatsConfig, TraceConfig};
 use front_stomp::config::StompConfig;
-use mainstem_core::auth::is_hashed;
-use mainstem_core::config::{AuthConfig, CoreLimits, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
+use mainstem_core::config::{AuthConfig, CoreLimits, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_text::duration;
 
 use super::draft::{DEFAULT_HOST, Draft, validate_port};
 use super::reading::split_host_port;
+use super::resolve_auth::{check_no_auth_user, resolve_auth};
 use super::tls::{self, Tls};
 use crate::options::{LogFormat, LogOptions, Options, Personality, StreamsOptions};
 use crate::secret;
@@ -30,8 +30,6 @@ const DISCOURAGED_PAYLOAD_BYTES: usize = 8 << 20;
 const MAX_PAYLOAD_BYTES: usize = 64 << 20;
 /// Minimum `max_pending`.
 const MIN_PENDING_BYTES: usize = 64 << 10;
-/// The user assigned to connections without credentials when only the system account has users.
-const ANONYMOUS_USER: &str = "nats-anonymous";
 
 /// Runs nats-server's startup checks on the draft, and applies defaults.
 ///
@@ -44,10 +42,10 @@ pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
     let limits = core_limits(&draft, &mut warnings)?;
     let nats = resolve_nats(&draft, tls, limits.max_pending_bytes, &mut warnings)?;
     let admin = resolve_admin(&draft, nats.tls.is_some())?;
-    let mut auth = resolve_auth(&mut draft, nats.tls.as_ref(), &mut warnings)?;
+    let mut auth = resolve_auth(&mut draft, &nats, &mut warnings)?;
     warnings.extend(secret::warnings(&auth));
     let user_exists = |name: &str| check_no_auth_user(name, &auth.users);
-    draft.websocket.check(user_exists)?;
+    draft.websocket.check(auth.operator.is_some(), user_exists)?;
     check_store_dir(&draft)?;
     let streams = resolve_streams(&draft, &auth)?;
     let mqtt = draft.mqtt.resolve()?;
@@ -108,7 +106,7 @@ fn non_empty_path(text: &str) -> Option<PathBuf> {
     (!text.is_empty()).then(|| PathBuf::from(text))
 }
 
-fn non_empty(text: &str) -> Option<String> {
+pub(super) fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -307,114 +305,6 @@ fn base_path(written: &str) -> String {
     parts.iter().map(|part| format!("/{part}")).collect()
 }
 
-fn resolve_auth(
-    draft: &mut Draft,
-    tls: Option<&TlsConfig>,
-    warnings: &mut Vec<String>,
-) -> Result<AuthConfig, String> {
-    // Values from the file were checked when it was read.
-    for (flag, stored) in [("--pass", &draft.password), ("--auth", &draft.token)] {
-        secret::check_hash(stored).map_err(|reason| format!("{flag}: {reason}"))?;
-    }
-    let mut users = std::mem::take(&mut draft.users);
-    let accounts = std::mem::take(&mut draft.accounts);
-    if !draft.no_auth_user.is_empty() {
-        check_no_auth_user(&draft.no_auth_user, &users)?;
-    }
-    let mut no_auth_user = non_empty(&draft.no_auth_user);
-    let mut token = None;
-    if users.is_empty() {
-        if !draft.user.is_empty() {
-            users.push(global_user(&draft.user, &draft.password));
-        } else if !draft.password.is_empty() && draft.token.is_empty() {
-            return Err("a password without a user would disable authentication".into());
-        }
-        token = non_empty(&draft.token);
-    }
-    let has_system = accounts.iter().any(|account| account.name == SYSTEM_ACCOUNT);
-    let system_account =
-        non_empty(&draft.system_account).or_else(|| has_system.then(|| SYSTEM_ACCOUNT.to_owned()));
-    if let Some(name) = &system_account {
-        let is_known = name == SYSTEM_ACCOUNT || accounts.iter().any(|account| account.name == *name);
-        if !is_known {
-            return Err("error resolving system account: account missing".into());
-        }
-        // If the system account is the only one, other clients may still connect without credentials.
-        let is_alone = accounts.iter().all(|account| account.name == *name);
-        if is_alone && has_system_user(&users, name) && no_auth_user.is_none() && !draft.has_authorization {
-            let mut anonymous = ANONYMOUS_USER.to_owned();
-            while users.iter().any(|user| user.name == anonymous) {
-                anonymous.push('-');
-            }
-            users.push(global_user(&anonymous, ""));
-            no_auth_user = Some(anonymous);
-        }
-    }
-    if has_plain_password(&users, no_auth_user.as_deref()) {
-        warnings.push("Plaintext passwords detected, use nkeys or bcrypt".into());
-    }
-    if tls.is_some_and(|tls| tls.verify_and_map) {
-        users.iter_mut().for_each(use_certificate);
-    }
-    Ok(AuthConfig {
-        accounts: accounts
-            .into_iter()
-            .filter(|account| account.name != SYSTEM_ACCOUNT)
-            .collect(),
-        users,
-        token,
-        always_requests_auth: no_auth_user.is_some() && draft.no_auth_user.is_empty(),
-        no_auth_user,
-        system_account,
-        ..AuthConfig::default()
-    })
-}
-
-fn global_user(name: &str, password: &str) -> UserConfig {
-    UserConfig {
-        name: name.to_owned(),
-        credential: Credential::Password(password.to_owned()),
-        account: GLOBAL_ACCOUNT.to_owned(),
-        permissions: None,
-        allowed_connection_types: None,
-        virtual_hosts: Vec::new(),
-        admin_role: None,
-        quota: Default::default(),
-    }
-}
-
-fn has_system_user(users: &[UserConfig], system_account: &str) -> bool {
-    users.iter().any(|user| user.account == system_account)
-}
-
-/// With `verify_and_map`, a user without a password can only authenticate by certificate.
-fn use_certificate(user: &mut UserConfig) {
-    if user.credential == Credential::Password(String::new()) {
-        user.credential = Credential::Certificate;
-    }
-}
-
-fn has_plain_password(users: &[UserConfig], no_auth_user: Option<&str>) -> bool {
-    users.iter().any(|user| match &user.credential {
-        Credential::Password(password) => !is_hashed(password) && no_auth_user != Some(user.name.as_str()),
-        Credential::Nkey | Credential::Certificate => false,
-    })
-}
-
-fn check_no_auth_user(name: &str, users: &[UserConfig]) -> Result<(), String> {
-    if users.is_empty() {
-        return Err(format!(
-            "no_auth_user: \"{name}\" present, but users/nkeys are not defined"
-        ));
-    }
-    if users.iter().any(|user| user.name == name) {
-        return Ok(());
-    }
-    Err(format!(
-        "no_auth_user: \"{name}\" not present as user or nkey in authorization block or account configuration"
-    ))
-}
-
 /// Resolves the stream options. The global account has JetStream if no accounts besides the system account are defined;
 /// otherwise accounts must enable it.
 fn resolve_streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
@@ -429,7 +319,10 @@ fn resolve_streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, S
             "Can't start JetStream: jetstream can not be enabled on the system account {system:?}"
         ));
     }
-    let others_enabled = auth.accounts.iter().all(|account| account.name == system);
+    let others_enabled = auth
+        .accounts
+        .iter()
+        .all(|account| account.name == system || account.name == GLOBAL_ACCOUNT);
     let jetstream = &draft.jetstream;
     // Unset or negative limits select the default, a share of the available resources.
     let limit = |bytes: Option<i64>| bytes.and_then(|bytes| u64::try_from(bytes).ok());

@@ -222,6 +222,12 @@ fn check_single_user(block: &str, node: &Node, report: &mut Report) -> ReadResul
             format_args!("{block} authorization does not allow multiple users"),
         ));
     }
+    if auth.callout.is_some() {
+        return Err(error_at(
+            node,
+            format_args!("{block} authorization does not support callouts"),
+        ));
+    }
     if !auth.token.is_empty() {
         return Err(error_at(
             node,

@@ -281,7 +281,10 @@ pub(super) fn check_gateway(node: &Node, report: &mut Report) -> ReadResult<()> 
         map_or(node, "Expected gateway to be a map, got %T")?,
         report,
     );
-    report.warn_unsupported(node, "a gateway");
+    report.notices.push(format!(
+        "{}: a gateway is not supported: messages will not cross it, to or from other clusters",
+        node.at
+    ));
     Ok(())
 }
 

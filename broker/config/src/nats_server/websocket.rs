@@ -88,7 +88,11 @@ impl Websocket {
     }
 
     /// Checks constraints between keys. `check_user` verifies that a user is defined somewhere in the file.
-    pub fn check(&self, check_user: impl Fn(&str) -> Result<(), String>) -> Result<(), String> {
+    pub fn check(
+        &self,
+        has_operator: bool,
+        check_user: impl Fn(&str) -> Result<(), String>,
+    ) -> Result<(), String> {
         if self.port == 0 {
             return Ok(());
         }
@@ -101,7 +105,7 @@ impl Websocket {
         if !self.no_auth_user.is_empty() {
             check_user(&self.no_auth_user)?;
         }
-        if !self.jwt_cookie.is_empty() {
+        if !self.jwt_cookie.is_empty() && !has_operator {
             let needed = "trusted operators or trusted keys configuration is required for JWT authentication via cookie";
             return Err(format!("{needed} {:?}", self.jwt_cookie));
         }
@@ -132,6 +136,7 @@ impl Websocket {
             username_cookie: non_empty(self.username_cookie),
             password_cookie: non_empty(self.password_cookie),
             token_cookie: non_empty(self.token_cookie),
+            jwt_cookie: non_empty(self.jwt_cookie),
         }))
     }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+pub(crate) mod accounts;
 mod auth;
 mod bad_files;
 mod chart;
@@ -32,7 +33,7 @@ proptest! {
 
 /// Loads `yaml` from a temporary file. `$DIR` in it expands to the file's directory, which is stripped from the returned error
 /// lines.
-fn load(yaml: &str) -> Result<Options, Vec<String>> {
+pub(crate) fn load(yaml: &str) -> Result<Options, Vec<String>> {
     load_with(yaml, Sources::default()).map_err(|failure| failure.lines)
 }
 

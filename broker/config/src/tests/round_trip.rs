@@ -9,6 +9,7 @@ use mainstem_core::config::{
 };
 use proptest::prelude::*;
 
+use super::accounts::{ACCOUNT_KEY, CURVE_KEY};
 use crate::kind::Kind;
 use crate::leaves::leaves;
 use crate::options::{AccountStreams, Options};
@@ -24,6 +25,8 @@ const TEXTS: &[&str] = &[
     "h.example.com:4222",
     "https://example.com",
     "UAFHG6FUD2UU4SDFVAFUL5LDFO2XM4WYM76UNXTPJYJK7EEMYRBHT2VE",
+    ACCOUNT_KEY,
+    CURVE_KEY,
     "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
     "orders.>",
     "orders.* workers",
@@ -92,6 +95,7 @@ fn value(kind: &Kind, unset: bool, choice: u64) -> Node {
         Kind::Choice(words) => scalar(words[choice as usize % words.len()].into(), true),
         Kind::Port | Kind::ProtocolPort => scalar(within(0, 65_535).to_string(), true),
         Kind::Count { min, max } => scalar(within(*min, *max).to_string(), true),
+        Kind::Percentage => scalar(format!("{}%", within(0, 100)), true),
         Kind::Seconds { max } => scalar(within(0, *max).to_string(), true),
         Kind::Size { min, max } => scalar(units::print_size(within(*min, *max)), true),
         Kind::ChoiceOrDuration { words, .. } if choice.is_multiple_of(2) => {
@@ -133,6 +137,9 @@ fn random_options(mut seed: u64) -> Options {
     // Fill in the files that TLS requires.
     for tls in options.client_tls_mut().into_iter().flat_map(|(_, tls)| tls) {
         (tls.cert_file, tls.key_file) = ("c.pem".into(), "k.pem".into());
+    }
+    if let Some(callout) = &mut options.auth.callout {
+        callout.issuer = ACCOUNT_KEY.to_owned();
     }
     if let Some(tls) = &mut options.cluster.tls {
         (tls.cert_file, tls.key_file, tls.ca_file) = ("c.pem".into(), "k.pem".into(), "a.pem".into());

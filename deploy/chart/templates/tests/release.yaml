@@ -3,14 +3,14 @@
 {{- $config := include "mainstem.config" . | fromYaml }}
 {{- $auth := $config.auth | default dict }}
 {{- $login := dict }}
-{{- if not (or $auth.users $auth.users_file $auth.token $auth.issuers) }}
+{{- if not (or $auth.users $auth.users_file $auth.token $auth.issuers $auth.operator $auth.callout) }}
   {{- $login = dict "env" list }}
 {{- end }}
 {{- range reverse ($auth.users | default list) }}
   {{- $name := include "mainstem.text" .name }}
   {{- $isSystem := has (toString .account) (list "$SYS" (toString ($auth.system_account | default "$SYS"))) }}
   {{- $isInSecret := eq (toString .password_file) (print "/etc/mainstem/users/" $name) }}
-  {{- if and $isInSecret (not (or $isSystem .permissions .allowed_connection_types)) }}
+  {{- if and $isInSecret (not (or $isSystem .permissions .allowed_connection_types $auth.callout)) }}
     {{- $password := dict "secretKeyRef" (dict "name" (include "mainstem.usersSecret" $) "key" $name) }}
     {{- $login = dict "env" (list (dict "name" "NATS_USER" "value" $name) (dict "name" "NATS_PASSWORD" "valueFrom" $password)) }}
   {{- end }}

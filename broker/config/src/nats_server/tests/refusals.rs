@@ -7,14 +7,15 @@ use crate::samples;
 #[test]
 fn unsupported_security_directives_are_refused_with_their_location() {
     for (config, location, what) in [
-        ("operator: eyJ0", "1:0", "JWT authentication"),
-        ("port: 1\nresolver: MEMORY", "2:1", "JWT authentication"),
-        ("resolver_preload { A: b }", "1:0", "JWT authentication"),
-        ("trusted_keys: [O]", "1:0", "JWT authentication"),
         (
-            "authorization { auth_callout { issuer: A } }",
-            "1:16",
-            "auth callout",
+            "trusted_keys: [O]",
+            "1:0",
+            "trusting keys without an operator JWT",
+        ),
+        (
+            "resolver_pinned_accounts: [A]",
+            "1:0",
+            "pinning the resolver's accounts",
         ),
         (
             "authorization { proxy_required: true }",
@@ -26,18 +27,6 @@ fn unsupported_security_directives_are_refused_with_their_location() {
             "1:44",
             "a connection through a trusted proxy",
         ),
-        (
-            "accounts { A { exports: [ {stream: a} ] } }",
-            "1:15",
-            "sharing subjects between accounts",
-        ),
-        (
-            "accounts { A { imports: [ {stream: a} ] } }",
-            "1:15",
-            "sharing subjects between accounts",
-        ),
-        ("accounts { A { mappings: { a: b } } }", "1:15", "subject mapping"),
-        ("mappings: { a: b }", "1:0", "subject mapping"),
         ("ocsp: true", "1:0", "OCSP stapling"),
         ("ocsp { mode: always }", "1:0", "OCSP stapling"),
         (
@@ -97,7 +86,7 @@ fn unsupported_features_produce_warnings() {
         ),
         (
             "gateway { name: A }",
-            "a gateway is not supported: the setting has no effect",
+            "a gateway is not supported: messages will not cross it, to or from other clusters",
         ),
         (
             "mqtt { port: -1, ack_wait: 1m }",
