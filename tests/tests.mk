@@ -43,7 +43,8 @@ test-manual: build clients nextest ## run the manual's examples, and all five pr
 test-console: build clients-python ## drive every console page on `make demo` and on three nodes with one killed; SCREENSHOTS=DIR saves pictures
 	@.ci/need ip chromium
 	MAINSTEM_CLIENTS=$(CLIENTS) SCREENSHOTS=$(abspath $(SCREENSHOTS)) PYTHONDONTWRITEBYTECODE=1 \
-	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem console_on_demo console_on_degraded_cluster
+	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem console_on_demo console_on_degraded_cluster \
+	    console_shows_imports_and_exports
 
 LOOPS ?= 200
 SEED ?= 1

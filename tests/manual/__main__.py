@@ -37,6 +37,7 @@ CASES = {
 }
 # These take minutes, and run only by name.
 LONG_CASES = {"console_on_demo": console.demo, "console_on_degraded_cluster": console.cluster}
+LONG_CASES["console_shows_imports_and_exports"] = console.accounts
 LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
 ALL_CASES = CASES | LONG_CASES
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from playwright.sync_api import expect
 from shell import ROOT, Job
 
-from . import access, changes, clients, editing, history, identity, search, values, views
+from . import access, changes, clients, editing, history, identity, search, sharing, values, views
 from .driver import BIG, MARKUP, Console, launch
 
 HERE = Path(__file__).parent
@@ -20,18 +20,29 @@ STEPS = [*views.STEPS, *values.STEPS, *changes.STEPS, *clients.STEPS, *editing.S
 STEPS += search.STEPS
 
 
-def smoke() -> None:
+def serve(flags: str) -> str:
+    """Starts a broker on free ports, and returns its console's URL."""
     listeners = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "admin", "console")
     free_ports = " ".join(f"--{name}-port 0" for name in listeners)
-    broker = Job(f"exec bin/mainstem serve {free_ports} --set console.base_path=/ops/broker")
+    broker = Job(f"exec bin/mainstem serve {free_ports} --set console.base_path=/ops/broker {flags}")
     broker.until("the broker", lambda: "Server is ready" in broker.output and "Console: " in broker.output)
-    with launch(re.search(r"Console: (\S+/ops/broker/)", broker.output)[1], "smoke") as console:
+    return re.search(r"Console: (\S+/ops/broker/)", broker.output)[1]
+
+
+def smoke() -> None:
+    with launch(serve(""), "smoke") as console:
         console.visit("overview", "Standalone node")
         console.create("queue", MARKUP)
         console.act("Publish", {"Payload": f'{{"id":{BIG}}}'})
         expect(console.inspect(BIG).locator("pre")).to_have_text(f'{{ "id": {BIG} }}')
         console.follow("Trace")
         expect(console.main.get_by_role("list", name="Flow")).to_contain_text(MARKUP)
+
+
+def accounts() -> None:
+    Path("mainstem.yaml").write_text(sharing.CONFIG)
+    with launch(serve("--config mainstem.yaml"), "accounts") as console:
+        console.run(sharing.STEPS)
 
 
 def start_cluster(config: str) -> Job:

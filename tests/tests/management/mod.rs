@@ -20,6 +20,7 @@ mod nouns;
 mod queue_peek;
 mod rabbitmq;
 mod resources;
+mod sharing;
 mod stuck;
 pub mod support;
 mod verbs;

@@ -8,17 +8,18 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Api, warn};
+use super::{Api, table, warn};
 use crate::amqp::args::{AccountArgs, typed_header};
 use crate::{Server, escape};
 
 #[derive(Debug, Args)]
 pub struct Flow {
-    /// What the message is published to; `mqtt` is an MQTT topic, and `topic` a Kafka topic
-    #[arg(value_parser = ["subject", "mqtt", "topic", "queue", "exchange"])]
-    kind: String,
+    /// What the message is published to; `mqtt` is an MQTT topic, and `topic` a Kafka topic. Without it, lists the
+    /// account's mappings, exports and imports
+    #[arg(value_parser = ["subject", "mqtt", "topic", "queue", "exchange"], requires = "name")]
+    kind: Option<String>,
     /// Its name, without wildcards
-    name: String,
+    name: Option<String>,
     /// A Kafka record's key, or an exchange's routing key
     #[arg(long, short, value_name = "key")]
     key: Option<String>,
@@ -46,6 +47,7 @@ struct Node {
     detail: Option<String>,
     stored: Option<String>,
     lag: Option<String>,
+    inactive: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -55,12 +57,56 @@ struct Edge {
     label: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct Sharing {
+    items: Vec<SharingEntry>,
+    omitted: usize,
+}
+
+#[derive(Deserialize)]
+struct SharingEntry {
+    kind: String,
+    subject: String,
+    targets: Vec<String>,
+    accounts: Option<Vec<String>>,
+    is_private: bool,
+    inactive: Option<String>,
+}
+
+impl Sharing {
+    fn print(&self) -> Result<()> {
+        let row = |entry: &SharingEntry| {
+            let privacy = if entry.is_private { "private " } else { "" };
+            vec![
+                entry.subject.clone(),
+                format!("{privacy}{}", entry.kind.replace('_', " ")),
+                entry.accounts.as_deref().unwrap_or_default().join(", "),
+                entry.targets.join(", "),
+                entry
+                    .inactive
+                    .as_ref()
+                    .map_or_else(|| "active".to_owned(), |reason| format!("inactive: {reason}")),
+            ]
+        };
+        if self.omitted > 0 {
+            warn(&format!("{} more entries are not shown", self.omitted));
+        }
+        table(
+            &["SUBJECT", "KIND", "ACCOUNTS", "TARGETS", "STATE"],
+            self.items.iter().map(row),
+        )
+    }
+}
+
 impl Server {
     pub(crate) async fn flow(&self, args: Flow) -> Result<()> {
         let api = Api {
             server: self,
             account: args.target.account,
         };
+        if args.kind.is_none() {
+            return api.show("FLOW.LIST", &json!({}), Sharing::print).await.map(drop);
+        }
         let headers = Value::from_iter(args.headers).to_string();
         let params = json!({"kind": args.kind, "name": args.name, "key": args.key, "headers": headers});
         let print = |graph: &Graph| Ok(std::io::stdout().lock().write_all(graph.tree().as_bytes())?);
@@ -127,6 +173,7 @@ impl Node {
         );
         if is_new {
             facts.extend(self.protocol.iter().chain(&self.detail).cloned());
+            facts.extend(self.inactive.as_ref().map(|reason| format!("inactive: {reason}")));
             facts.extend(self.stored.as_ref().map(|count| format!("{count} stored")));
             facts.extend(self.lag.as_ref().map(|count| format!("lag {count}")));
         } else {

@@ -109,6 +109,20 @@ export interface Flow {
   warnings: string[];
 }
 
+export interface Sharing {
+  items: SharingEntry[];
+  omitted: number;
+}
+
+export interface SharingEntry {
+  kind: FlowNode["kind"];
+  subject: string;
+  targets: string[];
+  accounts: string[] | null;
+  is_private: boolean;
+  inactive: string | null;
+}
+
 export interface FlowEdge {
   from: string;
   to: string;
@@ -122,8 +136,15 @@ export interface FlowNode {
   protocol: Protocol | null;
   node: string | null;
   detail: string | null;
+  inactive: string | null;
   kind:
     | "subject"
+    | "mapping"
+    | "stream_export"
+    | "service_export"
+    | "stream_import"
+    | "service_import"
+    | "account"
     | "exchange"
     | "stream"
     | "bucket"

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Flow } from "../api/data";
-  import { colorOf } from "./kinds";
+  import { colorOf, isAside } from "./kinds";
   import { BOX, layout, pathThrough } from "./layout";
   import Step from "./Step.svelte";
 
@@ -11,7 +11,8 @@
   const highlighted = $derived(focused && rates.has(focused) ? pathThrough(focused, flow.edges) : undefined);
 
   const dimmed = (id: string) => highlighted && !highlighted.has(id);
-  const via = (id: string) => flow.edges.flatMap((edge) => (edge.to === id && edge.label) || []).join(", ");
+  const via = (id: string) =>
+    [...new Set(flow.edges.flatMap((edge) => (edge.to === id && edge.label) || []))].join(", ");
 </script>
 
 <div class="viewport scroll" bind:contentRect={viewport}>
@@ -19,7 +20,7 @@
     <svg {width} {height} aria-hidden="true">
       {#each curves as { from, to, target, path }, index (index)}
         <g class={{ dimmed: dimmed(from) || dimmed(to) }} style:stroke={colorOf(target)}>
-          <path class="edge" d={path} />
+          <path class={["edge", { aside: isAside(target) }]} d={path} />
           {#if rates.get(to) ?? rates.get(from)}<path class="traffic" d={path} />{/if}
         </g>
       {/each}
@@ -83,6 +84,9 @@
   .edge {
     stroke-width: 2;
     opacity: 0.45;
+  }
+  .aside {
+    stroke-dasharray: 4 4;
   }
   .traffic {
     stroke-width: 5;

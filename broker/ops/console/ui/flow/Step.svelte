@@ -23,6 +23,7 @@
   </span>
   <strong class="clip" title={node.name}>{node.name}</strong>
   {#if detail}<small class="clip" title={detail}>{detail}</small>{/if}
+  {#if node.inactive}<small class="clip behind" title={node.inactive}>Inactive: {node.inactive}</small>{/if}
   <span class="numbers">
     {#if node.total !== null}<b class="grow">{perSecond(rate)}</b>{/if}
     {#if node.stored !== null}<span class="clip muted" title={count(node.stored)}>

@@ -20,14 +20,25 @@
   const rates = $derived(new Map(nodes.map(({ id }) => [id, rate(id)])));
   const stores = $derived(nodes.filter((node) => KINDS[node.kind].role === "store").length);
   const readers = $derived(nodes.filter((node) => KINDS[node.kind].role === "reader").length);
+  const exports = $derived(nodes.filter((node) => node.kind === "stream_export").map((node) => node.id));
+  const isImporter = (id: string) => resource.data?.edges.some((edge) => edge.to === id && exports.includes(edge.from));
+  const crossings = $derived(
+    nodes.filter(({ id, kind, inactive }) => isImporter(id) || (kind === "service_import" && !inactive)).length,
+  );
+  const beyond = $derived(crossings ? `, and leaves the account by ${plural(crossings, "import")}` : "");
   const protocols = $derived(PROTOCOL_IDS.filter((id) => nodes.some((node) => node.protocol === id)));
 </script>
 
 <Loaded {resource}>
   {#snippet content(flow)}
     {#each flow.warnings as warning, index (index)}<Notice>{capitalize(warning)}</Notice>{/each}
-    {#if !stores && !readers}<Notice>No destination or subscriber that you can see matches this message.</Notice>{/if}
-    <Card title="Reaches {plural(stores, 'destination')} and {plural(readers, 'consumer')}">
+    {#each flow.nodes.filter((node) => node.inactive) as { id, name, inactive } (id)}
+      <Notice>The import of {name} is inactive: {inactive}</Notice>
+    {/each}
+    {#if !stores && !readers && !crossings}<Notice>
+        No destination or subscriber that you can see matches this message.
+      </Notice>{/if}
+    <Card title="Reaches {plural(stores, 'destination')} and {plural(readers, 'consumer')}{beyond}">
       {#snippet tools()}<Value cell={protocols.map(protocol)} />{/snippet}
       <Graph {flow} {rates} />
       <footer>

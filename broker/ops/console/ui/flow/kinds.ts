@@ -6,6 +6,12 @@ import { href } from "../lib/route.svelte";
 export const KINDS: Record<FlowNode["kind"], { label: string; icon: IconName; role: "route" | "store" | "reader" }> = {
   subject: { label: "Subject", icon: "send", role: "route" },
   exchange: { label: "Exchange", icon: "exchange", role: "route" },
+  mapping: { label: "Mapping", icon: "exchange", role: "route" },
+  stream_export: { label: "Stream export", icon: "bridge", role: "route" },
+  service_export: { label: "Service export", icon: "bridge", role: "route" },
+  stream_import: { label: "Stream import", icon: "bridge", role: "route" },
+  service_import: { label: "Service import", icon: "bridge", role: "route" },
+  account: { label: "Importer", icon: "account", role: "route" },
   stream: { label: "Stream", icon: "stream", role: "store" },
   bucket: { label: "Bucket", icon: "bucket", role: "store" },
   queue: { label: "Queue", icon: "queue", role: "store" },
@@ -18,11 +24,24 @@ export const KINDS: Record<FlowNode["kind"], { label: string; icon: IconName; ro
   bridge: { label: "Bridge", icon: "flow", role: "reader" },
 };
 
-export const colorOf = (node: FlowNode) => (node.protocol ? PROTOCOLS[node.protocol].color : "var(--muted)");
+export function colorOf({ inactive, protocol }: FlowNode): string {
+  if (inactive) return "var(--warning)";
+  return protocol ? PROTOCOLS[protocol].color : "var(--muted)";
+}
+
+/** Whether the traced message does not take this step: the step is inactive, or messages come from it. */
+export const isAside = ({ kind, inactive }: FlowNode) =>
+  !!inactive || kind === "stream_import" || kind === "service_export";
 
 export function pageOf({ kind, name, protocol }: FlowNode, parent?: FlowNode): string | undefined {
   switch (kind) {
     case "subject":
+    case "mapping":
+    case "stream_export":
+    case "service_export":
+    case "stream_import":
+    case "service_import":
+    case "account":
     case "bridge":
     case "shared_subscription":
       return undefined;

@@ -4,6 +4,7 @@
   import Field from "../components/Field.svelte";
   import Heading from "../components/Heading.svelte";
   import Icon from "../components/Icon.svelte";
+  import Sharing from "../flow/Sharing.svelte";
   import Suggestions from "../flow/Suggestions.svelte";
   import Trace from "../flow/Trace.svelte";
   import { Form } from "../lib/form";
@@ -39,7 +40,7 @@
   {:else if kind === "topic"}<Field name="key" label="Record key" value={key} placeholder="Optional" />{/if}
   <button class={{ primary: !name }}><Icon name="flow" />Trace</button>
 </form>
-{#if name}<Trace entry={{ kind: traced, name, key, headers }} />{:else}<Suggestions />{/if}
+{#if name}<Trace entry={{ kind: traced, name, key, headers }} />{:else}<Suggestions /><Sharing />{/if}
 
 <style>
   form {

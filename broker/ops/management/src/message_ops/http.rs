@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 use super::browse::Export;
 use super::model::{
     ExportedMessage, Flow, FlowQuery, ImportQuery, Imported, Message, MessagePage, MessageQuery, NewMessage,
-    OffsetChanges, Published, Replay, Replayed, Reset, RetainedPage, RetainedQuery,
+    OffsetChanges, Published, Replay, Replayed, Reset, RetainedPage, RetainedQuery, Sharing,
 };
 use crate::Result;
 use crate::http::{Admin, Json, Routes};
@@ -24,6 +24,7 @@ pub(crate) fn routes() -> Routes {
         .routes(routes!(reset_offsets))
         .routes(routes!(list_retained))
         .routes(routes!(get_flow))
+        .routes(routes!(list_sharing))
 }
 
 /// Read stored messages without consuming them
@@ -132,6 +133,12 @@ async fn list_retained(
     Query(query): Query<RetainedQuery>,
 ) -> Result<Json<RetainedPage>> {
     service.retained_levels(&actor, &query).await.map(Json)
+}
+
+/// The account's subject mappings, exports and imports
+#[utoipa::path(get, path = "/api/v1/flow/sharing", tag = "messages", responses((status = 200, body = Sharing)))]
+async fn list_sharing(service: Admin, RequestActor(actor): RequestActor) -> Json<Sharing> {
+    Json(service.sharing(&actor))
 }
 
 /// Every destination and consumer that a message would reach

@@ -505,6 +505,8 @@ pub struct FlowNode {
     pub stored: Option<U64>,
     /// Messages that it has not received or not acknowledged.
     pub lag: Option<U64>,
+    /// Why an import carries no messages.
+    pub inactive: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -523,6 +525,35 @@ pub enum FlowKind {
     Session,
     SharedSubscription,
     Bridge,
+    Mapping,
+    StreamExport,
+    ServiceExport,
+    StreamImport,
+    ServiceImport,
+    /// An importer.
+    Account,
+}
+
+/// An account's mappings, exports and imports.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Sharing {
+    pub items: Vec<SharingEntry>,
+    /// Entries beyond the first 2,000.
+    pub omitted: usize,
+}
+
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct SharingEntry {
+    pub kind: FlowKind,
+    /// The filter in this account.
+    pub subject: String,
+    /// A mapping's destinations, or an import's subject in the exporter's account.
+    pub targets: Vec<String>,
+    /// An import's exporter, or an export's importers. Only administrators get those of a private export.
+    pub accounts: Option<Vec<String>>,
+    pub is_private: bool,
+    /// Why an import carries no messages.
+    pub inactive: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]

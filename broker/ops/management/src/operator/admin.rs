@@ -75,6 +75,7 @@ impl admin_endpoint::AdminHandler for AdminApiHandler {
         "SCHEMA.CONFIGURE",
         "SCHEMA.DELETE",
         "FLOW.INFO",
+        "FLOW.LIST",
     ];
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
@@ -163,6 +164,7 @@ async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Re
         "SCHEMA.REGISTER" => data(service.register_schema(actor, &parse(params)?).await),
         "SCHEMA.CONFIGURE" => data(service.set_schema_compatibility(actor, &parse(params)?).await),
         "SCHEMA.DELETE" => data(service.delete_schema(actor, &name, version, permanent).await),
+        "FLOW.LIST" => data(Ok(service.sharing(actor))),
         _ => data(service.flow(actor, &parse(params)?).await),
     }
 }

@@ -133,6 +133,8 @@ pub(super) fn account(name: &str, interest: InterestSnapshot) -> AccountSnapshot
         traffic: Traffic::default(),
         slow_consumers: 0,
         interest,
+        sharing: Default::default(),
+        jwt: None,
     }
 }
 

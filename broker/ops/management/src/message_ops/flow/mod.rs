@@ -6,6 +6,7 @@
 mod clients;
 mod graph;
 mod observe;
+mod sharing;
 mod trace;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -34,7 +35,7 @@ impl Service {
             partitions,
             copies,
             ..
-        } = Trace::run(self, &store, actor.principal(), query).await?;
+        } = Trace::run(self, &store, actor, query).await?;
         let statuses: Vec<_> = copies
             .iter()
             .map(|copy| {

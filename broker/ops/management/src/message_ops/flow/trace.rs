@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{Actor, Principal};
 use mainstem_core::{address, subject};
 use mainstem_queues::{
     QueueDeclaration, is_queue, name_of, permissions, stream_name_of, subject_of_exchange, topics,
@@ -16,9 +16,9 @@ use mainstem_streams::command::StreamId;
 use mainstem_topics::Topic;
 use wire_amqp::{Properties, Table};
 
-use super::ObserveFlow;
 use super::graph::{Graph, Link};
 use super::observe::StreamTarget;
+use super::{ObserveFlow, sharing};
 use crate::message_ops::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
 use crate::message_ops::publish::exchange_and_key;
 use crate::message_ops::{authorize, lossy_text, require};
@@ -38,6 +38,7 @@ struct Step {
     hop: Hop,
 }
 
+#[derive(Clone)]
 enum Hop {
     /// A publish to a subject. `forwarder` is the stream that forwarded the message, which is excluded as a destination.
     Publish {
@@ -61,6 +62,7 @@ impl Step {
 
 pub(super) struct Trace<'a> {
     store: &'a Store,
+    actor: &'a Actor,
     principal: &'a Principal,
     routes: Arc<Routes>,
     steps: VecDeque<Step>,
@@ -79,12 +81,14 @@ impl<'a> Trace<'a> {
     pub(super) async fn run(
         service: &Service,
         store: &'a Store,
-        principal: &'a Principal,
+        actor: &'a Actor,
         query: &FlowQuery,
     ) -> Result<Self> {
+        let principal = actor.principal();
         let account = &principal.account().name;
         let mut trace = Self {
             store,
+            actor,
             principal,
             routes: store.router.routes(account),
             steps: VecDeque::new(),
@@ -154,7 +158,7 @@ impl<'a> Trace<'a> {
             "expected one subject or topic, without wildcards",
         )?;
         authorize(self.principal.may_receive(&subject), "read", name)?;
-        self.steps.push_back(Step {
+        self.map(Step {
             link: Link::default(),
             subject,
             headers,
@@ -254,7 +258,7 @@ impl<'a> Trace<'a> {
             },
         )?;
         if let Some(subject) = topics::routed_subject(key.as_bytes()).filter(|_| reaches_topic) {
-            self.steps.push_front(Step {
+            self.map(Step {
                 link,
                 subject,
                 headers,
@@ -265,6 +269,18 @@ impl<'a> Trace<'a> {
             });
         }
         Ok(())
+    }
+
+    /// Queues a publish under each subject that the account's mappings may give it.
+    fn map(&mut self, step: Step) {
+        for (link, subject) in sharing::add_mapping(&mut self.graph, self.actor, step.link, step.subject) {
+            self.steps.push_front(Step {
+                link,
+                subject,
+                headers: step.headers.clone(),
+                hop: step.hop.clone(),
+            });
+        }
     }
 
     fn publish(&mut self, step: &Step, from_exchange: bool, forwarder: Option<StreamId>) -> Option<()> {
@@ -281,6 +297,7 @@ impl<'a> Trace<'a> {
         self.published
             .insert((name, from_exchange, forwarder))
             .then_some(())?;
+        sharing::add_crossings(&mut self.graph, self.actor, &id, &step.subject);
         let (targets, result) = self.routes.probe(&Message {
             bypasses_taps: true,
             subject: &step.subject,
@@ -365,12 +382,18 @@ impl<'a> Trace<'a> {
                 forwarder: Some(stream.id()),
             };
             match destination {
-                Some(Ok(subject)) => self.steps.push_back(Step {
-                    link: Link::new(&id, Some(setting)),
-                    subject,
-                    headers: step.headers.clone(),
-                    hop,
-                }),
+                Some(Ok(subject)) => {
+                    let next = Step {
+                        link: Link::new(&id, Some(setting)),
+                        subject,
+                        headers: step.headers.clone(),
+                        hop,
+                    };
+                    match setting {
+                        "mainstem.to" => self.map(next),
+                        _ => self.steps.push_back(next),
+                    }
+                }
                 Some(Err(reason)) => self.graph.warn(format!(
                     "{setting} of {name:?} does not forward the message: {reason}"
                 )),
