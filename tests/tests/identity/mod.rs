@@ -4,7 +4,7 @@ mod backup;
 mod console;
 mod kafka;
 mod managed;
-mod oidc;
+pub mod oidc;
 mod permissions;
 mod quota_turns;
 mod quotas;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::sync::watch;
 
+use super::jwt::{AccountChanges, log_refusal};
 use super::principal::Proof;
 use super::scram::{Mechanism, ScramError};
 use super::token::MAX_TOKEN_BYTES;
@@ -30,8 +31,10 @@ pub struct Access {
     pub audit: Audit,
     users: ArcSwap<Authenticator>,
     /// Serializes the replacements of `users`.
-    updating: Mutex<()>,
-    verifier: OnceLock<Arc<dyn TokenVerifier>>,
+    pub(super) updating: Mutex<()>,
+    pub(super) account_changes: AccountChanges,
+    pub(super) verifier: OnceLock<Arc<dyn TokenVerifier>>,
+    pub(super) callout: OnceLock<Arc<dyn super::CalloutClient>>,
     pool: HashPool,
     reloads: watch::Sender<()>,
     generation: AtomicU64,
@@ -44,6 +47,12 @@ pub enum AuthError {
     Credentials,
     #[error("the token has expired")]
     Expired,
+    #[error("the user's JWT has expired")]
+    UserExpired,
+    #[error("the account's JWT has expired or was deleted")]
+    AccountExpired,
+    #[error("the user's JWT was revoked")]
+    Revoked,
     #[error("renewed credentials must be those of the same user and account")]
     OtherUser,
     /// A malformed SCRAM exchange.
@@ -55,6 +64,13 @@ pub enum AuthError {
     Busy,
     #[error("account connection limit reached (auth.accounts[].max_connections)")]
     ConnectionLimit,
+}
+
+impl AuthError {
+    /// Whether new credentials of the same user may help.
+    pub fn is_expiry(self) -> bool {
+        matches!(self, Self::Expired | Self::UserExpired | Self::AccountExpired)
+    }
 }
 
 /// A login that waits for a password hash or a provider's keys.
@@ -83,12 +99,15 @@ impl Access {
     /// # Errors
     /// A thread cannot be started.
     pub fn start(config: &AuthConfig, accounts: &Accounts, threads: usize) -> std::io::Result<Arc<Self>> {
-        accounts.configure(&config.accounts);
+        let users = Authenticator::new(config, accounts);
+        accounts.configure(users.configured_accounts());
         Ok(Arc::new(Self {
             audit: Audit::default(),
-            users: ArcSwap::from_pointee(Authenticator::new(config, accounts)),
+            users: ArcSwap::from_pointee(users),
             updating: Mutex::default(),
+            account_changes: AccountChanges::default(),
             verifier: OnceLock::new(),
+            callout: OnceLock::new(),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),
             generation: AtomicU64::new(0),
@@ -127,8 +146,13 @@ impl Access {
 
     fn replace(&self, next: impl FnOnce(&Authenticator) -> Authenticator, accounts: &Accounts) {
         let _guard = self.updating.lock();
-        let next = next(&self.users.load());
+        self.publish(next(&self.users.load()), accounts);
+    }
+
+    /// The caller holds `updating`.
+    pub(super) fn publish(&self, next: Authenticator, accounts: &Accounts) {
         accounts.configure(&next.account_configs());
+        self.account_changes.prepare(&next);
         self.users.store(Arc::new(next));
         self.generation.fetch_add(1, Ordering::Release);
         self.reloads.send_replace(());
@@ -152,8 +176,21 @@ impl Access {
     /// Verifies credentials. `label` identifies the connection in the log.
     pub fn authenticate(self: &Arc<Self>, label: &str, presented: &Credentials<'_>) -> Login {
         let users = self.users();
-        match users.check(presented) {
+        let verdict = users.check(presented);
+        if let Some(delegation) = users.delegation(presented, &verdict) {
+            return self.call_out(label, delegation, presented);
+        }
+        match verdict {
+            Verdict::Accepted(principal) if principal.jwt_user().is_some() => {
+                self.admit_grant(label, principal)
+            }
             Verdict::Accepted(principal) => Login::Done(users.renew(&principal)),
+            Verdict::Denied(reason) => Login::Done(Err(log_refusal(label, &reason))),
+            Verdict::Delegated { account, user, jwt } => self.call_out(
+                label,
+                super::Delegation::Account { account, user, jwt },
+                presented,
+            ),
             Verdict::Refused => Login::Done(Err(log_failure(
                 label,
                 presented.logged_name(),
@@ -245,7 +282,10 @@ impl Access {
     pub fn implicit_principal(&self, presented: &Credentials<'_>) -> Option<Principal> {
         let users = self.users();
         match users.check(presented) {
-            Verdict::Accepted(principal) => users.renew(&principal).ok(),
+            Verdict::Accepted(principal) if principal.jwt_user().is_some() => {
+                self.pending_grant_support().is_none().then_some(principal)
+            }
+            Verdict::Accepted(principal) if !users.delegates(&principal) => users.renew(&principal).ok(),
             _ => None,
         }
     }
@@ -277,6 +317,10 @@ impl Access {
         let name = login.name.clone();
         let conclude = move |proved: Option<Result<(Principal, String), ScramError>>| {
             let outcome = match proved {
+                Some(Ok((principal, _))) if access.users().delegates(&principal) => {
+                    tracing::warn!("{label} - SCRAM sends no password for the auth callout: use PLAIN");
+                    Err(AuthError::Credentials)
+                }
                 Some(Ok((principal, server_final))) => access
                     .renew(&principal)
                     .map(|principal| (principal, server_final)),
@@ -319,6 +363,7 @@ impl Access {
     pub fn in_account(&self, principal: &Principal, account: &str) -> Result<Principal, AuthError> {
         let users = self.users.load();
         let principal = users.renew(principal)?;
+        let account = users.account_of_host(account);
         if principal.account.name == account {
             return Ok(principal);
         }
@@ -363,6 +408,9 @@ impl Access {
         account: &Arc<Account>,
         client_id: Option<&str>,
     ) -> Option<Principal> {
+        if let Some(importer) = super::importer_of(owner) {
+            return account.importer_principal(importer).as_deref().cloned();
+        }
         let users = self.users.load();
         if users.has_users() {
             users.owner_principal(owner, &account.name, client_id.map(Arc::from))

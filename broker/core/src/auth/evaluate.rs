@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{
-    AccountAccess, AuthError, Authenticator, ManagedUser, PatternRule, Principal, Proof, QuotaKey, Role,
-    TokenClaims, TokenGrant, allows_connection_type, keeps_connection_types, placeholders,
+    AccountAccess, AuthError, Authenticator, JwtGrant, ManagedUser, PatternRule, Principal, Proof, QuotaKey,
+    Role, TokenClaims, TokenGrant, allows_connection_type, keeps_connection_types, placeholders,
 };
 use crate::config::{self, IssuerConfig, Quota, RoleConfig};
 use crate::permissions::{Permissions, merge};
@@ -91,13 +91,14 @@ impl Rules<'_> {
 impl Authenticator {
     pub(super) fn renew(&self, principal: &Principal) -> Result<Principal, AuthError> {
         if principal.expires.is_some_and(|expires| expires <= Instant::now()) {
-            return Err(AuthError::Expired);
+            return Err(principal.expiry_error());
         }
         let account = &principal.account.name;
         let client_id = || principal.client_id.clone();
         let is_current = principal.policy_version == self.policy_version;
         let (renewed, is_valid) = match &principal.proof {
             Proof::Service(_) => return Ok(principal.clone()),
+            Proof::Jwt(user) => return self.renew_jwt(principal, user),
             Proof::User(_) | Proof::Oidc(_) if is_current => return Ok(principal.clone()),
             Proof::Anonymous => (
                 Some(self.finish(principal.clone(), Quota::default())),
@@ -164,6 +165,8 @@ impl Authenticator {
     ) -> Option<Principal> {
         if self.file.users.contains_key(owner) {
             self.configured_principal(owner, account, client_id)
+        } else if let Some(grant) = JwtGrant::decode(owner) {
+            self.jwt_owner(Some(grant).filter(|grant| grant.account == account)?, client_id)
         } else if let Some(grant) = TokenGrant::decode(owner) {
             let grant = Some(grant).filter(|grant| grant.account == account)?;
             self.token_principal(Arc::new(grant), client_id).ok()
@@ -239,6 +242,10 @@ impl Authenticator {
         connection_type: &str,
         expires: Instant,
     ) -> Option<Principal> {
+        if let Some(grant) = JwtGrant::decode(owner) {
+            let principal = self.resume_jwt(grant, expires);
+            return principal.filter(|principal| self.allows_connection_type(principal, connection_type));
+        }
         let grant = TokenGrant::decode(owner)?;
         let allowed = self.issuer_of(&grant.user)?.allowed_connection_types.as_deref();
         let is_allowed = allows_connection_type(allowed, connection_type) && Instant::now() < expires;
@@ -393,7 +400,7 @@ impl Authenticator {
     }
 
     /// Attaches the quotas, and marks the principal as current. `own` is the quota of its configuration or its roles.
-    fn finish(&self, mut principal: Principal, own: Quota) -> Principal {
+    pub(super) fn finish(&self, mut principal: Principal, own: Quota) -> Principal {
         let name = &principal.account.name;
         let account = || name.clone();
         let limited = |quota: Quota| Some(quota).filter(|quota| !quota.is_unlimited());

@@ -3,9 +3,12 @@
 mod access;
 mod actor;
 mod audit;
+mod callout;
 mod evaluate;
 mod guard;
 mod hash_pool;
+mod importer;
+mod jwt;
 mod managed;
 mod password;
 mod placeholders;
@@ -16,6 +19,7 @@ mod scram_login;
 mod token;
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,21 +37,29 @@ use self::scram_login::ScramUsers;
 
 use self::evaluate::CompiledRole;
 use self::hash_pool::HashPool;
+use self::jwt::{JwtGrant, Trust};
 use self::password::HashCheck;
 pub(crate) use self::principal::Proof;
 pub use crate::permissions::{Pattern, PatternRule, Side, WildcardScope};
 pub use access::{Access, AuthError, Login, PendingLogin};
 pub use actor::{Actor, ChangeError, Denied, Role};
 pub use audit::{Audit, AuditEntry, Outcome};
+pub use callout::{CalloutClient, CalloutDetails, Delegation, TlsDetails};
 pub(crate) use guard::API_PREFIX;
 pub use guard::{Guard, Guards};
+pub use importer::importer_of;
+pub use jwt::{
+    AccountJwt, AccountJwtError, JwtUser, check_account, check_operator, check_sentinel, unix_now,
+};
 pub use managed::{AccountAccess, Managed, ManagedUser, QuotaKey};
 pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed, is_too_slow};
 pub use principal::{Connected, Principal, TooLarge, UserSource};
 pub use reader::Reader;
 pub use scram_login::ScramLogin;
 pub(crate) use token::TokenGrant;
-pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
+pub use token::{
+    GrantSupport, MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name,
+};
 
 /// The credentials that a connection presents. Absent fields are empty.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,18 +69,23 @@ pub struct Credentials<'a> {
     pub token: &'a str,
     /// Public key of an nkey user.
     pub nkey: &'a str,
-    /// The raw signature of `nonce` by that key.
+    /// A NATS user JWT. In operator mode, `password` or `token` may be one too.
+    pub jwt: &'a str,
+    /// The raw signature of `nonce` by that key, or by the JWT's.
     pub signature: &'a [u8],
     pub nonce: &'a [u8],
     pub certificate: Certificate<'a>,
     /// The connection type, as named in `allowed_connection_types`.
     pub connection_type: &'a str,
+    /// The client's address, for the `src` of a JWT.
+    pub address: Option<IpAddr>,
     /// Overrides the configured `no_auth_user`, for a WebSocket listener with its own.
     pub no_auth_user: Option<&'a str>,
     /// The protocol has no field for a token, so the password may be one.
     pub password_may_be_token: bool,
     /// The client is on another machine, and the listener admits anonymous clients only from this one.
     pub refuses_anonymous: bool,
+    pub client: CalloutDetails<'a>,
 }
 
 impl<'a> Credentials<'a> {
@@ -107,6 +124,15 @@ pub enum Certificate<'a> {
 enum Verdict<'a> {
     Accepted(Principal),
     Refused,
+    /// Refused in operator mode, for a reason that can be logged.
+    Denied(String),
+    /// A valid user JWT, of an account whose auth callout decides on the login.
+    Delegated {
+        account: AccountJwt,
+        user: Box<nats_jwt::Claims<nats_jwt::User>>,
+        /// The presented JWT, or the `default_sentinel`.
+        jwt: String,
+    },
     /// The credentials are an OIDC token.
     NeedsVerification(&'a str),
     /// Accepted if `check` succeeds. It is slow, so run it on the [`HashPool`], never on a worker.
@@ -121,6 +147,7 @@ enum Verdict<'a> {
 pub struct Authenticator {
     file: Arc<Configured>,
     managed: Managed,
+    trust: Arc<Trust>,
     /// The accounts that users can have, by name.
     accounts: Arc<HashMap<String, Arc<Account>>>,
     meters: Arc<Meters>,
@@ -134,10 +161,11 @@ struct Configured {
     roles: HashMap<String, CompiledRole>,
     accounts: Vec<AccountConfig>,
     issuers: Vec<IssuerConfig>,
+    callout: Option<Arc<crate::config::CalloutConfig>>,
     /// User names that may be certificate distinguished names.
     distinguished_names: Vec<Arc<str>>,
     scram: ScramUsers,
-    /// Also true with an issuer, or if a users file is configured but still empty.
+    /// Also true with an issuer, a callout or an operator, or if a users file is configured but still empty.
     has_users: bool,
     token: Option<(String, Option<VerifiedPassword>)>,
     no_auth_user: Option<String>,
@@ -186,13 +214,14 @@ fn accounts_by_name(accounts: &Accounts) -> Arc<HashMap<String, Arc<Account>>> {
 impl Authenticator {
     /// Creates any accounts that the configuration names and that do not exist yet.
     fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
+        let trust = Trust::new(config);
         let of_issuers = config
             .issuers
             .iter()
             .flat_map(|issuer| issuer.accounts.iter().chain([&issuer.account]));
         let system_account = config.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
-        for name in config
-            .accounts
+        for name in trust
+            .configs()
             .iter()
             .map(|account| &account.name)
             .chain(of_issuers)
@@ -241,8 +270,13 @@ impl Authenticator {
             roles: config.roles.iter().map(role).collect(),
             accounts: config.accounts.clone(),
             issuers: config.issuers.clone(),
+            callout: config.callout.clone().map(Arc::new),
             scram: ScramUsers::new(in_order),
-            has_users: !users.is_empty() || config.users_file.is_some() || !config.issuers.is_empty(),
+            has_users: !users.is_empty()
+                || config.users_file.is_some()
+                || !config.issuers.is_empty()
+                || config.callout.is_some()
+                || config.operator.is_some(),
             token: config.token.clone().map(|token| {
                 let verified = cache_for(&token);
                 (token, verified)
@@ -258,6 +292,7 @@ impl Authenticator {
         Self {
             file: Arc::new(file),
             managed: Managed::default(),
+            trust: Arc::new(trust),
             accounts: accounts_by_name(accounts),
             meters: Arc::default(),
             policy_version: next_policy_version(),
@@ -278,6 +313,7 @@ impl Authenticator {
             }
         }
         self.managed = old.managed.clone();
+        Arc::make_mut(&mut self.trust).inherit(&old.trust);
         self.meters = Arc::clone(&old.meters);
         self
     }
@@ -303,7 +339,7 @@ impl Authenticator {
             .managed
             .accounts()
             .filter(|account| !self.is_configured_account(&account.name));
-        managed.chain(&self.file.accounts).cloned().collect()
+        managed.chain(self.configured_accounts()).cloned().collect()
     }
 
     /// Whether connections must authenticate.
@@ -335,14 +371,15 @@ impl Authenticator {
         self.file.roles.values().map(|role| &role.config)
     }
 
-    /// The accounts that the configuration lists. The global and system accounts exist without being listed.
+    /// The accounts of the configuration and of account JWTs. The global and system accounts exist without being listed.
     pub fn configured_accounts(&self) -> &[AccountConfig] {
-        &self.file.accounts
+        self.trust.configs()
     }
 
     pub fn is_configured_account(&self, name: &str) -> bool {
         name == self.file.global.name
             || name == self.file.system_account
+            || self.account_jwt(name).is_some()
             || self.file.accounts.iter().any(|account| account.name == name)
     }
 
@@ -385,6 +422,7 @@ impl Authenticator {
                 Some(issuer) => &issuer.allowed_connection_types,
                 None => return false,
             },
+            Proof::Jwt(user) => return user.allows_connection_type(connection_type),
             Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => &None,
         };
         allows_connection_type(allowed.as_deref(), connection_type)
@@ -414,14 +452,14 @@ impl Authenticator {
         self.renew(&principal).ok().filter(|_| is_same)
     }
 
-    /// Whether clients may present OIDC tokens, which need room for [`MAX_TOKEN_BYTES`] before the login.
+    /// Whether clients may present OIDC tokens or bearer JWTs, which need room for [`MAX_TOKEN_BYTES`] before the login.
     pub fn accepts_tokens(&self) -> bool {
-        !self.file.issuers.is_empty()
+        self.may_call_out() || !self.file.issuers.is_empty()
     }
 
-    /// Whether clients need a nonce to sign, because some user has an nkey.
+    /// Whether clients need a nonce to sign, because some user has an nkey or a JWT.
     pub fn needs_nonce(&self) -> bool {
-        self.file.has_nkeys
+        self.may_call_out() || self.file.has_nkeys
     }
 
     /// Returns the configured user name that equals `name`, for mapping a certificate to a user.
@@ -452,6 +490,9 @@ impl Authenticator {
             } else {
                 Verdict::Accepted(global(Proof::Anonymous))
             };
+        }
+        if self.is_operator_mode() {
+            return self.check_jwt(presented);
         }
         match presented.certificate {
             Certificate::NotMapped => {}
@@ -513,7 +554,7 @@ impl Authenticator {
     /// A configured user hides a managed one of the same name, and so does an issuer.
     fn managed_user(&self, name: &str) -> Option<&Arc<ManagedUser>> {
         let is_visible =
-            self.file.has_users && !self.file.users.contains_key(name) && self.issuer_of(name).is_none();
+            self.has_managed_users() && !self.file.users.contains_key(name) && self.issuer_of(name).is_none();
         self.managed.user(name).filter(|_| is_visible)
     }
 
@@ -523,7 +564,7 @@ impl Authenticator {
     }
 
     fn has_managed_users(&self) -> bool {
-        self.file.has_users && self.managed.has_users()
+        self.file.has_users && !self.is_operator_mode() && self.managed.has_users()
     }
 
     /// A principal that has no permissions until it is renewed.

@@ -8,7 +8,7 @@ use hmac::{Hmac, Mac as _};
 use send_sync::SendSync;
 use sha2::Sha256;
 
-use super::{AuthError, ManagedUser, Role, TokenGrant};
+use super::{AuthError, JwtUser, ManagedUser, Role, TokenGrant};
 use crate::account::Account;
 use crate::config::{self, UserConfig};
 use crate::limits::Limit;
@@ -38,14 +38,24 @@ pub enum UserSource {
     File,
     Managed,
     Oidc,
+    /// A NATS user JWT.
+    Jwt,
+    Callout,
 }
 
 impl UserSource {
+    /// Whether the user is in no table, so that only its [grant](Principal::owner) restores it.
+    pub fn needs_grant(self) -> bool {
+        !matches!(self, Self::File | Self::Managed)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::File => "file",
             Self::Managed => "managed",
             Self::Oidc => "oidc",
+            Self::Jwt => "jwt",
+            Self::Callout => "callout",
         }
     }
 }
@@ -59,6 +69,7 @@ pub(crate) enum Proof {
     User(Arc<UserConfig>),
     Managed(Arc<ManagedUser>),
     Oidc(Arc<TokenGrant>),
+    Jwt(Arc<JwtUser>),
     /// An internal component of the broker, such as a bridge. Reloading the users does not affect it.
     Service(Arc<str>),
 }
@@ -69,13 +80,28 @@ impl Proof {
             Self::User(user) => Some(&user.name),
             Self::Managed(user) => Some(&user.name),
             Self::Oidc(grant) => Some(&grant.user),
+            Self::Jwt(user) => Some(user.user()),
             Self::Anonymous | Self::Token(_) | Self::Service(_) => None,
         }
+    }
+
+    pub(crate) fn jwt_user(&self) -> Option<&Arc<JwtUser>> {
+        match self {
+            Self::Jwt(user) => Some(user),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn expiry_error(&self) -> AuthError {
+        self.jwt_user()
+            .map_or(AuthError::Expired, |user| user.expiry_error)
     }
 
     pub(crate) fn owner(&self) -> Option<&str> {
         match self {
             Self::Oidc(grant) => Some(grant.encoded()),
+            Self::Jwt(user) => Some(user.owner()),
+            Self::Service(grant) if super::importer_of(grant).is_some() => Some(grant),
             _ => self.user(),
         }
     }
@@ -120,7 +146,7 @@ impl Principal {
         Self::new(proof, account, Some(Arc::clone(&NONE)))
     }
 
-    /// The user's name or public key; `ISSUER:NAME` for a token's user. It identifies the user, but does not restore its
+    /// The user's name or public key; `ISSUER:NAME`, `jwt:KEY` or `callout:NAME` for a token's user. It identifies the user, but does not restore its
     /// permissions: see [`owner`](Self::owner).
     pub fn user(&self) -> Option<&str> {
         self.proof.user()
@@ -134,7 +160,8 @@ impl Principal {
     }
 
     pub fn source(&self) -> Option<UserSource> {
-        match self.proof {
+        match &self.proof {
+            Proof::Jwt(user) => Some(user.source()),
             Proof::User(_) => Some(UserSource::File),
             Proof::Managed(_) => Some(UserSource::Managed),
             Proof::Oidc(_) => Some(UserSource::Oidc),
@@ -150,6 +177,16 @@ impl Principal {
     /// The time at which the token expires, and the connection must be closed.
     pub fn expires(&self) -> Option<Instant> {
         self.expires
+    }
+
+    /// The error with which the connection is closed when it [expires](Self::expires).
+    pub fn expiry_error(&self) -> AuthError {
+        self.proof.expiry_error()
+    }
+
+    /// The details of a user that a NATS JWT or a callout admitted.
+    pub fn jwt_user(&self) -> Option<&Arc<JwtUser>> {
+        self.proof.jwt_user()
     }
 
     /// The same principal for an in-process client, whose HTTP requests are authenticated and charged one by one.
@@ -226,10 +263,12 @@ impl Principal {
         }
     }
 
-    /// The account's payload limit in bytes.
+    /// The payload limit in bytes: the lower of the account's and that of the user's JWT.
     pub fn max_payload(&self) -> usize {
-        self.account
-            .max_payload_bytes()
+        let own = self.jwt_user().and_then(|user| user.max_payload_bytes());
+        own.into_iter()
+            .chain(self.account.max_payload_bytes())
+            .min()
             .map_or(usize::MAX, |limit| limit as usize)
     }
 

@@ -17,7 +17,15 @@ const GRANT_PREFIX: &str = "$oidc?";
 pub trait TokenVerifier: Send + Sync {
     /// Must not block.
     fn verify(&self, token: &str) -> Verification;
+
+    /// Returns `None` if all nodes can evaluate grants, which logins with a NATS JWT or through a callout need too.
+    fn pending_grant_support(&self) -> Option<GrantSupport> {
+        None
+    }
 }
+
+/// Waits until all nodes can evaluate grants, or yields the reason why they cannot.
+pub type GrantSupport = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The claims of a token, or the reason for refusing it. The reason is logged, so it must not contain the token.
 pub enum Verification {
@@ -49,7 +57,9 @@ pub fn is_jwt(secret: &str) -> bool {
 
 /// The name of the user whose [grant](super::Principal::owner) this is.
 pub fn owner_name(owner: &str) -> Cow<'_, str> {
-    TokenGrant::decode(owner).map_or(owner.into(), |grant| grant.user.into())
+    let of_token = TokenGrant::decode(owner).map(|grant| grant.user);
+    let user = of_token.or_else(|| Some(super::JwtGrant::decode(owner)?.user));
+    user.map_or(owner.into(), Cow::Owned)
 }
 
 /// What a token's user was granted. It is the same for all of the user's tokens until its roles change or it is revoked.

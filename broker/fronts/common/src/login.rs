@@ -1,10 +1,10 @@
 //! Authentication inputs from a connection and its listener, and the re-check of connections after a reload.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use mainstem_core::auth::{
-    Access, AuthError, Authenticator, Certificate, Connected, Credentials, Login, Principal,
+    Access, AuthError, Authenticator, Certificate, Connected, Credentials, Login, Principal, TlsDetails,
 };
 use mainstem_net::config::TlsConfig;
 use mainstem_net::tls::TlsInfo;
@@ -17,6 +17,7 @@ use crate::ports::Ports;
 pub struct Endpoint<'a> {
     /// The name used in `allowed_connection_types`.
     pub connection_type: &'static str,
+    pub address: IpAddr,
     /// The listener's TLS settings.
     pub config: Option<&'a TlsConfig>,
     pub tls: Option<&'a TlsInfo>,
@@ -34,6 +35,7 @@ impl<'a> Ports<'a> {
         match self.websocket.filter(|_| facts.ws.is_some()) {
             Some(websocket) => Endpoint {
                 connection_type: types[1],
+                address: facts.peer.ip(),
                 config: websocket.tls.as_ref(),
                 tls,
                 refuses_anonymous: false,
@@ -56,6 +58,7 @@ impl<'a> Ports<'a> {
         let refuses_anonymous = self.host.is_none() && !peer.ip().to_canonical().is_loopback();
         Endpoint {
             connection_type,
+            address: peer.ip(),
             config: self.tls,
             tls,
             refuses_anonymous,
@@ -82,6 +85,12 @@ impl Endpoint<'_> {
     /// Returns the principal that the client gets without presenting credentials, if any; see [`Access::implicit_principal`].
     pub fn implicit_principal(&self, access: &Access) -> Option<Principal> {
         access.implicit_principal(&self.complete_credentials(&access.users(), Credentials::default()))
+    }
+
+    /// Whether an auth callout may admit the client by its certificate alone, for protocols that have no login without
+    /// credentials.
+    pub fn offers_certificate_to_callout(&self, access: &Access) -> bool {
+        self.tls.is_some_and(|tls| tls.peer.is_some()) && access.users().may_call_out()
     }
 
     /// Rechecks an open connection after a reload, like [`Access::recheck`]. If the listener pins certificates, the client's
@@ -111,7 +120,7 @@ impl Endpoint<'_> {
     }
 
     fn complete_credentials<'c>(
-        &self,
+        &'c self,
         users: &'c Authenticator,
         mut credentials: Credentials<'c>,
     ) -> Credentials<'c> {
@@ -121,8 +130,14 @@ impl Endpoint<'_> {
                 peer.and_then(|peer| peer.map_to_user(|name| users.find(name), users.distinguished_names()));
             credentials.certificate = user.map_or(Certificate::UnknownUser, Certificate::User);
         }
+        credentials.client.tls = self.tls.map(|tls| TlsDetails {
+            version: tls.version,
+            cipher: &tls.cipher,
+            chain: &tls.chain,
+        });
         Credentials {
             connection_type: self.connection_type,
+            address: Some(self.address),
             refuses_anonymous: self.refuses_anonymous,
             ..credentials
         }

@@ -153,7 +153,7 @@ pub trait Session: Sized + 'static {
     fn on_timer(connection: &Connection<Self>, conn: &Rc<Conn>);
 
     /// The close reason for a client whose token has expired.
-    fn expired_reason() -> Self::Close;
+    fn expired_reason(error: mainstem_core::auth::AuthError) -> Self::Close;
 
     /// Appends the final message to the client, such as an error.
     fn write_close_message(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
@@ -163,6 +163,11 @@ pub trait Session: Sized + 'static {
 
     /// Called when a message that this connection published with a reply subject had no subscribers.
     fn no_responders(_connection: &Connection<Self>, _conn: &Rc<Conn>, _subject: &[u8], _reply: &[u8]) {}
+
+    /// As [`ConnIo::client_details`](mainstem_core::ConnIo::client_details), apart from the host.
+    fn client_details(_connection: &Connection<Self>) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
 
     /// Chooses which messages of a run this connection gets, or writes them to `out` itself; see
     /// [`ConnIo::select`](mainstem_core::ConnIo::select).

@@ -124,8 +124,8 @@ impl front_common::Session for Session {
         ops::ping::on_timer(connection, conn);
     }
 
-    fn expired_reason() -> CloseReason {
-        CloseReason::AuthenticationExpired
+    fn expired_reason(error: mainstem_core::auth::AuthError) -> CloseReason {
+        CloseReason::of_lost_access(error)
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
@@ -144,6 +144,29 @@ impl front_common::Session for Session {
 
     fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
         session::send_no_responders(connection, conn, subject, reply);
+    }
+
+    fn client_details(connection: &Connection) -> Vec<(&'static str, String)> {
+        let Ok(session) = connection.session.try_borrow() else {
+            return Vec::new();
+        };
+        let client_type = if connection.info.ws.is_some() {
+            "websocket"
+        } else {
+            "nats"
+        };
+        vec![
+            (
+                "start",
+                mainstem_text::time::timestamp(connection.info.started_at),
+            ),
+            ("name", session.options.name.clone()),
+            ("lang", session.options.lang.clone()),
+            ("ver", session.options.version.clone()),
+            ("server", connection.local.front.server_name()),
+            ("kind", "Client".to_owned()),
+            ("client_type", client_type.to_owned()),
+        ]
     }
 
     fn trace_sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {

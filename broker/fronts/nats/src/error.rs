@@ -1,5 +1,6 @@
 //! Close reasons, with nats-server's names and error texts.
 
+use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Exhausted;
 use wire_nats::ProtocolError;
 
@@ -35,11 +36,26 @@ pub enum CloseReason {
     CredentialsChanged,
     /// The client's token has expired.
     AuthenticationExpired,
+    /// The JWT of the client's account has expired, or was deleted.
+    AccountExpired,
+    /// The account has revoked the client's JWT.
+    Revoked,
     /// An operator closed the connection.
     Kicked,
 }
 
 impl CloseReason {
+    /// The reason for closing a client that was admitted earlier.
+    pub(crate) fn of_lost_access(error: AuthError) -> Self {
+        match error {
+            AuthError::ConnectionLimit => Self::MaxAccountConnections,
+            AuthError::Expired | AuthError::UserExpired => Self::AuthenticationExpired,
+            AuthError::AccountExpired => Self::AccountExpired,
+            AuthError::Revoked => Self::Revoked,
+            _ => Self::CredentialsChanged,
+        }
+    }
+
     /// Text of the `-ERR` sent before closing, if any.
     pub fn client_text(&self) -> Option<&'static str> {
         Some(match self {
@@ -55,6 +71,8 @@ impl CloseReason {
             Self::OutOfService => "server is out of service",
             Self::CredentialsChanged => "Authorization Violation",
             Self::AuthenticationExpired => "User Authentication Expired",
+            Self::AccountExpired => "Account Authentication Expired",
+            Self::Revoked => "User Authentication Revoked",
             _ => return None,
         })
     }
@@ -81,8 +99,8 @@ impl CloseReason {
             Self::Read(_) => "Read Error",
             Self::ServerShutdown => "Server Shutdown",
             Self::OutOfService => "Server Out Of Service",
-            Self::CredentialsChanged => "Credentials Revoked",
-            Self::AuthenticationExpired => "Authentication Expired",
+            Self::CredentialsChanged | Self::Revoked => "Credentials Revoked",
+            Self::AuthenticationExpired | Self::AccountExpired => "Authentication Expired",
             Self::Kicked => "Kicked",
         }
     }
@@ -114,6 +132,8 @@ impl CloseReason {
             | Self::StaleConnection
             | Self::CredentialsChanged
             | Self::AuthenticationExpired
+            | Self::AccountExpired
+            | Self::Revoked
             | Self::Kicked => 1008,
             Self::Protocol(ProtocolError::Payload { .. }) => 1009,
             Self::Protocol(ProtocolError::ControlLine) => 1009,

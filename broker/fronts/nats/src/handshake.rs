@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use front_common::ConnectionInfo;
 use front_common::login::Endpoint;
-use mainstem_core::auth::{Credentials, Login};
+use mainstem_core::auth::{CalloutDetails, Credentials, Login};
 use mainstem_core::limits::Limit;
 use mainstem_net::Greeter;
 use wire_nats::encode;
@@ -76,6 +76,7 @@ pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a ConnectionInfo) ->
     Endpoint {
         embedded: None,
         connection_type,
+        address: facts.peer.ip(),
         config,
         tls: facts.tls.as_deref(),
         refuses_anonymous: false,
@@ -83,7 +84,7 @@ pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a ConnectionInfo) ->
 }
 
 /// Authenticates the credentials from CONNECT, which are empty if the client sent none.
-pub fn authenticate(front: &Front, label: &str, facts: &ConnectionInfo, session: &Session) -> Login {
+pub fn authenticate(front: &Front, id: u64, label: &str, facts: &ConnectionInfo, session: &Session) -> Login {
     let options = &session.options;
     let signature = URL_SAFE_NO_PAD
         .decode(&options.sig)
@@ -99,9 +100,19 @@ pub fn authenticate(front: &Front, label: &str, facts: &ConnectionInfo, session:
         password: &options.pass,
         token: &options.auth_token,
         nkey: &options.nkey,
+        jwt: &options.jwt,
         signature: &signature,
         nonce: session.nonce.as_bytes(),
         no_auth_user,
+        client: CalloutDetails {
+            id,
+            name: &options.name,
+            lang: &options.lang,
+            version: &options.version,
+            protocol: options.protocol,
+            signature: &options.sig,
+            ..CalloutDetails::default()
+        },
         ..Credentials::default()
     };
     endpoint(&config, facts).authenticate(&front.access, label, credentials)

@@ -103,5 +103,6 @@ fn reauthorize<P: Protocol>(connection: &Connection<P>, conn: &Rc<Conn>) -> Resu
         }
         Some(Err(error)) => return Err(error.to_string()),
     }
+    connection.schedule_expiry(conn);
     P::reauthorize(connection, conn)
 }

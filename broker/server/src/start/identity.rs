@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use front_nats::Front;
 use mainstem_config::options::Options;
-use mainstem_identity::{Directory, Oidc, PreparedIssuers};
+use mainstem_identity::{Callout, Directory, Oidc, PreparedIssuers, Resolver};
 
 use super::{Broker, streams};
 
@@ -14,14 +14,21 @@ pub(super) const KEY_CACHE_DIRECTORY: &str = "oidc";
 pub(super) struct Identity {
     pub(super) directory: Arc<Directory>,
     pub(super) oidc: Arc<Oidc>,
+    pub(super) callout: Arc<Callout>,
+    pub(super) resolver: Option<Arc<Resolver>>,
 }
 
 impl Identity {
-    pub(super) fn new(front: &Front) -> Self {
+    pub(super) fn new(options: &Options, front: &Arc<Front>) -> Self {
         let directory = Directory::new(&front.node, &front.access);
         let oidc = Oidc::new(&directory);
         front.access.set_token_verifier(Arc::<Oidc>::clone(&oidc));
-        Self { directory, oidc }
+        Self {
+            directory,
+            oidc,
+            callout: super::nats_auth::callout(options, front),
+            resolver: None,
+        }
     }
 
     /// Call it once the store is open, because that may require an empty data directory.
@@ -36,6 +43,12 @@ impl Broker {
     /// Applies a revision of the managed users to open connections and to what users have set up, as a reload does for the
     /// configured ones.
     pub(super) async fn enforce_directory(&self, revision: u64) {
+        self.enforce_access().await;
+        self.frontends.identity.directory.mark_enforced(revision);
+    }
+
+    /// Serves new accounts, and rechecks connections and what users have set up.
+    pub(super) async fn enforce_access(&self) {
         if let Some(running) = &self.streams {
             running.tap_accounts(&self.options.streams);
         }
@@ -47,6 +60,5 @@ impl Broker {
         if let Some(running) = &self.streams {
             running.queues.reauthorize().await;
         }
-        self.frontends.identity.directory.mark_enforced(revision);
     }
 }

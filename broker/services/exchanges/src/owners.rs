@@ -11,6 +11,8 @@ use crate::Destination;
 const OWNERS_HEADER: &str = "Owners";
 /// Maximum number of owners. Beyond it, the earliest owner is dropped.
 const MAX_OWNERS: usize = 16;
+/// Earlier owners are also dropped beyond this size, which only the grants of JWTs with many permissions reach.
+const MAX_OWNERS_BYTES: usize = 56 << 10;
 
 /// The users who declared a binding, alternate exchange or queue. It stays active while any of them is permitted to declare it,
 /// or if there are no owners.
@@ -59,6 +61,9 @@ impl Owners {
             return Some(Self::default());
         }
         tokens.push(new.as_str());
+        while tokens.len() > 1 && tokens.iter().map(|token| token.len()).sum::<usize>() > MAX_OWNERS_BYTES {
+            tokens.remove(0);
+        }
         Some(Self(
             tokens[tokens.len().saturating_sub(MAX_OWNERS)..].join(" ").into(),
         ))

@@ -16,6 +16,8 @@ pub(crate) struct AccountUsage {
     max_memory_bytes: AtomicI64,
     max_store_bytes: AtomicI64,
     limits: Mutex<AccountLimits>,
+    /// Further limits, by number of replicas.
+    pub(crate) tiers: Mutex<Vec<(i32, AccountLimits)>>,
 }
 
 impl AccountUsage {
@@ -27,6 +29,7 @@ impl AccountUsage {
             max_memory_bytes: AtomicI64::new(-1),
             max_store_bytes: AtomicI64::new(-1),
             limits: Mutex::new(limits),
+            tiers: Mutex::default(),
         };
         usage.set_limits(limits);
         usage

@@ -2,7 +2,7 @@
 
 mod expiry;
 mod keys;
-mod ports;
+pub mod ports;
 mod tokens;
 
 use std::collections::BTreeMap;

@@ -158,8 +158,8 @@ impl front_common::Session for Session {
         heartbeat::on_timer(connection, conn);
     }
 
-    fn expired_reason() -> CloseReason {
-        <Self as front_queues::Protocol>::revoked_reason(mainstem_core::auth::AuthError::Expired.to_string())
+    fn expired_reason(error: mainstem_core::auth::AuthError) -> CloseReason {
+        <Self as front_queues::Protocol>::revoked_reason(error.to_string())
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {

@@ -54,7 +54,14 @@ pub(crate) fn start_queue_reader(
 ) -> Result<u32, Refusal> {
     let front = &connection.local.front;
     let store = front.store().ok_or_else(Refusal::no_queues)?;
-    if connection.with_client(|client| client.readers.len()) >= Some(front.config.load().max_consumers) {
+    let count = connection.with_client(|client| client.readers.len());
+    if !conn.allows_subscription(count.unwrap_or_default()) {
+        return Err(Refusal::new(
+            ReplyCode::NOT_ALLOWED,
+            "too many consumers (the JWT's subs limit)",
+        ));
+    }
+    if count >= Some(front.config.load().max_consumers) {
         Limit::AmqpConsumers.report("refused a consumer");
         return Err(Refusal::new(
             ReplyCode::NOT_ALLOWED,

@@ -97,8 +97,8 @@ impl<S: Session> Connection<S> {
         Poll::Ready(())
     }
 
-    /// Makes sure that a timer fires no later than the token expires.
-    pub(super) fn schedule_expiry(&self, conn: &Conn) {
+    /// Makes sure that a timer fires no later than the token expires. A recheck may have brought that forward.
+    pub fn schedule_expiry(&self, conn: &Conn) {
         if let Some(expires) = conn.expires()
             && self.expiry_check_at.get().is_none_or(|at| at > expires)
         {
@@ -115,7 +115,7 @@ impl<S: Session> Connection<S> {
         };
         let now = Instant::now();
         if conn.expires().is_some_and(|expires| expires <= now) {
-            self.close(S::expired_reason());
+            self.close(S::expired_reason(conn.expiry_error()));
         } else if at <= now {
             self.expiry_check_at.set(None);
             self.schedule_expiry(conn);

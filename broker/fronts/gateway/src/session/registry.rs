@@ -19,7 +19,9 @@ type Owner = (AccountId, Option<String>);
 
 /// A token with other roles is another owner, because a subscription keeps the permissions that it was created with.
 fn owner(principal: &Principal) -> Owner {
-    (principal.account().id, principal.owner().map(str::to_owned))
+    let of_jwt = principal.jwt_user().map(|user| user.identity());
+    let owner = of_jwt.or_else(|| principal.owner().map(str::to_owned));
+    (principal.account().id, owner)
 }
 
 pub(crate) struct Registry<T>(Mutex<State<T>>);

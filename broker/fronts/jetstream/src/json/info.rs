@@ -301,7 +301,11 @@ pub(crate) struct AccountInfo {
     limits: AccountLimits,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<Box<str>>,
-    api: ApiStats,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    api: Option<ApiStats>,
+    /// By name, such as `R3`.
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub(crate) tiers: std::collections::BTreeMap<String, AccountInfo>,
 }
 
 #[derive(Debug, Serialize)]
@@ -327,7 +331,7 @@ pub(crate) struct ApiStats {
 }
 
 impl AccountInfo {
-    pub(crate) fn new(info: &streams::AccountInfo, api: ApiStats) -> Self {
+    pub(crate) fn new(info: &streams::AccountInfo, api: Option<ApiStats>) -> Self {
         let limits = info.limits;
         Self {
             memory: info.memory_bytes,
@@ -348,6 +352,7 @@ impl AccountInfo {
             },
             domain: None,
             api,
+            tiers: std::collections::BTreeMap::new(),
         }
     }
 }

@@ -8,7 +8,11 @@ pub(super) async fn info(context: &Context<'_>) -> Result<Option<AccountInfo>, A
     context.streams.refresh().await?;
     let info = context.streams.cluster_account_info(context.account).await;
     let api = context.request.counts.stats(0);
-    let mut info = AccountInfo::new(&info, api);
+    let mut info = AccountInfo::new(&info, Some(api));
+    for (replicas, tier) in context.streams.tier_infos(context.account).await {
+        info.tiers
+            .insert(format!("R{replicas}"), AccountInfo::new(&tier, None));
+    }
     info.domain = context.domain();
     Ok(Some(info))
 }

@@ -32,7 +32,9 @@ pub(crate) fn authenticate(connection: &Connection, conn: &Conn, packet: &Connec
         return Login::Done(Ok(in_process::principal(front.node.accounts.get_or_create(user))));
     }
     let password = String::from_utf8_lossy(packet.password.unwrap_or_default());
-    let credentials = Credentials::password(user, &password);
+    let mut credentials = Credentials::password(user, &password);
+    credentials.client.id = conn.id();
+    credentials.client.mqtt_id = packet.client_id;
     endpoint(&front.config.load(), connection).authenticate(
         &front.access,
         &connection.label(conn),
@@ -76,8 +78,8 @@ pub(crate) fn count_refusal(connection: &Connection, error: AuthError) -> CloseR
     close_reason(connection, error)
 }
 
-pub(crate) fn expired_reason() -> CloseReason {
-    CloseReason::with_text(ReasonCode::MAXIMUM_CONNECT_TIME, AuthError::Expired.to_string())
+pub(crate) fn expired_reason(error: AuthError) -> CloseReason {
+    CloseReason::with_text(ReasonCode::MAXIMUM_CONNECT_TIME, error.to_string())
 }
 
 fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
@@ -88,7 +90,7 @@ fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
         AuthError::Credentials if !connection.session.borrow().is_connack_sent => {
             CloseReason::code(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
         }
-        AuthError::Expired if connection.session.borrow().is_connack_sent => expired_reason(),
+        _ if error.is_expiry() && connection.session.borrow().is_connack_sent => expired_reason(error),
         _ => CloseReason::with_text(ReasonCode::NOT_AUTHORIZED, error.to_string()),
     }
 }
@@ -111,6 +113,7 @@ pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Cl
     };
     let principal = outcome.map_err(|error| close_reason(connection, error))?;
     connection.local.worker.set_principal(conn, &principal);
+    connection.schedule_expiry(conn);
     let has_lost_streams = connection.with_client(|client| {
         client.max_payload = principal.max_payload();
         client.principal = principal;

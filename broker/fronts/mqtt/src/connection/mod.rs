@@ -172,8 +172,8 @@ impl front_common::Session for Session {
         dispatch::on_timer(connection, conn);
     }
 
-    fn expired_reason() -> CloseReason {
-        authentication::expired_reason()
+    fn expired_reason(error: mainstem_core::auth::AuthError) -> CloseReason {
+        authentication::expired_reason(error)
     }
 
     fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {

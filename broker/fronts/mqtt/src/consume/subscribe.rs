@@ -246,9 +246,20 @@ fn add(
         let is_full = old.is_none()
             && (client.subscriptions.len() >= config.max_subscriptions
                 || client.filter_cost + filter_cost(filter.filter) > max_cost);
-        (old, is_full, client.account_streams.clone(), client.is_bridge)
+        let count = client.subscriptions.len();
+        (
+            old,
+            is_full,
+            count,
+            client.account_streams.clone(),
+            client.is_bridge,
+        )
     });
-    let (old, is_full, account_streams, is_bridge) = client_state.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+    let (old, is_full, count, account_streams, is_bridge) =
+        client_state.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+    if old.is_none() && !conn.allows_subscription(count) {
+        return Err(ReasonCode::QUOTA_EXCEEDED);
+    }
     if is_full {
         Limit::MqttSubscriptions.report("refused a subscription");
         return Err(ReasonCode::QUOTA_EXCEEDED);

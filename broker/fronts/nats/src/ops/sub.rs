@@ -113,6 +113,7 @@ fn notify_revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subsc
 /// Applies reloaded permissions to a connection. Each subscription that they forbid is removed, with an error to the client.
 pub(crate) fn apply_permissions(connection: &Connection, conn: &Rc<Conn>, identity: &Principal) {
     connection.local.worker.set_principal(conn, identity);
+    connection.schedule_expiry(conn);
     for subscription in conn.all_subscriptions() {
         if !identity.may_subscribe(subscription.filter(), subscription.queue()) {
             connection.local.worker.unsubscribe(&subscription);

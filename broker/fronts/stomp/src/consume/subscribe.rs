@@ -44,6 +44,9 @@ pub(crate) fn subscribe(
     if is_known {
         return Err(Refusal::session(format!("subscription {key:?} already exists")));
     }
+    if !conn.allows_subscription(count) {
+        return Err(Refusal::session("too many subscriptions (the JWT's subs limit)"));
+    }
     if count >= connection.local.front.config.load().max_subscriptions {
         Limit::StompSubscriptions.report("refused a subscription");
         return Err(Refusal::session(

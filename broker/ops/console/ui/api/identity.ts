@@ -2,7 +2,7 @@
 import type { Role } from "./cluster";
 import type { Arguments, U64 } from "./objects";
 
-export type Source = "file" | "managed" | "oidc";
+export type Source = "file" | "managed" | "oidc" | "jwt" | "callout";
 export type Quota = Partial<
   Record<"messages_per_second" | "bytes_per_second" | "fetch_bytes_per_second", number | U64>
 >;

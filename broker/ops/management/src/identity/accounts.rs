@@ -238,9 +238,15 @@ fn describe(configured: &Authenticator, rows: &Rows, name: &str) -> Option<Accou
     let config = config.cloned().unwrap_or_default();
     is_configured(configured, name).then(|| AccountInfo {
         name: name.to_owned(),
-        source: IdentitySource::File,
+        source: match configured.account_jwt(name) {
+            Some(_) => IdentitySource::Jwt,
+            None => IdentitySource::File,
+        },
         read_only: true,
-        description: String::new(),
+        description: configured
+            .account_jwt(name)
+            .map(|jwt| jwt.name.clone())
+            .unwrap_or_default(),
         max_connections: config.max_connections,
         max_subscriptions: config.max_subscriptions,
         max_payload: config.max_payload_bytes,

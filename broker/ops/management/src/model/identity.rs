@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// Where something is defined: in the configuration (`file`), through an API (`managed`), or by a token's issuer (`oidc`).
+/// Where something is defined: in the configuration (`file`), through an API (`managed`), by a token's issuer (`oidc`), in a NATS
+/// JWT (`jwt`), or by an auth callout (`callout`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum IdentitySource {
     File,
     Managed,
     Oidc,
+    Jwt,
+    Callout,
 }
 
 impl From<UserSource> for IdentitySource {
@@ -22,6 +25,8 @@ impl From<UserSource> for IdentitySource {
             UserSource::File => Self::File,
             UserSource::Managed => Self::Managed,
             UserSource::Oidc => Self::Oidc,
+            UserSource::Jwt => Self::Jwt,
+            UserSource::Callout => Self::Callout,
         }
     }
 }

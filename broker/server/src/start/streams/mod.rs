@@ -1,5 +1,6 @@
 //! Opens the store, and starts and stops the stream service and everything built on it.
 
+mod operator;
 mod settings;
 
 use std::path::{Path, PathBuf};
@@ -99,6 +100,8 @@ pub(super) struct RunningStreams {
     http: http::Fronts,
     management: Arc<mainstem_management::Service>,
     directory: Arc<mainstem_identity::Directory>,
+    /// Set in operator mode, where the account JWTs replace the accounts' options.
+    jwt_accounts: Option<Arc<mainstem_core::auth::Access>>,
     /// A dedicated runtime, so that streams neither delay nor are delayed by handshakes and monitoring.
     runtime: Option<Runtime>,
 }
@@ -154,6 +157,10 @@ pub(super) async fn start(
     // On an early return, the guard shuts the runtime down without blocking.
     let mut runtime_guard = RuntimeGuard(Some(runtime));
     let mut settings = service_options(&options.streams, &bounds);
+    let is_operator_mode = options.auth.operator.is_some();
+    if is_operator_mode {
+        operator::set_initial_limits(&mut settings, &front.access.users());
+    }
     settings.reader_threads = pools.reader_threads();
     settings.standalone_groups = pools.stream_groups();
     if let Some(cluster) = cluster {
@@ -227,6 +234,9 @@ pub(super) async fn start(
         .handle()
         .spawn(Arc::clone(&republisher).run(Arc::clone(&streams)));
     jetstream.open(Arc::clone(&streams), &Handle::current());
+    if is_operator_mode {
+        operator::follow_accounts(&front.access, &jetstream, &streams);
+    }
     streams.serve(Service::Mqtt, &tickets, |mqtt, request| {
         mqtt.on_peer_request(request)
     });
@@ -284,6 +294,7 @@ pub(super) async fn start(
         store,
         management: Arc::clone(&frontends.management),
         directory,
+        jwt_accounts: is_operator_mode.then(|| Arc::clone(&front.access)),
         streams,
         router,
         republisher,
@@ -409,6 +420,9 @@ impl Drop for RuntimeGuard {
 impl RunningStreams {
     /// Completes accepted requests, and durably saves the consumers' positions.
     pub(super) async fn stop(&self) {
+        if let Some(access) = &self.jwt_accounts {
+            access.prepare_accounts_with(|_| ());
+        }
         self.jetstream.close();
         self.mqtt.set_store(None);
         self.stomp.set_store(None);
@@ -440,6 +454,9 @@ impl RunningStreams {
                 Err(error) => tracing::error!("cannot update stream storage limits: {error}"),
             }
         }
+        if self.jwt_accounts.is_some() {
+            return;
+        }
         for account in self.jetstream.tap_accounts(&enabled_accounts(options)) {
             tracing::warn!(
                 "streams are disabled for account {account}: stored data stays readable until a restart"
@@ -451,7 +468,9 @@ impl RunningStreams {
 
     /// Serves JetStream in accounts that were created since the last call.
     pub(super) fn tap_accounts(&self, options: &StreamsOptions) {
-        self.jetstream.tap_accounts(&enabled_accounts(options));
+        if self.jwt_accounts.is_none() {
+            self.jetstream.tap_accounts(&enabled_accounts(options));
+        }
     }
 
     fn set_bounds(&self, bounds: &StorageLimits) {

@@ -130,7 +130,10 @@ pub(super) fn front_config(options: &Options, dir: &Path, bounds: &StorageLimits
     JetStreamConfig {
         domain: options.streams.domain.as_deref().map(Into::into),
         strict: options.streams.strict,
-        accounts: enabled_accounts(&options.streams),
+        accounts: match options.auth.operator {
+            Some(_) => EnabledAccounts::Only([].into()),
+            None => enabled_accounts(&options.streams),
+        },
         store_dir: dir.to_owned(),
         max_memory_bytes: bounds.memory_bytes,
         max_store_bytes: bounds.store_bytes,

@@ -110,6 +110,9 @@ impl Checker<'_> {
     /// Checks a change that `rows` already include.
     fn validate(&self, rows: &Rows, change: &Change) -> Result<()> {
         match change {
+            Change::User(_, Some(_)) | Change::Account(_, Some(_)) if self.configured.is_operator_mode() => {
+                Err(invalid("in operator mode, users and accounts are JWTs"))
+            }
             Change::User(name, Some(user)) => self.validate_user(rows, name, user),
             Change::Role((account, name), Some(role)) => {
                 self.require_account(rows, account)?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use mainstem_core::auth::{TokenVerifier, Verification};
+use mainstem_core::auth::{GrantSupport, TokenVerifier, Verification};
 use mainstem_core::config::IssuerConfig;
 use mainstem_streams::trusted_time;
 use parking_lot::Mutex;
@@ -153,6 +153,19 @@ impl TokenVerifier for Oidc {
     fn verify(&self, token: &str) -> Verification {
         self.try_verify(token)
             .unwrap_or_else(|reason| Verification::Done(Err(reason)))
+    }
+
+    fn pending_grant_support(&self) -> Option<GrantSupport> {
+        if self.directory.supports_grants(&self.runtime) {
+            return None;
+        }
+        let directory = Arc::clone(&self.directory);
+        let permit = Arc::clone(&self.waiting).try_acquire_owned();
+        Some(Box::pin(async move {
+            let _permit = permit.map_err(|_| "too many logins wait for the cluster to form")?;
+            let is_supported = directory.await_grant_support().await;
+            is_supported.then_some(()).ok_or_else(|| NOT_UPGRADED.to_owned())
+        }))
     }
 }
 

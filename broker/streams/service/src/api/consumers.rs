@@ -343,7 +343,7 @@ impl Streams {
         record: &StreamRecord,
     ) -> Result<(), Error> {
         let stream_limit = record.config.max_consumers;
-        let account_limit = self.registry.usage(account).limits().max_consumers;
+        let account_limit = self.limits_for(account, &record.config).max_consumers;
         let limit = match (stream_limit > 0, account_limit > 0) {
             (true, true) => stream_limit.min(account_limit),
             (true, false) => stream_limit,

@@ -16,5 +16,6 @@ mod schedules;
 pub(crate) mod streams;
 pub(crate) mod striped_lock;
 pub(crate) mod survey;
+mod tiers;
 mod transactions;
 pub(crate) mod turnover;

@@ -28,6 +28,9 @@ const MAX_SUBJECTS: usize = 100_000;
 /// Maximum deleted sequences in one stream info response.
 const MAX_DELETED: usize = 1 << 20;
 
+/// Selects streams by name.
+type NameFilter = fn(&str) -> bool;
+
 /// Subjects with their message counts.
 type SubjectCounts = Page<(Box<str>, u64)>;
 
@@ -351,8 +354,11 @@ impl Streams {
         filter: Option<&str>,
         offset: usize,
         limit: usize,
+        is_listed: NameFilter,
     ) -> Result<Page<StreamInfo>, Error> {
-        let record = page(self.records_of(account, filter), offset, limit, |record| record);
+        let mut records = self.records_of(account, filter);
+        records.retain(|record| is_listed(&record.config.name));
+        let record = page(records, offset, limit, |record| record);
         Ok(Page {
             items: self.describe_all_with_fallback(&record.items).await,
             total: record.total,
@@ -445,7 +451,7 @@ impl Streams {
     }
 
     pub(crate) fn stream_limits(&self, account: &str, config: &StreamConfig) -> StreamLimits {
-        let limits = self.registry.usage(account).limits();
+        let limits = self.limits_for(account, config);
         let max_stream_bytes = match config.storage {
             Storage::Memory => limits.memory_max_stream_bytes,
             Storage::File => limits.store_max_stream_bytes,
@@ -467,10 +473,11 @@ impl Streams {
         config: &StreamConfig,
         previous: i64,
     ) -> Result<(), Error> {
-        let limits = self.registry.usage(account).limits();
+        let has_tiers = self.check_tier(account, config, previous)?;
+        let limits = self.limits_for(account, config);
         let streams = self.meta.with(|catalog| catalog.count(account)) as i64;
         let is_new = previous == 0 && !self.exists(account, config);
-        if is_new && limits.max_streams > 0 && streams >= limits.max_streams {
+        if is_new && !has_tiers && limits.max_streams > 0 && streams >= limits.max_streams {
             Limit::AccountStreams.report_in(account, format_args!("refused stream {:?}", config.name));
             return Err(Error::MaximumStreams);
         }
@@ -506,7 +513,7 @@ impl Streams {
             limit >= 0 && wanted > 0 && reserved(account).saturating_add(wanted) > limit
         };
         let nodes = self.meta.with_members(|members| members.active().count()).max(1) as i64;
-        let limit = if exceeds(account_limit, Some(account)) {
+        let limit = if !has_tiers && exceeds(account_limit, Some(account)) {
             crate::limits::account_limit(config.storage)
         } else if exceeds(node_limit.saturating_mul(nodes), None) {
             crate::limits::node_limit(config.storage)

@@ -1,0 +1,215 @@
+//! The user of a JWT, and the rules that apply to its logins.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use nats_jwt::{SigningKey, UserRules};
+
+use super::grant::Labels;
+use super::{AccountJwt, JwtGrant, deadline, limit, unix_now};
+use crate::auth::{AuthError, UserSource};
+use crate::limits::Limit;
+
+/// The user of a JWT, as evaluated under one JWT of its account. It does not hold the user's JWT.
+pub struct JwtUser {
+    pub(super) grant: Arc<JwtGrant>,
+    /// Absent if the user was restored from its grant.
+    pub(super) session: Option<Arc<Session>>,
+    pub(super) account: Option<AccountJwt>,
+    pub(super) max_payload_bytes: Option<u32>,
+    pub(super) max_subscriptions: Option<u32>,
+    /// Whether the principal was given an expiry, which an in-process client then drops.
+    pub(super) has_expiry: bool,
+    pub(in crate::auth) expiry_error: AuthError,
+}
+
+/// What only concerns a login, and not the things that the user sets up.
+#[derive(Default)]
+pub(super) struct Session {
+    pub(super) rules: UserRules,
+    pub(super) labels: Labels,
+    pub(super) issuer: String,
+    pub(super) expires: Option<Instant>,
+    /// The client did not prove that it has the user's private key.
+    pub(super) is_bearer: bool,
+    /// Absent for a console session, which was checked when it was opened.
+    pub(super) origin: Option<Origin>,
+}
+
+pub(super) struct Origin {
+    pub(super) connection_type: String,
+    pub(super) address: Option<IpAddr>,
+}
+
+/// The error for the client, and the reason for the log.
+pub(super) struct Refusal(pub(super) AuthError, pub(super) String);
+
+impl<T: Into<String>> From<T> for Refusal {
+    fn from(reason: T) -> Self {
+        Self(AuthError::Credentials, reason.into())
+    }
+}
+
+impl JwtUser {
+    /// The name without its qualifier, as nats-server shows it.
+    pub fn nats_name(&self) -> &str {
+        self.user().split_once(':').map_or("", |(_, name)| name)
+    }
+
+    /// The `name` claim.
+    pub fn name_tag(&self) -> &str {
+        self.session.as_ref().map_or("", |session| &session.labels.name)
+    }
+
+    pub fn issuer_key(&self) -> &str {
+        self.session.as_ref().map_or("", |session| &session.issuer)
+    }
+
+    pub fn tags(&self) -> &[String] {
+        self.session.as_ref().map_or(&[], |session| &session.labels.tags)
+    }
+
+    /// The lower of the user's and the account's limit on the subscriptions of one connection.
+    pub fn max_subscriptions(&self) -> Option<u32> {
+        self.max_subscriptions
+    }
+
+    /// Whether a connection with `count` subscriptions may add another. A refusal is reported.
+    pub fn allows_subscription(&self, count: usize) -> bool {
+        let fits = self.max_subscriptions.is_none_or(|limit| count < limit as usize);
+        if !fits {
+            let detail = format_args!("refused a subscription of user {:?}", self.user());
+            Limit::AccountSubscriptionsPerConnection.report_in(&self.grant.account, detail);
+        }
+        fits
+    }
+
+    pub(in crate::auth) fn max_payload_bytes(&self) -> Option<u32> {
+        self.max_payload_bytes
+    }
+
+    /// A text that is the same for all JWTs of this user that have the same permissions, unlike the grant.
+    pub fn identity(&self) -> String {
+        let grant = &self.grant;
+        let issue = grant
+            .issue
+            .as_ref()
+            .map(|issue| (&issue.signer, &issue.template_values));
+        serde_json::json!([grant.user, grant.permissions, grant.max_payload_bytes, issue]).to_string()
+    }
+
+    pub(in crate::auth) fn user(&self) -> &str {
+        &self.grant.user
+    }
+
+    pub(in crate::auth) fn owner(&self) -> &str {
+        &self.grant.encoded
+    }
+
+    pub(in crate::auth) fn source(&self) -> UserSource {
+        if self.grant.is_from_callout() {
+            UserSource::Callout
+        } else {
+            UserSource::Jwt
+        }
+    }
+
+    pub(in crate::auth) fn allows_connection_type(&self, connection_type: &str) -> bool {
+        let signer = self.account.as_ref().zip(self.grant.issue.as_ref());
+        let template = signer.and_then(|(account, issue)| template_of(account, &issue.signer));
+        let own = self.session.as_ref().map(|session| &session.rules);
+        template
+            .or(own)
+            .is_none_or(|rules| rules.allows_connection_type(connection_type))
+    }
+
+    /// Checks the rules for logins, and takes over their limits. Returns when the connection must be closed.
+    pub(super) fn apply(
+        &mut self,
+        session: &Session,
+        template: Option<&UserRules>,
+    ) -> Result<Option<Instant>, Refusal> {
+        let rules = template.unwrap_or(&session.rules);
+        if rules.proxy_required {
+            return Err("it requires a trusted proxy".into());
+        }
+        if session.is_bearer && !rules.bearer_token {
+            return Err("it is not a bearer token, and its key did not sign the nonce".into());
+        }
+        if let Some(Origin {
+            connection_type,
+            address,
+        }) = &session.origin
+        {
+            if !rules.allows_connection_type(connection_type) {
+                return Err(format!("{connection_type} is not in allowed_connection_types").into());
+            }
+            if !rules.allows_address(*address) {
+                return Err("the client's address is not in src".into());
+            }
+        }
+        let expires = session.expires.into_iter().chain(end_of_times(rules)?).min();
+        let Some(account) = &self.account else {
+            return Ok(expires);
+        };
+        let is_from_callout = self.grant.is_from_callout();
+        if rules.bearer_token && account.nats.limits.disallow_bearer && !is_from_callout {
+            return Err("its account does not allow bearer tokens".into());
+        }
+        if let Err(error) = account.check_time(unix_now()) {
+            return Err(Refusal(
+                AuthError::AccountExpired,
+                format!("its account's {error}"),
+            ));
+        }
+        let own = user_limit(rules.subscriptions, is_from_callout || template.is_some());
+        self.max_subscriptions = own
+            .into_iter()
+            .chain(limit(account.nats.limits.subscriptions))
+            .min();
+        match deadline(account.expires) {
+            Some(of_account) if expires.is_none_or(|own| of_account < own) => {
+                self.expiry_error = AuthError::AccountExpired;
+                Ok(Some(of_account))
+            }
+            _ => Ok(expires),
+        }
+    }
+}
+
+/// Converts a user's limit. 0 is unlimited in a template, and from a callout, where nats-server ignores limits.
+pub(super) fn user_limit(value: Option<i64>, is_zero_unlimited: bool) -> Option<u32> {
+    limit(value.unwrap_or(0)).filter(|limit| *limit > 0 || !is_zero_unlimited)
+}
+
+pub(super) fn template_of<'a>(account: &'a AccountJwt, signer: &str) -> Option<&'a UserRules> {
+    match account.nats.signing_key(signer)? {
+        SigningKey::Scoped(scope) => Some(&scope.template),
+        SigningKey::Plain(_) => None,
+    }
+}
+
+/// When the current one of the user's `times` ends, if it has any.
+fn end_of_times(rules: &UserRules) -> Result<Option<Instant>, Refusal> {
+    if rules.times.is_empty() {
+        return Ok(None);
+    }
+    let zone = match rules.times_location.as_str() {
+        "" | "Local" => TimeZone::system(),
+        name => TimeZone::get(name).map_err(|_| "unknown time zone in times_location")?,
+    };
+    let now = Timestamp::now();
+    let local = zone.to_datetime(now);
+    let second_of_day = local.duration_since(local.start_of_day()).as_secs() as u32;
+    let outside = || Refusal(AuthError::UserExpired, "outside connect times".to_owned());
+    let left = rules.seconds_left(second_of_day).ok_or_else(outside)?;
+    // The end is a local time, so a change to or from daylight saving time moves it.
+    let end = zone.to_timestamp(local.saturating_add(SignedDuration::from_secs(left.into())));
+    let left = end
+        .and_then(|end| Duration::try_from(end.duration_since(now)))
+        .unwrap_or(Duration::from_secs(left.into()));
+    Ok(Some(Instant::now() + left))
+}
