@@ -8,6 +8,11 @@ bench-nats: build $(NATS_SERVER) ## measure against nats-server v2.14.5, with AR
 	bin/mainstem bench compare --server-a bin/nats-server --name-a mainstem \
 	    --server-b $(NATS_SERVER) --name-b nats-server-$(NATS_SERVER_VERSION) $(ARGS)
 
+.PHONY: bench-accounts
+bench-accounts: build $(NATS_SERVER) ## measure imports and mappings against nats-server v2.14.5, with ARGS
+	bin/mainstem bench compare --accounts --server-a "bin/nats-server -c benches/accounts.conf" --name-a mainstem \
+	    --server-b "$(NATS_SERVER) -c benches/accounts.conf" --name-b nats-server $(ARGS)
+
 # Two tables: nats-server with its default fsync every two minutes, and with an fsync per message, like Mainstem.
 .PHONY: bench-log
 bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, with ARGS

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use crate::Target;
+use crate::accounts::Crossing;
 use crate::amqp;
 use crate::flow::Flow;
 use crate::idle::Idle;
@@ -29,6 +30,7 @@ pub enum Job {
     Kafka(kafka::Flow),
     Listen(Listen),
     Requests(RequestReply),
+    Crossing(Crossing),
     Latency(FixedRateLatency),
     Idle(Idle),
     JetStream(JetStreamBenchmark),
@@ -52,6 +54,7 @@ impl Job {
             Self::Kafka(flow) => flow.run(target, progress),
             Self::Listen(listen) => listen.run(target, progress),
             Self::Requests(requests) => requests.run(target, progress),
+            Self::Crossing(crossing) => crossing.run(target, progress),
             Self::Latency(latency) => latency.run(target, progress),
             Self::Idle(idle) => idle.run(target, progress),
             Self::JetStream(stored) => stored.run(target, progress),
@@ -73,6 +76,7 @@ impl Job {
             Self::Kafka(flow) => flow.title(),
             Self::Listen(listen) => listen.title(),
             Self::Requests(requests) => requests.title(),
+            Self::Crossing(crossing) => crossing.title(),
             Self::Latency(latency) => latency.title(),
             Self::Idle(idle) => idle.title(),
             Self::JetStream(stored) => stored.title(),

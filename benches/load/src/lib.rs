@@ -7,6 +7,7 @@
 //!
 //! Linux only, because of epoll, `MSG_TRUNC` and `/proc`. It shares only the AMQP and Kafka codecs with the broker.
 
+pub mod accounts;
 pub mod address;
 pub mod amqp;
 mod args;

@@ -41,13 +41,23 @@ impl RequestReply {
     /// # Errors
     /// The server refuses or closes a connection, or a reply is missing.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
+        self.run_between(target, target, progress)
+    }
+
+    /// Like [`run`](Self::run), with the requesters' logins from `senders`.
+    pub(crate) fn run_between(
+        &self,
+        senders: &Target,
+        target: &Target,
+        progress: &Progress,
+    ) -> Result<Report> {
         ensure!(
             self.requesters > 0 && self.responders > 0,
             "at least one client is required on each side"
         );
         let _background = self.background.subscribe(target)?;
         let mut responders = self.connect_responders(target)?;
-        let mut requesters = self.connect_requesters(target)?;
+        let mut requesters = self.connect_requesters(senders)?;
         routes::await_propagation(target)?;
         let mut report = Report {
             work: self.title(),

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::account::{Account, AccountId};
-use crate::interest::destinations::is_worker;
+use crate::auth::Principal;
+use crate::crossing::{Acting, Departures, ServiceHop};
+use crate::interest::destinations::{WORKER_MASK, is_worker};
 use crate::interest::{Destinations, Members, QueueInterest, destinations};
 use crate::message::{Batch, Body, Message};
 use crate::node::Node;
@@ -26,8 +28,12 @@ use crate::worker::{LocalAccount, Worker};
 /// the same thread.
 pub struct Injection {
     account: Arc<Account>,
-    batch: Batch,
+    pub(crate) batch: Batch,
     captured: bool,
+    crosses: bool,
+    /// Set for a request from another account.
+    importer: Option<Arc<Principal>>,
+    skips_storing_taps: bool,
 }
 
 /// The result of sending an [`Injection`].
@@ -45,6 +51,9 @@ impl Injection {
             account: Arc::clone(account),
             batch: Batch::default(),
             captured: false,
+            crosses: true,
+            importer: None,
+            skips_storing_taps: false,
         }
     }
 
@@ -53,6 +62,30 @@ impl Injection {
     #[must_use]
     pub fn deliver_to_taps(mut self) -> Self {
         self.captured = true;
+        self
+    }
+
+    /// Keeps the messages in this account, because they have been published before. By default they cross stream imports, and
+    /// return to the requesters of imported services.
+    #[must_use]
+    pub fn without_imports(mut self) -> Self {
+        self.crosses = false;
+        self
+    }
+
+    /// For requests that have been [opened](ServiceHop::open) on `hop`, and that the caller stores itself. They reach
+    /// subscriptions, and the taps that do not [store](Tap::stores) them.
+    #[must_use]
+    pub fn for_request(mut self, hop: &ServiceHop) -> Self {
+        self.importer = Some(Arc::clone(hop.principal()));
+        self.skips_storing_taps = true;
+        self.deliver_to_taps().without_imports()
+    }
+
+    /// Lets taps store a [request](Self::for_request), because the caller cannot.
+    #[must_use]
+    pub fn with_storing_taps(mut self) -> Self {
+        self.skips_storing_taps = false;
         self
     }
 
@@ -117,7 +150,12 @@ impl Node {
             account,
             mut batch,
             captured,
+            crosses,
+            importer,
+            skips_storing_taps,
         } = injection;
+        let _acting = importer.as_ref().map(Acting::new);
+        let mut departures = (crosses && account.crossings.is_used()).then(Departures::default);
         let mut injected = InjectionResult::default();
         let mut destinations = 0;
         let mut begin = 0;
@@ -126,18 +164,34 @@ impl Node {
             let (end, are_alike) = find_sibling_runs(&account, &batch, begin..count);
             let mut cached: Option<Targets> = None;
             for at in begin..end {
-                let targets = cached.unwrap_or_else(|| resolve_targets(&account, &mut batch, at, captured));
+                let targets = cached.unwrap_or_else(|| {
+                    resolve_targets(&account, &mut batch, at, captured, skips_storing_taps)
+                });
                 cached = (are_alike && targets.is_plain).then_some(targets);
                 batch.runs[at].destinations = targets.plain;
                 batch.runs[at].tapped = captured;
                 destinations |= targets.destinations;
-                if targets.has_recipients {
+                let has_crossed = departures.as_mut().is_some_and(|departures| {
+                    let run = &batch.runs[at];
+                    departures.add(
+                        self,
+                        &account,
+                        (batch.route(run), &batch.run(run)),
+                        batch.gate.as_ref(),
+                    )
+                });
+                if targets.has_recipients || has_crossed {
                     injected.messages_with_recipients += batch.runs[at].entries.len();
                 }
             }
             begin = end;
         }
+        if destinations & !WORKER_MASK != 0 {
+            // One link must not wait for another.
+            batch.receipt = None;
+        }
         injected.is_queue_full = self.send_batch(batch, destinations);
+        injected.is_queue_full |= departures.is_some_and(|departures| departures.send(self, None::<()>));
         injected
     }
 
@@ -207,7 +261,13 @@ fn find_sibling_runs(account: &Account, batch: &Batch, runs: Range<usize>) -> (u
 }
 
 /// Resolves the destinations of one run, passes it to taps, and appends a run for each queue group delivery.
-fn resolve_targets(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> Targets {
+fn resolve_targets(
+    account: &Account,
+    batch: &mut Batch,
+    at: usize,
+    captured: bool,
+    skips_storing_taps: bool,
+) -> Targets {
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
@@ -226,13 +286,10 @@ fn resolve_targets(account: &Account, batch: &mut Batch, at: usize, captured: bo
             observers.for_each(|found| tap::add_once(&mut taps, std::slice::from_ref(found)));
         }
     });
-    let source = Source {
-        account: account.id,
-        node: 0,
-        worker: 0,
-        conn: 0,
-    };
-    tap::deliver(&taps, source, &run);
+    if skips_storing_taps {
+        taps.retain(|tap| !tap.stores());
+    }
+    tap::deliver(&taps, Source::broker(account.id), &run);
     let destinations = plain | send_to_queues(batch, at, &queues);
     Targets {
         plain,
@@ -300,9 +357,14 @@ fn random() -> u64 {
     }
     let state = STATE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
     STATE.set(state);
-    let x = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mix(state) >> 16
+}
+
+/// splitmix64's output function, which makes similar numbers unrelated.
+pub(crate) fn mix(x: u64) -> u64 {
+    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (x ^ (x >> 31)) >> 16
+    x ^ (x >> 31)
 }
 
 /// Signals to the sender of injections that a recipient has fallen behind.

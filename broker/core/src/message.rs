@@ -64,6 +64,18 @@ pub struct Entry {
     pub header_len: u32,
 }
 
+impl Entry {
+    /// `reply` and `body` are slices of `buffer`.
+    #[inline]
+    pub(crate) fn within(buffer: &[u8], reply: &[u8], header_len: usize, body: &[u8]) -> Self {
+        Self {
+            reply: Span::within(buffer, reply),
+            body: Span::within(buffer, body),
+            header_len: header_len as u32,
+        }
+    }
+}
+
 /// Consecutive messages with the same subject, from one socket read.
 #[derive(Clone, Copy)]
 pub struct Run<'a> {
@@ -78,6 +90,16 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
+    pub(crate) fn of_one(subject: &'a [u8], buffer: &'a [u8], entry: &'a Entry) -> Self {
+        Self {
+            subject,
+            buffer,
+            reply_buffer: buffer,
+            entries: std::slice::from_ref(entry),
+            shared: None,
+        }
+    }
+
     #[inline]
     pub fn bytes(&self, span: Span) -> &'a [u8] {
         &self.buffer[span.range()]
@@ -93,6 +115,12 @@ impl<'a> Run<'a> {
     #[inline]
     pub fn body(&self, entry: &Entry) -> &'a [u8] {
         &self.buffer[entry.body.range()]
+    }
+
+    /// Returns an entry's headers, and its payload.
+    #[inline]
+    pub(crate) fn parts(&self, entry: &Entry) -> (&'a [u8], &'a [u8]) {
+        self.body(entry).split_at(entry.header_len as usize)
     }
 
     /// The same run with its first `count` entries.
@@ -208,6 +236,23 @@ pub(crate) struct RunAddress<'a> {
     pub(crate) tapped: bool,
     /// The subject used for matching, if it is not the run's.
     pub(crate) route: Option<&'a [u8]>,
+}
+
+impl RunAddress<'_> {
+    /// For a run that a batch only stores.
+    pub(crate) fn unrouted(account: AccountId) -> Self {
+        Self {
+            account,
+            destinations: 0,
+            queue: None,
+            redirected: false,
+            sole: false,
+            origin: None,
+            from_peer: false,
+            tapped: false,
+            route: None,
+        }
+    }
 }
 
 /// Maximum initial capacity of a batch.

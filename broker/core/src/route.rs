@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::account::Account;
+use crate::crossing::Exits;
 use crate::interest::destinations::is_worker;
 use crate::interest::{Destinations, LocalInterest, Members, QueueInterest, shard_of};
 use crate::subject;
@@ -19,6 +20,8 @@ pub(crate) struct Route {
     pub(crate) destinations: Destinations,
     pub(crate) queues: Vec<QueueRoute>,
     pub(crate) taps: Vec<Arc<dyn Tap>>,
+    /// The ways into other accounts.
+    pub(crate) exits: Option<Box<Exits>>,
     /// The number of leading tokens that determine the route, which then holds for all longer subjects with that prefix. `None`
     /// if the whole subject matters.
     significant_tokens: Option<usize>,
@@ -122,6 +125,7 @@ impl Route {
             destinations: 0,
             queues: Vec::new(),
             taps: Vec::new(),
+            exits: None,
             significant_tokens: None,
         };
         if subject::tokens(subject).any(<[u8]>::is_empty) {
@@ -151,8 +155,13 @@ impl Route {
                 route.add_members(worker, queue);
             }
         });
+        let (exits, exit_tokens) = account.exits(subject);
+        route.exits = exits;
         // The first token is always significant, since it selects the shard.
-        let significant_tokens = significant_tokens.max(matches.significant_tokens).max(1);
+        let significant_tokens = significant_tokens
+            .max(matches.significant_tokens)
+            .max(exit_tokens)
+            .max(1);
         let holds_for_prefix = !is_checked && significant_tokens < subject::tokens(subject).count();
         route.significant_tokens = holds_for_prefix.then_some(significant_tokens);
         route
@@ -192,6 +201,11 @@ impl Route {
     #[inline]
     pub(crate) fn is_fresh(&self, account: &Account, local: &LocalInterest, shard: usize) -> bool {
         self.generations == Generations::now(account, local, shard)
+    }
+
+    /// Whether nobody in the account gets the subject.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.plain.is_empty() && self.destinations == 0 && self.queues.is_empty() && self.taps.is_empty()
     }
 
     pub(crate) fn significant_tokens(&self) -> Option<usize> {

@@ -64,12 +64,16 @@ pub(crate) fn collected_topic(subject: &[u8]) -> Option<&[u8]> {
     split_at_queue(subject)?.1.strip_prefix(b".topic.")
 }
 
+/// The subject of the broker's requests to an auth callout service.
+pub const AUTH_CALLOUT: &str = "$SYS.REQ.USER.AUTH";
+
 /// Whether only the broker publishes to the subject. That includes a queue's copies of topic messages, and delay queues.
 #[inline]
 pub fn is_reserved(subject: &[u8]) -> bool {
     subject.first() == Some(&b'$')
         && (is_internal(subject)
             || subject.starts_with(b"$QUEUE.amq%2Edelay%2E")
+            || subject == AUTH_CALLOUT.as_bytes()
             || collected_topic(subject).is_some())
 }
 
@@ -117,6 +121,22 @@ pub fn split_correlated(subject: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Whether no token is a wildcard.
 pub fn is_literal(subject: &[u8]) -> bool {
     tokens(subject).all(|token| token != b"*" && token != b">")
+}
+
+/// Whether a subject, which has no wildcards, matches a filter.
+#[inline]
+pub fn matches(subject: &[u8], filter: &[u8]) -> bool {
+    let mut subject = tokens(subject);
+    for token in tokens(filter) {
+        let Some(given) = subject.next() else { return false };
+        match token {
+            b">" => return true,
+            b"*" => {}
+            _ if token != given => return false,
+            _ => {}
+        }
+    }
+    subject.next().is_none()
 }
 
 /// Whether `wide` matches every subject that `narrow` does.

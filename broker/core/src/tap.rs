@@ -17,6 +17,18 @@ pub struct Source {
     pub conn: u64,
 }
 
+impl Source {
+    /// The broker itself, or a client of another account.
+    pub(crate) fn broker(account: AccountId) -> Self {
+        Self {
+            account,
+            node: 0,
+            worker: 0,
+            conn: 0,
+        }
+    }
+}
+
 /// An internal subscriber that captures the messages matching its filters.
 pub trait Tap: Send + Sync + 'static {
     /// Receives a run on the publisher's thread. Must not block.

@@ -10,7 +10,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use common::{connect, on_worker};
-use mainstem_core::config::CoreLimits;
+use mainstem_core::auth::Principal;
+use mainstem_core::config::{
+    AccountConfig, CoreLimits, ExportConfig, GLOBAL_ACCOUNT, ImportConfig, MappingConfig, MappingDestination,
+};
 use mainstem_core::{Conn, Node, PeerInterest, PeerMessage, Publisher, Worker};
 
 thread_local! {
@@ -149,6 +152,61 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
         large <= small + 24,
         "{large} allocations of a batch of 1,000 messages"
     );
+
+    stop.send_replace(true);
+    for thread in threads {
+        thread.join().unwrap();
+    }
+}
+
+#[test]
+fn a_mapping_and_a_stream_import_allocate_nothing() {
+    let node = Node::new(CoreLimits {
+        workers: 1,
+        ..CoreLimits::default()
+    });
+    let exporter = AccountConfig {
+        name: GLOBAL_ACCOUNT.into(),
+        mappings: vec![MappingConfig {
+            source: "orders.*.*".into(),
+            destinations: vec![MappingDestination {
+                subject: "orders.$2.$1".into(),
+                weight: 50,
+                cluster: None,
+            }],
+        }],
+        exports: vec![ExportConfig {
+            subject: "orders.>".into(),
+            ..ExportConfig::default()
+        }],
+        ..AccountConfig::default()
+    };
+    let importer = AccountConfig {
+        name: "B".into(),
+        imports: vec![ImportConfig {
+            account: GLOBAL_ACCOUNT.into(),
+            subject: "orders.>".into(),
+            prefix: Some("shop".into()),
+            ..ImportConfig::default()
+        }],
+        ..AccountConfig::default()
+    };
+    node.accounts.configure(&[exporter, importer]);
+    let (stop, stopping) = tokio::sync::watch::channel(false);
+    let threads = node.start(|_| {}, stopping).unwrap();
+
+    let counted = on_worker(&node, 0, |worker| {
+        let publisher = connect(worker);
+        let subscriber = connect(worker);
+        let account = worker.node().accounts.get_or_create("B");
+        worker.set_principal(&subscriber, &Principal::service("test", account, None));
+        worker.subscribe(&subscriber, b"shop.>", None, b"1").unwrap();
+        (0..4).for_each(|_| publish(worker, &publisher, 1000));
+        let counted = count_allocations(|| publish(worker, &publisher, 1000));
+        assert_eq!(subscriber.traffic().out_msgs, 5000);
+        counted
+    });
+    assert_eq!(counted, 0);
 
     stop.send_replace(true);
     for thread in threads {

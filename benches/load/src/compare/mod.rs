@@ -60,6 +60,9 @@ pub struct Args {
     /// Measure Kafka's protocol
     #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp"])]
     pub kafka: bool,
+    /// Measure imports and mappings; the brokers need the accounts of benches/accounts.conf
+    #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp", "kafka"])]
+    pub accounts: bool,
     /// With --kafka: how long each broker produces and consumes before a run, to warm up the JVM
     #[arg(long, value_name = "time", default_value = "30s", value_parser = parse_duration)]
     pub warm_up: Duration,
@@ -116,6 +119,7 @@ pub fn run(args: &Args) -> Result<()> {
         None if args.mqtt => rows::mqtt(args.duration),
         None if args.amqp => rows::amqp(args.duration),
         None if args.kafka => rows::kafka(args.duration),
+        None if args.accounts => rows::accounts(args.duration),
         None => rows::core_nats(args.duration),
     };
     let mut out = std::io::stdout().lock();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::Target;
+use crate::accounts::Crossing;
 use crate::amqp;
 use crate::background::Background;
 use crate::batch::MAX_BATCH_BYTES;
@@ -111,6 +112,38 @@ pub fn core_nats(duration: Duration) -> Vec<Row> {
     ]
     .into_iter()
     .map(|(name, job)| Row { name, job })
+    .collect()
+}
+
+/// Returns the benchmarks of imports and mappings.
+pub fn accounts(duration: Duration) -> Vec<Row> {
+    let stop = Stop::After(duration);
+    let varied = || Flow {
+        subjects_per_publisher: VARIED_SUBJECT_COUNT,
+        ..flow(1, 1, 128, stop)
+    };
+    let requests = |requesters, responders| RequestReply {
+        requesters,
+        responders,
+        subject: SUBJECT.to_owned(),
+        payload_bytes: 128,
+        stop,
+        background: Background::NONE,
+    };
+    [
+        ("import", Crossing::Import(flow(1, 1, 128, stop))),
+        ("import-varied", Crossing::Import(varied())),
+        ("import-1:100", Crossing::Import(flow(1, 100, 128, stop))),
+        ("mapping", Crossing::Mapping(flow(1, 1, 128, stop))),
+        ("mapping-varied", Crossing::Mapping(varied())),
+        ("service", Crossing::Service(requests(1, 1))),
+        ("service-64:4", Crossing::Service(requests(64, 4))),
+    ]
+    .into_iter()
+    .map(|(name, crossing)| Row {
+        name,
+        job: Job::Crossing(crossing),
+    })
     .collect()
 }
 

@@ -53,7 +53,7 @@ pub struct ExportConfig {
 }
 
 /// Subjects of another account.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImportConfig {
     pub kind: ShareKind,
     /// The exporter.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::inspect::Inspection;
 use crate::auth::API_PREFIX;
 use crate::conn::Conn;
-use crate::message::{Entry, Run, Span};
+use crate::message::{Entry, Run};
 use crate::subject;
 use crate::trace::{MessageTracer, TracedPublish};
 use crate::worker::{LocalAccount, Worker};
@@ -18,16 +19,19 @@ use crate::worker::{LocalAccount, Worker};
 /// The caller must end the run before it handles any other command, and call [`Worker::finish_batch`] after the last.
 pub struct Publisher<'a> {
     worker: &'a Worker,
-    conn: &'a Rc<Conn>,
-    local: Option<Rc<LocalAccount>>,
-    buffer: &'a [u8],
+    pub(super) conn: &'a Rc<Conn>,
+    pub(super) local: Option<Rc<LocalAccount>>,
+    pub(super) buffer: &'a [u8],
     shared: Option<&'a Bytes>,
-    subject: &'a [u8],
-    entries: Vec<Entry>,
-    bytes: u64,
+    pub(super) subject: &'a [u8],
+    pub(super) entries: Vec<Entry>,
+    pub(super) bytes: u64,
     restricted: bool,
     skips_storing_taps: bool,
     is_delegated: bool,
+    /// The caller has applied the mappings.
+    pub(super) is_mapped: bool,
+    pub(super) inspection: Option<Inspection>,
 }
 
 /// The user lacks permission for a publish.
@@ -35,15 +39,18 @@ pub struct Publisher<'a> {
 pub struct Forbidden;
 
 /// Maximum messages per run (consecutive publishes to one subject), so that the run's entries fit in the L1 cache.
-const MAX_RUN_MESSAGES: usize = 1024;
+pub(super) const MAX_RUN_MESSAGES: usize = 1024;
 
 impl<'a> Publisher<'a> {
     /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
+        let local = worker.account(conn.account());
         Self {
             worker,
             conn,
-            local: worker.account(conn.account()),
+            inspection: Inspection::new(worker, local.as_deref()),
+            is_mapped: false,
+            local,
             buffer,
             shared,
             subject: b"",
@@ -55,10 +62,18 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Skips the taps that [store](crate::Tap::stores) messages, because the caller stores them itself.
+    /// Skips the taps that [store](crate::Tap::stores) messages, because the caller stores them itself. It also
+    /// [maps](crate::account::Account::map) them, and sends them to [imported services](crate::account::Account::service_hops).
     #[must_use]
     pub fn skip_storing_taps(mut self) -> Self {
         self.skips_storing_taps = true;
+        self.already_mapped()
+    }
+
+    /// Skips the account's mappings, because the caller has applied them.
+    #[must_use]
+    pub fn already_mapped(mut self) -> Self {
+        self.is_mapped = true;
         self
     }
 
@@ -74,6 +89,7 @@ impl<'a> Publisher<'a> {
         self.end_run();
         self.local = self.worker.account(self.conn.account());
         self.restricted = self.conn.is_restricted();
+        self.inspection = Inspection::new(self.worker, self.local.as_deref());
     }
 
     /// Publishes one message. All slices are of the publisher's buffer.
@@ -88,6 +104,9 @@ impl<'a> Publisher<'a> {
         header_len: usize,
         body: &[u8],
     ) -> Result<(), Forbidden> {
+        if self.inspection.is_some() {
+            return self.publish_inspected(subject, reply, header_len, body);
+        }
         self.bytes += body.len() as u64;
         if self.needs_check(subject, reply) && !self.authorize(subject, reply, body.split_at(header_len)) {
             self.conn.count_in(1, body.len() as u64);
@@ -100,13 +119,8 @@ impl<'a> Publisher<'a> {
             self.bytes = body.len() as u64;
             self.subject = subject;
         }
-        let reply = Span::within(self.buffer, reply);
-        let body = Span::within(self.buffer, body);
-        self.entries.push(Entry {
-            reply,
-            body,
-            header_len: header_len as u32,
-        });
+        self.entries
+            .push(Entry::within(self.buffer, reply, header_len, body));
         Ok(())
     }
 
@@ -124,20 +138,26 @@ impl<'a> Publisher<'a> {
     ) -> Result<(), Forbidden> {
         self.end_run();
         self.conn.count_in(1, body.len() as u64);
-        if self.needs_check(subject, reply) && !self.authorize(subject, reply, body.split_at(header_len)) {
-            return Err(Forbidden);
+        let (headers, payload) = body.split_at(header_len);
+        let dropped = self.map(subject, reply, headers);
+        // The next message starts a run of its own.
+        self.end_run();
+        let mapped = self.checked_subject(subject);
+        if mapped != subject {
+            tracer.mapping(mapped);
         }
-        let entry = Entry {
-            reply: Span::within(self.buffer, reply),
-            body: Span::within(self.buffer, body),
-            header_len: header_len as u32,
-        };
-        let run = Run {
-            subject,
-            buffer: self.buffer,
-            reply_buffer: self.buffer,
-            entries: &[entry],
-            shared: self.shared,
+        self.check(dropped, mapped, reply, (headers, payload))?;
+        if dropped.is_some() {
+            return Ok(());
+        }
+        let entry = Entry::within(self.buffer, reply, header_len, body);
+        let cleaned = self.without_forgery(reply, headers, payload);
+        let run = match &cleaned {
+            Some((buffer, entry)) => Run::of_one(mapped, buffer, entry),
+            None => Run {
+                shared: self.shared,
+                ..Run::of_one(mapped, self.buffer, &entry)
+            },
         };
         if let Some(local) = &self.local {
             let traced = TracedPublish {
@@ -152,12 +172,20 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
+    /// The subject that permissions were applied to when `subject` was just published: the result of its mapping.
     #[inline]
-    fn needs_check(&self, subject: &[u8], reply: &[u8]) -> bool {
+    pub fn checked_subject<'s>(&'s self, subject: &'s [u8]) -> &'s [u8] {
+        self.inspection
+            .as_ref()
+            .map_or(subject, |inspection| &inspection.subject)
+    }
+
+    #[inline]
+    pub(super) fn needs_check(&self, subject: &[u8], reply: &[u8]) -> bool {
         self.restricted || subject.first() == Some(&b'$') || reply.first() == Some(&b'$')
     }
 
-    fn authorize(&self, subject: &[u8], reply: &[u8], (headers, payload): (&[u8], &[u8])) -> bool {
+    pub(super) fn authorize(&self, subject: &[u8], reply: &[u8], (headers, payload): (&[u8], &[u8])) -> bool {
         if self.is_delegated {
             return !subject.starts_with(b"$") && !subject::is_reserved(reply);
         }
@@ -173,9 +201,16 @@ impl<'a> Publisher<'a> {
 
     /// Delivers the current run.
     pub fn end_run(&mut self) {
+        self.deliver_all();
+        self.subject = b"";
+        if let Some(inspection) = &mut self.inspection {
+            inspection.is_stable = false;
+        }
+    }
+
+    pub(super) fn deliver_all(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         self.deliver(bytes);
-        self.subject = b"";
     }
 
     fn deliver(&mut self, bytes: u64) {
@@ -183,19 +218,23 @@ impl<'a> Publisher<'a> {
             return;
         }
         self.conn.count_in(self.entries.len() as u64, bytes);
+        self.send(&Run {
+            subject: self.checked_subject(self.subject),
+            buffer: self.buffer,
+            reply_buffer: self.buffer,
+            entries: &self.entries,
+            shared: self.shared,
+        });
+        self.entries.clear();
+    }
+
+    #[inline]
+    pub(super) fn send(&self, run: &Run<'_>) {
         if let Some(local) = &self.local {
-            let run = Run {
-                subject: self.subject,
-                buffer: self.buffer,
-                reply_buffer: self.buffer,
-                entries: &self.entries,
-                shared: self.shared,
-            };
             self.worker.skips_storing_taps.set(self.skips_storing_taps);
-            self.worker.publish_run(self.conn, local, &run);
+            self.worker.publish_run(self.conn, local, run);
             self.worker.skips_storing_taps.set(false);
         }
-        self.entries.clear();
     }
 }
 
@@ -203,5 +242,8 @@ impl Drop for Publisher<'_> {
     fn drop(&mut self) {
         self.end_run();
         self.worker.entries.set(std::mem::take(&mut self.entries));
+        if let Some(inspection) = self.inspection.take() {
+            inspection.finish(self.worker);
+        }
     }
 }

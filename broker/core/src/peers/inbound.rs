@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
+use crate::crossing::Departures;
 use crate::inject::pick_worker;
 use crate::interest::destinations::{Destinations, WORKER_MASK};
 use crate::interest::{Interest, InterestChange, QueueInterest};
@@ -21,6 +22,8 @@ pub struct InboundBatch<'p> {
     pending_interest: Vec<PendingInterest>,
     batch: Batch,
     destinations: Destinations,
+    /// Responses to this node's requests to imported services.
+    responses: Option<Departures>,
 }
 
 /// An interest change that is not applied yet. It belongs to the batch's current account.
@@ -38,6 +41,7 @@ impl<'p> InboundBatch<'p> {
             pending_interest: Vec::new(),
             batch: Batch::default(),
             destinations: 0,
+            responses: None,
         }
     }
 
@@ -63,6 +67,17 @@ impl<'p> InboundBatch<'p> {
     /// Sends the runs to the workers. `receipt` is dropped when all of them have processed theirs.
     pub fn finish(mut self, receipt: impl Send + Sync + 'static) {
         self.apply_interest();
+        match self.responses.take() {
+            None => self.send_runs(receipt),
+            Some(responses) => {
+                let receipt = Arc::new(receipt);
+                self.send_runs(Arc::clone(&receipt));
+                responses.send(&self.peer.node, Some(receipt));
+            }
+        }
+    }
+
+    fn send_runs(&mut self, receipt: impl Send + Sync + 'static) {
         if self.destinations != 0 {
             let mut batch = std::mem::take(&mut self.batch);
             batch.receipt = Some(Box::new(receipt));
@@ -121,6 +136,12 @@ impl<'p> InboundBatch<'p> {
         let account = self.switch_account(message.account);
         self.count_in(run);
         let origin = message.origin.map(|origin| self.origin(origin));
+        let route = message.route.unwrap_or(run.subject);
+        if account.crossings.is_used() && message.queue.is_none() && account.is_own_reply(route) {
+            self.apply_interest();
+            let responses = self.responses.get_or_insert_default();
+            responses.add_responses(&self.peer.node, &account, (route, run), origin.is_none());
+        }
         let recipients = Recipients::new(&account, message);
         let destinations = recipients.destinations();
         let tapped = !recipients.taps.is_empty();

@@ -3,5 +3,6 @@
 
 mod bounds;
 mod common;
+mod imports;
 mod peers;
 mod taps;

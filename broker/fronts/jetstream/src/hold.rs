@@ -103,7 +103,7 @@ impl JetStream {
 
 impl HeldRun {
     fn new(account: &Arc<Account>, stream: StreamRef, run: &Run<'_>) -> Self {
-        let mut messages = Injection::new(account).deliver_to_taps();
+        let mut messages = Injection::new(account).deliver_to_taps().without_imports();
         let mut replies = Vec::new();
         for entry in run.entries {
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);

@@ -6,7 +6,9 @@ use std::hash::{Hash, Hasher};
 use bytes::Bytes;
 use mainstem_core::interest::{Trie, Value};
 use mainstem_core::subject::is_insertable;
-pub use mainstem_core::subject::{collide, is_literal, is_subset, is_valid_filter, is_valid_literal, tokens};
+pub use mainstem_core::subject::{
+    collide, is_literal, is_subset, is_valid_filter, is_valid_literal, matches, tokens,
+};
 
 /// Sets with more filters than this are indexed in a trie.
 const MAX_UNINDEXED_FILTERS: usize = 16;
@@ -111,22 +113,6 @@ impl Filters {
         index.visit(subject, &mut |_| is_found = true);
         is_found
     }
-}
-
-/// Whether a subject, which has no wildcards, matches a filter.
-#[inline]
-pub fn matches(subject: &[u8], filter: &[u8]) -> bool {
-    let mut subject = tokens(subject);
-    for token in tokens(filter) {
-        let Some(given) = subject.next() else { return false };
-        match token {
-            b">" => return true,
-            b"*" => {}
-            _ if token != given => return false,
-            _ => {}
-        }
-    }
-    subject.next().is_none()
 }
 
 /// Whether any token is a wildcard.

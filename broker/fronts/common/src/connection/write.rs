@@ -146,6 +146,15 @@ impl<S: Session> ConnIo for IoHandle<S> {
         }
     }
 
+    fn client_details(&self) -> Vec<(&'static str, String)> {
+        let Some(connection) = self.0.upgrade() else {
+            return Vec::new();
+        };
+        let mut details = S::client_details(&connection);
+        details.push(("host", connection.info.peer.ip().to_string()));
+        details
+    }
+
     fn no_responders(&self, subject: &[u8], reply: &[u8]) {
         let Some(connection) = self.0.upgrade() else {
             return;

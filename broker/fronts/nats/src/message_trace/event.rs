@@ -1,8 +1,8 @@
 //! One node's trace report for one message, in nats-server's JSON. It is published when its last reference is dropped.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use front_jetstream::API_PREFIX;
@@ -46,6 +46,9 @@ enum EventDetail {
         subj: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
+    },
+    Mapping {
+        to: String,
     },
     Egress(Egress),
     Stream {
@@ -111,7 +114,8 @@ pub(super) struct Report {
     pub(super) front: Arc<Front>,
     pub(super) account: Arc<Account>,
     pub(super) request: TraceRequest,
-    pub(super) subject: Box<[u8]>,
+    subject: Box<[u8]>,
+    mapped: OnceLock<Box<[u8]>>,
     pub(super) size: usize,
     state: Mutex<ReportState>,
 }
@@ -134,9 +138,15 @@ impl Report {
             account: Arc::clone(account),
             request,
             subject: Box::from(subject),
+            mapped: OnceLock::new(),
             size,
             state: Mutex::default(),
         }
+    }
+
+    /// The subject that the message is routed by.
+    pub(super) fn subject(&self) -> &[u8] {
+        self.mapped.get().unwrap_or(&self.subject)
     }
 
     /// Records the ingress event, which must be the first.
@@ -188,6 +198,11 @@ impl MessageTracer for Report {
         self.request.is_trace_only
     }
 
+    fn mapping(&self, subject: &[u8]) {
+        self.mapped.get_or_init(|| subject.into());
+        self.add("sm", EventDetail::Mapping { to: text(subject) });
+    }
+
     fn subscription(&self, subscription: &Subscription, outcome: Result<(), SkipReason>) {
         let cid = subscription.conn().id();
         let pair = Local::current().and_then(|local| local.pair(cid));
@@ -208,7 +223,7 @@ impl MessageTracer for Report {
     }
 
     fn tap(&self, tap: &dyn Tap) {
-        let subject = text(&self.subject);
+        let subject = text(self.subject());
         match tap.name() {
             Some(stream) => {
                 let stream = stream.to_owned();

@@ -55,7 +55,7 @@ pub(super) fn request_peer_reports(report: &Report, conn: u64) {
             queues: peer.queues,
             server: front.server_name(),
         };
-        let is_sent = send_hop_request(front, peer.node, source, &report.subject, &hop_request);
+        let is_sent = send_hop_request(front, peer.node, source, report.subject(), &hop_request);
         report.record_egress(Egress {
             kind: ConnectionKind::Router as u8,
             cid,

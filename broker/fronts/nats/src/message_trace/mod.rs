@@ -5,6 +5,7 @@
 //! - A report shows that a stream captures the message, but not whether the stream refuses it or lacks interest.
 //! - A remote node selects a queue group member separately for its report, so it may name a different member than the one that
 //!   receives the message.
+//! - A report ends at its account's border: it shows no imports.
 //! - Stored messages keep their `Nats-Trace-Dest` header. Only clients' publishes are traced.
 
 mod event;
@@ -85,6 +86,7 @@ pub(crate) fn publish(
             }
         }
         Err(_) => {
+            let subject = report.subject();
             report.record_ingress_error(format!("Permissions Violation for Publish to {}", quote(subject)));
             ops::publish::report_forbidden_subject(connection, conn, subject);
         }

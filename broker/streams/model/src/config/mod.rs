@@ -9,20 +9,19 @@ mod stream;
 mod stream_check;
 mod stream_codec;
 mod stream_flow_check;
-mod transform;
 
 pub use codec::InvalidConfig;
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub use consumer_check::{ConsumerLimits, check_consumer_update};
 pub use consumer_policy_check::check_group_name;
 pub use import::HOLD_IS_RESERVED;
+pub use mainstem_core::transform::SubjectTransform;
 pub use stream::{
     Compression, Discard, ExternalStream, PersistMode, Republish, Retention, SourceConsumer, Storage,
     StreamConfig, StreamConsumerLimits, StreamPlacement, StreamSource,
 };
 pub use stream_check::{StreamLimits, check_stream_update};
 pub use stream_flow_check::is_republish_target;
-pub use transform::SubjectTransform;
 
 use std::collections::BTreeMap;
 

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use mainstem_core::subject::{is_between_servers, is_reserved};
+use mainstem_core::transform::InvalidTransform;
 
 use super::stream_check::{invalid_stream_error, pedantic_error};
-use super::transform::InvalidTransform;
 use super::{ExternalStream, MAX_FILTERS, StreamConfig, StreamSource, SubjectTransform, is_valid_name};
 use crate::error::Error;
 use crate::matching::{is_subset, is_valid_filter, is_valid_literal, overlap};
@@ -246,7 +246,7 @@ impl StreamConfig {
     }
 
     /// Whether a message could return to a stream through `first`. Streams may source disjoint subjects from each other.
-    fn forms_cycle(&self, first: &StreamSource, find: &impl Fn(&str) -> Option<Arc<Self>>) -> bool {
+    pub fn forms_cycle(&self, first: &StreamSource, find: &impl Fn(&str) -> Option<Arc<Self>>) -> bool {
         // Each entry's flag is set while every filter on the path passes some of the messages that `first` selects.
         let mut pending = vec![(first.name.clone(), true)];
         let mut visited = HashSet::new();

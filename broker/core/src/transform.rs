@@ -2,16 +2,14 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use mainstem_core::subject::{is_reserved, is_valid_filter, is_valid_literal, tokens};
-
-use crate::matching::matches;
+use crate::subject::{is_reserved, is_valid_filter, is_valid_literal, matches, tokens};
 
 /// Maximum size of a template and of the subject that it produces, which can grow because a template may repeat a token.
 const MAX_SUBJECT_BYTES: usize = 16 * 1024;
 
 /// Error from compiling a transform, worded as in nats-server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum InvalidTransform {
+pub enum InvalidTransform {
     #[error("invalid subject {0}")]
     Source(Box<str>),
     #[error("invalid subject")]
@@ -20,7 +18,7 @@ pub(super) enum InvalidTransform {
     Destination(String),
 }
 
-/// A compiled transform. An invalid one matches nothing, and fails the validation of its stream.
+/// A compiled transform. An invalid one matches nothing, and fails the validation of its stream or account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubjectTransform {
     src: Box<str>,
@@ -98,7 +96,7 @@ impl SubjectTransform {
         filter.join(".")
     }
 
-    pub(super) fn error(&self) -> Option<&InvalidTransform> {
+    pub fn error(&self) -> Option<&InvalidTransform> {
         self.template.as_ref().err()
     }
 
@@ -110,50 +108,47 @@ impl SubjectTransform {
 
     /// Like [`apply`](Self::apply), but `random()` depends only on the seed, so that all replicas agree.
     pub fn apply_seeded(&self, subject: &[u8], seed: impl Fn() -> u64) -> Option<Vec<u8>> {
+        let mut out = Vec::with_capacity(subject.len() + self.dest.len() + 1);
+        self.write(subject, seed, &mut out)?;
+        (out == subject || (is_valid_literal(&out) && !is_reserved(&out))).then_some(out)
+    }
+
+    /// Replaces the contents of `out` with the result, which the caller must check. Returns `None` if the subject does not
+    /// match, or the result is too long.
+    pub(crate) fn write(&self, subject: &[u8], seed: impl Fn() -> u64, out: &mut Vec<u8>) -> Option<()> {
         let template = self.template.as_ref().ok()?;
         if !matches(subject, self.filter().as_bytes()) {
             return None;
         }
-        let input: Vec<&[u8]> = tokens(subject).collect();
-        let mut out = Vec::with_capacity(subject.len() + self.dest.len() + 1);
+        out.clear();
         for part in template {
             let salt = out.len() as u64;
-            part.write(
-                subject,
-                &input,
-                || seed().wrapping_add(salt << 32),
-                &mut |token| {
-                    out.extend_from_slice(token);
-                    out.push(b'.');
-                },
-            )?;
+            part.write(subject, || seed().wrapping_add(salt << 32), &mut |token| {
+                out.extend_from_slice(token);
+                out.push(b'.');
+            })?;
             if out.len() > MAX_SUBJECT_BYTES {
                 return None;
             }
         }
         out.pop();
-        (out == subject || (is_valid_literal(&out) && !is_reserved(&out))).then_some(out)
+        Some(())
     }
 }
 
 impl TemplatePart {
-    fn write(
-        &self,
-        subject: &[u8],
-        input: &[&[u8]],
-        seed: impl Fn() -> u64,
-        emit: &mut impl FnMut(&[u8]),
-    ) -> Option<()> {
+    fn write(&self, subject: &[u8], seed: impl Fn() -> u64, emit: &mut impl FnMut(&[u8])) -> Option<()> {
+        let token = |at: &usize| tokens(subject).nth(*at);
         let bucket = |hash: u32, count: u32| hash.checked_rem(count).unwrap_or(0).to_string();
         match self {
             Self::Literal(token) => emit(token.as_bytes()),
-            Self::Token(at) => emit(input.get(*at)?),
-            Self::Rest(from) => input.get(*from..)?.iter().copied().for_each(emit),
+            Self::Token(at) => emit(token(at)?),
+            Self::Rest(from) => tokens(subject).skip(*from).for_each(emit),
             Self::Partition(count, keys) => {
                 let hash = if keys.is_empty() {
                     fnv1a(subject.iter())
                 } else {
-                    fnv1a(keys.iter().filter_map(|at| input.get(*at).copied()).flatten())
+                    fnv1a(keys.iter().filter_map(token).flatten())
                 };
                 emit(bucket(hash, *count).as_bytes());
             }
@@ -161,13 +156,13 @@ impl TemplatePart {
                 emit(bucket(fnv1a(seed().to_le_bytes().iter()).rotate_right(16), *count).as_bytes())
             }
             Self::Split(at, separator) => {
-                let pieces = std::str::from_utf8(input.get(*at)?).ok()?.split(&**separator);
+                let pieces = std::str::from_utf8(token(at)?).ok()?.split(&**separator);
                 pieces
                     .filter(|piece| !piece.is_empty())
                     .map(str::as_bytes)
                     .for_each(emit);
             }
-            Self::Cut(cut, at, size) => cut.write(input.get(*at)?, *size, emit),
+            Self::Cut(cut, at, size) => cut.write(token(at)?, *size, emit),
         }
         Some(())
     }

@@ -1,0 +1,131 @@
+//! The headers that mappings read, and that change when a message enters another account.
+
+use std::io::Write;
+
+use super::NodeCrossings;
+use crate::account::Accounts;
+
+/// Tells a service which account a request came from. Only the broker may set it.
+const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
+const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
+const LINE_END: &[u8] = b"\r\n";
+
+/// How a message enters another account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage<'a> {
+    /// Through a stream import, or as a response.
+    Stream,
+    /// Through a service import. `reply` is the reply subject in the exporter, or empty.
+    Request { reply: &'a [u8] },
+}
+
+/// Converts or removes the headers that mean something only in the publisher's account, such as reply addresses. Their encoding
+/// is unknown to the core. Returns `None` if the block stays as it is.
+pub type HeaderRewriter = fn(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>>;
+
+impl Accounts {
+    /// Call it once, before any client connects.
+    pub fn set_header_rewriter(&self, rewriter: HeaderRewriter) {
+        self.crossings.rewriter.get_or_init(|| rewriter);
+    }
+}
+
+impl NodeCrossings {
+    /// Returns `None` if the block crosses unchanged.
+    pub(super) fn rewrite(&self, block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>> {
+        if block.is_empty() {
+            return None;
+        }
+        let rewritten = self.rewriter.get().and_then(|rewrite| rewrite(block, passage));
+        without_request_info(rewritten.as_deref().unwrap_or(block)).or(rewritten)
+    }
+}
+
+fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
+    block.split_inclusive(|&byte| byte == b'\n')
+}
+
+fn split_line(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let colon = line.iter().position(|&byte| byte == b':')?;
+    Some((&line[..colon], &line[colon + 1..]))
+}
+
+/// Clients differ in how they treat case, padding and a carriage return on its own, so every reading counts.
+fn is_request_info(line: &[u8]) -> bool {
+    line.split(|&byte| byte == b'\r')
+        .filter_map(split_line)
+        .any(|(name, _)| name.trim_ascii().eq_ignore_ascii_case(REQUEST_INFO))
+}
+
+/// Removes every `Nats-Request-Info` header. Returns `None` if there is none.
+pub fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
+    if !lines(block).any(is_request_info) {
+        return None;
+    }
+    let kept = lines(block).filter(|line| !is_request_info(line));
+    let mut kept: Vec<u8> = kept.flatten().copied().collect();
+    if kept.strip_prefix(FIRST_LINE) == Some(LINE_END) {
+        kept.clear();
+    }
+    Some(kept)
+}
+
+/// Appends `Nats-Request-Info`. Malformed lines are left out, since they could hide it from the service.
+pub(super) fn with_request_info(block: &[u8], json: &[u8]) -> Vec<u8> {
+    let is_well_formed = |line: &&[u8]| {
+        let header = line.strip_suffix(LINE_END).and_then(split_line);
+        header.is_some_and(|(name, value)| {
+            !name.is_empty() && name.iter().all(u8::is_ascii_graphic) && !value.contains(&b'\r')
+        })
+    };
+    let kept = lines(block).skip(1).filter(is_well_formed);
+    let added = [REQUEST_INFO, b": ", json, LINE_END, LINE_END];
+    let mut out = Vec::with_capacity(block.len() + json.len() + 40);
+    for part in std::iter::once(FIRST_LINE).chain(kept).chain(added) {
+        out.extend_from_slice(part);
+    }
+    out
+}
+
+/// Appends `"key":"value",` in printable ASCII without `%`, which a header block carries as it is.
+pub(super) fn write_json_field(out: &mut Vec<u8>, key: &str, value: &str) {
+    for part in [&b"\""[..], key.as_bytes(), b"\":\""] {
+        out.extend_from_slice(part);
+    }
+    for unit in value.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') if !b"\"\\%".contains(&byte) => out.push(byte),
+            // Writing to a vector cannot fail.
+            _ => drop(write!(out, "\\u{unit:04x}")),
+        }
+    }
+    out.extend_from_slice(b"\",");
+}
+
+/// Returns the seed with which [`Account::map`](crate::account::Account::map) makes the same choice for each transmission of the
+/// message with this ID, on every node.
+pub fn seed_of(id: &[u8]) -> u64 {
+    id.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
+/// Returns the seed of a NATS message's batch, which must not be split, or else of its ID.
+pub fn seed_of_message(reply: &[u8], headers: &[u8]) -> Option<u64> {
+    let value = |wanted: &[u8]| {
+        let (_, value) = lines(headers)
+            .filter_map(split_line)
+            .find(|(name, _)| *name == wanted)?;
+        Some(value.trim_ascii())
+    };
+    let fast_batch = || crate::subject::tokens(fast_batch_tail(reply)?).nth(1);
+    let id = value(b"Nats-Batch-Id").or_else(fast_batch);
+    id.or_else(|| value(b"Nats-Msg-Id")).map(seed_of)
+}
+
+/// The end of a fast batch's reply subject, which the stream reads: `.ID.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
+pub(super) fn fast_batch_tail(reply: &[u8]) -> Option<&[u8]> {
+    reply.strip_suffix(b".$FI")?;
+    let start = (0..reply.len()).rev().filter(|at| reply[*at] == b'.').nth(5)?;
+    Some(&reply[start..])
+}

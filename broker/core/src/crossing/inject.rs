@@ -1,0 +1,143 @@
+//! Carries the broker's own messages, and responses from other nodes, into other accounts. It works on any thread.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::one_way::{Arrival, Departure, Scratch, reaches};
+use super::{DropReason, REPLY_PREFIX};
+use crate::account::{Account, AccountId};
+use crate::config::ShareKind;
+use crate::inject::{BackpressureGate, Injection, InjectionResult};
+use crate::message::{Batch, Run, RunAddress};
+use crate::node::{Node, WorkerMessage};
+use crate::tap::{self, Tap};
+use crate::worker::Worker;
+
+/// Collects what leaves an account, as one injection for each account that it enters.
+#[derive(Default)]
+pub(crate) struct Departures {
+    injections: HashMap<AccountId, Injection, foldhash::fast::RandomState>,
+    scratch: Scratch,
+}
+
+impl Departures {
+    /// Adds a run that the broker publishes. Returns whether it has a recipient in another account.
+    pub(crate) fn add(
+        &mut self,
+        node: &Node,
+        account: &Account,
+        (route, run): (&[u8], &Run<'_>),
+        gate: Option<&Arc<BackpressureGate>>,
+    ) -> bool {
+        let departure = Departure {
+            account,
+            route,
+            run,
+            is_from_broker: true,
+        };
+        let deliver = |arrival: &Arrival<'_>| push(&mut self.injections, node, arrival, gate);
+        if route.starts_with(REPLY_PREFIX.as_bytes()) {
+            return account.is_own_reply(route) && departure.respond(deliver);
+        }
+        let links = account
+            .crossings
+            .with_table(|table| table.links(ShareKind::Stream, route));
+        departure.export(&links.unwrap_or_default(), &mut self.scratch, deliver)
+    }
+
+    /// Adds responses that a peer has sent.
+    pub(crate) fn add_responses(
+        &mut self,
+        node: &Node,
+        account: &Account,
+        (route, run): (&[u8], &Run<'_>),
+        is_from_broker: bool,
+    ) {
+        let departure = Departure {
+            account,
+            route,
+            run,
+            is_from_broker,
+        };
+        departure.respond(|arrival| push(&mut self.injections, node, arrival, None));
+    }
+
+    /// Sends the injections, each with a clone of `receipt`. Returns whether a queue is over its limit.
+    pub(crate) fn send(self, node: &Node, receipt: Option<impl Clone + Send + Sync + 'static>) -> bool {
+        let send = |mut injection: Injection| {
+            injection.batch.receipt = receipt.clone().map(|receipt| Box::new(receipt) as _);
+            node.inject(injection)
+        };
+        let results = self.injections.into_values().map(send);
+        results.fold(false, |is_full, result: InjectionResult| {
+            is_full | result.is_queue_full
+        })
+    }
+}
+
+fn push(
+    injections: &mut HashMap<AccountId, Injection, foldhash::fast::RandomState>,
+    node: &Node,
+    arrival: &Arrival<'_>,
+    gate: Option<&Arc<BackpressureGate>>,
+) -> bool {
+    let Arrival {
+        account, route, run, ..
+    } = *arrival;
+    let mut has_subscribers = false;
+    let mut taps = Vec::new();
+    account.interest.visit(route, |interest| {
+        has_subscribers |= interest.plain != 0 || !interest.queues.is_empty();
+        tap::add_once(&mut taps, &interest.taps);
+    });
+    // An injection reaches observers by itself.
+    let is_injected = has_subscribers || taps.iter().any(|tap| tap.is_observer());
+    taps.retain(|tap| !arrival.skips_taps && !tap.is_observer() && reaches(&**tap, route));
+    let is_tapped = !taps.is_empty();
+    if is_tapped {
+        feed_on_worker(node, arrival, taps);
+    }
+    if is_injected {
+        let new_injection = || Injection::new(account).without_imports();
+        let injection = injections.entry(account.id).or_insert_with(new_injection);
+        // A slow subscriber holds back the consumer that it reads from, and nothing else in the exporter.
+        if arrival.skips_taps && injection.batch.gate.is_none() {
+            injection.batch.gate = gate.cloned();
+        }
+        for entry in run.entries {
+            let reply = run.reply(entry);
+            let (headers, payload) = run.parts(entry);
+            match run.shared.filter(|shared| shared.len() == entry.body.len()) {
+                Some(body) => injection.push_shared(route, run.subject, reply, headers.len(), body),
+                None => injection.push(route, run.subject, reply, headers, payload),
+            }
+        }
+    }
+    is_injected || is_tapped
+}
+
+/// Feeds taps on a worker, because the caller may itself be a tap, or hold a stream's locks. One worker per account keeps the
+/// order.
+fn feed_on_worker(node: &Node, arrival: &Arrival<'_>, taps: Vec<Arc<dyn Tap>>) {
+    let Arrival {
+        account, run, link, ..
+    } = *arrival;
+    let worker = account.id.0 as usize % node.worker_count();
+    if node.waiting_bytes(worker) > node.limits.worker_queue_bytes {
+        return link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
+    }
+    let mut batch = Batch::default();
+    // Only the run's own bytes are needed, however large its buffer is.
+    batch.reserve(run.entries.len(), run.subject.len() + run.body_bytes() as usize);
+    batch.push(RunAddress::unrouted(account.id), run);
+    let bytes = batch.size_bytes();
+    let account = Arc::clone(account);
+    let link = Arc::clone(link);
+    let call = Box::new(move |worker: &Rc<Worker>| {
+        for run in &batch.runs {
+            worker.feed_foreign_taps(taps.iter(), &account, &link, &batch.run(run));
+        }
+    });
+    node.send(worker, WorkerMessage::Call(call), bytes);
+}

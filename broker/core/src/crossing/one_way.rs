@@ -1,0 +1,244 @@
+//! Stream imports and responses. Their messages have no rights in the account that they enter, and never wait for it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::headers::Passage;
+use super::import::Link;
+use super::replies::Pending;
+use super::{DropReason, NodeCrossings};
+use crate::account::Account;
+use crate::deliver::protected_subject;
+use crate::message::{Entry, Run, Span};
+use crate::subject;
+use crate::tap::Tap;
+
+const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+
+/// A run on its way into another account.
+pub(super) struct Arrival<'a> {
+    pub(super) account: &'a Arc<Account>,
+    /// The subject used for matching.
+    pub(super) route: &'a [u8],
+    pub(super) run: &'a Run<'a>,
+    pub(super) link: &'a Arc<Link>,
+    /// A consumer's delivery or status, which is only for subscribers.
+    pub(super) skips_taps: bool,
+}
+
+/// Whether taps would execute a message on this subject, instead of storing it.
+pub(super) fn is_command(subject: &[u8]) -> bool {
+    (subject.starts_with(b"$JS.") && !subject.starts_with(b"$JS.EVENT.")) || subject.starts_with(b"$SYS.REQ.")
+}
+
+/// Whether a tap gets a message that has arrived from another account.
+pub(super) fn reaches(tap: &dyn Tap, subject: &[u8]) -> bool {
+    tap.stores() || tap.is_observer() || !is_command(subject)
+}
+
+/// A run that is built message by message.
+#[derive(Default)]
+pub(super) struct RunBuffer {
+    bytes: Vec<u8>,
+    entries: Vec<Entry>,
+}
+
+impl RunBuffer {
+    pub(super) fn push(&mut self, reply: &[u8], headers: &[u8], payload: &[u8]) {
+        let start = self.bytes.len();
+        for part in [reply, headers, payload] {
+            self.bytes.extend_from_slice(part);
+        }
+        self.entries.push(Entry {
+            reply: Span::new(start, reply.len()),
+            body: Span::new(start + reply.len(), headers.len() + payload.len()),
+            header_len: headers.len() as u32,
+        });
+    }
+
+    pub(super) fn run<'a>(&'a self, subject: &'a [u8]) -> Run<'a> {
+        Run {
+            subject,
+            buffer: &self.bytes,
+            reply_buffer: &self.bytes,
+            entries: &self.entries,
+            shared: None,
+        }
+    }
+}
+
+/// Buffers that a thread reuses, so that a run crosses a stream import without an allocation.
+#[derive(Default)]
+pub(crate) struct Scratch {
+    subject: Vec<u8>,
+    entries: Vec<Entry>,
+}
+
+/// A run that may leave its account.
+pub(super) struct Departure<'a> {
+    pub(super) account: &'a Account,
+    /// The subject used for matching.
+    pub(super) route: &'a [u8],
+    pub(super) run: &'a Run<'a>,
+    pub(super) is_from_broker: bool,
+}
+
+impl Departure<'_> {
+    fn node(&self) -> &NodeCrossings {
+        &self.account.crossings.node
+    }
+
+    /// A consumer's deliveries keep their stored subject and headers.
+    fn is_delivery(&self) -> bool {
+        let has_ack = |entry: &Entry| self.run.reply(entry).starts_with(ACK_PREFIX);
+        self.is_from_broker
+            && (self.route != self.run.subject || self.run.entries.first().is_some_and(has_ack))
+    }
+
+    fn is_status(&self) -> bool {
+        let is_status = |entry: &Entry| self.run.parts(entry).0.starts_with(b"NATS/1.0 ");
+        self.is_from_broker && self.run.entries.first().is_some_and(is_status)
+    }
+
+    /// A consumer's reply subjects cross as they are, since the other account imports them as services.
+    fn keeps_reply(&self, reply: &[u8]) -> bool {
+        self.is_from_broker && (reply.starts_with(ACK_PREFIX) || reply.starts_with(b"$JS.FC."))
+    }
+
+    /// Whether the run delivers the messages of an internal stream.
+    fn is_internal_delivery(&self) -> bool {
+        self.is_delivery() && subject::is_internal(protected_subject(self.run))
+    }
+
+    /// Passes the run to stream imports. `deliver` returns whether it had a recipient, and so does this.
+    pub(super) fn export(
+        &self,
+        links: &[Arc<Link>],
+        scratch: &mut Scratch,
+        mut deliver: impl FnMut(&Arrival<'_>) -> bool,
+    ) -> bool {
+        if !links.iter().any(|link| link.takes(self.route)) || self.is_internal_delivery() {
+            return false;
+        }
+        let is_delivery = self.is_delivery();
+        let rewritten = (!is_delivery).then(|| self.with_rewritten_headers()).flatten();
+        let run = rewritten
+            .as_ref()
+            .map_or(*self.run, |copy| copy.run(self.run.subject));
+        let loses_reply = |entry: &Entry| !entry.reply.is_empty() && !self.keeps_reply(run.reply(entry));
+        let entries = if run.entries.iter().any(loses_reply) {
+            scratch.entries.clear();
+            scratch.entries.extend(run.entries.iter().map(|entry| Entry {
+                reply: if loses_reply(entry) {
+                    Span::default()
+                } else {
+                    entry.reply
+                },
+                ..*entry
+            }));
+            &scratch.entries
+        } else {
+            run.entries
+        };
+        let mut is_received = false;
+        for link in links.iter().filter(|link| link.takes(self.route)) {
+            let Some(route) = link.rename(self.route, &mut scratch.subject) else {
+                link.report_drop(DropReason::InvalidSubject, self.route, entries.len());
+                continue;
+            };
+            let run = Run {
+                subject: if is_delivery { run.subject } else { route },
+                entries,
+                ..run
+            };
+            let arrival = Arrival {
+                account: &link.importer,
+                route,
+                run: &run,
+                link,
+                skips_taps: is_delivery || self.is_status(),
+            };
+            if deliver(&arrival) {
+                link.count(entries.len(), run.body_bytes());
+                is_received = true;
+            }
+        }
+        is_received
+    }
+
+    /// Returns a copy of the run, unless all of its headers cross unchanged.
+    fn with_rewritten_headers(&self) -> Option<RunBuffer> {
+        let run = self.run;
+        let rewrite = |entry: &Entry| self.node().rewrite(run.parts(entry).0, Passage::Stream);
+        run.entries.iter().find_map(rewrite)?;
+        let mut copy = RunBuffer::default();
+        for entry in run.entries {
+            let (headers, payload) = run.parts(entry);
+            copy.push(
+                run.reply(entry),
+                rewrite(entry).as_deref().unwrap_or(headers),
+                payload,
+            );
+        }
+        Some(copy)
+    }
+
+    /// Passes each message to the requester that awaits it. `deliver` returns whether it had a recipient, and this whether any
+    /// had.
+    pub(super) fn respond(&self, mut deliver: impl FnMut(&Arrival<'_>) -> bool) -> bool {
+        if self.is_internal_delivery() {
+            self.account.report_drop(
+                DropReason::InvalidSubject,
+                self.run.subject,
+                self.run.entries.len(),
+            );
+            return false;
+        }
+        let is_delivery = self.is_delivery();
+        let mut is_received = false;
+        for (index, entry) in self.run.entries.iter().enumerate() {
+            let is_last = entry.body.is_empty() && !is_delivery;
+            let Some((requester, pending)) = self.account.accept_response(self.route, is_last) else {
+                continue;
+            };
+            let (headers, payload) = self.run.parts(entry);
+            let rewritten = (!is_delivery)
+                .then(|| self.node().rewrite(headers, Passage::Stream))
+                .flatten();
+            let reply = self.run.reply(entry);
+            let new_reply = (!reply.is_empty() && !self.keeps_reply(reply)).then(|| {
+                self.account.await_reply(Pending {
+                    responder: requester.id,
+                    subject: self.route.into(),
+                    inbox: reply.into(),
+                    since: Instant::now(),
+                    ..pending.clone()
+                })
+            });
+            let subject = if is_delivery {
+                self.run.subject
+            } else {
+                &pending.inbox
+            };
+            let mut copy = RunBuffer::default();
+            let run = if rewritten.is_some() || new_reply.is_some() {
+                let headers = rewritten.as_deref().unwrap_or(headers);
+                copy.push(new_reply.as_deref().unwrap_or(reply), headers, payload);
+                copy.run(subject)
+            } else {
+                Run {
+                    subject,
+                    ..self.run.single(index)
+                }
+            };
+            is_received |= deliver(&Arrival {
+                account: &requester,
+                route: &pending.inbox,
+                run: &run,
+                link: &pending.link,
+                skips_taps: is_delivery || self.is_status(),
+            });
+        }
+        is_received
+    }
+}

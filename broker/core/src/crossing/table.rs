@@ -1,0 +1,319 @@
+//! An account's compiled mappings, imports and exports, and how they are derived from the configuration.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::watch;
+
+use super::import::{self, Directory, ImportError, Link, Terms};
+use super::mapping::{Mapping, Outcome, Seed};
+use super::may_handle;
+use crate::account::{Account, AccountId, Accounts};
+use crate::auth::Principal;
+use crate::config::{AccountConfig, ImportConfig, ShareKind};
+use crate::interest::{Trie, Value};
+use crate::subject;
+
+/// One of an account's own imports.
+pub(super) type Import = Result<Arc<Link>, ImportError>;
+
+/// Never changed: a new configuration replaces it.
+pub(crate) struct Table {
+    pub(super) config: Arc<AccountConfig>,
+    mappings: Vec<Mapping>,
+    /// In the order of the configuration.
+    pub(super) imports: Vec<Import>,
+    /// The active imports of the account's exports.
+    pub(super) importers: Vec<Arc<Link>>,
+    /// The principal as which each importer's requests act here.
+    pub(super) principals: HashMap<AccountId, Arc<Principal>>,
+    filters: Trie<Entries>,
+    has_service_exports: bool,
+}
+
+/// What a table holds for one filter.
+#[derive(Clone, Default)]
+struct Entries {
+    mapping: Option<usize>,
+    is_service_export: bool,
+    links: Vec<Arc<Link>>,
+}
+
+impl Value for Entries {
+    fn is_empty(&self) -> bool {
+        self.mapping.is_none() && !self.is_service_export && self.links.is_empty()
+    }
+}
+
+/// The ways in which the messages of a route leave their account.
+pub(crate) struct Exits {
+    /// Other accounts' stream imports.
+    pub(super) streams: Vec<Arc<Link>>,
+    /// The account's own service imports.
+    pub(super) services: Vec<Arc<Link>>,
+    /// The subject is a reply subject of this node.
+    pub(super) is_response: bool,
+}
+
+impl Table {
+    fn new(
+        config: Arc<AccountConfig>,
+        cluster: &str,
+        imports: Vec<Import>,
+        importers: Vec<Arc<Link>>,
+    ) -> Self {
+        let mut filters = Trie::<Entries>::default();
+        let mut mappings = Vec::new();
+        for mapping in &config.mappings {
+            let source = &mapping.source;
+            match Mapping::compile(mapping, cluster) {
+                Ok(mapping) => {
+                    filters.update(source.as_bytes(), |entries| {
+                        entries.mapping.get_or_insert(mappings.len());
+                    });
+                    mappings.push(mapping);
+                }
+                Err(error) => tracing::warn!(
+                    account = config.name,
+                    "ignoring the mapping of {source:?}: {error}"
+                ),
+            }
+        }
+        let mut has_service_exports = false;
+        for export in &config.exports {
+            let filter = export.subject.as_bytes();
+            if export.kind == ShareKind::Service && subject::is_insertable(filter) {
+                filters.update(filter, |entries| entries.is_service_export = true);
+                has_service_exports = true;
+            }
+        }
+        let mut add = |filter: &str, link: &Arc<Link>| {
+            filters.update(filter.as_bytes(), |entries| entries.links.push(Arc::clone(link)));
+        };
+        for link in imports.iter().flatten() {
+            if link.config.kind == ShareKind::Service {
+                add(&link.terms.local_filter, link);
+            }
+        }
+        let mut services = HashMap::<AccountId, (&Link, Vec<String>)>::new();
+        for link in &importers {
+            match link.config.kind {
+                ShareKind::Stream => add(&link.config.subject, link),
+                ShareKind::Service => {
+                    let (_, subjects) = services.entry(link.importer.id).or_insert((&**link, Vec::new()));
+                    subjects.push(link.config.subject.clone());
+                }
+            }
+        }
+        let principals = services.into_iter().map(|(id, (link, subjects))| {
+            let principal = Principal::importer(&link.exporter, &link.importer.name, subjects);
+            (id, Arc::new(principal))
+        });
+        let principals = principals.collect();
+        Self {
+            config,
+            mappings,
+            imports,
+            importers,
+            principals,
+            filters,
+            has_service_exports,
+        }
+    }
+
+    /// Whether each publish must be looked at before it joins a run.
+    pub(crate) fn inspects_publishes(&self) -> bool {
+        !self.mappings.is_empty() || self.has_service_exports
+    }
+
+    /// Applies the first mapping that matches.
+    pub(super) fn map(&self, subject: &[u8], seed: &Seed<'_>, salt: u64, out: &mut Vec<u8>) -> Outcome {
+        let mapping = self.mapping_for(subject);
+        mapping.map_or(Outcome::Same, |mapping| mapping.apply(subject, seed, salt, out))
+    }
+
+    #[inline]
+    pub(super) fn mapping_for(&self, subject: &[u8]) -> Option<&Mapping> {
+        if self.mappings.is_empty() {
+            return None;
+        }
+        let mut first = usize::MAX;
+        self.filters.visit(subject, &mut |entries| {
+            let applies = |index: &usize| may_handle(subject, self.mappings[*index].source());
+            first = first.min(entries.mapping.filter(applies).unwrap_or(usize::MAX));
+        });
+        self.mappings.get(first)
+    }
+
+    pub(crate) fn exports_service(&self, subject: &[u8]) -> bool {
+        let mut is_found = false;
+        if self.has_service_exports {
+            self.filters
+                .visit(subject, &mut |entries| is_found |= entries.is_service_export);
+        }
+        is_found
+    }
+
+    /// Visits the imports of one kind whose filter matches a subject of this account. Returns the number of significant tokens.
+    pub(super) fn visit(&self, kind: ShareKind, subject: &[u8], mut visit: impl FnMut(&Arc<Link>)) -> usize {
+        self.filters.visit(subject, &mut |entries| {
+            let links = entries.links.iter().filter(|link| link.config.kind == kind);
+            links.for_each(&mut visit);
+        })
+    }
+
+    pub(super) fn links(&self, kind: ShareKind, subject: &[u8]) -> Vec<Arc<Link>> {
+        let mut links = Vec::new();
+        self.visit(kind, subject, |link| links.push(Arc::clone(link)));
+        links
+    }
+
+    fn is_compiled_from(&self, config: &AccountConfig, imports: &[Import], importers: &[Arc<Link>]) -> bool {
+        let address = |import: &Import| import.as_ref().map(Arc::as_ptr).map_err(Clone::clone);
+        is_same_sharing(&self.config, config)
+            && self.imports.iter().map(address).eq(imports.iter().map(address))
+            && (self.importers.iter().map(Arc::as_ptr)).eq(importers.iter().map(Arc::as_ptr))
+    }
+}
+
+fn is_same_sharing(one: &AccountConfig, other: &AccountConfig) -> bool {
+    one.mappings == other.mappings && one.exports == other.exports && one.imports == other.imports
+}
+
+fn has_entries(config: &AccountConfig) -> bool {
+    !(config.mappings.is_empty() && config.exports.is_empty() && config.imports.is_empty())
+}
+
+impl Account {
+    /// Returns a subject's exits, if it has any, and the number of leading tokens that they depend on.
+    pub(crate) fn exits(&self, subject: &[u8]) -> (Option<Box<Exits>>, usize) {
+        if !self.crossings.is_used() {
+            return (None, 0);
+        }
+        let mut exits = Exits {
+            streams: Vec::new(),
+            services: Vec::new(),
+            is_response: self.is_own_reply(subject),
+        };
+        let tokens = self.crossings.with_table(|table| {
+            exits.streams = table.links(ShareKind::Stream, subject);
+            table.visit(ShareKind::Service, subject, |link| {
+                exits.services.push(Arc::clone(link))
+            })
+        });
+        let has_any = exits.is_response || !exits.streams.is_empty() || !exits.services.is_empty();
+        (has_any.then(|| Box::new(exits)), tokens.unwrap_or(0))
+    }
+
+    fn is_table_current(&self) -> bool {
+        let config = self.config();
+        let is_current =
+            |table: &Table| Arc::ptr_eq(&table.config, &config) || is_same_sharing(&table.config, &config);
+        self.crossings
+            .with_table(is_current)
+            .unwrap_or_else(|| !has_entries(&config))
+    }
+
+    fn install(&self, table: Option<Table>) {
+        let mut links = table
+            .iter()
+            .flat_map(|table| table.imports.iter().flatten().chain(&table.importers));
+        // A response can itself be a request, so both sides of a service take responses.
+        if links.any(|link| link.config.kind == ShareKind::Service) {
+            self.take_responses();
+        }
+        self.crossings.table.store(table.map(Arc::new));
+        self.crossings.is_used.store(true, Ordering::Release);
+        self.interest.invalidate_routes();
+    }
+}
+
+impl Accounts {
+    /// Selects the destinations of mappings that are limited to a cluster. Call it before [`configure`](Self::configure).
+    pub fn set_cluster_name(&self, name: &str) {
+        name.clone_into(&mut self.crossings.cluster_name.lock());
+    }
+
+    /// Signals each change to the mappings, exports or imports.
+    pub fn table_changes(&self) -> watch::Receiver<()> {
+        self.crossings.changes.subscribe()
+    }
+
+    /// Derives all tables anew from the accounts' configurations, and installs those that differ.
+    pub(crate) fn compile_tables(&self, configs: &[AccountConfig]) {
+        let cluster = self.crossings.cluster_name.lock();
+        let accounts = self.all();
+        if accounts.iter().all(|account| account.is_table_current()) {
+            return;
+        }
+        let directory: Directory<'_> = configs.iter().map(|config| (&*config.name, config)).collect();
+        let imports: Vec<_> = accounts
+            .iter()
+            .map(|account| self.link(account, &directory))
+            .collect();
+        let mut importers = HashMap::<AccountId, Vec<Arc<Link>>>::new();
+        for link in imports.iter().flatten().flatten() {
+            importers
+                .entry(link.exporter.id)
+                .or_default()
+                .push(Arc::clone(link));
+        }
+        for (account, imports) in accounts.iter().zip(imports) {
+            let config = account.config();
+            let importers = importers.remove(&account.id).unwrap_or_default();
+            let is_same = |table: &Table| table.is_compiled_from(&config, &imports, &importers);
+            if !account
+                .crossings
+                .with_table(is_same)
+                .unwrap_or_else(|| !has_entries(&config))
+            {
+                account
+                    .install(has_entries(&config).then(|| Table::new(config, &cluster, imports, importers)));
+            }
+        }
+        self.crossings.changes.send_replace(());
+    }
+
+    /// Compiles an account's imports. Those that are unchanged keep their link, and with it their counters.
+    fn link(&self, account: &Arc<Account>, directory: &Directory<'_>) -> Vec<Import> {
+        let config = account.config();
+        let table = account.crossings.table();
+        let before = table
+            .iter()
+            .flat_map(|table| table.config.imports.iter().zip(&table.imports));
+        let before: HashMap<&ImportConfig, &Import> = before.rev().collect();
+        let link = |(import, terms): (&ImportConfig, Result<Terms, ImportError>)| match (
+            terms,
+            before.get(import),
+        ) {
+            (Ok(terms), Some(Ok(link))) if link.terms == terms => Ok(Arc::clone(link)),
+            (Ok(terms), _) => Ok(Arc::new(Link {
+                importer: Arc::clone(account),
+                exporter: self.get_or_create(&import.account),
+                config: import.clone(),
+                terms,
+                messages: AtomicU64::new(0),
+                bytes: AtomicU64::new(0),
+                dropped: AtomicU64::new(0),
+            })),
+            (Err(error), before) => {
+                if before.is_none_or(|before| before.is_ok()) {
+                    tracing::warn!(
+                        account = account.name,
+                        "the import of {:?} from {:?} is inactive: {error}",
+                        import.subject,
+                        import.account
+                    );
+                }
+                Err(error)
+            }
+        };
+        config
+            .imports
+            .iter()
+            .zip(import::resolve(&config, directory))
+            .map(link)
+            .collect()
+    }
+}
