@@ -167,7 +167,7 @@ fn ungrouped_command() -> Command {
         ))
         .subcommand(subcommand::<client::migrate::Migrate>(
             "migrate",
-            "Copy the data of another broker into this one",
+            "Copy the data of another broker or schema registry into this one",
         ))
         .subcommand(subcommand::<Fixtures>(
             "fixtures",

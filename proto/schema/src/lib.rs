@@ -18,6 +18,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::avro::Strictness;
+pub use self::avro::resolve as resolve_avro;
 use self::budget::Budget;
 pub use self::wire::{Guid, SchemaId, schema_id};
 
@@ -113,7 +115,7 @@ pub struct Schema {
 enum Parsed {
     Avro(avro::Schema),
     Json(json::Schema),
-    Protobuf(prost_reflect::FileDescriptor),
+    Protobuf(protobuf::Schema),
 }
 
 impl Schema {
@@ -130,7 +132,7 @@ impl Schema {
             }
             Format::Json => (Parsed::Json(json::parse(text, dependencies)?), json::minify(text)),
             Format::Protobuf => {
-                protobuf::parse(text, dependencies).map(|(file, text)| (Parsed::Protobuf(file), text))?
+                protobuf::parse(text, dependencies).map(|(schema, text)| (Parsed::Protobuf(schema), text))?
             }
         };
         if text.len() > MAX_SCHEMA_BYTES {
@@ -139,7 +141,7 @@ impl Schema {
         let names = match &parsed {
             Parsed::Avro(schema) => vec![schema.name().to_owned()],
             Parsed::Json(schema) => schema.title.iter().cloned().collect(),
-            Parsed::Protobuf(file) => protobuf::messages(file)
+            Parsed::Protobuf(schema) => protobuf::messages(&schema.file)
                 .iter()
                 .map(|message| message.full_name().to_owned())
                 .collect(),
@@ -169,15 +171,15 @@ impl Schema {
     pub fn normalized(&self) -> Result<String, Error> {
         match &self.parsed {
             Parsed::Avro(_) => Ok(self.text.clone()),
-            Parsed::Json(_) => Ok(parse_json(&self.text)?.to_string()),
-            Parsed::Protobuf(file) => protobuf::normalize(file),
+            Parsed::Json(_) => json::normalize(&self.text),
+            Parsed::Protobuf(schema) => schema.normalize(),
         }
     }
 
     /// A base64 `FileDescriptorProto` for Protobuf, otherwise the text.
     pub fn serialized(&self) -> String {
         match &self.parsed {
-            Parsed::Protobuf(file) => protobuf::serialize(file),
+            Parsed::Protobuf(schema) => schema.serialize(),
             _ => self.text.clone(),
         }
     }
@@ -192,12 +194,35 @@ impl Schema {
         &self.names
     }
 
-    /// Enforces Avro's rules for names. Parsing does not, because older libraries produced schemas that break them.
-    pub fn check_names(&self) -> Result<(), Error> {
+    /// Enforces the rules that only a new schema must meet. Parsing does not, and must never get stricter: stored and imported
+    /// schemas stay usable.
+    pub fn check_new(&self) -> Result<(), Error> {
         match &self.parsed {
-            Parsed::Avro(schema) => schema.check_names(),
+            Parsed::Avro(schema) => schema.check_new(&Budget::for_input(self.source_bytes)),
+            Parsed::Json(schema) => schema.check_patterns(),
+            Parsed::Protobuf(_) => self.check_linked(),
+        }
+    }
+
+    /// Fails for a Protobuf file that parses, but that `protoc` would refuse.
+    pub fn check_linked(&self) -> Result<(), Error> {
+        match &self.parsed {
+            Parsed::Protobuf(schema) => schema.check_linked(),
             _ => Ok(()),
         }
+    }
+
+    /// Whether [`with_format_checks`](Self::with_format_checks) changes which values are valid.
+    pub fn has_formats(&self) -> bool {
+        matches!(&self.parsed, Parsed::Json(schema) if schema.has_formats)
+    }
+
+    /// Makes encoding check JSON Schema's `format`, which is otherwise an annotation.
+    pub fn with_format_checks(mut self) -> Self {
+        if let Parsed::Json(schema) = &mut self.parsed {
+            schema.checks_formats = true;
+        }
+        self
     }
 
     /// Estimated memory use, for bounding caches.
@@ -205,8 +230,8 @@ impl Schema {
         match &self.parsed {
             Parsed::Avro(_) => 1024 + 64 * self.source_bytes,
             Parsed::Json(schema) => self.source_bytes + schema.memory_bytes,
-            Parsed::Protobuf(file) => {
-                64 * self.source_bytes + 8192 * (1 + file.parent_pool().all_messages().len())
+            Parsed::Protobuf(schema) => {
+                64 * self.source_bytes + 8192 * (1 + schema.file.parent_pool().all_messages().len())
             }
         }
     }
@@ -218,7 +243,7 @@ impl Schema {
             (Parsed::Avro(reader), Parsed::Avro(writer)) => avro::compare(reader, writer, &budget),
             (Parsed::Json(reader), Parsed::Json(writer)) => json::compare(reader, writer, policy, &budget),
             (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => {
-                protobuf::compare(reader, writer, &budget)
+                protobuf::compare(&reader.file, &writer.file, &budget)
             }
             _ => return Ok(Some("the schema types differ".into())),
         };
@@ -227,19 +252,43 @@ impl Schema {
     }
 
     /// Converts JSON to Confluent's wire format. Avro accepts its JSON encoding, and also bare union values and omitted fields
-    /// that have defaults. Protobuf uses the first message.
+    /// that have defaults. As in Java, it drops unknown members and takes `4.0` for an integer. Protobuf uses the first message.
     pub fn encode(&self, id: u32, value: &Value) -> Result<Vec<u8>, Error> {
-        self.encode_message(id, None, value)
+        self.encode_with(id, None, value, Strictness::Lenient)
     }
 
-    /// Like [`encode`](Self::encode), for the Protobuf message with this full or simple name.
+    /// Like [`encode`](Self::encode), for the Protobuf message with this full or simple name. It is for values that people
+    /// write, so an unknown member is an error in Avro too.
     pub fn encode_message(&self, id: u32, message: Option<&str>, value: &Value) -> Result<Vec<u8>, Error> {
+        self.encode_with(id, message, value, Strictness::Strict)
+    }
+
+    /// Like [`encode`](Self::encode), from JSON text. JSON Schema keeps that text, so no number is rounded.
+    pub fn encode_text(&self, id: u32, text: &[u8]) -> Result<Vec<u8>, Error> {
+        let Parsed::Json(schema) = &self.parsed else {
+            let value =
+                serde_json::from_slice(text).map_err(|error| Error::InvalidData(error.to_string()))?;
+            return self.encode(id, &value);
+        };
+        let mut out = wire::header(id);
+        json::encode(schema, text, &mut out).map(|()| out)
+    }
+
+    fn encode_with(
+        &self,
+        id: u32,
+        message: Option<&str>,
+        value: &Value,
+        strictness: Strictness,
+    ) -> Result<Vec<u8>, Error> {
         let budget = Budget::for_value(value)?;
         let mut out = wire::header(id);
         let outcome = match &self.parsed {
-            Parsed::Avro(schema) => avro::encode(schema, value, &Value::Null, &budget, &mut out),
-            Parsed::Json(schema) => json::encode(schema, value, &budget, &mut out),
-            Parsed::Protobuf(file) => protobuf::encode(file, message, value, &budget, &mut out),
+            Parsed::Avro(schema) => avro::encode(schema, value, &Value::Null, strictness, &budget, &mut out),
+            Parsed::Json(_) => return self.encode_text(id, value.to_string().as_bytes()),
+            Parsed::Protobuf(schema) => {
+                protobuf::encode(schema.convertible()?, message, value, &budget, &mut out)
+            }
         };
         budget.finish(outcome).map(|()| out)
     }
@@ -251,8 +300,20 @@ impl Schema {
         budget.finish(match &self.parsed {
             Parsed::Avro(schema) => avro::decode(schema, body, &budget),
             Parsed::Json(_) => json::decode(body, &budget),
-            Parsed::Protobuf(file) => protobuf::decode(file, body, &budget).map(|(_, value)| value),
+            Parsed::Protobuf(schema) => {
+                protobuf::decode(schema.convertible()?, body, &budget).map(|(_, value)| value)
+            }
         })
+    }
+
+    /// Like [`decode`](Self::decode), as JSON text. JSON Schema's data keeps its own text, so no number is rounded.
+    pub fn decode_text(&self, framed: &[u8]) -> Result<String, Error> {
+        let Parsed::Json(_) = &self.parsed else {
+            return self.decode(framed).map(|value| value.to_string());
+        };
+        let (_, body) = SchemaId::split(framed)?;
+        let budget = Budget::for_input(body.len());
+        budget.finish(json::decode_text(body, &budget))
     }
 
     /// Like [`decode`](Self::decode), as JSON text with fields in the schema's order. Avro's decimals are exact numbers, and its
@@ -265,13 +326,9 @@ impl Schema {
             Parsed::Avro(schema) => {
                 readable::print(Some(schema.shape()), &self.decode(framed)?, &budget, &mut out)
             }
-            // Use the original text: parsing rounds any number beyond 64 bits.
-            Parsed::Json(_) => {
-                return self
-                    .decode(framed)
-                    .map(|_| String::from_utf8_lossy(body).into_owned());
-            }
-            Parsed::Protobuf(file) => {
+            Parsed::Json(_) => return self.decode_text(framed),
+            Parsed::Protobuf(schema) => {
+                let file = schema.convertible()?;
                 let decoding = Budget::for_input(body.len());
                 let (message, value) = decoding.finish(protobuf::decode(file, body, &decoding))?;
                 readable::print(Some(message), &value, &budget, &mut out)
@@ -280,7 +337,7 @@ impl Schema {
         budget.finish(outcome).map(|()| out)
     }
 
-    /// Like [`encode`](Self::encode), but also accepts what [`decode_readable`](Self::decode_readable) returns. `text` is the
+    /// Like [`encode_message`](Self::encode_message), but also accepts what [`decode_readable`](Self::decode_readable) returns. `text` is the
     /// JSON that `value` was parsed from, whose numbers have not been rounded.
     pub fn encode_readable(&self, id: u32, value: &Value, text: &[u8]) -> Result<Vec<u8>, Error> {
         match &self.parsed {
@@ -289,11 +346,11 @@ impl Schema {
                 let literal =
                     readable::parse_literals(text).map_err(|error| Error::InvalidData(error.to_string()))?;
                 let mut out = wire::header(id);
-                let outcome = avro::encode(schema, value, &literal, &budget, &mut out);
+                let outcome = avro::encode(schema, value, &literal, Strictness::Strict, &budget, &mut out);
                 budget.finish(outcome).map(|()| out)
             }
-            Parsed::Json(_) => self.encode(id, value).map(|_| [&wire::header(id), text].concat()),
-            _ => self.encode(id, value),
+            Parsed::Json(_) => self.encode_text(id, text),
+            _ => self.encode_message(id, None, value),
         }
     }
 }

@@ -5,4 +5,5 @@ mod budget;
 mod connections;
 mod gateway;
 mod registry;
+mod registry_migration;
 mod rest;

@@ -11,17 +11,17 @@ use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-const NO_BODY: Value = Value::Null;
+pub const NO_BODY: Value = Value::Null;
 
-struct RegistryApi(Client);
+pub struct RegistryApi(pub Client);
 
 impl RegistryApi {
-    fn new(server: &Server) -> Result<Self> {
+    pub fn new(server: &Server) -> Result<Self> {
         Client::for_api(server, "registry").map(Self)
     }
 
     /// Returns the response body on success, or its `error_code` on failure.
-    fn call(&self, request: &str, body: &Value) -> Result<Value> {
+    pub fn call(&self, request: &str, body: &Value) -> Result<Value> {
         let (method, path) = request.split_once(' ').context("no method")?;
         let response = self.0.json(method, path, body)?;
         let mut body = response.json()?;
@@ -37,7 +37,7 @@ impl RegistryApi {
         Ok(body["error_code"].take())
     }
 
-    fn expect_responses(&self, steps: &[(&str, Value, Value)]) -> Result<()> {
+    pub fn expect_responses(&self, steps: &[(&str, Value, Value)]) -> Result<()> {
         for (number, (request, body, expected)) in steps.iter().enumerate() {
             let found = self.call(request, body)?;
             ensure!(
@@ -54,20 +54,20 @@ fn check_on_new_server(steps: &[(&str, Value, Value)]) -> Result<()> {
     RegistryApi::new(&server)?.expect_responses(steps)
 }
 
-fn avro_schema_body(schema: impl Into<Value>) -> Value {
+pub fn avro_schema_body(schema: impl Into<Value>) -> Value {
     json!({"schema": schema.into().to_string()})
 }
 
-fn avro_record_body(fields: Value) -> Value {
+pub fn avro_record_body(fields: Value) -> Value {
     avro_schema_body(json!({"type": "record", "name": "R", "fields": fields}))
 }
 
-fn with_field(mut body: Value, key: &str, value: impl Into<Value>) -> Value {
+pub fn with_field(mut body: Value, key: &str, value: impl Into<Value>) -> Value {
     body[key] = value.into();
     body
 }
 
-fn id_response(id: u32) -> Value {
+pub fn id_response(id: u32) -> Value {
     json!({"id": id})
 }
 
@@ -326,7 +326,7 @@ fn normalization_and_compatibility_groups_apply() -> Result<()> {
         (
             "PUT /config/a",
             json!({"compatibilityGroup": "major"}),
-            json!({"compatibilityGroup": "major"}),
+            json!({"compatibility": "BACKWARD", "compatibilityGroup": "major"}),
         ),
         ("POST /subjects/a/versions", major, registered.clone()),
         ("POST /subjects/a", avro_schema_body("int"), registered.clone()),

@@ -5,6 +5,7 @@
 mod batches;
 mod durable_consumer;
 mod format_6;
+mod schemas;
 mod identity;
 mod leadership;
 mod level;

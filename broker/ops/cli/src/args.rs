@@ -8,6 +8,8 @@ use serde::Serialize;
 
 use crate::{secret, units};
 
+pub(crate) const DEFAULT_SERVER: &str = "nats://127.0.0.1:4222";
+
 /// How to reach the server, and how to print.
 #[derive(Clone, Debug, Args)]
 pub struct Client {
@@ -20,7 +22,7 @@ pub struct Client {
         value_name = "url",
         env = "NATS_URL",
         hide_env_values = true,
-        default_value = "nats://127.0.0.1:4222"
+        default_value = DEFAULT_SERVER
     )]
     pub server: String,
     /// User name

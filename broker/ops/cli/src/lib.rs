@@ -14,6 +14,7 @@ pub mod consumer;
 mod errors;
 mod escape;
 pub mod exit;
+mod http;
 pub mod identity;
 pub mod import;
 mod internal;
@@ -57,7 +58,7 @@ use consumer::args::Consumer;
 use errors::describe;
 use exit::{Exit, Failure};
 use kafka::Kafka;
-use migrate::Migrate;
+use migrate::{Migrate, MigrateVerb};
 use mqtt::args::Mqtt;
 use pubsub::{Pub, Sub};
 use topic::Topic;
@@ -110,6 +111,13 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
     }) = &command
     {
         return bridge::convert::run(files);
+    }
+    if let Command::Migrate(Migrate {
+        client,
+        verb: MigrateVerb::Registry(args),
+    }) = &command
+    {
+        return args.run(client);
     }
     if let Command::Restore(args) = &command
         && args.check

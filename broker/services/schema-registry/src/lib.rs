@@ -7,6 +7,7 @@ mod access;
 mod compute;
 mod delete;
 mod error;
+mod identity;
 mod model;
 mod parse;
 mod register;

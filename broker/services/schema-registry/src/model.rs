@@ -21,6 +21,10 @@ pub struct Definition {
     pub metadata: Option<String>,
     /// JSON text. Clients execute the rules.
     pub rule_set: Option<String>,
+    /// Whether records must meet JSON Schema's `format`. The registry sets it when it assigns an ID, so that records which an
+    /// older schema took stay valid. It is no part of the schema's identity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_formats: bool,
 }
 
 impl Definition {

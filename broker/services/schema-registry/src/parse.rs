@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use aws_lc_rs::digest;
 use mainstem_core::auth::Principal;
-use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES};
+use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES, resolve_avro};
 use parking_lot::Mutex;
 
 use crate::access::Right;
@@ -83,17 +83,30 @@ impl State {
             .ordered
             .iter()
             .flat_map(|dependency| [&*dependency.name, &*dependency.text]);
-        let key = fingerprint(texts.chain([definition.format.as_str(), &definition.schema]));
+        let checks = if definition.checks_formats { "formats" } else { "" };
+        let key = fingerprint(texts.chain([definition.format.as_str(), checks, &definition.schema]));
         if let Some(schema) = CACHE.lock().schemas.get(&key) {
             return Ok(Arc::clone(schema));
         }
-        let schema = Arc::new(Schema::parse(
-            definition.format,
-            &definition.schema,
-            &dependencies.ordered,
-        )?);
+        let mut schema = Schema::parse(definition.format, &definition.schema, &dependencies.ordered)?;
+        if definition.checks_formats {
+            schema = schema.with_format_checks();
+        }
+        let schema = Arc::new(schema);
         CACHE.lock().insert(key, Arc::clone(&schema));
         Ok(schema)
+    }
+
+    /// Returns an Avro version's text with the types of its references written out.
+    pub fn resolved_avro(&self, principal: &Principal, version: &Version) -> Result<String, Error> {
+        let mut dependencies = Dependencies::default();
+        self.collect_dependencies(
+            principal,
+            &version.subject,
+            &version.definition,
+            &mut dependencies,
+        )?;
+        Ok(resolve_avro(&version.definition.schema, &dependencies.ordered)?)
     }
 
     pub fn resolve(&self, from: &str, reference: &Reference) -> Result<Version, Error> {

@@ -8,12 +8,13 @@ use mainstem_schema::MAX_SCHEMA_BYTES;
 use serde_json::Value;
 
 use crate::access::Right;
+use crate::identity::Identifier;
 use crate::model::{MAX_NUMBER, split_context};
-use crate::parse::{MAX_REFERENCES, fingerprint, too_many_references};
-use crate::row::{Row, VersionEntry};
+use crate::parse::{MAX_REFERENCES, too_many_references};
+use crate::row::{RESERVED, Row, VersionEntry};
 use crate::state::State;
 use crate::store::Plan;
-use crate::{Code, Definition, Error, Format, Guid, Mode, Schema, SchemaId, Version, VersionId};
+use crate::{Code, Definition, Error, Guid, Mode, Schema, SchemaId, Version, VersionId};
 
 const MAX_VERSIONS: usize = 10_000;
 /// Size limit for the references, metadata and rules of one schema.
@@ -26,10 +27,14 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Submission {
     pub definition: Definition,
     pub normalize: bool,
-    /// An explicit ID, allowed only in [`Mode::Import`].
+    /// An explicit ID, which makes this an import. It needs [`Mode::Import`] or `is_forced`.
     pub id: Option<u32>,
     /// An explicit version. Outside [`Mode::Import`], it must be the next one.
     pub version: Option<u32>,
+    /// Import in [`Mode::ReadWrite`] too, so that an interrupted migration leaves no mode to restore.
+    pub is_forced: bool,
+    /// Import the version as soft-deleted.
+    pub is_deleted: bool,
 }
 
 impl From<Definition> for Submission {
@@ -51,6 +56,10 @@ pub struct Candidate<'a> {
     guid: Guid,
     /// The GUID as submitted, before normalization and inheritance of metadata and rules.
     submitted_guid: Guid,
+    /// The GUID of a version that is the same once it is normalized.
+    equivalent_guid: Option<Guid>,
+    /// Whether the registry already holds this schema, which exempts it from the rules for new ones.
+    is_stored: bool,
 }
 
 impl<'a> Candidate<'a> {
@@ -94,8 +103,16 @@ impl<'a> Candidate<'a> {
             reference.version = state.resolve(subject, reference)?.version as i32;
         }
         let mut schema = state.parse(principal, subject, &definition)?;
-        let submitted_guid = compute_guid(state, subject, &definition, &schema)?;
-        if submission.normalize || state.config(subject).normalize == Some(true) {
+        let identifier = Identifier {
+            state,
+            principal,
+            subject,
+        };
+        let submitted_guid = identifier.guid(&definition, &schema, false)?;
+        // The setting does not apply to an import, whose ID stands for its text as it is.
+        let normalizes = submission.normalize
+            || (submission.id.is_none() && state.config(subject).normalize == Some(true));
+        if normalizes {
             definition.schema = schema.normalized()?;
             definition.references.sort();
             definition.references.dedup();
@@ -106,12 +123,25 @@ impl<'a> Candidate<'a> {
             definition.metadata = definition.metadata.or_else(|| latest.definition.metadata.clone());
             definition.rule_set = definition.rule_set.or_else(|| latest.definition.rule_set.clone());
         }
+        definition.checks_formats = schema.has_formats();
+        let guid = identifier.guid(&definition, &schema, normalizes)?;
+        let is_stored = [guid, submitted_guid]
+            .into_iter()
+            .any(|guid| identifier.stored(guid).is_some())
+            || state.versions(subject).any(|old| {
+                old.definition.schema == definition.schema
+                    && old.definition.references == definition.references
+            });
         Ok(Self {
             state,
             principal,
             subject,
-            guid: compute_guid(state, subject, &definition, &schema)?,
+            guid,
             submitted_guid,
+            equivalent_guid: (normalizes && !is_stored)
+                .then(|| identifier.equivalent(&definition))
+                .flatten(),
+            is_stored,
             definition,
             schema,
         })
@@ -121,6 +151,7 @@ impl<'a> Candidate<'a> {
     pub fn matches(&self, with_deleted: bool) -> impl Iterator<Item = Version> {
         [self.guid, self.submitted_guid]
             .into_iter()
+            .chain(self.equivalent_guid)
             .flat_map(move |guid| {
                 self.state
                     .versions(self.subject)
@@ -132,7 +163,9 @@ impl<'a> Candidate<'a> {
     /// Returns the reasons why the schema violates the subject's compatibility level. Checks against version `only`, or else the
     /// versions that the level requires.
     pub fn conflicts(&self, only: Option<u32>) -> Result<Vec<String>, Error> {
-        self.schema.check_names()?;
+        if !self.is_stored && self.equivalent_guid.is_none() {
+            self.schema.check_new()?;
+        }
         let config = self.state.config(self.subject);
         let started = Instant::now();
         let level = config.compatibility.unwrap_or_default();
@@ -179,21 +212,24 @@ impl<'a> Candidate<'a> {
         Ok(conflicts)
     }
 
-    pub fn register(self, id: Option<u32>, version: Option<u32>) -> Plan<Version> {
+    pub fn register(self, submission: &Submission) -> Plan<Version> {
+        let Submission { id, version, .. } = *submission;
+        let is_import = id.is_some();
+        let deleted = is_import && submission.is_deleted;
         let Self {
             state, subject, guid, ..
         } = self;
         let is_same = |old: &Version| {
             id.is_none_or(|id| id == old.id) && version.is_none_or(|version| version == old.version)
         };
-        if let Some(existing) = self.matches(false).find(is_same) {
+        if let Some(existing) = self.matches(deleted).find(is_same) {
             return Ok((Vec::new(), existing));
         }
         let (context, name) = split_context(subject);
         if name.is_empty() {
             return Err(Code::InvalidSubject.with_message("The subject is empty"));
         }
-        self.check_registrable(id.is_some())?;
+        self.check_registrable(is_import, submission.is_forced)?;
         let version = self.assign_version(version, id)?;
         let id = self.assign_id(id)?;
         let prefixes = self
@@ -216,17 +252,18 @@ impl<'a> Candidate<'a> {
             Arc::new(self.definition)
         });
         rows.push(state.updated_row(subject, |changed| {
-            // The new version supersedes soft-deleted ones of the same schema.
+            // The new version supersedes soft-deleted ones of the same schema, except in a copy of another registry.
             changed.versions.retain(|old| {
                 old.version != version
                     && !(old.deleted
+                        && !is_import
                         && old.id == id
                         && state.referrers(subject, Some(old.version)).is_empty())
             });
             changed.versions.push(VersionEntry {
                 version,
                 id,
-                deleted: false,
+                deleted,
                 record_at,
             });
             changed.versions.sort_by_key(|entry| entry.version);
@@ -238,17 +275,17 @@ impl<'a> Candidate<'a> {
                 version,
                 id,
                 guid,
-                deleted: false,
+                deleted,
                 definition,
             },
         ))
     }
 
-    fn check_registrable(&self, is_import: bool) -> Result<(), Error> {
+    fn check_registrable(&self, is_import: bool, is_forced: bool) -> Result<(), Error> {
         let Self { state, subject, .. } = *self;
         state.check_writable(subject)?;
         state.check_space()?;
-        if is_import != (state.mode(subject) == Mode::Import) {
+        if is_import != (state.mode(subject) == Mode::Import) && !(is_import && is_forced) {
             let needed = if is_import { "import" } else { "read-write" };
             return Err(
                 Code::NotPermitted.with_message(format!("Subject '{subject}' is not in {needed} mode"))
@@ -297,49 +334,18 @@ impl<'a> Candidate<'a> {
         let Some(context) = self.state.contexts.get(split_context(self.subject).0) else {
             return Ok(imported.unwrap_or(1));
         };
-        let next = context.schemas.last_key_value().map_or(1, |(last, _)| last + 1);
+        let next = context.max_id() + 1;
         let id = imported.or(context.ids.get(&self.guid).copied()).unwrap_or(next);
         if id > MAX_NUMBER {
             Err(Code::NotPermitted.with_message("No schema IDs are left in this context"))
         } else if context
             .schemas
             .get(&id)
-            .is_some_and(|stored| stored.guid != self.guid)
+            .is_some_and(|stored| ![self.guid, RESERVED].contains(&stored.guid))
         {
             Err(Code::NotPermitted.with_message(format!("ID {id} was already assigned to another schema")))
         } else {
             Ok(id)
         }
     }
-}
-
-/// Computes a definition's GUID. GUIDs are stored, so the derivation must not change.
-fn compute_guid(
-    state: &State,
-    subject: &str,
-    definition: &Definition,
-    schema: &Schema,
-) -> Result<Guid, Error> {
-    let text = if definition.format == Format::Json {
-        schema.normalized()?
-    } else {
-        schema.text().to_owned()
-    };
-    // Include the targets' GUIDs: after a permanent delete, the same subject and version can hold another schema.
-    let targets = definition.references.iter().map(|reference| {
-        state
-            .resolve(subject, reference)
-            .map(|target| target.guid.to_string())
-    });
-    let targets: Vec<_> = targets.collect::<Result<_, _>>()?;
-    let rest = serde_json::json!([
-        definition.references,
-        targets,
-        definition.metadata,
-        definition.rule_set
-    ])
-    .to_string();
-    Ok(fingerprint(
-        [definition.format.as_str(), &text, &rest].into_iter(),
-    ))
 }

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Code, Config, Definition, Error, Guid, Mode};
 
 const VERSION: u8 = 1;
+/// The GUID of an ID that stands for no schema, and only keeps registration from assigning it or a lower one.
+pub const RESERVED: Guid = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -66,6 +68,17 @@ impl Row {
         String::from_utf8_lossy(&key).into_owned()
     }
 
+    /// The mark that only format 6 honors, if the row has it.
+    pub fn format_mark(&mut self) -> Option<&mut bool> {
+        match self {
+            Self::Schema {
+                definition: Some(definition),
+                ..
+            } if definition.checks_formats => Some(&mut definition.checks_formats),
+            _ => None,
+        }
+    }
+
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut out = vec![VERSION];
         serde_json::to_writer(&mut out, self).map_err(|error| Code::Store.with_message(error.to_string()))?;
@@ -93,6 +106,7 @@ mod tests {
     fn the_stored_form_is_stable() {
         for json in [
             r#"{"schema":{"context":"","id":1,"guid":7,"definition":{"format":"JSON","schema":"{}","references":[{"name":"n","subject":"s","version":1}],"metadata":"{}","rule_set":null}}}"#,
+            r#"{"schema":{"context":"","id":1,"guid":7,"definition":{"format":"JSON","schema":"{}","references":[],"metadata":null,"rule_set":null,"checks_formats":true}}}"#,
             r#"{"subject":["s",{"versions":[{"version":1,"id":2,"deleted":false,"record_at":0}],"config":{"compatibility":"FULL_TRANSITIVE","policy":"LENIENT","group":"g","normalize":true},"mode":"READONLY"}]}"#,
         ] {
             let stored = [&[1], json.as_bytes()].concat();

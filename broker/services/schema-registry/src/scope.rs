@@ -6,7 +6,10 @@ use mainstem_core::auth::Principal;
 use mainstem_streams::LeaderLocation;
 
 use crate::access::Right;
+use crate::model::{MAX_NUMBER, canonical_name, split_context};
 use crate::register::Candidate;
+use crate::row::{RESERVED, Row};
+use crate::state::State;
 use crate::store::Store;
 use crate::{Definition, Error, STREAM, Schema, SchemaId, Submission, Version, VersionId, View, compute};
 
@@ -83,10 +86,32 @@ impl Scope {
         }
         self.store
             .update(move |state| {
-                Candidate::new(state, &principal, &subject, &submission)?
-                    .register(submission.id, submission.version)
+                Candidate::new(state, &principal, &subject, &submission)?.register(&submission)
             })
             .await
+    }
+
+    /// Makes new IDs in the context of `subject` start above `id`, which another registry has used. Returns the highest ID.
+    pub async fn reserve_ids(&self, subject: &str, id: u32) -> Result<u32, Error> {
+        Right::Configure.check(&self.principal, "")?;
+        let context = split_context(canonical_name(subject)?).0.to_owned();
+        let id = id.min(MAX_NUMBER);
+        let plan = move |state: &State| {
+            let highest = state.max_id(&context);
+            if id <= highest {
+                return Ok((Vec::new(), highest));
+            }
+            state.check_writable(&context)?;
+            state.check_space()?;
+            let row = Row::Schema {
+                context: context.clone(),
+                id,
+                guid: RESERVED,
+                definition: None,
+            };
+            Ok((vec![row], id))
+        };
+        self.store.update(plan).await
     }
 
     /// The cluster ID that Kafka clients see.

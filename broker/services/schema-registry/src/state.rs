@@ -31,6 +31,13 @@ pub struct Context {
     pub ids: BTreeMap<Guid, u32>,
 }
 
+impl Context {
+    /// The highest ID that was ever assigned or reserved, or 0.
+    pub fn max_id(&self) -> u32 {
+        self.schemas.last_key_value().map_or(0, |(last, _)| *last)
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct StoredSchema {
     pub guid: Guid,
@@ -131,6 +138,13 @@ impl State {
             SchemaId::Guid(guid) => *context.ids.get(&guid)?,
         };
         Some((id, context.schemas.get(&id)?))
+    }
+
+    /// The highest ID in the context of `subject`.
+    pub fn max_id(&self, subject: &str) -> u32 {
+        self.contexts
+            .get(split_context(subject).0)
+            .map_or(0, Context::max_id)
     }
 
     pub fn expand_version(&self, subject: &str, entry: &VersionEntry) -> Option<Version> {

@@ -137,6 +137,16 @@ impl View {
             .parse(&self.principal, &version.subject, &version.definition)
     }
 
+    /// Returns an Avro version's text with the types of its references written out.
+    pub fn resolved_avro(&self, version: &Version) -> Result<String, Error> {
+        self.state.resolved_avro(&self.principal, version)
+    }
+
+    /// The highest ID that was ever assigned in a version's context.
+    pub fn max_id(&self, version: &Version) -> u32 {
+        self.state.max_id(&version.subject)
+    }
+
     pub fn lookup(
         &self,
         subject: &str,

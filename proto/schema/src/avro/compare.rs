@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::mem::discriminant;
 
-use super::{Field, Name, Schema, Type, TypeId, split_name};
+use super::{Field, Fit, Name, Schema, Type, TypeId, split_name};
 use crate::budget::{Budget, Memo, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
 struct Comparison<'a> {
@@ -35,13 +35,19 @@ impl Comparison<'_> {
             (_, Type::Union(branches)) => branches
                 .iter()
                 .try_for_each(|branch| self.can_read(reader, *branch)),
-            (Type::Union(branches), written) => self.budget.first_success(
-                branches.iter().map(|branch| self.can_read(*branch, writer)),
-                &format!(
-                    "MISSING_UNION_BRANCH: the reader's union cannot read {}",
-                    written.name()
-                ),
-            ),
+            (Type::Union(branches), written) => {
+                let named = self.branch_named(branches, written.name())?;
+                let candidates = branches
+                    .iter()
+                    .filter(|branch| named.is_none_or(|named| named == **branch));
+                self.budget.first_success(
+                    candidates.map(|branch| self.can_read(*branch, writer)),
+                    &format!(
+                        "MISSING_UNION_BRANCH: the reader's union cannot read {}",
+                        written.name()
+                    ),
+                )
+            }
             (Type::Array(reader), Type::Array(writer)) => self.can_read(*reader, *writer).at("items"),
             (Type::Map(reader), Type::Map(writer)) => self.can_read(*reader, *writer).at("values"),
             (Type::Fixed(name, size), Type::Fixed(written_name, written)) => {
@@ -93,16 +99,29 @@ impl Comparison<'_> {
         }
     }
 
+    /// The branch with this full name as an alias or as its name. A reader takes it even if another branch would fit better.
+    fn branch_named(&self, branches: &[TypeId], written: &str) -> Outcome<Option<TypeId>> {
+        let mut named = None;
+        for branch in branches {
+            self.budget.spend(STEP_COST)?;
+            if let Type::Fixed(name, _) | Type::Enum { name, .. } | Type::Record(name, _) =
+                &self.reader.types[*branch]
+            {
+                self.charge_for_aliases(&name.aliases)?;
+                if has_alias(name, written) {
+                    return Ok(Some(*branch));
+                }
+                named = named.or((name.full == written).then_some(*branch));
+            }
+        }
+        Ok(named)
+    }
+
     fn compare_names(&self, reader: &Name, writer: &Name) -> Outcome {
         self.charge_for_aliases(&reader.aliases)?;
-        let (namespace, simple) = split_name(&reader.full, "");
-        let written = split_name(&writer.full, "");
         ensure(
-            simple == written.1
-                || reader
-                    .aliases
-                    .iter()
-                    .any(|alias| split_name(alias, namespace) == written),
+            split_name(&reader.full, "").1 == split_name(&writer.full, "").1
+                || has_alias(reader, &writer.full),
             format_args!(
                 "NAME_MISMATCH: the reader expects {}, not {}",
                 reader.full, writer.full
@@ -112,19 +131,31 @@ impl Comparison<'_> {
 
     fn compare_fields(&self, reader: &[Field], writer: &[Field]) -> Outcome {
         self.budget.spend(STEP_COST * (reader.len() + writer.len()))?;
-        let written: HashMap<_, _> = writer.iter().map(|field| (&field.name, field.type_id)).collect();
-        reader.iter().try_for_each(|field| {
+        // An alias renames the writer's field, so the reader's field with the old name no longer gets it.
+        let mut renames = HashMap::new();
+        for field in reader {
             self.charge_for_aliases(&field.aliases)?;
-            let outcome = match [&field.name]
-                .into_iter()
-                .chain(&field.aliases)
-                .find_map(|name| written.get(name))
-            {
+            renames.extend(field.aliases.iter().map(|alias| (alias, &field.name)));
+        }
+        let mut written = HashMap::new();
+        for field in writer {
+            let name = renames.get(&field.name).copied().unwrap_or(&field.name);
+            ensure(
+                written.insert(name, field.type_id).is_none(),
+                "AMBIGUOUS_ALIAS: several fields of the writer match one of the reader",
+            )
+            .at(name)?;
+        }
+        reader.iter().try_for_each(|field| {
+            let outcome = match written.get(&field.name) {
                 Some(written) => self.can_read(field.type_id, *written),
-                None if field.default.is_some() => Ok(()),
-                None => Err(mismatch(
+                None if field.default.is_none() => Err(mismatch(
                     "READER_FIELD_MISSING_DEFAULT_VALUE: the writer lacks a field that has no default",
                 )),
+                None => ensure(
+                    self.reader.default_fit(field, self.budget)? == Fit::Yes,
+                    "READER_FIELD_MISSING_DEFAULT_VALUE: the writer lacks a field whose default does not fit its type",
+                ),
             };
             outcome.at(&field.name)
         })
@@ -134,4 +165,12 @@ impl Comparison<'_> {
         self.budget
             .spend(aliases.iter().map(|alias| STEP_COST + alias.len()).sum())
     }
+}
+
+fn has_alias(name: &Name, full: &str) -> bool {
+    let namespace = split_name(&name.full, "").0;
+    let wanted = split_name(full, "");
+    name.aliases
+        .iter()
+        .any(|alias| split_name(alias, namespace) == wanted)
 }

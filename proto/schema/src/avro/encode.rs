@@ -6,8 +6,16 @@ use super::{Field, Schema, Type, TypeId, split_name};
 use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 use crate::wire::put_zigzag;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Strictness {
+    Strict,
+    /// Like Java's JSON decoder, drops the members that a record lacks, and takes `4.0` for an integer.
+    Lenient,
+}
+
 struct Encoder<'a> {
     schema: &'a Schema,
+    strictness: Strictness,
     budget: &'a Budget,
     out: &'a mut Vec<u8>,
 }
@@ -17,6 +25,7 @@ pub fn encode(
     schema: &Schema,
     value: &Value,
     literal: &Value,
+    strictness: Strictness,
     budget: &Budget,
     out: &mut Vec<u8>,
 ) -> Outcome {
@@ -24,16 +33,28 @@ pub fn encode(
     match (&schema.types[schema.root], underlying.as_ref().unwrap_or(value)) {
         // Confluent's serializers omit the length of top-level bytes.
         (Type::Bytes, Value::String(text)) => latin1_bytes(text).map(|bytes| out.extend(bytes)),
-        _ => Encoder { schema, budget, out }.value(schema.root, value, literal),
+        _ => Encoder {
+            schema,
+            strictness,
+            budget,
+            out,
+        }
+        .value(schema.root, value, literal),
     }
 }
 
 /// Whether `value` is valid for a type without any readable form.
 pub(super) fn accepts(schema: &Schema, id: TypeId, value: &Value, budget: &Budget) -> bool {
     let out = &mut Vec::new();
-    Encoder { schema, budget, out }
-        .value(id, value, &Value::Null)
-        .is_ok()
+    let strictness = Strictness::Strict;
+    Encoder {
+        schema,
+        strictness,
+        budget,
+        out,
+    }
+    .value(id, value, &Value::Null)
+    .is_ok()
 }
 
 /// Converts the readable form of a logical type. Returns `None` for any other value.
@@ -66,12 +87,12 @@ impl Encoder<'_> {
             (Type::Boolean, Value::Bool(flag)) => self.out.push(u8::from(*flag)),
             (Type::Int, _) => put_zigzag(
                 self.out,
-                value
-                    .as_i64()
+                self.strictness
+                    .integer(value)
                     .filter(|number| i32::try_from(*number).is_ok())
                     .ok_or_else(wrong)?,
             ),
-            (Type::Long, _) => put_zigzag(self.out, value.as_i64().ok_or_else(wrong)?),
+            (Type::Long, _) => put_zigzag(self.out, self.strictness.integer(value).ok_or_else(wrong)?),
             (Type::Float, _) => self
                 .out
                 .extend((float_from_json(value).ok_or_else(wrong)? as f32).to_le_bytes()),
@@ -109,6 +130,9 @@ impl Encoder<'_> {
                 self.out.extend((!entries.is_empty()).then_some(0));
             }
             (Type::Record(_, fields), Value::Object(object)) => self.record(fields, object, literal)?,
+            (Type::Union(branches), _) if self.strictness == Strictness::Lenient => {
+                self.lenient_union(branches, value, literal)?
+            }
             (Type::Union(branches), _) => self.union(branches, value, literal)?,
             _ => return Err(wrong()),
         }
@@ -127,13 +151,47 @@ impl Encoder<'_> {
                 .and_then(|value| self.value(field.type_id, value, &literal[&field.name]))
                 .at(&field.name)?;
         }
-        if used < object.len() {
+        if used < object.len() && self.strictness == Strictness::Strict {
             for key in object.keys() {
                 self.budget.spend(STEP_COST + fields.len())?;
                 ensure(fields.iter().any(|field| field.name == *key), "unknown field").at(key)?;
             }
         }
         Ok(())
+    }
+
+    /// Prefers a branch that takes the value as it is. An object must name its branch to lose members: otherwise a record whose
+    /// fields all have defaults would take any object.
+    fn lenient_union(&mut self, branches: &[TypeId], value: &Value, literal: &Value) -> Outcome {
+        let start = self.out.len();
+        self.strictness = Strictness::Strict;
+        let strict = self.union(branches, value, literal);
+        self.strictness = Strictness::Lenient;
+        if strict.is_ok() {
+            return strict;
+        }
+        self.out.truncate(start);
+        match self.unwrap_branch(branches, value) {
+            Some((index, label)) => {
+                self.put_size(index);
+                self.value(branches[index], &value[label], &literal[label])
+            }
+            None if value.is_object() => strict,
+            None => self.union(branches, value, literal),
+        }
+    }
+
+    /// If the value is `{"type": value}`, returns the index of the branch and its label.
+    fn unwrap_branch<'v>(&self, branches: &[TypeId], value: &'v Value) -> Option<(usize, &'v str)> {
+        let label = value
+            .as_object()
+            .filter(|object| object.len() == 1)?
+            .keys()
+            .next()?;
+        let names = || branches.iter().map(|id| self.schema.types[*id].name());
+        let index = names().position(|name| name == label);
+        let index = index.or_else(|| names().position(|name| split_name(name, "").1 == label))?;
+        Some((index, label))
     }
 
     /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
@@ -146,19 +204,9 @@ impl Encoder<'_> {
             return Ok(());
         }
         budget.spend(STEP_COST * branches.len())?;
-        let wrapped = value
-            .as_object()
-            .filter(|object| object.len() == 1)
-            .and_then(|object| {
-                let (label, inner) = object.iter().next()?;
-                let names = || branches.iter().map(|id| types[*id].name());
-                let index = names().position(|name| name == label);
-                Some((
-                    index.or_else(|| names().position(|name| split_name(name, "").1 == label))?,
-                    inner,
-                    &literal[label],
-                ))
-            });
+        let wrapped = self
+            .unwrap_branch(branches, value)
+            .map(|(index, label)| (index, &value[label], &literal[label]));
         // A readable form that its own branch refuses, such as a decimal with too many digits, must not become a map instead.
         let may_be_bare = literal.is_null() || wrapped.is_none();
         let bare = (0..branches.len())
@@ -188,7 +236,19 @@ impl Encoder<'_> {
     }
 }
 
-fn float_from_json(value: &Value) -> Option<f64> {
+impl Strictness {
+    fn integer(self, value: &Value) -> Option<i64> {
+        /// From here on, parsing may have rounded a number with a fraction or an exponent to another integer.
+        const INEXACT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        let is_whole =
+            |number: &f64| self == Self::Lenient && number.fract() == 0.0 && number.abs() < INEXACT;
+        value
+            .as_i64()
+            .or_else(|| Some(value.as_f64().filter(is_whole)? as i64))
+    }
+}
+
+pub(super) fn float_from_json(value: &Value) -> Option<f64> {
     match value.as_str() {
         Some(special @ ("NaN" | "Infinity" | "-Infinity")) => special.parse().ok(),
         _ => value.as_f64(),

@@ -3,6 +3,8 @@
 mod compare;
 mod decimal;
 mod decode;
+mod default;
+mod document;
 mod encode;
 mod logical;
 mod parse;
@@ -14,9 +16,11 @@ use serde_json::Value;
 
 pub use self::compare::compare;
 pub use self::decode::decode;
-pub use self::encode::encode;
+use self::default::Fit;
+pub use self::encode::{Strictness, encode};
 use self::logical::Logical;
-pub use self::parse::parse;
+pub use self::parse::{parse, resolve};
+use crate::budget::Budget;
 use crate::{Error, invalid};
 
 /// An index into [`Schema::types`].
@@ -27,6 +31,8 @@ pub struct Schema {
     types: Vec<Type>,
     logical: HashMap<TypeId, Logical>,
     root: TypeId,
+    /// The types before this one belong to dependencies.
+    first_own: TypeId,
     /// The first name in the schema's own text that the specification forbids.
     illegal_name: Option<String>,
 }
@@ -77,11 +83,25 @@ impl Schema {
         !self.logical.is_empty()
     }
 
-    pub fn check_names(&self) -> Result<(), Error> {
-        match &self.illegal_name {
-            Some(name) => Err(invalid(format!("illegal character in the name {name:?}"))),
-            None => Ok(()),
+    /// Checks the names and defaults in the schema's own text, as Java's parser does unless it is told not to.
+    pub fn check_new(&self, budget: &Budget) -> Result<(), Error> {
+        if let Some(name) = &self.illegal_name {
+            return Err(invalid(format!("illegal character in the name {name:?}")));
         }
+        for own in &self.types[self.first_own..] {
+            let Type::Record(name, fields) = own else { continue };
+            for field in fields.iter().filter(|field| field.default.is_some()) {
+                if budget.finish(self.default_fit(field, budget))? == Fit::No {
+                    return Err(invalid(format!(
+                        "the default of field {}.{} does not fit its type, {}",
+                        name.full,
+                        field.name,
+                        self.types[field.type_id].name()
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -102,6 +122,14 @@ impl Type {
             Self::Union(_) => "union",
             Self::Fixed(name, _) | Self::Enum { name, .. } | Self::Record(name, _) => &name.full,
         }
+    }
+}
+
+fn qualify(namespace: &str, simple: &str) -> String {
+    if namespace.is_empty() {
+        simple.to_owned()
+    } else {
+        format!("{namespace}.{simple}")
     }
 }
 

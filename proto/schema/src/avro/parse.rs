@@ -2,9 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
-use super::{Field, Logical, Name, Schema, Type, TypeId, split_name};
+use super::document::{self, Definitions, declared_name, definitions};
+use super::{Field, Logical, Name, Schema, Type, TypeId, qualify, split_name};
 use crate::{Dependency, Error, MAX_NAME_BYTES, invalid, parse_json};
 
 type Object = Map<String, Value>;
@@ -21,40 +22,68 @@ const PRIMITIVES: [Type; 8] = [
     Type::String,
 ];
 
+/// Maximum nesting of types. Only forward references can reach it, because JSON's own limit is the same.
+const MAX_DEPTH: usize = 128;
+
 #[derive(Default)]
-struct Parser {
+struct Parser<'a> {
     types: Vec<Type>,
     logical: HashMap<TypeId, Logical>,
     named: HashMap<String, TypeId>,
+    /// The definitions that a reference may precede. As in Java, the canonical text defines each type at its first use.
+    ahead: Definitions<'a>,
     /// First type ID of the current document. Earlier types belong to dependencies, and may be redefined.
     first_own: TypeId,
     illegal_name: Option<String>,
+    depth: usize,
 }
 
 pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(Schema, String), Error> {
-    let mut parser = Parser {
-        types: PRIMITIVES.into(),
-        ..Parser::default()
-    };
-    for dependency in dependencies {
-        parser.parse_document(&dependency.text)?;
+    let documents = read_documents(text, dependencies)?;
+    let mut parser = Parser::new();
+    let mut parsed = (0, String::new());
+    for document in &documents {
+        parser.first_own = parser.types.len();
+        parser.illegal_name = None;
+        parser.ahead = definitions(document)?;
+        parsed = parser.schema(document, "")?;
     }
-    let (root, text) = parser.parse_document(text)?;
+    let (root, text) = parsed;
+    // A definition that moves to its first use can end up too deep.
+    parse_json(&text)?;
     Ok((
         Schema {
             types: parser.types,
             logical: parser.logical,
             root,
+            first_own: parser.first_own,
             illegal_name: parser.illegal_name,
         },
         text,
     ))
 }
 
-impl Parser {
-    fn parse_document(&mut self, text: &str) -> Result<(TypeId, String), Error> {
-        (self.first_own, self.illegal_name) = (self.types.len(), None);
-        self.schema(&parse_json(text)?, "")
+/// Returns the canonical text, with the types of the dependencies defined where they are first used.
+pub fn resolve(text: &str, dependencies: &[Dependency]) -> Result<String, Error> {
+    let documents = read_documents(text, dependencies)?;
+    let mut parser = Parser::new();
+    for document in &documents {
+        parser.ahead.extend(definitions(document)?);
+    }
+    Ok(parser.schema(&documents[dependencies.len()], "")?.1)
+}
+
+fn read_documents(text: &str, dependencies: &[Dependency]) -> Result<Vec<Value>, Error> {
+    let texts = dependencies.iter().map(|dependency| &*dependency.text);
+    texts.chain([text]).map(document::read).collect()
+}
+
+impl Parser<'_> {
+    fn new() -> Self {
+        Self {
+            types: PRIMITIVES.into(),
+            ..Self::default()
+        }
     }
 
     fn add(&mut self, new: Type) -> TypeId {
@@ -63,6 +92,26 @@ impl Parser {
     }
 
     fn schema(&mut self, value: &Value, namespace: &str) -> Result<(TypeId, String), Error> {
+        self.schema_from(value, namespace, namespace)
+    }
+
+    /// Parses a type that is written in the namespace `origin`, and prints it for use in `namespace`.
+    fn schema_from(
+        &mut self,
+        value: &Value,
+        origin: &str,
+        namespace: &str,
+    ) -> Result<(TypeId, String), Error> {
+        if self.depth > MAX_DEPTH {
+            return Err(Error::TooComplex);
+        }
+        self.depth += 1;
+        let parsed = self.any_type(value, origin, namespace);
+        self.depth -= 1;
+        parsed
+    }
+
+    fn any_type(&mut self, value: &Value, origin: &str, namespace: &str) -> Result<(TypeId, String), Error> {
         let object = match value {
             Value::String(name) => return self.reference(name, namespace),
             Value::Array(branches) => return self.union(branches, namespace),
@@ -73,7 +122,16 @@ impl Parser {
         let mut leading = vec![("type", quote(kind))];
         let mut id = match kind {
             "record" | "error" | "enum" | "fixed" => {
-                self.named_type(kind, object, namespace, &mut leading)?
+                let name = declared_name(object, origin)?;
+                let full = qualify(name.0, name.1);
+                if self.named.get(&full).is_some_and(|id| *id >= self.first_own) {
+                    // A leading dot keeps a name without a namespace from resolving to one in this namespace.
+                    let local = qualify(namespace, name.1);
+                    let is_hidden = name.0.is_empty()
+                        && (self.named.contains_key(&local) || self.ahead.contains_key(&local));
+                    return self.reference(&if is_hidden { format!(".{full}") } else { full }, namespace);
+                }
+                self.named_type(kind, object, name, namespace, &mut leading)?
             }
             "array" | "map" => {
                 let key = if kind == "array" { "items" } else { "values" };
@@ -117,16 +175,17 @@ impl Parser {
             .position(|primitive| primitive.name() == name)
     }
 
-    fn reference(&self, name: &str, enclosing: &str) -> Result<(TypeId, String), Error> {
+    fn reference(&mut self, name: &str, enclosing: &str) -> Result<(TypeId, String), Error> {
         if let Some(id) = self.primitive(name) {
             return Ok((id, quote(name)));
         }
         let (namespace, simple) = split_name(name, enclosing);
-        let id = self
-            .named
-            .get(&qualify(namespace, simple))
-            .or_else(|| self.named.get(name));
-        let id = *id.ok_or_else(|| invalid(format!("undefined type {name:?}")))?;
+        let full = qualify(namespace, simple);
+        let Some(&id) = self.named.get(&full).or_else(|| self.named.get(name)) else {
+            let ahead = self.ahead.get(&full).or_else(|| self.ahead.get(name));
+            let ahead = *ahead.ok_or_else(|| invalid(format!("undefined type {name:?}")))?;
+            return self.schema_from(ahead.value, ahead.enclosing, enclosing);
+        };
         let is_relative = namespace == enclosing && self.primitive(simple).is_none();
         Ok((id, quote(if is_relative { simple } else { name })))
     }
@@ -145,25 +204,18 @@ impl Parser {
         &mut self,
         kind: &str,
         object: &Object,
+        (namespace, simple): (&str, &str),
         enclosing: &str,
         out: &mut Vec<(&str, String)>,
     ) -> Result<TypeId, Error> {
-        let declared = object
-            .get("namespace")
-            .and_then(Value::as_str)
-            .unwrap_or(enclosing);
-        let (namespace, simple) = split_name(string(object, "name")?, declared);
         let name = Name {
             full: qualify(namespace, simple),
             aliases: aliases(object)?,
         };
-        if name.full.len() > MAX_NAME_BYTES {
-            return Err(invalid(format!("a full name exceeds {MAX_NAME_BYTES} bytes")));
-        }
         name.full.split('.').try_for_each(|part| self.check_name(part))?;
         let id = self.types.len();
-        let previous = self.named.insert(name.full.clone(), id);
-        if previous.is_some_and(|id| id >= self.first_own) || self.primitive(&name.full).is_some() {
+        self.named.insert(name.full.clone(), id);
+        if self.primitive(&name.full).is_some() {
             return Err(invalid(format!("type {} is already defined", name.full)));
         }
         out.push(("name", quote(simple)));
@@ -221,20 +273,20 @@ impl Parser {
         let name = string(object, "name")?;
         self.check_name(name)?;
         let (type_id, text) = self.schema(required(object, "type")?, namespace)?;
+        let default = object.get("default");
+        // Java takes a floating-point default in quotes too.
+        let unquoted = default
+            .filter(|_| matches!(self.types[type_id], Type::Float | Type::Double))
+            .and_then(|default| Number::from_f64(default.as_str()?.trim().parse().ok()?));
         let field = Field {
             name: name.to_owned(),
             aliases: aliases(object)?,
             type_id,
-            default: object.get("default").cloned(),
+            default: unquoted.map(Value::Number).or_else(|| default.cloned()),
         };
         let mut out = vec![("name", quote(name)), ("type", text)];
         out.extend(print_doc(object));
-        out.extend(
-            field
-                .default
-                .as_ref()
-                .map(|default| ("default", default.to_string())),
-        );
+        out.extend(default.map(|default| ("default", default.to_string())));
         match object
             .get("order")
             .and_then(Value::as_str)
@@ -260,14 +312,6 @@ impl Parser {
             self.illegal_name.get_or_insert_with(|| name.to_owned());
         }
         Ok(())
-    }
-}
-
-fn qualify(namespace: &str, simple: &str) -> String {
-    if namespace.is_empty() {
-        simple.to_owned()
-    } else {
-        format!("{namespace}.{simple}")
     }
 }
 

@@ -1,12 +1,13 @@
 //! Resolving imports and type names. An import names a dependency or a built-in file, never a file on disk.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor};
-use prost_types::FileDescriptorProto;
+use prost_reflect::{DescriptorError, DescriptorPool, FileDescriptor, Kind, MessageDescriptor};
+use prost_types::{DescriptorProto, FileDescriptorProto};
 
-use super::{descriptor, print, source};
+use super::{descriptor, print, repair, source};
 use crate::{Dependency, Error, invalid};
 
 /// The file name that Confluent's registry gives a schema.
@@ -16,6 +17,20 @@ const DESCRIPTOR: &str = "google/protobuf/descriptor.proto";
 const MAX_IMPORT_DEPTH: usize = 100;
 /// Limit on public import paths. The descriptor pool follows every path, and there can be exponentially many.
 const MAX_PUBLIC_PATHS: usize = 256;
+/// Limits on a file that is repaired. Each field's type is searched for at every level of the package.
+const MAX_PACKAGE_LEVELS: usize = 16;
+const MAX_UNKNOWN_TYPES: usize = 1024;
+
+/// For finding the file of a built-in type that is used without an import.
+static ALL_BUILT_IN: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    let mut linker = Linker::new(&[]);
+    let well_known = DescriptorPool::global();
+    let names = well_known.files().map(|file| file.name().to_owned());
+    for name in names.chain(built_in_files().map(|(name, _)| name.to_owned())) {
+        let _ = linker.import(ROOT, &name, 1);
+    }
+    linker.pool
+});
 
 #[derive(Clone)]
 pub struct Linker<'a> {
@@ -23,6 +38,12 @@ pub struct Linker<'a> {
     pool: DescriptorPool,
     /// The number of public import paths from each file; `None` while it is being loaded.
     files: HashMap<String, Option<usize>>,
+    /// The imports that have only a placeholder.
+    unknown: HashSet<String>,
+    /// Why the schema's own file had to be repaired.
+    pub root_error: Option<Error>,
+    /// Why some file was reduced to an outline.
+    pub outline_reason: Option<Error>,
 }
 
 impl<'a> Linker<'a> {
@@ -31,6 +52,9 @@ impl<'a> Linker<'a> {
             dependencies,
             pool: DescriptorPool::new(),
             files: HashMap::new(),
+            unknown: HashSet::new(),
+            root_error: None,
+            outline_reason: None,
         }
     }
 
@@ -65,6 +89,32 @@ impl<'a> Linker<'a> {
             return Err(Error::TooComplex);
         }
         file.name = Some(name.to_owned());
+        if let Err(reason) = self.add(file.clone()) {
+            let error = match file.dependency.iter().find(|name| self.unknown.contains(*name)) {
+                Some(import) => invalid(format!(
+                    "import {import:?} is neither a reference nor built in: {reason}"
+                )),
+                None => invalid(reason),
+            };
+            self.repair(file, depth, &error).map_err(|_| error.clone())?;
+            if depth == 0 {
+                self.root_error = Some(error);
+            }
+        }
+        self.files.insert(name.to_owned(), Some(paths));
+        if let Some(entry) = self
+            .pool
+            .all_messages()
+            .find(|message| message.is_map_entry() && !is_valid_entry(message))
+        {
+            return Err(invalid(format!("{} is not a valid map entry", entry.name())));
+        }
+        self.pool
+            .get_file_by_name(name)
+            .ok_or_else(|| invalid("the file was not linked"))
+    }
+
+    fn add(&mut self, mut file: FileDescriptorProto) -> Result<(), DescriptorError> {
         // Like Confluent's registry, accept options that are not defined: they stay in the text only.
         let mut added = self.pool.add_file_descriptor_proto(file.clone());
         for keeps_standard in [true, false] {
@@ -81,31 +131,66 @@ impl<'a> Linker<'a> {
                 added = self.pool.add_file_descriptor_proto(file.clone());
             }
         }
-        added.map_err(invalid)?;
-        self.files.insert(name.to_owned(), Some(paths));
-        if let Some(entry) = self
-            .pool
-            .all_messages()
-            .find(|message| message.is_map_entry() && !is_valid_entry(message))
-        {
-            return Err(invalid(format!("{} is not a valid map entry", entry.name())));
-        }
-        self.pool
-            .get_file_by_name(name)
-            .ok_or_else(|| invalid("the file was not linked"))
+        added
     }
 
-    /// Builds a placeholder for an unknown import, which re-exports the dependencies before `importer`. Confluent's registry
-    /// also finds types in a reference whose name differs from the import's.
-    fn placeholder_import(&self, importer: &str) -> Option<FileDescriptorProto> {
-        let names = self.dependencies.iter().map(|dependency| dependency.name.clone());
-        let dependency: Vec<_> = names.take_while(|name| name != importer).collect();
-        let public_dependency = (0..dependency.len() as i32).collect();
-        (!dependency.is_empty()).then(|| FileDescriptorProto {
-            dependency,
-            public_dependency,
+    /// Adds a file that does not link: with the imports that it lacks if that suffices, and otherwise as an outline.
+    fn repair(&mut self, mut file: FileDescriptorProto, depth: usize, error: &Error) -> Result<(), Error> {
+        if file.package().split('.').count() > MAX_PACKAGE_LEVELS {
+            return Err(Error::TooComplex);
+        }
+        let name = file.name().to_owned();
+        for dependency in self.dependencies_before(&name) {
+            if !self.files.contains_key(&dependency) {
+                self.import(&name, &dependency, depth + 1)?;
+            }
+        }
+        let package = format!("unknown_{}", self.pool.files().len());
+        let needs = repair::qualify_types(&mut file, [&self.pool, &ALL_BUILT_IN], &package);
+        if needs.unknown.len() > MAX_UNKNOWN_TYPES {
+            return Err(Error::TooComplex);
+        }
+        for import in needs.imports {
+            self.import(&name, &import, depth + 1)?;
+            if !file.dependency.contains(&import) {
+                file.dependency.push(import);
+            }
+        }
+        if needs.unknown.is_empty() && self.add(file.clone()).is_ok() {
+            return Ok(());
+        }
+        let stub = |name| DescriptorProto {
+            name: Some(name),
             ..Default::default()
-        })
+        };
+        let stubs = FileDescriptorProto {
+            name: Some(package.clone()),
+            package: Some(package.clone()),
+            message_type: needs.unknown.into_iter().map(stub).collect(),
+            ..Default::default()
+        };
+        self.add(stubs).map_err(invalid)?;
+        file.dependency.push(package);
+        repair::reduce_to_outline(&mut file);
+        self.outline_reason = Some(error.clone());
+        self.add(file).map_err(invalid)
+    }
+
+    fn dependencies_before(&self, importer: &str) -> Vec<String> {
+        let names = self.dependencies.iter().map(|dependency| dependency.name.clone());
+        names.take_while(|name| name != importer).collect()
+    }
+
+    /// Builds a placeholder for an unknown import, which suffices if only its options are used. It re-exports the dependencies
+    /// before `importer`, because Confluent's registry also finds types in a reference whose name differs from the import's.
+    fn placeholder_import(&mut self, importer: &str, name: &str) -> FileDescriptorProto {
+        self.unknown.insert(name.to_owned());
+        let dependency = self.dependencies_before(importer);
+        FileDescriptorProto {
+            public_dependency: (0..dependency.len() as i32).collect(),
+            dependency,
+            ..Default::default()
+        }
     }
 
     fn import(&mut self, importer: &str, name: &str, depth: usize) -> Result<usize, Error> {
@@ -125,8 +210,7 @@ impl<'a> Linker<'a> {
                 None => DescriptorPool::global()
                     .get_file_by_name(name)
                     .map(|file| file.file_descriptor_proto().clone())
-                    .or_else(|| self.placeholder_import(importer))
-                    .ok_or_else(|| invalid(format!("import {name:?} is neither a reference nor built in")))?,
+                    .unwrap_or_else(|| self.placeholder_import(importer, name)),
             };
             self.link(name, file, depth)?;
         }

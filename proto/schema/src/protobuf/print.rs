@@ -8,7 +8,7 @@ use prost_types::{
     UninterpretedOption,
 };
 
-const MAX_FIELD_NUMBER: i32 = (1 << 29) - 1;
+pub const MAX_FIELD_NUMBER: i32 = (1 << 29) - 1;
 
 /// An element's options, each as `name = value`.
 macro_rules! options {

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use super::{assert_compatibility, dependency, framed, on_large_stack, seeded_config};
 use crate::{Error, Format, Schema};
 
-fn parse(schema: &Value) -> Schema {
+pub fn parse(schema: &Value) -> Schema {
     Schema::parse(Format::Avro, &schema.to_string(), &[]).unwrap()
 }
 
-fn record(name: &str, fields: Value) -> Value {
+pub fn record(name: &str, fields: Value) -> Value {
     json!({"type": "record", "name": name, "fields": fields})
 }
 
@@ -37,7 +37,7 @@ fn invalid_schemas_are_rejected() {
     ] {
         Schema::parse(Format::Avro, &schema.to_string(), &[]).unwrap_err();
     }
-    parse(&record("a-b.R", json!([]))).check_names().unwrap_err();
+    parse(&record("a-b.R", json!([]))).check_new().unwrap_err();
     Schema::parse(Format::Avro, "\"R\"", &[dependency("R", record("R", json!([])))]).unwrap();
 }
 
@@ -63,6 +63,22 @@ fn resolution_follows_the_specification() {
         ),
         (record("S", json!([])), &old, "NAME_MISMATCH"),
         (
+            record(
+                "R",
+                json!([{"name": "a", "type": "int"}, {"name": "b", "type": "int", "aliases": ["a"]}]),
+            ),
+            &old,
+            "READER_FIELD_MISSING_DEFAULT_VALUE",
+        ),
+        (
+            json!([
+                record("n.R", json!([])),
+                with(json!({"name": "a", "type": "string"}))
+            ]),
+            &old,
+            "TYPE_MISMATCH",
+        ),
+        (
             symbols(&["A"], None),
             &symbols(&["A", "B"], None),
             "MISSING_ENUM_SYMBOLS",
@@ -86,7 +102,10 @@ fn encoding_follows_the_specification() {
         (json!({"a": 1}), "missing field at /b"),
         (json!({"b": null, "c": 1}), "unknown field at /c"),
     ] {
-        assert_eq!(schema.encode(7, &value), Err(Error::InvalidData(reason.into())));
+        assert_eq!(
+            schema.encode_message(7, None, &value),
+            Err(Error::InvalidData(reason.into()))
+        );
     }
     let array = parse(&json!({"type": "array", "items": "long"}));
     assert_eq!(array.decode(&framed(&[3, 4, 6, 0x36, 0])), Ok(json!([3, 27])));

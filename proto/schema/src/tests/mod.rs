@@ -1,7 +1,11 @@
 //! Tests of the public API, by format.
 
 mod avro;
+mod avro_java;
+mod evolution;
 mod json;
+mod json_evolution;
+mod json_values;
 mod protobuf;
 mod readable;
 

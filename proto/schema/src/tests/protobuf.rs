@@ -96,10 +96,69 @@ fn compatibility_follows_the_wire_encoding() {
 #[test]
 fn imports_resolve_only_to_dependencies() {
     let text = "import 'fuzz/corpus/schema/protobuf'; message A { optional shop.Order order = 1; }";
-    let error = Schema::parse(Format::Protobuf, text, &[]).unwrap_err();
+    let error = parse(text).check_new().unwrap_err();
     assert!(error.to_string().contains("neither a reference"), "{error}");
     for name in ["fuzz/corpus/schema/protobuf", "misnamed.proto"] {
-        Schema::parse(Format::Protobuf, text, &[dependency(name, SAMPLES[2].1)]).unwrap();
+        Schema::parse(Format::Protobuf, text, &[dependency(name, SAMPLES[2].1)])
+            .unwrap()
+            .check_new()
+            .unwrap();
+    }
+}
+
+#[test]
+fn imports_for_options_need_no_reference() {
+    let schema = proto3(
+        "import 'buf/validate/validate.proto'; import 'google/api/annotations.proto'; import 'confluent/meta.proto';
+         message A { string s = 1 [(buf.validate.field).string.min_len = 3, (confluent.field_meta) = {doc: 'd'}]; }
+         service S { rpc Get(A) returns (A) { option (google.api.http) = { get: '/v1/{s}' }; } }",
+    );
+    schema.check_new().unwrap();
+    assert!(schema.text().contains("(buf.validate.field).string.min_len = 3"));
+    assert_eq!(schema.encode(7, &json!({"s": "x"})), Ok(framed(b"\0\n\x01x")));
+    parse(&schema.serialized()).check_new().unwrap();
+    parse(&schema.normalized().unwrap()).check_new().unwrap();
+}
+
+#[test]
+fn unlinked_files_parse_and_compare_but_are_not_new() {
+    // Whether the file lacks only imports, so that it can convert data.
+    for (body, converts) in [
+        (
+            "message A { int32 a = 1; map<string, google.type.Date> d = 2; google.protobuf.Duration w = 3; }",
+            true,
+        ),
+        (
+            "enum D { N = 0; } enum L { N = 0; } message A { int32 a = 1; optional D d = 2; }",
+            false,
+        ),
+        (
+            "message A { int32 a = 1; oneof o { common.Money m = 2; } map<int32, Money> n = 3; }",
+            false,
+        ),
+        (
+            "enum E { X = 1; } message A { int32 a = 1; reserved 2; E b_c = 2; E bC = 3; E again = 3; }",
+            false,
+        ),
+        (
+            "message A { int32 a = 1; } service S { rpc Get(Missing) returns (A); }",
+            false,
+        ),
+    ] {
+        let schema = proto3(body);
+        schema.check_new().unwrap_err();
+        assert_eq!(schema.encode(7, &json!({"a": 1})).is_ok(), converts, "{body}");
+        assert_compatibility(&schema, &parse(schema.text()), "");
+        assert_compatibility(
+            &proto3("message A { string a = 1; }"),
+            &schema,
+            "FIELD_SCALAR_KIND_CHANGED",
+        );
+        assert_eq!(parse(&schema.serialized()).name(), Some("A"));
+        assert_eq!(parse(&schema.normalized().unwrap()).name(), Some("A"));
+        let user = "import 'a.proto'; message U { optional A a = 1; }";
+        let user = Schema::parse(Format::Protobuf, user, &[dependency("a.proto", schema.text())]);
+        user.unwrap().check_new().unwrap();
     }
 }
 

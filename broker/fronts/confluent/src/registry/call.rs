@@ -36,6 +36,7 @@ struct SchemaBody {
     rule_set: Option<Box<RawValue>>,
     id: Option<i32>,
     version: Option<i32>,
+    deleted: Option<bool>,
 }
 
 impl FromRequest<Registry> for RegistryRequest {
@@ -138,11 +139,14 @@ impl RegistryRequest {
                 references: body.references.unwrap_or_default(),
                 metadata: canonical_json(body.metadata, "metadata", Code::InvalidSchema)?,
                 rule_set: canonical_json(body.rule_set, "ruleSet", Code::InvalidRuleSet)?,
+                ..Definition::default()
             },
             normalize: self.flag("normalize"),
             // Clients send -1 or 0 for none.
             id: body.id.filter(|id| *id > 0).map(i32::unsigned_abs),
             version: body.version.filter(|version| *version > 0).map(i32::unsigned_abs),
+            is_forced: self.flag("import"),
+            is_deleted: body.deleted == Some(true),
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Confluent's schema registry API over HTTP. The rules and the permissions are in `mainstem-schema-registry`.
 
 mod call;
+mod context;
 mod layers;
 mod render;
 mod schemas;
@@ -8,9 +9,9 @@ mod settings;
 mod subjects;
 
 use axum::Router;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{from_fn, from_fn_with_state, map_request};
 use axum::response::IntoResponse;
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use front_http_common::App;
 use mainstem_schema_registry::{Format, Registry};
 use serde_json::json;
@@ -37,6 +38,7 @@ pub fn app(registry: Registry) -> App {
         .route("/mode", mode.clone())
         .route("/mode/{subject}", mode)
         .route("/contexts/{context}", delete(settings::delete_context))
+        .route("/schemas/max-id", put(schemas::reserve_ids))
         .route_layer(from_fn_with_state(registry.clone(), layers::write_on_leader))
         .route("/", get("{}").post("{}"))
         .route("/subjects", get(subjects::list))
@@ -75,7 +77,11 @@ pub fn app(registry: Registry) -> App {
             get(json!({"version": env!("CARGO_PKG_VERSION"), "commitId": ""}).to_string()),
         )
         .route_layer(from_fn(layers::negotiate_content_type));
-    App::new(router.with_state(registry), |rejection| {
+    // A router's own layers run after it has chosen the route, which is too late to change the path.
+    let outer = Router::new()
+        .fallback_service(router.with_state(registry))
+        .layer(map_request(context::qualify_subjects));
+    App::new(outer, |rejection| {
         render::Failure::from(rejection).into_response()
     })
 }

@@ -97,10 +97,11 @@ impl RegistryRequest {
         render_array(self.paginate(items.into_iter())?.map(|item| reply(item.into())))
     }
 
-    /// Returns the schema's text, or its serialized Protobuf descriptor if the query has `format=serialized`.
+    /// Returns the schema's text, in the `format` that the query asks for.
     pub fn schema_text(&self, view: &View, version: &Version) -> Reply {
         Ok(match (version.definition.format, self.query("format")) {
             (Format::Protobuf, Some("serialized")) => view.parse(version)?.serialized(),
+            (Format::Avro, Some("resolved")) => view.resolved_avro(version)?,
             _ => version.definition.schema.clone(),
         })
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
 use mainstem_schema_registry::{Guid, SchemaId, Version, View, compute};
+use serde::Deserialize;
 use serde_json::json;
 
 use crate::registry::call::RegistryRequest;
@@ -68,9 +69,22 @@ pub async fn list(call: RegistryRequest) -> Reply {
 
 pub async fn schema(call: RegistryRequest) -> Reply {
     render_by_id(call, |call, view, version| {
-        reply(call.schema_json(view, version)?)
+        let mut body = call.schema_json(view, version)?;
+        body["maxId"] = json!(call.flag("fetchMaxId").then(|| view.max_id(version)));
+        reply(body)
     })
     .await
+}
+
+pub async fn reserve_ids(call: RegistryRequest) -> Reply {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Body {
+        max_id: u32,
+    }
+    let Body { max_id } = call.body()?;
+    let subject = call.query("subject").unwrap_or_default();
+    reply(json!({"maxId": call.scope.reserve_ids(subject, max_id).await?}))
 }
 
 pub async fn schema_text(call: RegistryRequest) -> Reply {

@@ -1,7 +1,7 @@
 //! Handlers for the `/config`, `/mode`, `/contexts` and `/v1/metadata` routes.
 
 use axum::http::StatusCode;
-use mainstem_schema_registry::{Code, Config, Error, Mode};
+use mainstem_schema_registry::{Code, Config, Error, Mode, View};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
@@ -50,15 +50,16 @@ fn render_config(config: &Config, level_key: &str) -> Reply {
     }))
 }
 
+/// Adds the inherited level to a config that has none, because stock clients require that field.
+fn with_level(mut config: Config, view: &View, subject: &str) -> Result<Config, Error> {
+    config.compatibility = config.compatibility.or(view.config(subject, true)?.compatibility);
+    Ok(config)
+}
+
 pub async fn get_config(call: RegistryRequest) -> Reply {
-    render_config(
-        &call
-            .scope
-            .view()
-            .await?
-            .config(call.subject(), call.flag("defaultToGlobal"))?,
-        "compatibilityLevel",
-    )
+    let view = call.scope.view().await?;
+    let config = view.config(call.subject(), call.flag("defaultToGlobal"))?;
+    render_config(&with_level(config, &view, call.subject())?, "compatibilityLevel")
 }
 
 pub async fn set_config(call: RegistryRequest) -> Reply {
@@ -97,7 +98,8 @@ pub async fn set_config(call: RegistryRequest) -> Reply {
             .into());
     }
     call.scope.set_config(call.subject(), config.clone()).await?;
-    render_config(&config, "compatibility")
+    let view = call.scope.view().await?;
+    render_config(&with_level(config, &view, call.subject())?, "compatibility")
 }
 
 pub async fn delete_config(call: RegistryRequest) -> Reply {

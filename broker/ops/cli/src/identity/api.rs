@@ -2,29 +2,23 @@
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Method, Request, Uri};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use hyper::{Method, Request};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::http::{self, Unreachable, encode};
 use crate::response::WithJson;
 use crate::{args, escape, print, secret};
 
 const PASSWORD_VARIABLE: &str = "NATS_PASSWORD";
-const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const PAGE_ITEMS: &str = "1000";
 
 /// How to reach the admin API, and how to print.
@@ -64,11 +58,6 @@ pub struct ApiArgs {
     #[arg(long, global = true)]
     json: bool,
 }
-
-/// The request was not sent.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot connect to {0}")]
-pub(super) struct Unreachable(String);
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message} ({status})")]
@@ -125,11 +114,6 @@ impl Route {
     }
 }
 
-fn encode(text: &str) -> String {
-    const RESERVED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-    utf8_percent_encode(text, RESERVED).to_string()
-}
-
 pub(super) struct Api {
     args: ApiArgs,
     authorization: Option<String>,
@@ -137,10 +121,9 @@ pub(super) struct Api {
 
 impl Api {
     pub(super) fn new(args: &ApiArgs) -> Result<Self> {
-        let is_valid = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
         // The URL is not echoed, because any part of it may be a password.
         ensure!(
-            !args.url.contains(['@', '#']) && args.url.parse().is_ok_and(is_valid),
+            http::is_base_url(&args.url),
             "invalid --url; expected http://host:port or https://host:port, without credentials"
         );
         let of_variable = std::env::var(PASSWORD_VARIABLE).ok();
@@ -161,10 +144,7 @@ impl Api {
             }
             (None, None, None) => None,
         };
-        let authorization = password.map(|password| match &args.user {
-            Some(user) => format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))),
-            None => format!("Bearer {password}"),
-        });
+        let authorization = password.map(|password| http::authorization(args.user.as_deref(), &password));
         Ok(Self {
             args: args.clone(),
             authorization,
@@ -251,20 +231,13 @@ impl Api {
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Value> {
-        let builder = Client::builder(TokioExecutor::new());
-        let response = if request.uri().scheme_str() == Some("https") {
-            let identity = self.args.tls_cert.as_deref().zip(self.args.tls_key.as_deref());
-            let tls =
-                mainstem_net::tls::client_config(args::ca_file(&self.args.tls_ca).as_deref(), identity)?;
-            let connector = HttpsConnectorBuilder::new().with_tls_config(Arc::unwrap_or_clone(tls));
-            builder
-                .build(connector.https_only().enable_http1().build())
-                .request(request)
-                .await
-        } else {
-            builder.build_http().request(request).await
-        };
-        let response = match response {
+        let identity = self.args.tls_cert.as_deref().zip(self.args.tls_key.as_deref());
+        let send = http::sender(
+            &self.args.url,
+            args::ca_file(&self.args.tls_ca).as_deref(),
+            identity,
+        )?;
+        let response = match send(request).await {
             Err(error) if error.is_connect() => {
                 return Err(anyhow!(error).context(Unreachable(self.args.url.clone())));
             }
@@ -273,12 +246,7 @@ impl Api {
             }
         };
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-            .collect()
-            .await;
-        let body = body
-            .map_err(|error| anyhow!("cannot read the response: {error}"))?
-            .to_bytes();
+        let body = http::read_body(response).await?;
         let body: Value = serde_json::from_slice(&body).map_err(|_| {
             anyhow!("HTTP {status} is no response of the admin API: --url must name the console's port")
         })?;

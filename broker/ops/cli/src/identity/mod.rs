@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::api::ApiArgs;
-use self::api::{Api, Refusal, Route, Unreachable};
+use self::api::{Api, Refusal, Route};
 use self::args::{
     AccountVerb, Name, Noun, QuotaTarget, QuotaVerb, RevocationVerb, RoleVerb, Search, UserFields, UserVerb,
     WithApi,
 };
 use self::settings::{Quota, QuotaInfo, UserInfo, UserSettings};
 use crate::exit::{Exit, Failure};
+use crate::http::Unreachable;
 use crate::password::read_password;
 use crate::response::WithJson;
 use crate::{describe, escape, is_broken_pipe, print};

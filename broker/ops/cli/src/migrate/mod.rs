@@ -9,6 +9,7 @@ mod consumers;
 mod growth;
 mod messages;
 mod reader;
+mod registry;
 mod schedules;
 mod sources;
 mod stream;
@@ -20,6 +21,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use self::registry::MigrateRegistryArgs;
 use self::stream::{Migration, StreamTask};
 use crate::args::Client;
 use crate::{Server, connect, describe, secret};
@@ -37,6 +39,8 @@ pub struct Migrate {
 pub enum MigrateVerb {
     /// Copy streams, buckets and consumer positions from a running nats-server; run it again to resume
     Nats(Box<MigrateNatsArgs>),
+    /// Copy subjects, versions, IDs and settings from a schema registry, and compare both; run it again to resume
+    Registry(Box<MigrateRegistryArgs>),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -103,7 +107,9 @@ impl MigrateNatsArgs {
 
 impl Server {
     pub(crate) async fn migrate(&self, migrate: Migrate) -> Result<()> {
-        let MigrateVerb::Nats(args) = migrate.verb;
+        let MigrateVerb::Nats(args) = migrate.verb else {
+            unreachable!("a registry is copied without a NATS connection")
+        };
         let origin = connect(&args.clone().client(migrate.client.timeout))
             .await
             .context("origin")?;
