@@ -1,6 +1,7 @@
 //! The black-box tests. They are one program, because every program links the harness and all the clients again.
 
 mod abuse;
+mod accounts;
 mod amqp;
 mod apply_stall;
 mod blobs;

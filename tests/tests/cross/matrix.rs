@@ -31,6 +31,8 @@ struct Cell {
     name: String,
     durable: String,
     subject: String,
+    /// What the writer publishes to, which a mapping or an import may rename to `subject`.
+    written: String,
     filter: String,
 }
 
@@ -71,6 +73,7 @@ impl Cell {
                 third_node: brokers.endpoint(number + 2, ADMIN),
                 durable: format!("{name}-reader"),
                 subject: format!("{name}.{KEY}"),
+                written: format!("{name}.{KEY}"),
                 filter: format!("{name}.>"),
                 name,
             }
@@ -78,16 +81,36 @@ impl Cell {
         cells.collect()
     }
 
+    /// Gives the writer another namespace, and puts both sides in accounts that have a user of the same name.
+    fn rename(&mut self, writer: &str, reader: &str) {
+        self.written = format!("old-{}", self.subject);
+        for (endpoint, account) in [
+            (&mut self.writer_node, writer),
+            (&mut self.reader_node, reader),
+            (&mut self.third_node, reader),
+        ] {
+            account.clone_into(&mut endpoint.user);
+            account.clone_into(&mut endpoint.password);
+        }
+    }
+
+    fn written_namespace(&self) -> &str {
+        self.written.split('.').next().unwrap_or_default()
+    }
+
     /// Connects the writer and the reader, subscribes the reader without durable state, and returns them in that order.
     fn connect_live(&self) -> Result<(Box<dyn Client>, Box<dyn Client>)> {
         let mut writer = self.writer_node.connect(self.writer)?;
         if self.writer == Protocol::Kafka {
-            writer.prepare(&self.name)?;
+            writer.prepare(self.written_namespace())?;
         }
         let mut reader = self.reader_node.connect(self.reader)?;
         reader.subscribe(&self.filter)?;
         // A Kafka record is published by its partition's leader, which may be any node.
-        self.reader_node.propagate_interest(&self.writer_node)?;
+        self.reader_node.propagate_interest(&Endpoint {
+            addresses: self.writer_node.addresses,
+            ..self.reader_node.clone()
+        })?;
         self.reader_node.propagate_interest(&self.third_node)?;
         Ok((writer, reader))
     }
@@ -96,7 +119,13 @@ impl Cell {
     /// as the destination is confirmed.
     fn create_durable(&self) -> Result<Box<dyn Client>> {
         let mut writer = self.writer_node.connect(self.writer)?;
-        writer.prepare(&self.name)?;
+        match self.writer {
+            // The stream that acknowledges a publish captures its final subject.
+            Protocol::Nats if self.written != self.subject => {
+                self.third_node.connect(self.writer)?.prepare(&self.name)?;
+            }
+            _ => writer.prepare(self.written_namespace())?,
+        }
         self.reader_node
             .connect(self.reader)?
             .create_durable(&self.durable, &self.filter)?;
@@ -181,7 +210,7 @@ impl Cell {
 fn check_live_delivery(cell: &Cell) -> Result<()> {
     let (mut writer, mut reader) = cell.connect_live()?;
     for body in ["1", "2", "3"] {
-        writer.publish(&cell.subject, &Message::new(body))?;
+        writer.publish(&cell.written, &Message::new(body))?;
         cell.expect_message(&mut *reader, body)?;
     }
     Ok(())
@@ -196,8 +225,8 @@ fn check_live_properties(cell: &Cell) -> Result<()> {
 
 fn check_stored_properties(cell: &Cell) -> Result<()> {
     let mut writer = cell.create_durable()?;
-    writer.store(&cell.subject, &cell.message_with_properties())?;
-    writer.store(&cell.subject, &cell.message_with_reserved_names())?;
+    writer.store(&cell.written, &cell.message_with_properties())?;
+    writer.store(&cell.written, &cell.message_with_reserved_names())?;
     cell.expect_properties(&mut *cell.resume()?)
 }
 
@@ -227,7 +256,7 @@ fn check_round_trip(
         if cell.writer != Protocol::Nats {
             request = request.with(Property::CorrelationId, id);
         }
-        requester.publish(&cell.subject, &request)?;
+        requester.publish(&cell.written, &request)?;
 
         if (cell.writer, cell.reader) == (Protocol::Nats, Protocol::Amqp)
             && cell.reader_node.gateway.is_some()
@@ -340,6 +369,70 @@ fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
             .map(|((name, setup), (_, check))| (name, setup.and(check))),
     );
     brokers.report(results)
+}
+
+/// Checks stored messages through a mapping and a service import, live ones through a stream import, and requests to a service.
+fn check_renamed_pairs(nodes: usize, http: &[HttpSide], readers: &[Protocol]) -> Result<()> {
+    let brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
+    let cells = |aspect, writers: &[Protocol], readers: &[Protocol], (writer, reader)| {
+        let mut cells = Cell::all(&brokers, aspect, http, writers, readers);
+        cells.iter_mut().for_each(|cell| cell.rename(writer, reader));
+        cells
+    };
+    let responders: Vec<_> = Protocol::SUBJECT_BASED
+        .into_iter()
+        .filter(|one| readers.contains(one))
+        .collect();
+    let mapped = cells("mapped", &Protocol::ALL, readers, ("shop", "shop"));
+    let streamed = cells("streamed", &Protocol::ALL, readers, ("shop", "books"));
+    let served = cells("served", &Protocol::ALL, readers, ("books", "shop"));
+    let asked = cells("asked", &Protocol::SUBJECT_BASED, &responders, ("books", "shop"));
+    let asked_directly = cells(
+        "asked-directly",
+        &[Protocol::Amqp],
+        &responders,
+        ("books", "shop"),
+    );
+
+    let old = |cell: &Cell| format!("old-{}", cell.filter);
+    let mappings = mapped
+        .iter()
+        .map(|cell| json!({"source": old(cell), "destination": cell.filter}));
+    let mut exports = Vec::new();
+    let mut imports = Vec::new();
+    for cell in &streamed {
+        exports.push(json!({"stream": old(cell)}));
+        imports.push(json!({"stream": old(cell), "account": "shop", "to": cell.filter}));
+    }
+    for cell in served.iter().chain(&asked).chain(&asked_directly) {
+        exports.push(json!({"service": cell.filter}));
+        imports.push(json!({"service": cell.filter, "account": "shop", "to": old(cell)}));
+    }
+    let accounts = json!([
+        {"name": "shop", "mappings": mappings.collect::<Vec<_>>(), "exports": exports},
+        {"name": "books", "imports": imports},
+    ]);
+    let member = |name| json!({"name": name, "password": name, "account": name});
+    brokers.reload(
+        &json!({"auth": {"accounts": accounts, "users": [user(ADMIN), member("shop"), member("books")]}}),
+    )?;
+
+    let mut results = run_cells(&mapped, check_stored_properties);
+    results.extend(run_cells(&streamed, check_live_delivery));
+    results.extend(run_cells(&served, check_stored_properties));
+    results.extend(run_cells(&asked, check_reply));
+    results.extend(run_cells(&asked_directly, check_direct_reply));
+    brokers.report(results)
+}
+
+#[test]
+fn all_pairs_work_through_mappings_and_imports_on_three_nodes() -> Result<()> {
+    check_renamed_pairs(3, &[HttpSide::Neither], &Protocol::ALL)
+}
+
+#[test]
+fn http_writers_work_through_mappings_and_imports() -> Result<()> {
+    check_renamed_pairs(1, &[HttpSide::Writer], &[Protocol::Mqtt])
 }
 
 #[test]

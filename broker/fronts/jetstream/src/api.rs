@@ -34,7 +34,7 @@ pub(crate) struct Request {
     pub(crate) source: Source,
     /// The client's user name, for the audit advisory. Known only on the node that the client is connected to.
     pub(crate) user: Option<Box<str>>,
-    /// The user to record as the owner of a consumer that this request creates.
+    /// The user to record as the owner of what this request creates, or for whom it lists streams.
     pub(crate) owner: Option<Box<str>>,
     /// Checks the requester's permission to read the stored messages and subjects in the response.
     pub(crate) reader: Reader,
@@ -188,7 +188,13 @@ async fn serve_requests(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<R
                 jetstream.publish_audit_advisory(&request, b"", failed);
                 return jetstream.api.finish_request(&request, failed);
             }
-            if request.owner.is_some() && !owner::should_record(&jetstream, &request).await {
+            if request.owner.is_some()
+                && !matches!(
+                    Op::parse(&request.subject),
+                    Some(Op::StreamNames | Op::StreamList)
+                )
+                && !owner::should_record(&jetstream, &request).await
+            {
                 request.owner = None;
             }
             let response = forward::dispatch(&jetstream, &request).await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Reader, WildcardScope, owner_name};
+use mainstem_core::crossing::acting;
 use mainstem_core::{Entry, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};
@@ -14,6 +15,7 @@ use mainstem_streams::{ConsumerRef, Target, timed};
 use super::JetStream;
 use super::guard::{self, ApiGuard};
 use super::requester::Requester;
+use super::subject::Op;
 use super::{headers, status};
 
 /// Names a user with subscribe deny rules. A node that does not know the user refuses the request. Requires format 4.
@@ -33,6 +35,9 @@ pub(super) fn format_version(jetstream: &JetStream) -> u32 {
 
 /// The grant of the user who sent a request, or empty if unknown. Must be called on the publisher's worker.
 pub(super) fn requesting_user(source: Source, block: &[u8]) -> Box<str> {
+    if let Some(principal) = acting() {
+        return principal.owner().unwrap_or_default().into();
+    }
     if source.node == 0
         && let Some(conn) = front_common::local_conn(source.conn)
     {
@@ -52,6 +57,9 @@ pub(super) fn read_permissions(
     source: Source,
     block: &[u8],
 ) -> Reader {
+    if let Some(principal) = acting() {
+        return Reader::new(&principal);
+    }
     if source.node == 0 && source.conn != 0 {
         let Some(conn) = front_common::local_conn(source.conn) else {
             return Reader::unknown("(disconnected)", account);
@@ -124,13 +132,26 @@ impl<'a> AttributedRun<'a> {
             }
         };
         let is_read = is_request && guard::parse_op(run.subject).is_some_and(guard::needs_reader);
-        if source.node != 0 || !(is_read || needs_user()) {
+        let importer = acting();
+        let is_listing = || {
+            matches!(
+                guard::parse_op(run.subject),
+                Some(Op::StreamNames | Op::StreamList)
+            )
+        };
+        if source.node != 0 || !(is_read || needs_user() || (importer.is_some() && is_listing())) {
             return None;
         }
-        let conn = front_common::local_conn(source.conn)?;
-        let has_deny_rules = conn
-            .restricted_principal()
-            .is_some_and(|principal| principal.denies_any(b">", WildcardScope::All));
+        let (owner, has_deny_rules): (Box<str>, _) = match importer {
+            Some(importer) => (importer.owner()?.into(), false),
+            None => {
+                let conn = front_common::local_conn(source.conn)?;
+                let principal = conn.restricted_principal();
+                let has_deny_rules =
+                    principal.is_some_and(|principal| principal.denies_any(b">", WildcardScope::All));
+                (conn.owner()?, has_deny_rules)
+            }
+        };
         let names = if is_read {
             // Older nodes ignore the header in these requests, so it needs no format version.
             [has_deny_rules.then_some(RESTRICTED_USER_HEADER), None]
@@ -144,7 +165,7 @@ impl<'a> AttributedRun<'a> {
         if names == [None, None] {
             return None;
         }
-        let prefix = user_header_block(&conn.owner()?, names.into_iter().flatten());
+        let prefix = user_header_block(&owner, names.into_iter().flatten());
         let mut buffer = Vec::new();
         let mut entries = Vec::new();
         for entry in run.entries {

@@ -19,7 +19,7 @@ use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfi
 use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
-use super::{backup, is_domain_api_subject, json, tap};
+use super::{attribution, backup, importer, is_domain_api_subject, json, tap};
 use crate::FrontContext;
 
 /// Authorizes restricted users' requests to the JetStream API.
@@ -38,6 +38,10 @@ impl Guard for ApiGuard {
 /// Looks up the stream and consumer configurations known to this node.
 pub(super) trait ConfigCatalog {
     fn has_streams(&self) -> bool;
+    /// Whether all nodes support a format. A client-only node leaves that to the node that it forwards to.
+    fn supports_format(&self, _version: u32) -> bool {
+        true
+    }
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
     fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
 }
@@ -51,6 +55,12 @@ impl ApiGuard {
 impl ConfigCatalog for ApiGuard {
     fn has_streams(&self) -> bool {
         self.streams().is_some()
+    }
+
+    fn supports_format(&self, version: u32) -> bool {
+        let jetstream = self.0.upgrade().and_then(|front| front.jetstream());
+        !self.has_streams()
+            || jetstream.is_some_and(|jetstream| attribution::format_version(&jetstream) >= version)
     }
 
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>> {
@@ -158,6 +168,9 @@ pub(super) fn records_owner(subject: &[u8]) -> bool {
 }
 
 fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl ConfigCatalog) -> bool {
+    if principal.importing_account().is_some() && !importer::permits(principal, subject, payload, catalog) {
+        return false;
+    }
     let Some(request) = strip_api_prefix(subject) else {
         let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
         return stream.is_none_or(|stream| may_use_managed(principal, stream, true))
@@ -299,7 +312,9 @@ pub(super) fn may_source(
     catalog: &impl ConfigCatalog,
 ) -> bool {
     let may_copy = |source: &StreamSource| {
-        let origin = catalog.stream(&principal.account().name, &source.name);
+        let origin = catalog
+            .stream(&principal.account().name, &source.name)
+            .filter(|_| source.external.is_none());
         let consumes = origin
             .as_ref()
             .is_some_and(|origin| origin.retention != Retention::Limits);

@@ -35,6 +35,7 @@ mod events;
 mod forward;
 mod guard;
 mod hold;
+mod importer;
 mod json;
 mod monitor;
 mod ops;
@@ -278,7 +279,8 @@ impl JetStream {
 
     /// Sends a "no responders" status to the requester, unless its client did not opt in to that status.
     fn send_no_responders(&self, account: &Arc<Account>, requester: Requester<'_>, reply: &[u8]) {
-        if reply.is_empty() {
+        // The consumer may belong to the account that exports the subject.
+        if reply.is_empty() || account.imports_service(requester.subject) {
             return;
         }
         if requester.source.conn != 0 {

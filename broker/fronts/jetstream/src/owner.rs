@@ -8,10 +8,10 @@ use mainstem_core::subject::is_inbox;
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{ConsumerRef, Target};
 
-use super::JetStream;
 use super::api::Request;
 use super::guard::{self, ApiGuard};
 use super::json::{self, request::ConsumerCreate};
+use super::{JetStream, importer};
 
 /// Time limit for activating format 4. Leaves time to respond before a client's default timeout.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ pub(super) fn authorize_push(
     let account = || jetstream.account(&to.account);
     let principal = |user: &str| jetstream.front.access.owner_principal(user, &account(), None);
     if let Some(owner) = config.owner()
-        && principal(owner).is_some_and(|owner| !owner.may_reply_to(&to.subject))
+        && principal(owner).is_some_and(|owner| !importer::may_deliver_to(&owner, &to.subject))
     {
         return Err(format!(
             "its owner {:?} is denied the deliver subject",

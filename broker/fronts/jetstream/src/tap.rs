@@ -152,10 +152,14 @@ struct ApiTap {
 
 impl Tap for ApiTap {
     fn responds(&self, run: &Run<'_>) -> bool {
-        !is_admin_route(run.subject)
+        !self.is_served_elsewhere(run.subject)
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
+        // An account without JetStream can import the API under its own name.
+        if !self.is_enabled() && self.account.imports_service(run.subject) {
+            return;
+        }
         let subject = run.subject.get(self.prefix_len..).unwrap_or_default();
         let Some((subject, op)) = std::str::from_utf8(subject)
             .ok()
@@ -202,6 +206,8 @@ impl Tap for ApiTap {
                 Op::Next { .. }
                 | Op::ConsumerCreate(_)
                 | Op::Transfer(_)
+                | Op::StreamNames
+                | Op::StreamList
                 | Op::StreamCreate { .. }
                 | Op::StreamUpdate { .. } => attribution::requesting_user(source, block),
                 _ => Box::default(),
@@ -258,9 +264,15 @@ impl ApiTap {
         }
     }
 
+    /// Whether another handler answers. An importer's `PREFIX.$KV.` publish also matches its import of the API as `PREFIX.>`.
+    fn is_served_elsewhere(&self, subject: &[u8]) -> bool {
+        let route = subject.get(self.prefix_len..).unwrap_or_default();
+        is_admin_route(subject) || (route.starts_with(b"$KV.") && self.account.exports_service(subject))
+    }
+
     /// Refuses an unserved subject with a JSON error, because clients report "no responders" as "JetStream is not enabled".
     fn refuse_route(&self, subject: &[u8], run: &Run<'_>) {
-        if is_admin_route(run.subject) {
+        if self.is_served_elsewhere(run.subject) {
             return;
         }
         let error = match self.is_system {

@@ -4,6 +4,7 @@
 
 pub mod amqp;
 mod block;
+pub mod crossing;
 pub mod deaths;
 mod escape;
 pub mod filter;

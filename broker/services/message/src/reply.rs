@@ -95,9 +95,7 @@ fn prefixed_subject(prefix: &[u8], name: &str, convert: fn(&[u8], &mut Vec<u8>))
 
 /// Rejects subjects through which a response could acknowledge a delivery, call an API or impersonate a server.
 fn is_allowed(subject: &[u8]) -> bool {
-    let is_system = [&b"$"[..], b"_GR_.", b"_R_."]
-        .iter()
-        .any(|prefix| subject.starts_with(prefix));
+    let is_system = subject.starts_with(b"$") || subject.starts_with(b"_GR_.");
     is_valid_literal(subject) && !is_reserved(subject) && (!is_system || queue_of(subject).is_some())
 }
 

@@ -210,7 +210,7 @@ fn system_subjects_are_not_reply_addresses() {
         "$JS.API.STREAM.DELETE.s",
         "$MQTT.sess.a",
         "$QUEUE.q.topic.a",
-        "_R_.a",
+        "_GR_.a",
     ] {
         assert_eq!(
             reply::subject(&from_stomp(&[("reply-to", &format!("/topic/{subject}"))])),

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::address;
 use mainstem_core::auth::{Access, Principal};
+use mainstem_core::crossing::{Mapped, seed_of};
+use mainstem_core::{Forbidden, Node};
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_routing::Message;
@@ -27,21 +28,24 @@ pub struct Will {
 }
 
 /// A will that its owner may publish now.
-pub struct AuthorizedWill(Will);
+pub struct AuthorizedWill {
+    will: Will,
+    pub(crate) subject: Vec<u8>,
+}
 
 impl AuthorizedWill {
     pub fn will(&self) -> &Will {
-        &self.0
+        &self.will
     }
 
-    pub(crate) fn message<'a>(&'a self, subject: &'a [u8], id: &'a [u8]) -> Message<'a> {
+    pub(crate) fn message<'a>(&'a self, id: &'a [u8]) -> Message<'a> {
         Message {
             origin: Origin::MQTT,
-            subject,
-            headers: &self.0.headers,
-            payload: &self.0.payload,
+            subject: &self.subject,
+            headers: &self.will.headers,
+            payload: &self.will.payload,
             id,
-            at_least_once: self.0.qos != QoS::AtMostOnce,
+            at_least_once: self.will.qos != QoS::AtMostOnce,
             may_quarantine: true,
             ..Message::default()
         }
@@ -49,7 +53,7 @@ impl AuthorizedWill {
 
     /// Publishes the will to live subscribers only, for accounts without streams.
     pub fn send_live(&self, node: &Node, account: &Arc<Account>) {
-        mainstem_routing::inject(node, account, &self.message(&self.0.subject(), b""));
+        mainstem_routing::inject(node, account, &self.message(b""));
     }
 }
 
@@ -72,10 +76,17 @@ impl From<&wire_mqtt::Will<'_>> for Will {
 }
 
 impl Will {
-    pub(crate) fn subject(&self) -> Vec<u8> {
+    /// The subject after the account's mappings, which is the same on every node and for every attempt. `Ok(None)` if they drop
+    /// the will.
+    pub(crate) fn subject(&self, account: &Account) -> Result<Option<Vec<u8>>, Forbidden> {
         let mut subject = Vec::new();
         address::to_subject(self.topic.as_bytes(), &mut subject);
-        subject
+        match account.map(&subject, Some(seed_of(&subject) ^ seed_of(&self.payload))) {
+            Mapped::Same => Ok(Some(subject)),
+            Mapped::To(mapped) => Ok(Some(mapped)),
+            Mapped::Dropped => Ok(None),
+            Mapped::Refused => Err(Forbidden),
+        }
     }
 
     /// Records the publisher ID in the will's headers, so that its own session's No Local subscriptions skip it.
@@ -96,11 +107,17 @@ impl Will {
     }
 
     pub fn is_permitted(&self, principal: &Principal) -> bool {
-        let subject = self.subject();
-        !is_reserved(&subject)
-            && !subject.starts_with(API_PREFIX)
-            && principal.may_publish(&subject)
-            && principal.check_payload(self.payload.len()).is_ok()
+        self.permitted_subject(principal).is_ok()
+    }
+
+    fn permitted_subject(&self, principal: &Principal) -> Result<Option<Vec<u8>>, Forbidden> {
+        let subject = self.subject(principal.account())?;
+        let may_publish = |subject: &[u8]| {
+            !is_reserved(subject) && !subject.starts_with(API_PREFIX) && principal.may_publish(subject)
+        };
+        let is_permitted =
+            subject.as_deref().is_none_or(may_publish) && principal.check_payload(self.payload.len()).is_ok();
+        is_permitted.then_some(subject).ok_or(Forbidden)
     }
 
     /// Checks a will that is due against its owner's current rights, and logs a refusal.
@@ -112,8 +129,8 @@ impl Will {
         client_id: Option<&str>,
     ) -> Option<AuthorizedWill> {
         let owner = access.owner_principal(user, account, client_id);
-        if owner.is_some_and(|owner| self.is_permitted(&owner)) {
-            return Some(AuthorizedWill(self));
+        if let Some(Ok(subject)) = owner.map(|owner| self.permitted_subject(&owner)) {
+            return subject.map(|subject| AuthorizedWill { will: self, subject });
         }
         tracing::info!(
             "MQTT will to {:?} discarded: user {:?} may no longer publish it",

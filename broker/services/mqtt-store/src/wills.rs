@@ -11,7 +11,7 @@ use wire_mqtt::QoS;
 use crate::publish;
 use crate::record::Record;
 use crate::store::{AccountStreams, RETAINED, SESSIONS, Store, session_client_id};
-use crate::will::{AuthorizedWill, Will};
+use crate::will::AuthorizedWill;
 
 /// Time limit for retrying a full or unavailable destination. It is within the other destinations' default duplicate window.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,8 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The subject and sequence of the session record that holds a will.
 type RecordRef<'a> = (&'a [u8], u64);
 
-fn retained_subject(will: &Will) -> String {
-    format!("{}{}", RETAINED.prefix, String::from_utf8_lossy(&will.subject()))
+fn retained_subject(subject: &[u8]) -> String {
+    format!("{}{}", RETAINED.prefix, String::from_utf8_lossy(subject))
 }
 
 impl Store {
@@ -80,9 +80,12 @@ impl Store {
         let Some(will) = record.will.as_ref().filter(|will| will.retain) else {
             return Ok(Some(0));
         };
+        let Ok(Some(subject)) = will.subject(&account_streams.account) else {
+            return Ok(Some(0));
+        };
         let Some(value) = self
             .table(&account_streams.account.name, &RETAINED)
-            .get(&retained_subject(will))
+            .get(&retained_subject(&subject))
             .await?
         else {
             return Ok(Some(0));
@@ -135,14 +138,13 @@ impl Store {
         let will = authorized.will();
         let deadline = Instant::now() + RETRY_TIMEOUT;
         // Any other node that publishes this will uses the same deduplication ID.
-        let subject = will.subject();
         let id = format!("mqtt-will/{}", record_ref.1);
-        let message = authorized.message(&subject, id.as_bytes());
+        let message = authorized.message(id.as_bytes());
         // Retain first, so that a client that sees the will and then subscribes also gets the retained value.
-        let mut retained = self.retain_will(account_streams, will, conditions).await;
+        let mut retained = self.retain_will(account_streams, authorized, conditions).await;
         while retained.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
-            retained = self.retain_will(account_streams, will, conditions).await;
+            retained = self.retain_will(account_streams, authorized, conditions).await;
         }
         if let Err(Error::WrongLastSequence { .. }) = retained {
             return retained;
@@ -177,13 +179,14 @@ impl Store {
     async fn retain_will(
         &self,
         account_streams: &AccountStreams,
-        will: &Will,
+        authorized: &AuthorizedWill,
         conditions: Conditions<'_>,
     ) -> Result<(), Error> {
+        let will = authorized.will();
         if will.retain {
             self.publish(
                 &account_streams.retained,
-                retained_subject(will).as_bytes(),
+                retained_subject(&authorized.subject).as_bytes(),
                 (&will.headers, &will.payload),
                 conditions,
             )

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
+use mainstem_core::crossing::Mapped;
 use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::DecodedMessage;
 use mainstem_message::deaths::{Death, Deaths};
@@ -89,6 +90,8 @@ struct DeadLetterRoute {
     /// The queue's owners, whose deny rules apply to the messages' own routing keys, even if a policy set the exchange. Empty if
     /// the queue has a fixed dead-letter routing key.
     owners: Vec<Principal>,
+    /// The owners, whatever the key.
+    grants: mainstem_exchanges::Owners,
 }
 
 /// Cache of queue lookups by name.
@@ -287,6 +290,16 @@ impl Queues {
             return Some(DeadLetterDestinations::default());
         }
         keys.extend(cc_keys(&headers, true).filter(|key| route.permits(key)));
+        if &*route.exchange == topics::EXCHANGE {
+            let id = format!("{}.{}", route.queue, letter.seq);
+            let mut mapped = keys
+                .into_iter()
+                .map(|key| self.map_dead_letter_key(route, key, &id));
+            let Some(key) = mapped.next().flatten() else {
+                return Some(DeadLetterDestinations::default());
+            };
+            keys = std::iter::once(key).chain(mapped.flatten()).collect();
+        }
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
         let headers = deaths.write(&headers, (&route.exchange, keys.first().map_or("", |key| key)));
@@ -314,6 +327,27 @@ impl Queues {
             is_sent = is_sent || self.routes(&route.account).find_receiver(&message).await.ok()?;
         }
         is_sent.then_some(routed)
+    }
+
+    /// Applies the account's mappings to a key for `amq.topic`. `None` if they drop it, or the owners may not use the result.
+    fn map_dead_letter_key(&self, route: &DeadLetterRoute, key: Box<str>, id: &str) -> Option<Box<str>> {
+        let routes = self.routes(&route.account);
+        let mapped = match topics::map_key(routes.account(), key.as_bytes(), id.as_bytes()) {
+            Mapped::Same => return Some(key),
+            Mapped::To(mapped) => mapped,
+            Mapped::Dropped | Mapped::Refused => return None,
+        };
+        let owners = self.suspensions.principals(&route.account, &route.grants);
+        let may_publish = |owner| permissions::publish(owner, topics::EXCHANGE, &mapped).is_ok();
+        let mapped = (owners.is_empty() || owners.iter().any(may_publish))
+            .then(|| String::from_utf8_lossy(&mapped).into());
+        if mapped.is_none() {
+            tracing::warn!(
+                "dropping a dead letter of queue {:?}: its owner is denied what {key:?} is mapped to",
+                route.queue
+            );
+        }
+        mapped
     }
 
     /// Returns the queues that an exchange routes to, and the subjects if it reaches `amq.topic`. Returns `None` if the topology
@@ -459,11 +493,10 @@ impl DeadLetterRoute {
         let metadata = streams.metadata(stream.account(), stream.name())?;
         let arguments = Arguments::effective(&metadata)?;
         let key = arguments.text(DEAD_LETTER_ROUTING_KEY);
+        let grants = suspension::owners_of(&metadata);
         let owners = match key {
             Some(_) => Vec::new(),
-            None => queues
-                .suspensions
-                .principals(stream.account(), &suspension::owners_of(&metadata)),
+            None => queues.suspensions.principals(stream.account(), &grants),
         };
         Some(Self {
             account: Arc::clone(stream.account()),
@@ -471,6 +504,7 @@ impl DeadLetterRoute {
             exchange: arguments.text(DEAD_LETTER_EXCHANGE)?,
             key,
             owners,
+            grants,
             keeps_unrouted: arguments.text("x-dead-letter-strategy").as_deref() == Some("at-least-once"),
         })
     }

@@ -1,6 +1,8 @@
 //! Maps the routing and binding keys of `amq.topic` to subjects.
 
+use mainstem_core::account::Account;
 use mainstem_core::address;
+use mainstem_core::crossing::{Mapped, seed_of};
 use mainstem_record::Origin;
 use mainstem_routing::Message;
 
@@ -12,6 +14,19 @@ pub fn subject_of(key: &[u8]) -> Vec<u8> {
     let mut subject = Vec::with_capacity(key.len());
     address::dotted_to_subject(key, &mut subject);
     subject
+}
+
+/// Applies the account's mappings to the routing key of a publish to `amq.topic`. The result is a routing key again. Messages
+/// with the same `id`, unless it is empty, get the same one.
+pub fn map_key(account: &Account, key: &[u8], id: &[u8]) -> Mapped {
+    match account.map(&subject_of(key), (!id.is_empty()).then(|| seed_of(id))) {
+        Mapped::To(subject) => {
+            let mut key = Vec::with_capacity(subject.len());
+            address::subject_to_dotted(&subject, &mut key);
+            Mapped::To(key)
+        }
+        other => other,
+    }
 }
 
 /// The subject of a message that an exchange has routed to `amq.topic`; `None` if it is reserved.
@@ -86,9 +101,7 @@ pub fn filters_of(key: &[u8]) -> Vec<Vec<u8>> {
 
 /// Whether only servers may publish to the subject.
 pub fn is_reserved(subject: &[u8]) -> bool {
-    [&b"$"[..], b"_GR_.", b"_R_."]
-        .iter()
-        .any(|prefix| subject.starts_with(prefix))
+    subject.starts_with(b"$") || subject.starts_with(b"_GR_.")
 }
 
 #[cfg(test)]

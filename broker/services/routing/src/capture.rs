@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mainstem_core::crossing::{acting, without_request_info};
 use mainstem_core::{Collector, Entry, Run, Source, Tap};
 use mainstem_record::headers::without_status;
 use mainstem_record::{Native, Record};
@@ -66,6 +67,22 @@ pub(crate) fn publish_command<'a>(
         conditions,
         record: Record::Native(native),
     }
+}
+
+#[inline]
+fn is_from_other_account(source: Source) -> bool {
+    source.conn == 0 && acting().is_some()
+}
+
+/// The headers that a capturing stream stores, if they differ. As in nats-server, its readers do not learn about a requester in
+/// another account.
+#[inline]
+fn stored_headers(source: Source, headers: &[u8]) -> Option<Vec<u8>> {
+    let stripped = without_status(headers);
+    if source.conn != 0 {
+        return stripped;
+    }
+    without_request_info(stripped.as_deref().unwrap_or(headers)).or(stripped)
 }
 
 fn has_replies(run: &Run<'_>) -> bool {
@@ -135,11 +152,20 @@ impl Ingest {
             .admission
             .admit(&self.stream, reply, message.headers)
         else {
-            return Ok(());
+            return if reply.is_empty() {
+                Err(Error::BadRequest)
+            } else {
+                Ok(())
+            };
         };
         let publishing = publishing.as_mut().map_err(|error| error.clone())?;
         let prepared = self.prepare(message)?;
         let publish = publish_command(message, conditions, prepared.as_ref());
+        if reply.is_empty() && is_from_other_account(source) {
+            // This ticket only has a refusal counted and logged.
+            publishing.push(&publish, &self.routes.shared.ticket(Waiter::None, 1, None));
+            return Ok(());
+        }
         if path == AckPath::Plain || reply.is_empty() {
             publishing.push(&publish, if self.stream.is_no_ack() { b"" } else { reply });
             return Ok(());
@@ -185,16 +211,20 @@ impl Ingest {
             for entry in run.entries {
                 let message = message_of_entry(run, entry);
                 let reply = run.reply(entry);
-                let stripped = without_status(message.headers);
+                let stripped = stored_headers(source, message.headers);
                 let message = Message {
                     headers: stripped.as_deref().unwrap_or(message.headers),
                     ..message
                 };
-                if let Err(error) = self.push(&mut publishing, &message, reply, path, source)
-                    && !reply.is_empty()
-                    && !self.stream.is_no_ack()
-                {
-                    self.routes.fail_copy(reply, self.stream.name(), error);
+                match self.push(&mut publishing, &message, reply, path, source) {
+                    Err(error) if !reply.is_empty() && !self.stream.is_no_ack() => {
+                        self.routes.fail_copy(reply, self.stream.name(), error);
+                    }
+                    Err(error) if is_from_other_account(source) => {
+                        let failures = &self.routes.shared.failures;
+                        failures.record(self.stream.account(), Some(&**self.stream.name()), &error);
+                    }
+                    _ => {}
                 }
             }
         });
@@ -210,7 +240,7 @@ impl Tap for StreamTap {
         let allows_batches = self.ingest.stream.allows_atomic() || self.ingest.stream.allows_batched();
         let is_timed = self.ingest.stream.is_timed()
             && (allows_batches || run.entries.iter().any(|entry| entry.header_len > 0));
-        let needs_user = is_timed && source.conn != 0;
+        let needs_user = is_timed && (source.conn != 0 || is_from_other_account(source));
         let attributed = needs_user.then(|| Ingest {
             user: Some(self.ingest.routes.shared.admission.user(source)),
             ..self.ingest.clone()
@@ -231,7 +261,7 @@ impl Tap for StreamTap {
         }
         for entry in run.entries {
             let message = message_of_entry(run, entry);
-            let stripped = without_status(message.headers);
+            let stripped = stored_headers(source, message.headers);
             let message = Message {
                 headers: stripped.as_deref().unwrap_or(message.headers),
                 ..message

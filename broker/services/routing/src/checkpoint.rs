@@ -50,8 +50,10 @@ impl Checkpoint {
         source: StreamId,
     ) -> Self {
         let source = &*source.0.to_string();
+        let mut key = vec!["checkpoint.", &**destination.name(), source];
+        key.extend((destination.account() != origin.account()).then(|| &**destination.account()));
         Self {
-            key: sources::pseudo_source(&["checkpoint.", &**destination.name(), source]),
+            key: sources::pseudo_source(&key),
             destination: Some((destination.clone(), sources::pseudo_source(&["origin.", source]))),
             ..Self::of_partition(streams, origin)
         }

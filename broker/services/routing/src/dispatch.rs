@@ -67,7 +67,7 @@ impl Routes {
             .filter(|error| message.may_quarantine && is_permanent(error) && !targets.is_empty());
         if let (Err(error), None) = (resolved, &refusal) {
             // A task, such as a forwarder, would retry an invalid message forever.
-            let is_skipped = matches!(waiter, Waiter::Task(_)) && error == Error::SchemaViolation;
+            let is_skipped = waiter.is_task() && error == Error::SchemaViolation;
             if waiter.is_some() && !is_skipped {
                 self.refuse(message, waiter, error);
                 return None;
@@ -140,11 +140,8 @@ impl Routes {
         if unshared * message.bytes() > MAX_COPIED_BYTES {
             return self.refuse(message, waiter, Error::TooManyRequests);
         }
-        let is_retried = message.is_retry
-            || matches!(
-                (&waiter, message.may_quarantine),
-                (Waiter::Task(_), _) | (Waiter::Client(_), true)
-            );
+        let is_retried =
+            message.is_retry || waiter.is_task() || (waiter.is_client() && message.may_quarantine);
         let mut payload = None;
         let ticket = self.shared.ticket(
             waiter,

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::dispatch::flush;
+use crate::imports::{ServiceRequest, in_each_account};
 use crate::outcomes::{Outcome, Waiter};
 use crate::{Marks, Message, Routes, is_permanent, sources};
 
@@ -177,6 +178,8 @@ pub struct Forwarder {
     routes: Arc<Routes>,
     source: StreamId,
     chains: Chains,
+    /// For each message of the batch that is being [forwarded](Self::forward), its copies for imported services.
+    requests: Vec<Vec<ServiceRequest>>,
     /// Set when a message could not be submitted. Later messages are then refused, since they could advance a destination's last
     /// forwarded sequence past it.
     has_gap: bool,
@@ -198,6 +201,7 @@ impl Forwarder {
                 republishing: None,
                 cycle: None,
             },
+            requests: Vec::new(),
             has_gap: false,
             mark_timeout: Duration::MAX,
             gate: BackpressureGate::new(),
@@ -230,7 +234,8 @@ impl Forwarder {
         self.chains.cycle = Some((format, upstream));
     }
 
-    /// Stores a batch and then publishes it to live subscribers. All earlier messages must be stored.
+    /// Stores a batch and then publishes it to live subscribers, also in the accounts whose services it addresses. All earlier
+    /// messages must be stored.
     ///
     /// # Errors
     /// The owner lacks a permission, or a destination may lack a message.
@@ -243,8 +248,35 @@ impl Forwarder {
             return Err(ForwardError::Forbidden);
         }
         self.reset();
+        let routes = Arc::clone(&self.routes);
+        let source = self.source;
+        let node = &routes.shared.node;
+        let open = |forwarded: &ForwardedMessage| {
+            ServiceRequest::open_permitted(
+                node,
+                (&routes.account, Some(&routes)),
+                &forwarded.message(&source),
+            )
+        };
+        self.requests = messages.iter().map(open).collect();
+        let mut exporters: Vec<_> = self
+            .requests
+            .iter()
+            .flatten()
+            .filter_map(|request| request.routes.clone())
+            .collect();
+        exporters.sort_unstable_by_key(|exporter| exporter.account.id.0);
+        exporters.dedup_by_key(|exporter| exporter.account.id);
+        for exporter in exporters {
+            exporter.ready_with_streams().await?;
+        }
         self.submit(messages).await?.wait_until_stored().await?;
         self.publish_live(messages).await;
+        for (forwarded, requests) in messages.iter().zip(std::mem::take(&mut self.requests)) {
+            for request in requests {
+                node.inject(request.live(&forwarded.message(&source)));
+            }
+        }
         Ok(())
     }
 
@@ -323,11 +355,13 @@ impl Forwarder {
     }
 
     fn dispatch(&mut self, messages: &[ForwardedMessage], submitted: &mut Submitted) -> Result<(), Error> {
-        for forwarded in messages {
+        let copies = messages.iter().enumerate().flat_map(|(at, forwarded)| {
+            let requests = self.requests.get(at).map_or(&[][..], Vec::as_slice);
+            in_each_account(&self.routes, forwarded.message(&self.source), requests)
+        });
+        for (routes, message) in copies {
             let (task, mut outcome) = oneshot::channel();
-            let message = forwarded.message(&self.source);
-            self.routes
-                .dispatch_or_complete(&message, Waiter::Task(task), None, Some(&mut self.chains));
+            routes.dispatch_or_complete(&message, Waiter::Task(task), None, Some(&mut self.chains));
             match outcome.try_recv() {
                 Ok(Err(error)) => {
                     flush();

@@ -1,5 +1,6 @@
 //! The message type that routing operates on, in borrowed and owned forms.
 
+use mainstem_core::crossing::seed_of;
 use mainstem_record::Origin;
 use mainstem_streams::Pipeline;
 use mainstem_streams::command::{SourceSeq, StreamId};
@@ -15,6 +16,10 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
     /// Deduplication ID. Unless it is empty, each destination stores only one message with this ID within its duplicate window.
     pub id: &'a [u8],
+    /// Decides between the weighted destinations of an exporter's mapping. By default, the ID does.
+    pub seed: Option<u64>,
+    /// A request from another account. Its origin does not imply that this account has MQTT's streams.
+    pub is_imported: bool,
     /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,
     /// The source stream and sequence, if a [`Forwarder`](crate::Forwarder) sends the message.
@@ -55,6 +60,16 @@ pub(crate) struct OwnedMessage {
 }
 
 impl Message<'_> {
+    /// A value that is the same for every attempt to publish the message, if there is one.
+    pub(crate) fn seed(&self) -> Option<u64> {
+        match self.forwarded {
+            Some((_, position)) => Some(seed_of(&position.seq.to_le_bytes())),
+            None => self
+                .seed
+                .or_else(|| (!self.id.is_empty()).then(|| seed_of(self.id))),
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.subject.len() + self.headers.len() + self.payload.len()
     }
@@ -66,6 +81,7 @@ impl OwnedMessage {
             scalars: Message {
                 origin: message.origin,
                 at_least_once: message.at_least_once,
+                is_imported: message.is_imported,
                 forwarded: message.forwarded,
                 from_exchange: message.from_exchange,
                 bypasses_taps: message.bypasses_taps,

@@ -1,10 +1,12 @@
 //! Joining the outcomes of a message's copies into one for its publisher.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::Copies;
@@ -22,6 +24,12 @@ pub(crate) const SUCCESS: Stored = Stored {
     duplicate: false,
 };
 
+/// The outcome of a duplicate, which leaves a joined outcome as it is.
+pub(crate) const DUPLICATE: Stored = Stored {
+    duplicate: true,
+    ..SUCCESS
+};
+
 /// The recipient of a message's outcome.
 pub(crate) enum Waiter<'a> {
     None,
@@ -37,9 +45,57 @@ pub(crate) enum Waiter<'a> {
         stored: Stored,
         total: Box<str>,
     },
+    /// The destinations in one of the accounts that a message reaches.
+    Part(Parts),
+}
+
+/// Joins the outcomes of one message in several accounts.
+#[derive(Clone)]
+pub(crate) struct Parts {
+    join: Option<Arc<Mutex<JoinedOutcome>>>,
+    is_task: bool,
+    is_client: bool,
+}
+
+impl Parts {
+    pub(crate) fn new(waiter: Waiter<'_>) -> Self {
+        Self {
+            is_task: waiter.is_task(),
+            is_client: waiter.is_client(),
+            join: waiter
+                .is_some()
+                .then(|| Arc::new(Mutex::new(JoinedOutcome::new(waiter.into_owned(), 0, None)))),
+        }
+    }
+
+    /// Adds a part. The waiter is notified as soon as no part is outstanding.
+    pub(crate) fn add(&self) -> Waiter<'static> {
+        self.join.as_ref().map_or(Waiter::None, |join| {
+            join.lock().remaining += 1;
+            Waiter::Part(self.clone())
+        })
+    }
+
+    fn complete(self, outcome: Outcome) -> Option<(Waiter<'static>, Outcome)> {
+        let mut join = self.join.as_ref()?.lock();
+        join.record(outcome).then(|| {
+            (
+                std::mem::replace(&mut join.waiter, Waiter::None),
+                join.outcome.clone(),
+            )
+        })
+    }
 }
 
 impl Waiter<'_> {
+    pub(crate) fn is_task(&self) -> bool {
+        matches!(self, Self::Task(_) | Self::Part(Parts { is_task: true, .. }))
+    }
+
+    pub(crate) fn is_client(&self) -> bool {
+        matches!(self, Self::Client(_) | Self::Part(Parts { is_client: true, .. }))
+    }
+
     pub(crate) fn is_some(&self) -> bool {
         !matches!(self, Self::None)
     }
@@ -50,6 +106,7 @@ impl Waiter<'_> {
             Self::Front(front, ticket) => Waiter::Front(front, ticket.into_owned().into()),
             Self::Task(task) => Waiter::Task(task),
             Self::Client(client) => Waiter::Client(client),
+            Self::Part(parts) => Waiter::Part(parts),
             Self::PubAck {
                 reply,
                 stream,
@@ -155,6 +212,33 @@ struct JoinedOutcome {
     copies: Option<Copies>,
 }
 
+impl JoinedOutcome {
+    fn new(waiter: Waiter<'static>, remaining: usize, copies: Option<Copies>) -> Self {
+        Self {
+            waiter,
+            remaining,
+            outcome: Ok(DUPLICATE),
+            copies,
+        }
+    }
+
+    /// Records one outcome, and returns whether it was the last. The joined outcome is the first error, or a duplicate if all
+    /// were duplicates.
+    fn record(&mut self, outcome: Outcome) -> bool {
+        if let Ok(before) = self.outcome {
+            self.outcome = outcome.map(|stored| Stored {
+                duplicate: before.duplicate && stored.duplicate,
+                ..SUCCESS
+            });
+        } else if outcome.is_err() && self.outcome.as_ref().is_err_and(is_permanent) {
+            // An error that a retry may cure takes precedence.
+            self.outcome = outcome;
+        }
+        self.remaining -= 1;
+        self.remaining == 0
+    }
+}
+
 /// A JetStream publish that waits for its own stream before it goes anywhere else.
 pub(crate) struct Staged {
     pub(crate) buffered: BufferedMessage,
@@ -184,24 +268,12 @@ impl InFlight {
 
     fn join(&mut self, waiter: Waiter<'static>, count: usize, copies: Option<Copies>) -> u64 {
         self.last_id += 1;
-        let outcome = Ok(Stored {
-            duplicate: true,
-            ..SUCCESS
-        });
-        self.joined.insert(
-            self.last_id,
-            JoinedOutcome {
-                waiter,
-                remaining: count,
-                outcome,
-                copies,
-            },
-        );
+        self.joined
+            .insert(self.last_id, JoinedOutcome::new(waiter, count, copies));
         self.last_id
     }
 
-    /// Records one copy's outcome, and returns the join after the last. Its outcome is the first error, or a duplicate if all
-    /// copies were duplicates.
+    /// Records one copy's outcome, and returns the join after the last.
     fn complete_copy(
         &mut self,
         id: u64,
@@ -212,8 +284,8 @@ impl InFlight {
         if let (Some(copies), Some(stream), Ok(_)) = (&join.copies, stream, &outcome) {
             copies.add(stream);
         }
-        let outcome = match (&join.waiter, outcome) {
-            (Waiter::Task(_), Err(error))
+        let outcome = match (join.waiter.is_task(), outcome) {
+            (true, Err(error))
                 if FailureReason::from_error(&error) == FailureReason::TooLarge
                     || matches!(error, Error::Counter(_)) =>
             {
@@ -221,17 +293,7 @@ impl InFlight {
             }
             (_, outcome) => outcome,
         };
-        if let Ok(before) = join.outcome {
-            join.outcome = outcome.map(|stored| Stored {
-                duplicate: before.duplicate && stored.duplicate,
-                ..SUCCESS
-            });
-        } else if outcome.is_err() && join.outcome.as_ref().is_err_and(is_permanent) {
-            // An error that a retry may cure takes precedence.
-            join.outcome = outcome;
-        }
-        join.remaining -= 1;
-        if join.remaining > 0 {
+        if !join.record(outcome) {
             return None;
         }
         self.joined.remove(&id)
@@ -456,6 +518,10 @@ fn notify_waiter(waiter: Waiter<'_>, outcome: Outcome) -> Option<FrontResponse<'
             outcome,
             total: Box::default(),
         }),
+        Waiter::Part(parts) => {
+            let (waiter, outcome) = parts.complete(outcome)?;
+            notify_waiter(waiter, outcome)
+        }
         Waiter::Task(task) | Waiter::Client(task) => {
             // The task may have been cancelled.
             let _ = task.send(outcome);
@@ -504,10 +570,7 @@ fn pub_ack(
 mod tests {
     use super::*;
 
-    const DUPLICATE: Outcome = Ok(Stored {
-        duplicate: true,
-        ..SUCCESS
-    });
+    const DUPLICATE: Outcome = Ok(super::DUPLICATE);
 
     fn joined(waiter: Waiter<'static>, [first, second]: [Outcome; 2]) -> Outcome {
         let mut in_flight = InFlight::default();

@@ -29,6 +29,17 @@ impl LocalClient {
     }
 }
 
+/// Full while the queue of a worker or a peer is over its limit.
+pub(crate) struct NodeBackpressure(pub(crate) Arc<Node>);
+
+impl Tap for NodeBackpressure {
+    fn take(&self, _: Source, _: &Run<'_>) {}
+
+    fn is_full(&self) -> bool {
+        self.0.is_full()
+    }
+}
+
 struct BackpressureTap(StreamRef);
 
 impl Tap for BackpressureTap {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
+use mainstem_core::crossing::Requester;
 use mainstem_core::{Conn, Forbidden, Injection, Node, Publisher, Worker};
 use mainstem_streams::{Error, FrontId};
 use tokio::sync::oneshot;
 
 use crate::capture::RouteTap;
 use crate::dispatch::{collector, flush};
+use crate::imports::{ServiceRequest, in_each_account, without_forged_info};
 use crate::outcomes::{Outcome, SUCCESS, Waiter};
-use crate::pressure::LocalClient;
+use crate::pressure::{LocalClient, NodeBackpressure};
 use crate::table::mark_stored;
 use crate::{Message, Routes};
 
@@ -40,6 +42,22 @@ impl<'a> Sender<'a> {
             is_delegated: false,
         }
     }
+
+    /// Prepares the message for the services that the client's account imports under its subject.
+    fn open_requests(self, message: &Message<'_>) -> Result<Vec<ServiceRequest>, Forbidden> {
+        let node = self.worker.node();
+        let open = |account: &Account| {
+            ServiceRequest::open_all(node, (account, self.routes), Requester::Conn(self.conn), message)
+        };
+        let opened = match self.routes {
+            Some(routes) => open(&routes.account),
+            None => node
+                .accounts
+                .get(self.conn.account())
+                .map_or_else(Vec::new, |account| open(&account)),
+        };
+        opened.into_iter().collect()
+    }
 }
 
 /// A request for one outcome, sent to `front` as a stream event with `ticket`, once all destinations have responded.
@@ -54,9 +72,11 @@ pub struct AuthorizedPublish {
     /// The message must be stored for MQTT sessions: subscribers treat its live copy as a JetStream publish, and expect it from
     /// their stream.
     is_for_sessions: bool,
+    requests: Vec<ServiceRequest>,
 }
 
-/// Publishes a client's message. Returns false if no destination stores it, in which case `ack` gets no outcome.
+/// Publishes a client's message, whose subject the caller has already [mapped](Account::map). Returns false if no destination
+/// stores it, in which case `ack` gets no outcome.
 ///
 /// # Errors
 /// The client may not publish to the subject.
@@ -83,8 +103,19 @@ pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authori
         .skip_storing_taps()
         .delegated(sender.is_delegated);
     publisher.publish(message.subject, reply, headers.len(), body)?;
+    drop(publisher);
+    let requests = sender.open_requests(message)?;
+    for request in &requests {
+        let node = sender.worker.node();
+        if node.inject(request.live(message)).is_queue_full {
+            sender
+                .conn
+                .pause_while_full(Arc::new(NodeBackpressure(Arc::clone(node))));
+        }
+    }
     Ok(AuthorizedPublish {
         is_for_sessions: live.is_captured_request,
+        requests,
     })
 }
 
@@ -93,12 +124,14 @@ impl AuthorizedPublish {
     ///
     /// # Errors
     /// The client may not publish to the subject.
-    pub fn check(conn: &Conn, subject: &[u8]) -> Result<Self, Forbidden> {
-        conn.may_publish(subject)
-            .then_some(Self {
-                is_for_sessions: false,
-            })
-            .ok_or(Forbidden)
+    pub fn check(sender: Sender<'_>, message: &Message<'_>) -> Result<Self, Forbidden> {
+        if !sender.conn.may_publish(message.subject) {
+            return Err(Forbidden);
+        }
+        Ok(Self {
+            is_for_sessions: false,
+            requests: sender.open_requests(message)?,
+        })
     }
 
     /// Sends the message to its durable destinations: the second half of [`publish`]. Returns false if no destination stores it.
@@ -123,7 +156,9 @@ impl AuthorizedPublish {
 
     fn submit(&self, sender: Sender<'_>, message: &Message<'_>, waiter: Waiter<'_>) -> bool {
         let Some(routes) = sender.routes else { return false };
+        let headers = without_forged_info(&routes.account, message.subject, message.headers);
         let message = Message {
+            headers: headers.as_deref().unwrap_or(message.headers),
             at_least_once: message.at_least_once || self.is_for_sessions,
             ..*message
         };
@@ -131,28 +166,34 @@ impl AuthorizedPublish {
             worker: sender.worker.index(),
             conn: sender.conn.id(),
         };
-        if routes.submit(&message, waiter, Some(client)).is_some() {
+        if routes
+            .submit_with(&message, &self.requests, waiter, Some(client))
+            .is_some()
+        {
             return false;
         }
         sender.worker.switch_collector(Some(collector()));
-        if routes.held.is_active() && routes.is_congested() {
-            sender
-                .conn
-                .pause_while_full(Arc::new(RouteTap(Arc::clone(routes))));
+        for (routes, _) in in_each_account(routes, message, &self.requests) {
+            if routes.held.is_active() && routes.is_congested() {
+                sender
+                    .conn
+                    .pause_while_full(Arc::new(RouteTap(Arc::clone(routes))));
+            }
         }
         true
     }
 }
 
 /// The reply subject and headers of a message's live copy.
-struct LiveCopy {
+#[derive(Default)]
+pub(crate) struct LiveCopy {
     reply: Vec<u8>,
     headers: Option<Vec<u8>>,
-    is_captured_request: bool,
+    pub(crate) is_captured_request: bool,
 }
 
 impl LiveCopy {
-    fn new(routes: Option<&Arc<Routes>>, message: &Message<'_>) -> Self {
+    pub(crate) fn new(routes: Option<&Arc<Routes>>, message: &Message<'_>) -> Self {
         let Message { subject, headers, .. } = *message;
         let reply = mainstem_message::reply::subject(headers).unwrap_or_default();
         let mut live = Self {
@@ -174,7 +215,7 @@ impl LiveCopy {
         live
     }
 
-    fn push(&self, injection: &mut Injection, message: &Message<'_>) {
+    pub(crate) fn push(&self, injection: &mut Injection, message: &Message<'_>) {
         let headers = self.headers.as_deref().unwrap_or(message.headers);
         injection.push(
             message.subject,
@@ -189,14 +230,23 @@ impl LiveCopy {
 /// Publishes a broker-generated message on a node without streams.
 pub fn inject(node: &Node, account: &Arc<Account>, message: &Message<'_>) {
     let mut injection = Injection::new(account).deliver_to_taps();
+    let headers = without_forged_info(account, message.subject, message.headers);
+    let message = &Message {
+        headers: headers.as_deref().unwrap_or(message.headers),
+        ..*message
+    };
     LiveCopy::new(None, message).push(&mut injection, message);
     node.inject(injection);
+    for request in ServiceRequest::open_permitted(node, (account, None), message) {
+        node.inject(request.live(message));
+    }
 }
 
 /// A message that the broker has [sent](Routes::send) to its durable destinations.
 pub struct Publication {
     node: Arc<Node>,
-    live: Injection,
+    /// One for each account that the message reaches by itself or through a service import.
+    live: Vec<Injection>,
     outcome: oneshot::Receiver<Outcome>,
     is_duplicate: bool,
 }
@@ -218,23 +268,34 @@ impl Publication {
     /// Publishes to live subscribers, unless the message had been stored before.
     pub fn publish_live(self) {
         if !self.is_duplicate {
-            self.node.inject(self.live);
+            for live in self.live {
+                self.node.inject(live);
+            }
         }
     }
 }
 
 impl Routes {
-    /// Publishes for a client that is not connected, such as a will or a dead letter. The caller checks its owner's rights.
+    /// Publishes for a client that is not connected, such as a will or a dead letter. The caller maps the subject, and checks
+    /// its owner's rights.
     pub fn send(self: &Arc<Self>, message: &Message<'_>) -> Publication {
-        let mut live = Injection::new(&self.account);
-        let message = self.push_live(&mut live, message);
+        let headers = without_forged_info(&self.account, message.subject, message.headers);
+        let message = &Message {
+            headers: headers.as_deref().unwrap_or(message.headers),
+            ..*message
+        };
+        let requests =
+            ServiceRequest::open_permitted(&self.shared.node, (&self.account, Some(self)), message);
+        let mut live = vec![Injection::new(&self.account)];
+        live.extend(requests.iter().map(|request| request.live(message)));
+        let message = self.push_live(&mut live[0], message);
         let (task, outcome) = oneshot::channel();
         let waiter = if message.may_quarantine {
             Waiter::Client(task)
         } else {
             Waiter::Task(task)
         };
-        if let Some(waiter) = self.submit(&message, waiter, None) {
+        if let Some(waiter) = self.submit_with(&message, &requests, waiter, None) {
             self.shared.complete(&self.account.name, waiter, Ok(SUCCESS));
         }
         flush();

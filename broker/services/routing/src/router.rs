@@ -26,6 +26,7 @@ pub struct Router {
 
 pub(crate) struct Shared {
     pub(crate) node: Arc<Node>,
+    pub(crate) router: Weak<Router>,
     pub(crate) runtime: Handle,
     pub(crate) admission: Arc<dyn Admission>,
     pub(crate) is_clustered: bool,
@@ -57,8 +58,9 @@ impl Router {
         is_clustered: bool,
         runtime: Handle,
     ) -> Arc<Self> {
-        let shared = Arc::new(Shared {
+        let shared = |router: &Weak<Self>| Shared {
             node: Arc::clone(node),
+            router: Weak::clone(router),
             runtime,
             admission,
             is_clustered,
@@ -67,9 +69,9 @@ impl Router {
             undeliverable: UndeliverableStats::default(),
             overflow: OnceLock::new(),
             service: OnceLock::new(),
-        });
-        Arc::new(Self {
-            shared,
+        };
+        Arc::new_cyclic(|router| Self {
+            shared: Arc::new(shared(router)),
             accounts: Mutex::default(),
         })
     }

@@ -103,9 +103,13 @@ impl Routes {
         found
     }
 
-    /// Whether a queue or a topic may take the subject.
+    /// Whether a queue, a topic or another account may take the subject.
     pub fn has_route(&self, subject: &[u8]) -> bool {
-        !self.table.load().destinations(subject).is_empty()
+        let probe = Message {
+            subject,
+            ..Message::default()
+        };
+        !self.table.load().destinations(subject).is_empty() || self.has_receiver_elsewhere(&probe)
     }
 
     /// The streams that would store a message from an exchange with this subject.
@@ -136,7 +140,10 @@ impl Routes {
             is_probe: true,
             ..*message
         });
-        !targets.is_empty() || result.is_err() || self.account.has_interest(message.subject)
+        !targets.is_empty()
+            || result.is_err()
+            || self.account.has_interest(message.subject)
+            || self.has_receiver_elsewhere(message)
     }
 
     /// Whether the message has a live subscriber, or a durable destination other than sessions.
@@ -155,6 +162,7 @@ impl Routes {
                 })
                 .0
                 .is_empty()
+            || self.has_receiver_elsewhere(&message)
     }
 
     /// Like [`has_receiver`](Self::has_receiver), but by the current table, and including stored sessions whose filters match.

@@ -121,7 +121,7 @@ impl Table {
                     headers: mark_stored(message.headers).map(Into::into),
                     ..target
                 }),
-                None if is_mqtt => result = Err(Error::StreamNotFound),
+                None if is_mqtt && !message.is_imported => result = Err(Error::StreamNotFound),
                 None => {}
             }
         }

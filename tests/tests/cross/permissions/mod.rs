@@ -10,6 +10,7 @@
 //!
 //! `CROSS_PATHS=text,text` selects paths by name. `CROSS_ALL=1` runs the cells that are otherwise sampled.
 
+mod accounts;
 mod cell;
 mod disruption;
 mod former_subjects;
@@ -207,9 +208,11 @@ fn check_rules(nodes: usize, sources: &'static [Source], disruption: Option<Disr
     rest::add_paths(&mut table);
     stored::add_paths(&mut table);
     streams::add_paths(&mut table);
+    accounts::add_paths(&mut table);
     let selected = std::env::var("CROSS_PATHS").unwrap_or_default();
     table.0.retain(|path| {
         selected.split(',').any(|part| path.name.contains(part))
+            && (sources == [Source::File] || !path.name.starts_with(accounts::IMPORT_PATH_PREFIX))
             && disruption.is_none_or(|disruption| path.disruptions.contains(&disruption))
     });
 

@@ -163,7 +163,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
 
 /// Subscribes to `filter`. Adds a separate subscription for the sentinel, unless `filter` is expected to keep delivering under
 /// the rule.
-fn subscribe<C: Client + ?Sized>(cell: &Cell, mut client: Box<C>, filter: &str) -> Result<Box<C>> {
+pub fn subscribe<C: Client + ?Sized>(cell: &Cell, mut client: Box<C>, filter: &str) -> Result<Box<C>> {
     if !cell.case.is_filtered() {
         client.subscribe(&cell.open_subject)?;
     }

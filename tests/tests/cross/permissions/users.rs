@@ -6,6 +6,7 @@ use anyhow::Result;
 use mainstem_tests::issuer::Issuer;
 use serde_json::{Value, json};
 
+use super::accounts;
 use super::rules::{Case, Grant};
 use crate::cross::brokers::{ADMIN, Brokers, ISSUER, administrator, issuer_config, user};
 
@@ -47,8 +48,10 @@ impl Users {
     pub fn config(&self, mut users: Vec<Value>, roles: &[Value]) -> Value {
         users.push(administrator());
         let issuers = Vec::from_iter(self.has_tokens.then(|| issuer_config(&self.issuer)));
+        let mut auth = json!({"users": users, "roles": roles, "issuers": issuers});
+        accounts::configure(&mut auth);
         json!({
-            "auth": {"users": users, "roles": roles, "issuers": issuers},
+            "auth": auth,
             "mqtt": {"return_grace": "3s"},
             "rest": {"instance_timeout": "1h"},
         })
@@ -71,6 +74,10 @@ impl Users {
             };
             match (case.source, grant_of(case)) {
                 (Source::File, Grant::Removed) => {}
+                (Source::File, grant) if case.path.name.starts_with(accounts::IMPORT_PATH_PREFIX) => {
+                    let entry = json!({"name": name, "password": name, "account": accounts::TENANT});
+                    users.push(configured(entry, grant));
+                }
                 (Source::File, grant) => users.push(configured(user(name), grant)),
                 (Source::Managed, Grant::Removed) => change("DELETE", format!("users/{name}"), &json!({}))?,
                 (Source::Managed, grant) => managed_users.push(managed(

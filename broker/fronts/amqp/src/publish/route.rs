@@ -38,6 +38,9 @@ pub(crate) fn publish(
     if content.has_headers {
         content.extra_routing_keys = extract_extra_keys(&mut content)?;
     }
+    if &*content.exchange == topics::EXCHANGE && !topic::map_keys(connection, &mut content)? {
+        return publish::on_routed(connection, conn, number, content, Vec::new());
+    }
     if let Err(refusal) = authorization::check_publish(connection, &content) {
         if !authorization::admit_response(conn, &content) {
             return Err(refusal);
@@ -199,6 +202,9 @@ fn route_by_exchange(
             content.subjects.original = reaches_topic
                 .then(|| topics::routed_subject(&content.key))
                 .flatten();
+            if reaches_topic {
+                topic::remove_forged_info(connection, &mut content);
+            }
             let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
             if !reaches_topic || content.extra_routing_keys.is_empty() {
                 return send_to_queues(connection, conn, number, content, (store, names));

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
+use mainstem_core::crossing::Mapped;
 use mainstem_queues::topics;
 use mainstem_routing::{Ack, Message, Routes, Sender};
 use mainstem_streams::{FrontId, StreamRef};
-use wire_amqp::ReplyCode;
+use wire_amqp::{Properties, ReplyCode};
 
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
@@ -22,6 +23,62 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
             .front
             .routes(&mut client.routes, &client.principal)
     })?
+}
+
+/// Applies the account's mappings to the keys of a publish to `amq.topic`. Returns false if they drop the message.
+pub(crate) fn map_keys(connection: &Connection, content: &mut Content) -> Result<bool, Refusal> {
+    let id = connection.info.message_id();
+    let map = |key: &mut Box<[u8]>| {
+        let mapped = connection.with_client(|client| {
+            let account = client.principal.account();
+            if account.has_table() {
+                topics::map_key(account, key, &id)
+            } else {
+                Mapped::Same
+            }
+        });
+        match mapped.ok_or_else(Refusal::not_open)? {
+            Mapped::Same => {}
+            Mapped::To(mapped) => *key = mapped.into(),
+            Mapped::Dropped => return Ok(false),
+            Mapped::Refused => {
+                let key = String::from_utf8_lossy(key);
+                let text = format!("routing key {key:?} is mapped to an invalid or reserved subject");
+                return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
+            }
+        }
+        Ok(true)
+    };
+    if !map(&mut content.key)? {
+        return Ok(false);
+    }
+    let cc_count = std::mem::take(&mut content.cc_count);
+    for (at, mut key) in std::mem::take(&mut content.extra_routing_keys)
+        .into_iter()
+        .enumerate()
+    {
+        if map(&mut key)? {
+            content.cc_count += usize::from(at < cc_count);
+            content.extra_routing_keys.push(key);
+        }
+    }
+    Ok(true)
+}
+
+/// Removes `Nats-Request-Info` from a message to a service that the client's own account exports.
+pub(crate) fn remove_forged_info(connection: &Connection, content: &mut Content) {
+    let is_for_service = connection.with_client(|client| {
+        let account = client.principal.account();
+        content.has_headers
+            && account.has_table()
+            && content
+                .keys()
+                .any(|key| account.exports_service(&topics::subject_of(key)))
+    });
+    if is_for_service == Some(true) {
+        let properties = Properties::parse(&content.properties).unwrap_or_default();
+        content.properties = mainstem_message::amqp::without_request_info(properties);
+    }
 }
 
 async fn find_receiver(routes: &Arc<Routes>, content: &Content) -> Result<bool, Refusal> {

@@ -191,7 +191,7 @@ impl Client {
         if message.subject.starts_with('$') && !self.principal.may_receive(self.new_inbox().as_bytes()) {
             return Err(Kind::Forbidden.with_message("permission denied to subscribe to \"_INBOX.>\""));
         }
-        let response = self.begin_request(message, false).await?.wait(timeout).await?;
+        let response = self.begin_request(message, None).await?.wait(timeout).await?;
         match status(&response) {
             Some(NO_RESPONDERS) => {
                 Err(Kind::NotFound.with_message(format!("no responders on {:?}", message.subject)))
@@ -215,14 +215,20 @@ impl Client {
         };
         parse_response(
             &self
-                .begin_request(&request, false)
+                .begin_request(&request, None)
                 .await?
                 .wait(API_TIMEOUT)
                 .await?,
         )
     }
 
-    async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<PendingResponse> {
+    /// `captured` is the mapped subject of a JetStream publish.
+    async fn begin_request(
+        &self,
+        message: &Publish<'_>,
+        captured: Option<Vec<u8>>,
+    ) -> Result<PendingResponse> {
+        let expects_pub_ack = captured.is_some();
         let inbox = self.new_inbox();
         let (response, receiver) = oneshot::channel();
         self.shared.requests.lock().insert(
@@ -246,11 +252,11 @@ impl Client {
             response.inbox.clone()
         };
         self.subscribe_inbox(RESPONSE_PREFIX, filter).await?;
-        self.send(&Publish {
+        let request = Publish {
             reply: &response.inbox,
             ..*message
-        })
-        .await?;
+        };
+        self.send_to(&request, captured).await?;
         Ok(response)
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use mainstem_core::crossing::{Mapped, seed_of, seed_of_message};
 use mainstem_core::limits::Limit;
 use mainstem_core::{Publisher, subject};
 use mainstem_message::reply::CorrelatedReply;
@@ -43,15 +44,27 @@ fn denied(subject: &[u8]) -> Error {
 impl Client {
     /// Sends a core NATS publish. Durable destinations receive it, but nothing is confirmed.
     pub async fn send(&self, message: &Publish<'_>) -> Result<()> {
+        self.send_to(message, None).await
+    }
+
+    /// Sends to the `mapped` subject if there is one. Otherwise the core applies the account's mappings.
+    pub(super) async fn send_to(&self, message: &Publish<'_>, mapped: Option<Vec<u8>>) -> Result<()> {
         let (subject, block) = self.encode(message)?;
+        let is_mapped = mapped.is_some();
+        let subject = mapped.unwrap_or(subject);
         let buffer = [message.reply.as_bytes(), &block, message.payload].concat();
         let reply_len = message.reply.len();
         let mut is_stalled = self
             .on_worker(move |worker, conn| {
                 let (reply, body) = buffer.split_at(reply_len);
-                Publisher::new(worker, conn, &buffer, None)
+                let mut publisher = Publisher::new(worker, conn, &buffer, None);
+                if is_mapped {
+                    publisher = publisher.already_mapped();
+                }
+                publisher
                     .publish(&subject, reply, block.len(), body)
                     .map_err(|_| denied(&subject))?;
+                drop(publisher);
                 Ok(worker.is_stalled(conn))
             })
             .await?;
@@ -69,6 +82,17 @@ impl Client {
     /// committed it.
     pub async fn publish(&self, message: &Publish<'_>) -> Result<PendingReceipt> {
         let (subject, block) = self.encode(message)?;
+        let seed = match message.id {
+            "" => seed_of_message(b"", &block),
+            id => Some(seed_of(id.as_bytes())),
+        };
+        let subject = match self.principal.account().map(&subject, seed) {
+            Mapped::Same => subject,
+            Mapped::To(mapped) => mapped,
+            Mapped::Dropped => return Ok(Box::pin(std::future::ready(Ok(Receipt::default())))),
+            Mapped::Refused => return Err(denied(&subject)),
+        };
+        let is_imported = self.principal.account().imports_service(&subject);
         let account = &self.principal.account().name;
         let routes = self
             .clients
@@ -82,7 +106,9 @@ impl Client {
                 .client_only
                 .load()
                 .as_ref()
-                .is_some_and(|client_only| !client_only.has_no_durable_destination(account)) =>
+                .is_some_and(|client_only| {
+                    is_imported || !client_only.has_no_durable_destination(account)
+                }) =>
             {
                 return Err(
                     Kind::Unavailable.with_message("cannot confirm the message: use a node that has streams")
@@ -91,11 +117,12 @@ impl Client {
             _ => {}
         }
         if message.reply.is_empty()
+            && !is_imported
             && routes
                 .as_ref()
                 .is_some_and(|routes| routes.sends_pub_ack(&subject))
         {
-            return self.publish_to_stream(message).await;
+            return self.publish_to_stream(message, subject).await;
         }
         let headers = with_reply(&block, message.reply.as_bytes()).into_owned();
         let payload = message.payload.to_vec();
@@ -130,7 +157,7 @@ impl Client {
     }
 
     /// Sends a JetStream publish, so that the stream applies the `Nats-*` headers.
-    async fn publish_to_stream(&self, message: &Publish<'_>) -> Result<PendingReceipt> {
+    async fn publish_to_stream(&self, message: &Publish<'_>, mapped: Vec<u8>) -> Result<PendingReceipt> {
         let mut headers = message.headers.to_vec();
         if !message.id.is_empty() {
             headers.push(("Nats-Msg-Id".to_owned(), message.id.to_owned()));
@@ -141,7 +168,7 @@ impl Client {
                     headers: &headers,
                     ..*message
                 },
-                true,
+                Some(mapped),
             )
             .await?;
         Ok(Box::pin(async move {

@@ -322,7 +322,7 @@ impl Pull {
             // An acknowledgement is lost if the leader fails, so retry after a timeout.
             if let Ok(response) = self
                 .client
-                .begin_request(&ack, false)
+                .begin_request(&ack, None)
                 .await?
                 .wait(ACK_TIMEOUT)
                 .await

@@ -100,7 +100,7 @@ async fn collect(streams: &Streams, account: &str, collected: &mut Collected) {
     let mut offset = 0;
     while collected.streams.len() < MAX_SERIES {
         let limit = PAGE_SIZE.min(MAX_SERIES - collected.streams.len());
-        let page = streams.stream_list(account, None, offset, limit).await;
+        let page = streams.stream_list(account, None, offset, limit, |_| true).await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {
             return;

@@ -79,6 +79,8 @@ pub(super) async fn delete(context: &Context<'_>, stream: &str, consumer: &str) 
         .consumer_config(context.account, stream, consumer)
         .as_deref()
         .and_then(|config| config.holder())
+        // This account cannot remove another one's mirror or source.
+        .filter(|holder| !holder.contains(mainstem_routing::sources::ACCOUNT_SEPARATOR))
     {
         return Err(ApiError::new(
             400,

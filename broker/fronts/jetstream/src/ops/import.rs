@@ -286,6 +286,7 @@ async fn import_holding_consumers(
     let is_served = |source: &&StreamSource| {
         *source.name == **stream.name()
             && source.consumer.is_none()
+            && source.external.is_none()
             && BTreeSet::from_iter(filters(source)) == selected
     };
     let sources: Vec<_> = holder.origins().filter(is_served).collect();
@@ -301,7 +302,11 @@ async fn import_holding_consumers(
     }
     for source in sources {
         let filters = filters(source).into_iter().map(Box::from).collect();
-        let hold = config::ConsumerConfig::for_holder(&hold_name(holder, source), &holder.name, filters);
+        let hold = config::ConsumerConfig::for_holder(
+            &hold_name(&holder.name, holder, source),
+            &holder.name,
+            filters,
+        );
         context
             .streams
             .create_hold(format, stream, hold, start_seq)

@@ -1,10 +1,12 @@
 //! `STREAM.NAMES`, `LIST`, `INFO`, `DELETE` and `PURGE`.
 
+use mainstem_core::auth::importer_of;
 use mainstem_streams::InfoOptions;
 use serde::Serialize;
 
 use super::{Context, LIST_PAGE_SIZE, NAMES_PAGE_SIZE};
 use crate::error::ApiError;
+use crate::guard::is_managed;
 use crate::json::info::{ClusterInfo, Paged, StreamInfo, Success};
 use crate::json::request::{self, ListRequest};
 
@@ -22,17 +24,33 @@ pub(super) struct StreamNamesResponse {
 pub(super) async fn names(context: &Context<'_>) -> Result<StreamNamesResponse, ApiError> {
     context.streams.refresh().await?;
     let list: ListRequest = context.parse_optional_body()?;
-    let page = context
+    let mut all = context
         .streams
-        .stream_names(context.account, list.filter(), list.offset(), NAMES_PAGE_SIZE);
+        .stream_names(context.account, list.filter(), 0, usize::MAX)
+        .items;
+    all.retain(|name| listed(context)(name));
+    let offset = list.offset().min(all.len());
+    let page: Vec<_> = all[offset..]
+        .iter()
+        .take(NAMES_PAGE_SIZE)
+        .map(ToString::to_string)
+        .collect();
     Ok(StreamNamesResponse {
         paged: Paged {
-            total: page.total,
-            offset: page.offset,
+            total: all.len(),
+            offset,
             limit: NAMES_PAGE_SIZE,
         },
-        streams: (!page.items.is_empty()).then(|| page.items.iter().map(ToString::to_string).collect()),
+        streams: (!page.is_empty()).then_some(page),
     })
+}
+
+/// Selects the streams of a listing by name. Another account sees neither queues nor internal streams.
+fn listed(context: &Context<'_>) -> fn(&str) -> bool {
+    match context.request.owner.as_deref().and_then(importer_of) {
+        Some(_) => |name| !is_managed(name),
+        None => |_| true,
+    }
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -50,7 +68,13 @@ pub(super) async fn list(context: &Context<'_>) -> Result<StreamListResponse, Ap
     let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .stream_list(context.account, list.filter(), list.offset(), LIST_PAGE_SIZE)
+        .stream_list(
+            context.account,
+            list.filter(),
+            list.offset(),
+            LIST_PAGE_SIZE,
+            listed(context),
+        )
         .await?;
     let is_missing = |info: &&mainstem_streams::StreamInfo| {
         let cluster = info.cluster.as_ref();

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::auth::Principal;
+use mainstem_core::crossing::{Mapped, seed_of};
 use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
@@ -202,6 +203,19 @@ pub(crate) fn publish(
         }
         Err(reason) => return Err(reason),
     };
+    let (mapped, seed) = map(connection, packet, &subject);
+    let subject = match mapped {
+        Mapped::Same => subject,
+        Mapped::To(mapped) => mapped,
+        Mapped::Dropped => {
+            refuse(connection, conn, packet, ReasonCode::SUCCESS);
+            return Ok(());
+        }
+        Mapped::Refused => {
+            refuse(connection, conn, packet, deny(connection));
+            return Ok(());
+        }
+    };
     if is_reserved(&subject) || summary.has_reserved_reply() {
         refuse(connection, conn, packet, deny(connection));
         return Ok(());
@@ -270,6 +284,7 @@ pub(crate) fn publish(
                 qos => client.inbound.expect_ack(packet.id, qos, 1, code),
             },
             msg_id,
+            seed,
         });
         if version != Version::V5 || incoming.is_resent || packet.qos == QoS::AtLeastOnce {
             client.inbound.keep(&incoming);
@@ -287,6 +302,26 @@ pub(crate) fn publish(
     Ok(())
 }
 
+/// Applies the account's mappings. Also returns the seed of their weighted choices, which a retransmission shares.
+fn map(connection: &Connection, packet: &Publish<'_>, subject: &[u8]) -> (Mapped, Option<u64>) {
+    let id = connection.info.message_id();
+    let mapped = connection.with_client(|client| {
+        let account = client.principal.account();
+        let seed = match packet.qos {
+            _ if !account.has_table() => None,
+            _ if !id.is_empty() => Some(seed_of(&id)),
+            QoS::AtMostOnce => None,
+            _ => {
+                let payload = seed_of(packet.payload).to_le_bytes();
+                let parts = [client.id.as_bytes(), &packet.id.to_le_bytes(), subject, &payload];
+                Some(seed_of(&parts.concat()))
+            }
+        };
+        (account.map(subject, seed), seed)
+    });
+    mapped.unwrap_or((Mapped::Refused, None))
+}
+
 /// Sends a message to live subscribers and durable destinations.
 fn route(
     connection: &Connection,
@@ -296,7 +331,7 @@ fn route(
 ) {
     let sender = storing::sender(connection, conn, Some(account_streams));
     let authorized = if incoming.is_resent {
-        AuthorizedPublish::check(conn, &incoming.subject)
+        AuthorizedPublish::check(sender, &incoming.message())
             .ok()
             .filter(|_| may_store_again(connection, &incoming.subject))
     } else {

@@ -44,6 +44,8 @@ pub(crate) struct Incoming {
     pub(crate) number: u64,
     /// The deduplication ID, or empty.
     pub(crate) msg_id: Vec<u8>,
+    /// Decides between the weighted destinations of a mapping.
+    pub(crate) seed: Option<u64>,
 }
 
 impl Incoming {
@@ -58,6 +60,7 @@ impl Incoming {
             headers: &self.headers,
             payload: &self.payload,
             id: &self.msg_id,
+            seed: self.seed,
             at_least_once: self.qos != QoS::AtMostOnce,
             ..Message::default()
         }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::Conn;
+use mainstem_core::crossing::Mapped;
 use mainstem_core::limits::Limit;
 use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
-use mainstem_queues::topics::{is_reserved, routed_subject};
+use mainstem_queues::topics::{is_reserved, map_key, routed_subject};
 use mainstem_queues::{
     MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, QueueDeclaration, Ticket, build_publish, name_of, permissions,
     priority_of, subject_by_priority, subject_of, subject_of_stream,
@@ -25,7 +26,7 @@ use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::{LiveSubscription, SubscriptionId};
 use crate::error::Refusal;
 use crate::publish::outcomes;
-use crate::session::destination::{self, Destination, TEMP_QUEUE_PREFIX};
+use crate::session::destination::{self, Destination, TEMP_QUEUE_PREFIX, TOPIC_PREFIX};
 use crate::session::{exchanges, queue, transactions};
 
 /// Maximum length of a reply subject. Clients of other protocols cannot parse lines with longer ones.
@@ -86,17 +87,19 @@ pub(crate) fn send(
     frame: &Frame<'_>,
     buffer: Option<&Bytes>,
 ) -> Result<FrameStatus, Refusal> {
-    let Some(message) = resolve_message(connection, conn, frame)? else {
+    let text = frame.require("destination")?;
+    let mapped = match map_topic(connection, &text) {
+        Mapped::Same => None,
+        Mapped::To(name) => Some(format!("{TOPIC_PREFIX}{}", String::from_utf8_lossy(&name))),
+        Mapped::Dropped => return Ok(complete_frame(connection, conn, frame)),
+        Mapped::Refused => return Err(Refusal::Forbidden((&*text).into())),
+    };
+    let text = mapped.as_deref().unwrap_or(&text);
+    let Some(message) = resolve_message(connection, conn, frame, text)? else {
         return Ok(FrameStatus::Retry);
     };
     if let Some(transaction) = frame.headers.get("transaction") {
-        transactions::send(
-            connection,
-            &transaction,
-            &frame.require("destination")?,
-            message,
-            frame.body,
-        )?;
+        transactions::send(connection, &transaction, text, message, frame.body)?;
         return Ok(complete_frame(connection, conn, frame));
     }
     let receipt = frame.receipt();
@@ -137,6 +140,29 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     })?
 }
 
+/// Parses a destination. A correlation ID in it is left out.
+fn parse_destination(text: &str) -> Result<Destination, Refusal> {
+    match CorrelatedReply::from_destination(text) {
+        Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject)),
+        None => Destination::parse(text),
+    }
+}
+
+/// Applies the account's mappings to a destination that is a topic. The result is the name of a topic.
+fn map_topic(connection: &Connection, text: &str) -> Mapped {
+    let id = connection.info.message_id();
+    let mapped = connection.with_client(|client| {
+        let account = client.principal.account();
+        match account.has_table().then(|| parse_destination(text)) {
+            Some(Ok(Destination::Topic(name) | Destination::Reply(name))) => {
+                map_key(account, name.as_bytes(), &id)
+            }
+            _ => Mapped::Same,
+        }
+    });
+    mapped.unwrap_or(Mapped::Same)
+}
+
 /// Parses a destination, and checks that the client may send a payload of this size to it.
 pub(crate) fn authorize(
     connection: &Connection,
@@ -144,10 +170,7 @@ pub(crate) fn authorize(
     text: &str,
     bytes: usize,
 ) -> Result<Destination, Refusal> {
-    let destination = match CorrelatedReply::from_destination(text) {
-        Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject))?,
-        None => Destination::parse(text)?,
-    };
+    let destination = parse_destination(text)?;
     let session = connection.session.borrow();
     let forbidden = || Refusal::Forbidden(text.into());
     let principal = &session.client.as_ref().ok_or_else(forbidden)?.principal;
@@ -176,11 +199,11 @@ fn resolve_message(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
+    text: &str,
 ) -> Result<Option<Message>, Refusal> {
-    let text = frame.require("destination")?;
     let user_headers = message_headers(frame)?;
     let mut exchange_route = None;
-    let (queues, subject) = match authorize(connection, conn, &text, frame.body.len())? {
+    let (queues, subject) = match authorize(connection, conn, text, frame.body.len())? {
         Destination::Topic(name) | Destination::Reply(name) => {
             (Vec::new(), Some(destination::subject_of(&name)))
         }
@@ -220,7 +243,7 @@ fn resolve_message(
         )));
     }
     let mut headers = encode_headers(connection, conn, frame, user_headers)?;
-    if let Some(correlated) = CorrelatedReply::from_destination(&text) {
+    if let Some(correlated) = CorrelatedReply::from_destination(&frame.require("destination")?) {
         headers = correlated.apply(&headers);
     }
     if let Some(route) = exchange_route {
@@ -357,7 +380,7 @@ fn publish(
         && routes.is_none()
         && let Some(client_only) = &*connection.local.front.state.client_only_node.load()
         && let Some(account) = connection.local.front.node.accounts.get(conn.account())
-        && !client_only.has_no_durable_destination(&account.name)
+        && (account.imports_service(subject) || !client_only.has_no_durable_destination(&account.name))
     {
         return Err(Refusal::session(
             "cannot confirm the message: connect to a node that has streams",

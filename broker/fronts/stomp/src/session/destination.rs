@@ -9,7 +9,7 @@ use crate::error::Refusal;
 
 /// Prefix of a `reply-to` header that requests a per-connection reply inbox.
 pub(crate) const TEMP_QUEUE_PREFIX: &str = "/temp-queue/";
-const TOPIC_PREFIX: &str = "/topic/";
+pub(crate) const TOPIC_PREFIX: &str = "/topic/";
 const REPLY_QUEUE_PREFIX: &str = "/reply-queue/";
 /// Maximum length of a queue name, the same as for AMQP.
 pub(crate) const MAX_QUEUE_NAME_BYTES: usize = 200;

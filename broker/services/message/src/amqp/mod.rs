@@ -14,7 +14,7 @@ use crate::table::{
     self, AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION_ID, DEATHS, DELAY, EXCHANGE, EXPIRATION, MESSAGE_ID,
     OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY, USER_ID,
 };
-use crate::{reply, routing};
+use crate::{crossing, reply, routing};
 
 const NO_PROPERTIES: [u8; 2] = [0, 0];
 
@@ -165,6 +165,33 @@ fn original_properties(block: &[u8]) -> Option<Vec<u8>> {
                 .is_none_or(|value| is_updated && *value != header.value)
     });
     Some(encode_with_headers(properties, &added))
+}
+
+/// Rewrites the value of an `AMQP-Properties` line as [`crossing`] does the other lines. `reply` may be empty.
+pub(crate) fn for_other_account(encoded: &[u8], reply: &[u8]) -> Option<String> {
+    let raw = STANDARD_NO_PAD.decode(encoded).ok()?;
+    let mut properties = Properties::parse(&raw).ok()?;
+    let key = reply::to_routing_key(reply);
+    properties.reply_to = (!reply.is_empty()).then_some(ShortBytes(&key));
+    properties.user_id = None;
+    Some(STANDARD_NO_PAD.encode(without_request_info(properties)))
+}
+
+/// Encodes the properties without a `Nats-Request-Info` header.
+pub fn without_request_info(properties: Properties<'_>) -> Vec<u8> {
+    let mut buffer = Vec::new();
+    let mut properties = properties;
+    if let Some(table) = properties.headers {
+        let kept: Vec<_> = table
+            .iter()
+            .filter(|(name, _)| !crossing::is_request_info(name.0))
+            .map(|(name, value)| (String::from_utf8_lossy(name.0), value))
+            .filter(|(name, _)| name.len() <= MAX_SHORT_STRING_BYTES)
+            .collect();
+        let kept = kept.iter().map(|(name, value)| (&**name, *value));
+        properties.headers = Some(Table::build(&mut buffer, kept));
+    }
+    encode_with_fields(properties, &[])
 }
 
 fn properties_from_headers(block: &[u8]) -> Vec<u8> {

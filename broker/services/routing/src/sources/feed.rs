@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
+use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
@@ -16,7 +17,7 @@ use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMe
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use super::{Service, position, rules};
+use super::{Service, external, position, rules};
 use crate::{Checkpoint, marks};
 
 /// Batches start small, because a nearly full destination refuses most of a large one after logging it.
@@ -35,6 +36,12 @@ pub(super) enum FeedError {
     Forbidden,
     #[error("{0}")]
     Paused(&'static str),
+    #[error("{0}")]
+    NotImported(String),
+    #[error("it would form a cycle with streams of other accounts")]
+    Cycle,
+    #[error("origins in other accounts need data format 6: upgrade all nodes first")]
+    Format,
     #[error("consumer requires flow control ack policy")]
     AckPolicy,
     #[error("message {0} of the origin is too large for this stream")]
@@ -52,6 +59,8 @@ pub(super) struct FeedState {
 }
 
 pub(super) struct Feed {
+    /// The destination's account.
+    pub(super) account: Arc<Account>,
     pub(super) destination: StreamRef,
     pub(super) config: Arc<StreamConfig>,
     pub(super) source: StreamSource,
@@ -79,12 +88,14 @@ struct CopyAttempt {
 impl Feed {
     pub(super) async fn run(self: Arc<Self>, service: Arc<Service>) {
         let mut reloads = service.sources.access.reloads();
+        let mut imports = service.sources.node.accounts.table_changes();
         let source = rules::source_id(&self.source);
         loop {
             let checkpoint = Checkpoint::of_source(&service.streams, &self.origin, &self.destination, source);
             tokio::select! {
                 biased;
                 _ = reloads.changed() => {}
+                _ = imports.changed(), if self.source.external.is_some() => {}
                 () = self.restart.notified() => {}
                 () = checkpoint.run(), if self.config.mirror.is_none() => {}
                 () = self.copy_with_retries(&service, &checkpoint) => {}
@@ -108,18 +119,20 @@ impl Feed {
                 backoff = since.map_or(MIN_BACKOFF, |_| MAX_BACKOFF.min(2 * backoff));
                 state.fault = Some((fault.clone(), since.unwrap_or_else(Instant::now)));
             });
-            if (backoff == MAX_BACKOFF || matches!(fault, FeedError::Forbidden))
+            if (backoff == MAX_BACKOFF || matches!(fault, FeedError::Forbidden | FeedError::NotImported(_)))
                 && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
             {
                 logged = Some(Instant::now());
-                let account = &**self.origin.account();
+                let account = &**self.destination.account();
                 let stream = &*self.config.name;
                 let origin = &*self.source.name;
                 tracing::warn!(account, stream, origin, "mirror or source is stalled: {fault}");
             }
             match fault {
                 // A reload restarts this task, and an update of either stream replaces it.
-                FeedError::Forbidden | FeedError::Paused(_) => std::future::pending().await,
+                FeedError::Forbidden | FeedError::NotImported(_) | FeedError::Paused(_) => {
+                    std::future::pending().await
+                }
                 _ => sleep(backoff).await,
             }
         }
@@ -165,6 +178,7 @@ impl Feed {
                     let permit = permit?;
                     let messages = tail.try_next(batch_size).await?;
                     self.check_current(streams)?;
+                    self.check_imports()?;
                     self.clear_obsolete_mark(streams, &mut session, &messages).await?;
                     let mut batch = StoreBatch::new(&self.destination);
                     let before = session.previous;
@@ -209,6 +223,21 @@ impl Feed {
         }
     }
 
+    /// Checks that the imports still lead to an external origin, and allow what the feed does there.
+    fn check_imports(&self) -> Result<(), FeedError> {
+        if self.source.external.is_none() {
+            return Ok(());
+        }
+        let exporter = external::origin_account(&self.account, &self.config, &self.source)?;
+        if *exporter.name != **self.origin.account() {
+            return Err(Error::NotAvailable.into());
+        }
+        if self.consumes_origin() || self.source.consumer.is_some() {
+            external::check_acknowledgements(&self.account, &exporter, &self.source)?;
+        }
+        Ok(())
+    }
+
     fn consumes_origin(&self) -> bool {
         self.origin_config.retention != Retention::Limits
     }
@@ -217,8 +246,7 @@ impl Feed {
         let Some(user) = self.config.owner() else {
             return Ok(None);
         };
-        let account = service.sources.node.accounts.get_or_create(self.origin.account());
-        let owner = service.sources.access.owner_principal(user, &account, None);
+        let owner = service.sources.access.owner_principal(user, &self.account, None);
         owner
             .filter(|owner| rules::may_request(owner, &self.source, self.consumes_origin()))
             .map(Some)
@@ -239,6 +267,20 @@ impl Feed {
             return Err(FeedError::Paused("a migration is in progress"));
         }
         let owner = self.owner(service)?;
+        self.check_imports()?;
+        if self.source.external.is_some() {
+            streams.require_format_6().await?.ok_or(FeedError::Format)?;
+        }
+        if service.has_external_origins()
+            && external::forms_cycle(
+                (&service.sources.node, streams),
+                &self.account.name,
+                &self.config,
+                &self.source,
+            )
+        {
+            return Err(FeedError::Cycle);
+        }
         let format = streams.require_format_5().await?.ok_or(Error::NotAvailable)?;
         let source = self
             .config
@@ -265,10 +307,11 @@ impl Feed {
             (start_seq, filters) = (start_seq.max(floor + 1), Filters::new(config.filters()));
             consumer = Some(named.name.to_string());
         } else if self.consumes_origin() {
-            let name = consumer.insert(rules::hold_name(&self.config, &self.source));
+            let holder = rules::holder(&self.account.name, &self.config, &self.source);
+            let name = consumer.insert(rules::hold_name(&holder, &self.config, &self.source));
             let hold = ConsumerConfig::for_holder(
                 name,
-                &self.config.name,
+                &holder,
                 rules::filters(&self.source).into_iter().map(Box::from).collect(),
             );
             streams.create_hold(format, origin, hold, start_seq).await?;
@@ -370,6 +413,7 @@ impl Feed {
         let source = rules::source_id(&self.source);
         let selection = rules::format_selection(&self.source);
         let is_mirror = self.config.mirror.is_some();
+        let name = external::name_in_header(&self.source);
         for message in messages {
             if session
                 .owner
@@ -383,7 +427,7 @@ impl Feed {
             let previous = session.previous;
             let origin = (!is_mirror).then(|| {
                 [
-                    format!("{} {seq} {selection} ", self.source.name).as_bytes(),
+                    format!("{name} {seq} {selection} ").as_bytes(),
                     &message.subject[..],
                 ]
                 .concat()
@@ -394,7 +438,13 @@ impl Feed {
                 session.owner.as_ref(),
                 &message.subject,
             );
-            let headers = rules::rewrite_headers(&message.headers, origin.as_deref());
+            let crossed = self
+                .source
+                .external
+                .as_ref()
+                .and_then(|_| mainstem_message::crossing::for_stream(&message.headers));
+            let headers =
+                rules::rewrite_headers(crossed.as_deref().unwrap_or(&message.headers), origin.as_deref());
             let properties = if headers.len() > usize::from(u16::MAX) {
                 Native::LONG_HEADERS
             } else {

@@ -2,6 +2,7 @@
 //! linked to its predecessor. The position is the destination's own mark or last sequence, so it is harmless if two nodes
 //! forward at once.
 
+mod external;
 mod feed;
 mod rewind;
 mod rules;
@@ -23,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
+pub use self::external::ACCOUNT_SEPARATOR;
 use self::feed::Feed;
 pub use self::rewind::rewind_added_sources;
 pub(crate) use self::rules::{conditions, pseudo_source};

@@ -27,7 +27,7 @@ pub async fn rewind_added_sources(
     for source in &config.sources {
         let id = source_id(source);
         let has_start = source.opt_start_seq > 0 || source.opt_start_time_ns.is_some();
-        if !has_start || source.external.is_some() || existing.contains(&id) {
+        if !has_start || existing.contains(&id) {
             continue;
         }
         let stream = streams.find(account, &config.name)?;

@@ -7,6 +7,9 @@ use mainstem_record::headers::{self, Builder};
 use mainstem_streams::command::{Conditions, ForwardingLink, Rollup, SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
 
+use super::external;
+
+pub(super) const API_PREFIX: &str = "$JS.API";
 const SOURCE_HEADER: &str = "Nats-Stream-Source";
 const EMPTY_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 
@@ -24,7 +27,11 @@ pub fn filters(source: &StreamSource) -> Vec<&str> {
 /// survives a backup and a migration.
 pub fn source_id(source: &StreamSource) -> StreamId {
     let consumer = source.consumer.as_ref().map_or("", |consumer| &*consumer.name);
-    pseudo_source(&[&source.name, &format_selection(source), consumer])
+    pseudo_source(&[
+        &external::name_in_header(source),
+        &format_selection(source),
+        consumer,
+    ])
 }
 
 /// A key for a forwarding mark. No stream has such an ID, nor a name with a dot.
@@ -32,13 +39,18 @@ pub(crate) fn pseudo_source(parts: &[&str]) -> StreamId {
     StreamId(hash(parts) | StreamId::PSEUDO_SOURCE)
 }
 
+/// The name by which an origin knows a destination in `account`.
+pub(super) fn holder(account: &str, config: &StreamConfig, source: &StreamSource) -> String {
+    match &source.external {
+        Some(_) => external::qualified_name(account, &config.name),
+        None => config.name.to_string(),
+    }
+}
+
 /// The name of the holding consumer, which keeps the origin's messages until they are copied.
-pub fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
+pub fn hold_name(holder: &str, config: &StreamConfig, source: &StreamSource) -> String {
     let kind = if config.mirror.is_some() { "MIRROR" } else { "SRC" };
-    format!(
-        "JS_{kind}_{:016x}",
-        hash(&[&config.name, &format_selection(source)])
-    )
+    format!("JS_{kind}_{:016x}", hash(&[holder, &format_selection(source)]))
 }
 
 /// FNV-1a. The result is stored, so it must not change.
@@ -78,19 +90,30 @@ pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool)
     if !source.subject_transforms.iter().all(may_rename) {
         return false;
     }
-    let may = |request: String| principal.may_publish(format!("$JS.API.{request}").as_bytes());
-    let origin = &source.name;
-    let filters = filters(source);
+    let api = source
+        .external
+        .as_ref()
+        .map_or(API_PREFIX, |external| &external.api);
+    let may = |request: &String| principal.may_publish(format!("{api}.{request}").as_bytes());
+    let only_reads = !consumes && source.consumer.is_none() && source.external.is_none();
+    consumer_requests(source)
+        .iter()
+        .any(|requests| requests.iter().all(may))
+        || (only_reads && may(&format!("STREAM.MSG.GET.{}", source.name)))
+}
+
+/// The ways to create a consumer for a source. Each is a list of API subjects without their prefix.
+pub(super) fn consumer_requests(source: &StreamSource) -> Vec<Vec<String>> {
+    let create = format!("CONSUMER.CREATE.{}", source.name);
     if let Some(consumer) = &source.consumer {
-        return may(format!("CONSUMER.CREATE.{origin}.{}", consumer.name));
+        return vec![vec![format!("{create}.{}", consumer.name)]];
     }
-    may(format!("CONSUMER.CREATE.{origin}"))
-        || may(format!("CONSUMER.CREATE.{origin}.JS_SRC"))
-        || (!filters.is_empty()
-            && filters
-                .iter()
-                .all(|filter| may(format!("CONSUMER.CREATE.{origin}.JS_SRC.{filter}"))))
-        || (!consumes && may(format!("STREAM.MSG.GET.{origin}")))
+    let filtered = filters(source)
+        .into_iter()
+        .map(|filter| format!("{create}.JS_SRC.{filter}"));
+    let mut ways = vec![filtered.collect(), vec![format!("{create}.JS_SRC")], vec![create]];
+    ways.retain(|requests: &Vec<_>| !requests.is_empty());
+    ways
 }
 
 /// The subject after the source's first matching transform, and then the stream's own if the owner may publish to the result.
@@ -155,7 +178,7 @@ pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns
         // Before nats-server 2.10, the header ended here.
         let selected = fields.take(2).collect::<Vec<_>>().join(" ");
         let is_match = |source: &&StreamSource| {
-            name.split(":C=").next() == Some(&*source.name)
+            name.split(":C=").next() == Some(&*external::name_in_header(source))
                 && (selected.is_empty() || selected == format_selection(source))
         };
         let mut matching = config.sources.iter().filter(is_match);

@@ -12,7 +12,7 @@ use mainstem_streams::{Error, LeaderLocation, StreamRef, Streams};
 use tokio::time::timeout;
 
 use super::feed::{Feed, FeedError};
-use super::{Destination, Feeds, Service, Sources, source_id};
+use super::{Destination, Feeds, Service, Sources, external, source_id};
 
 /// Time limit for a mirror's or source's status request. It leaves time to respond before a client's default timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +36,11 @@ impl Sources {
     /// Waits for the feeds of a new or changed origin to start, so that an interest stream keeps what is published next.
     pub async fn await_feeds(&self, account: &str, origin: &str) {
         let is_fed = |(stream, config): &&Destination| {
-            **stream.account() == *account && config.origins().any(|source| *source.name == *origin)
+            let own = self.node.accounts.get_or_create(stream.account());
+            let mut namesakes = config.origins().filter(|source| *source.name == *origin);
+            namesakes.any(|source| {
+                external::origin_account(&own, config, source).is_ok_and(|found| found.name == account)
+            })
         };
         let fed: Vec<_> = self
             .destinations
@@ -45,17 +49,17 @@ impl Sources {
             .filter(is_fed)
             .cloned()
             .collect();
-        let configs: Vec<_> = fed.iter().map(|(_, config)| &**config).collect();
-        self.statuses(account, &configs).await;
+        let mut statuses = Vec::new();
+        for (stream, config) in &fed {
+            for source in config.origins() {
+                statuses.push(self.status(stream.account(), &config.name, source));
+            }
+        }
+        join_all(statuses).await;
     }
 
     #[crate::boxed]
     pub async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
-        if source.external.is_some() {
-            return error_status(&FeedError::Paused(
-                "origins in other accounts or domains are not supported",
-            ));
-        }
         let service = self
             .running
             .lock()
@@ -142,7 +146,17 @@ impl Service {
         source: &StreamSource,
         restart: bool,
     ) -> Result<Status, Error> {
-        let origin = self.streams.find(destination.account(), &source.name)?;
+        let config = self.streams.config(destination.account(), destination.name());
+        let config = config.ok_or(Error::StreamNotFound)?;
+        let origin = match self.find_origin(destination, &config, source) {
+            Ok(origin) => origin,
+            Err(FeedError::Streams(error)) => return Err(error),
+            Err(fault) => return Ok(error_status(&fault)),
+        };
+        // An older leader of the origin would never answer.
+        if source.external.is_some() && self.streams.require_format_6().await?.is_none() {
+            return Ok(error_status(&FeedError::Format));
+        }
         let request = StatusRequest {
             destination: destination.id().0,
             source: source_id(source).0,

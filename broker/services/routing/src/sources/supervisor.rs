@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamSource};
+use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamConfig, StreamSource};
 use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::feed::Feed;
-use super::{Destination, Feeds, Service, rules};
+use super::feed::{Feed, FeedError};
+use super::{ACCOUNT_SEPARATOR, Destination, Feeds, Service, external, rules};
 
 /// Delay between two passes of the supervisor, because stream changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -26,6 +26,7 @@ impl Service {
 
     async fn supervise(self: &Arc<Self>) {
         let mut leads = self.streams.leadership_changes();
+        let mut imports = self.sources.node.accounts.table_changes();
         let mut tasks = JoinSet::new();
         let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
         let mut volatile = HashMap::default();
@@ -42,7 +43,7 @@ impl Service {
                     .leadership_of(stream)
                     .filter(|_| is_volatile && self.streams.is_clustered());
                 volatile.extend(lead.map(|lead| (stream.id(), lead)));
-                for source in config.origins().filter(|source| source.external.is_none()) {
+                for source in config.origins() {
                     if lead.is_some() && led.get(&stream.id()) != lead.as_ref() {
                         tasks.spawn(Arc::clone(self).restart_feed(stream.clone(), source.clone()));
                     }
@@ -61,7 +62,21 @@ impl Service {
                     }
                 }
             }
-            obsolete.into_values().for_each(|(_, task)| task.abort());
+            for (feed, task) in obsolete.into_values() {
+                task.abort();
+                if let Err(fault @ FeedError::NotImported(_)) =
+                    self.find_origin(&feed.destination, &feed.config, &feed.source)
+                {
+                    let account = &*feed.account.name;
+                    let stream = &*feed.config.name;
+                    tracing::warn!(
+                        account,
+                        stream,
+                        origin = &*feed.source.name,
+                        "mirror or source is stopped: {fault}"
+                    );
+                }
+            }
             let feeds: Feeds = running
                 .iter()
                 .map(|(key, (feed, _))| (*key, Arc::clone(feed)))
@@ -70,6 +85,7 @@ impl Service {
             sleep(DEBOUNCE).await;
             tokio::select! {
                 () = self.sources.changed.notified() => {}
+                _ = imports.changed() => {}
                 _ = leads.changed() => self.sources.holds_changed.notify_one(),
                 Some(_) = tasks.join_next() => while tasks.try_join_next().is_some() {},
             }
@@ -81,20 +97,40 @@ impl Service {
         streams.leader_location(&feed.origin) == LeaderLocation::Local
             && streams.leadership_of(&feed.origin) == feed.leadership
             && feed.check_current(streams).is_ok()
+            && self
+                .find_origin(&feed.destination, &feed.config, &feed.source)
+                .is_ok_and(|origin| origin.id() == feed.origin.id())
+    }
+
+    pub(super) fn find_origin(
+        &self,
+        destination: &StreamRef,
+        config: &StreamConfig,
+        source: &StreamSource,
+    ) -> Result<StreamRef, FeedError> {
+        let account = self.sources.node.accounts.get_or_create(destination.account());
+        let account = external::origin_account(&account, config, source)?;
+        Ok(self.streams.find(&account.name, &source.name)?)
+    }
+
+    pub(super) fn has_external_origins(&self) -> bool {
+        let destinations = self.sources.destinations.lock();
+        let mut origins = destinations.values().flat_map(|(_, config)| config.origins());
+        origins.any(|source| source.external.is_some())
     }
 
     /// Creates the feed for one source of a destination. Returns `None` unless this node leads the origin.
     fn new_feed(&self, (stream, config): &Destination, source: &StreamSource) -> Option<Arc<Feed>> {
         let origin = self
-            .streams
-            .find(stream.account(), &source.name)
+            .find_origin(stream, config, source)
             .ok()
             .filter(|origin| self.streams.leader_location(origin) == LeaderLocation::Local)?;
         Some(Arc::new(Feed {
+            account: self.sources.node.accounts.get_or_create(stream.account()),
             destination: stream.clone(),
             config: Arc::clone(config),
             source: source.clone(),
-            origin_config: self.streams.config(stream.account(), &source.name)?,
+            origin_config: self.streams.config(origin.account(), &source.name)?,
             leadership: self.streams.leadership_of(&origin),
             origin,
             state: watch::Sender::default(),
@@ -167,15 +203,18 @@ impl Service {
         let Some((origin, holder)) = self.streams.by_id(origin).zip(hold.holder()) else {
             return false;
         };
-        self.streams
-            .config(origin.account(), holder)
-            .is_some_and(|config| {
-                let owns_hold = |source: &StreamSource| {
-                    *source.name == **origin.name()
-                        && source.consumer.is_none()
-                        && *rules::hold_name(&config, source) == *hold.name
-                };
-                !config.sealed && config.origins().any(owns_hold)
-            })
+        // A hold outlasts its import, so that nothing is lost if the import returns.
+        let (account, stream) = holder
+            .rsplit_once(ACCOUNT_SEPARATOR)
+            .unwrap_or((&**origin.account(), holder));
+        self.streams.config(account, stream).is_some_and(|config| {
+            let owns_hold = |source: &StreamSource| {
+                *source.name == **origin.name()
+                    && source.consumer.is_none()
+                    && rules::holder(account, &config, source) == holder
+                    && *rules::hold_name(holder, &config, source) == *hold.name
+            };
+            !config.sealed && config.origins().any(owns_hold)
+        })
     }
 }

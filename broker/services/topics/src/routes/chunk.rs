@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
-use mainstem_routing::ForwardedMessage;
+use mainstem_routing::{ForwardedMessage, without_forged_info};
 use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamRef, Streams};
 use wire_kafka::{InvalidRecords, NextRecord};
@@ -174,11 +174,13 @@ impl Chunk {
             Some(Some(marked)) => marked.into(),
             Some(None) => return self.skipped.push((seq, SkipReason::Loop, 1)),
         };
-        match outbound.subject_for(key) {
+        match outbound.mapped_subject_for(key, seq) {
             Err(reason) => self.skipped.push((seq, reason, 1)),
             Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, SkipReason::TooLarge, 1)),
             Ok(subject) => {
                 self.bytes += subject.len();
+                let headers = without_forged_info(outbound.owner.account(), &subject, &headers)
+                    .map_or(headers, Bytes::from);
                 self.messages.push(ForwardedMessage {
                     seq: SourceSeq {
                         seq,

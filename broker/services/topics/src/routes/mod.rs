@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use foldhash::{HashMap, HashSet};
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
+use mainstem_core::crossing::{Mapped, seed_of};
 use mainstem_routing::Router;
 use mainstem_rpc::http::Identity;
 use mainstem_schema_registry::Registry;
@@ -79,11 +80,30 @@ struct Outbound {
 
 impl Outbound {
     fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, SkipReason> {
-        let subject = self.template.subject_for(key)?;
+        self.permitted(self.template.subject_for(key)?)
+    }
+
+    fn permitted(&self, subject: Vec<u8>) -> Result<Vec<u8>, SkipReason> {
         self.owner
             .may_publish(&subject)
             .then_some(subject)
             .ok_or(SkipReason::Denied)
+    }
+
+    /// The subject of the record with sequence `seq`, after the account's mappings.
+    fn mapped_subject_for(&self, key: Option<&[u8]>, seq: u64) -> Result<Vec<u8>, SkipReason> {
+        let subject = self.template.subject_for(key)?;
+        let subject = match self
+            .owner
+            .account()
+            .map(&subject, Some(seed_of(&seq.to_le_bytes())))
+        {
+            Mapped::Same => subject,
+            Mapped::To(mapped) => mapped,
+            Mapped::Dropped => return Err(SkipReason::Mapping),
+            Mapped::Refused => return Err(SkipReason::Denied),
+        };
+        self.permitted(subject)
     }
 }
 

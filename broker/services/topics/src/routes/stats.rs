@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-const LABELS: [&str; 7] = [
+const LABELS: [&str; 8] = [
     "no_key",
     "invalid_key",
     "too_large",
@@ -15,6 +15,7 @@ const LABELS: [&str; 7] = [
     "denied",
     "retention",
     "loop",
+    "mapping",
 ];
 
 /// The reason for skipping a record, in the order of [`LABELS`].
@@ -27,6 +28,7 @@ pub(crate) enum SkipReason {
     Denied,
     Retention,
     Loop,
+    Mapping,
 }
 
 #[derive(Default)]

@@ -113,7 +113,7 @@ async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
     assert_eq!(locations.len(), 3, "{locations:?}");
     let list = nodes[1]
         .streams()
-        .stream_list(ACCOUNT, None, 0, 10)
+        .stream_list(ACCOUNT, None, 0, 10, |_| true)
         .await
         .unwrap();
     let msgs: Vec<_> = list.items.iter().map(|info| info.state.msgs).collect();

@@ -1,0 +1,150 @@
+//! Origins in other accounts. A feed copies from them directly, but only while the imports would let the destination's account
+//! create a consumer there and receive its deliveries.
+
+use std::sync::Arc;
+
+use mainstem_core::Node;
+use mainstem_core::account::Account;
+use mainstem_core::auth::WildcardScope;
+use mainstem_streams::Streams;
+use mainstem_streams::config::{ExternalStream, StreamConfig, StreamSource};
+use sha2::{Digest as _, Sha256};
+
+use super::feed::FeedError;
+use super::rules::{self, API_PREFIX};
+
+/// Separates the account from a stream of another account, in the holder of a holding consumer. No stream name contains it.
+pub const ACCOUNT_SEPARATOR: char = '/';
+
+/// The account of a source's origin, for a destination in `account`.
+pub(super) fn origin_account(
+    account: &Arc<Account>,
+    config: &StreamConfig,
+    source: &StreamSource,
+) -> Result<Arc<Account>, FeedError> {
+    let Some(ExternalStream { api, deliver }) = &source.external else {
+        return Ok(Arc::clone(account));
+    };
+    let exporters_of = |request: &String| {
+        let exported = format!("{API_PREFIX}.{request}").into_bytes();
+        let hops = account.service_hops(format!("{api}.{request}").as_bytes(), Some(0));
+        // The request may end in a filter, whose wildcards must not stand for more than those of the import.
+        let hops = hops.into_iter().filter(move |hop| {
+            hop.subject == exported && hop.principal().may_publish_all(&exported, WildcardScope::All)
+        });
+        hops.map(|hop| hop.account)
+    };
+    let mut exporters: Vec<_> = Vec::new();
+    for requests in rules::consumer_requests(source) {
+        let serves_all = |exporter: &Arc<Account>| {
+            let serves = |request| exporters_of(request).any(|other| other.id == exporter.id);
+            requests.iter().all(serves)
+        };
+        exporters.extend(requests.iter().take(1).flat_map(exporters_of).filter(serves_all));
+    }
+    let refuse = |reason| Err(FeedError::NotImported(reason));
+    let create = || format!("{api}.CONSUMER.CREATE.{}", source.name);
+    let Some(exporter) = exporters.first() else {
+        return refuse(format!(
+            "no service import leads from {:?} to the origin's account",
+            create()
+        ));
+    };
+    if exporters.iter().any(|other| other.id != exporter.id) {
+        return refuse(format!("{:?} is imported from several accounts", create()));
+    }
+    let prefix = if deliver.is_empty() { "$JS" } else { deliver };
+    let subject = match &source.consumer {
+        Some(consumer) => consumer.deliver_subject.to_string(),
+        None if config.mirror.is_some() => format!("{prefix}.M.JS_SRC"),
+        None => format!("{prefix}.S.JS_SRC"),
+    };
+    let hops = exporter.stream_hops(subject.as_bytes());
+    if hops.iter().all(|(importer, _)| importer.id != account.id) {
+        return refuse(format!(
+            "no stream import from the origin's account covers {subject:?}"
+        ));
+    }
+    Ok(Arc::clone(exporter))
+}
+
+/// Checks that `account` may acknowledge the origin's messages, which removes them from a work-queue or interest stream.
+pub(super) fn check_acknowledgements(
+    account: &Account,
+    exporter: &Account,
+    source: &StreamSource,
+) -> Result<(), FeedError> {
+    let origin = &source.name;
+    let consumer = source
+        .consumer
+        .as_ref()
+        .map_or("JS_SRC", |consumer| &consumer.name);
+    let subjects = [
+        format!("$JS.ACK.{origin}.{consumer}.1.1.1.1.1"),
+        format!("$JS.FC.{origin}.{consumer}.1"),
+    ];
+    let principal = exporter.importer_principal(&account.name);
+    if principal.is_some_and(|principal| {
+        subjects
+            .iter()
+            .any(|subject| principal.may_publish(subject.as_bytes()))
+    }) {
+        return Ok(());
+    }
+    Err(FeedError::NotImported(format!(
+        "no service import from the origin's account covers $JS.ACK.{origin}.> or $JS.FC.{origin}.>"
+    )))
+}
+
+pub(super) fn qualified_name(account: &str, stream: &str) -> String {
+    format!("{account}{ACCOUNT_SEPARATOR}{stream}")
+}
+
+/// Whether a destination's messages could return to it through `source`. The configuration's own check sees only one account.
+pub(super) fn forms_cycle(
+    (node, streams): (&Node, &Streams),
+    account: &str,
+    config: &StreamConfig,
+    source: &StreamSource,
+) -> bool {
+    let qualify_source = |account: &str, config: &StreamConfig, source: &StreamSource| {
+        let origin = origin_account(&node.accounts.get_or_create(account), config, source).ok()?;
+        Some(StreamSource {
+            name: qualified_name(&origin.name, &source.name).into(),
+            external: None,
+            ..source.clone()
+        })
+    };
+    let qualify = |account: &str, config: &StreamConfig| {
+        let origin = |source: &StreamSource| qualify_source(account, config, source);
+        StreamConfig {
+            name: qualified_name(account, &config.name).into(),
+            subjects: config.subjects.clone(),
+            mirror: config.mirror.as_deref().and_then(origin).map(Into::into),
+            sources: config.sources.iter().filter_map(origin).collect(),
+            ..StreamConfig::default()
+        }
+    };
+    let find = |name: &str| {
+        let (account, stream) = name.rsplit_once(ACCOUNT_SEPARATOR)?;
+        Some(Arc::new(qualify(account, &*streams.config(account, stream)?)))
+    };
+    qualify_source(account, config, source)
+        .is_some_and(|first| qualify(account, config).forms_cycle(&first, &find))
+}
+
+/// The origin's name in `Nats-Stream-Source`. As in nats-server, a digest of the API prefix tells external namesakes apart.
+pub(super) fn name_in_header(source: &StreamSource) -> String {
+    const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    let mut name = source.name.to_string();
+    if let Some(external) = &source.external {
+        let digest = Sha256::digest(external.api.as_bytes());
+        name.push(':');
+        name.extend(
+            digest[..8]
+                .iter()
+                .map(|byte| char::from(DIGITS[usize::from(byte % 62)])),
+        );
+    }
+    name
+}
