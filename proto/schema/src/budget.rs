@@ -1,7 +1,7 @@
 //! Depth and work limits for schema and data traversals, and the mismatch errors that they produce.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::hash::Hash;
 
@@ -68,6 +68,7 @@ impl fmt::Display for Mismatch {
 pub struct Budget {
     remaining: Cell<usize>,
     depth: Cell<usize>,
+    max_depth: Cell<usize>,
 }
 
 impl Budget {
@@ -78,6 +79,7 @@ impl Budget {
                 BASE_BUDGET + bytes.saturating_mul(BUDGET_PER_INPUT_BYTE).min(MAX_INPUT_BUDGET),
             ),
             depth: Cell::new(0),
+            max_depth: Cell::new(MAX_DEPTH),
         }
     }
 
@@ -105,6 +107,14 @@ impl Budget {
         ensure(self.remaining.get() > 0, "work limit exceeded")
     }
 
+    pub fn set_max_depth(&self, levels: usize) {
+        self.max_depth.set(levels);
+    }
+
+    pub fn remaining(&self) -> usize {
+        self.remaining.get()
+    }
+
     /// Exhausts the budget unless `is_within`.
     pub fn exhaust_unless(&self, is_within: bool) -> Outcome {
         self.spend(if is_within { 0 } else { usize::MAX })
@@ -114,7 +124,11 @@ impl Budget {
     /// the length of its message.
     pub fn descend<T>(&self, step: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
         let depth = self.depth.get();
-        self.spend(if depth < MAX_DEPTH { STEP_COST } else { usize::MAX })?;
+        self.spend(if depth < self.max_depth.get() {
+            STEP_COST
+        } else {
+            usize::MAX
+        })?;
         self.depth.set(depth + 1);
         let outcome = step();
         self.depth.set(depth);
@@ -157,12 +171,15 @@ impl Budget {
 pub struct Memo<K> {
     outcomes: RefCell<HashMap<K, Outcome>>,
     assumed: RefCell<Vec<K>>,
+    /// The pairs whose result, or assumption, has been looked up.
+    reused: RefCell<HashSet<K>>,
 }
 
 impl<K: Copy + Eq + Hash> Memo<K> {
     pub fn compare(&self, pair: K, budget: &Budget, compare: impl FnOnce() -> Outcome) -> Outcome {
         budget.descend(|| {
             if let Some(outcome) = self.outcomes.borrow().get(&pair) {
+                self.reused.borrow_mut().insert(pair);
                 return outcome.clone();
             }
             budget.spend(8 * STEP_COST)?;
@@ -170,10 +187,15 @@ impl<K: Copy + Eq + Hash> Memo<K> {
             self.assumed.borrow_mut().push(pair);
             self.outcomes.borrow_mut().insert(pair, Ok(()));
             compare().inspect_err(|mismatch| {
-                // Discard the results recorded since: they may depend on the assumption that has just failed.
                 let mut outcomes = self.outcomes.borrow_mut();
-                for assumed in self.assumed.borrow_mut().drain(mark..) {
-                    outcomes.remove(&assumed);
+                if self.reused.borrow().contains(&pair) {
+                    // Discard the results recorded since: they may depend on the assumption that has just failed.
+                    for assumed in self.assumed.borrow_mut().drain(mark..) {
+                        outcomes.remove(&assumed);
+                    }
+                } else {
+                    // A failure depends on no assumption, so it need not be discarded later.
+                    self.assumed.borrow_mut().swap_remove(mark);
                 }
                 outcomes.insert(pair, Err(mismatch.clone()));
             })

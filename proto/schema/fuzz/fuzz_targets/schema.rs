@@ -16,7 +16,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 });
 
 fn exercise(format: Format, text: &str, data: &[u8]) {
-    let Ok(schema) = Schema::parse(format, text, &[]) else {
+    let Ok(schema) = Schema::parse(format, text, &[]).map(Schema::with_format_checks) else {
         return;
     };
     let stored = Schema::parse(format, schema.text(), &[]).expect("the canonical text parses");

@@ -1,6 +1,10 @@
 //! JSON Schema, drafts 4 to 2020-12, as a graph that both validation and comparison walk under a work limit.
 
 mod compare;
+mod decimal;
+mod dynamic;
+mod format;
+mod numbers;
 mod parse;
 mod pattern;
 mod resolve;
@@ -12,9 +16,13 @@ use std::sync::Arc;
 use serde_json::Value;
 
 pub use self::compare::compare;
+use self::decimal::Decimal;
+use self::format::StringFormat;
+use self::numbers::Numbers;
 pub use self::parse::parse;
 use self::pattern::Pattern;
 use crate::budget::{Budget, OBJECT_COST, Outcome, STEP_COST, mismatch};
+use crate::{Error, invalid};
 
 /// An index into [`Schema::nodes`].
 type NodeId = usize;
@@ -42,16 +50,31 @@ const TYPE_NAMES: [(&str, Types); 7] = [
     ("object", OBJECT),
 ];
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Schema {
     nodes: Vec<Node>,
     root: NodeId,
     /// The schema uses `unevaluatedItems` or `unevaluatedProperties`, so validation must track which members were evaluated.
     has_unevaluated: bool,
-    /// A pattern that the regex engine cannot evaluate. If set, all validation fails.
-    unsupported_pattern: Option<String>,
+    /// What is wrong with a pattern, here or in a dependency. If set, all validation fails.
+    broken_pattern: Option<String>,
+    /// The broken pattern is in the schema's own document.
+    owns_broken_pattern: bool,
+    /// The schema has a `format` that its draft checks.
+    pub has_formats: bool,
+    /// Validation checks those formats. Comparison does not depend on this.
+    pub checks_formats: bool,
     pub title: Option<String>,
     pub memory_bytes: usize,
+}
+
+impl Schema {
+    pub fn check_patterns(&self) -> Result<(), Error> {
+        match &self.broken_pattern {
+            Some(defect) if self.owns_broken_pattern => Err(invalid(defect)),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -67,7 +90,7 @@ enum Node {
     Not(NodeId),
     /// `if`, `then` and `else`.
     Conditional([NodeId; 3]),
-    /// `enum` or `const`, as [`canonical`] texts.
+    /// `enum` or `const`, as [canonical](Numbers::canonical) texts.
     Values(BTreeSet<String>),
     TypeConstraints(Box<TypeConstraints>),
 }
@@ -76,18 +99,19 @@ enum Node {
 #[derive(Debug, Default)]
 struct TypeConstraints {
     types: Types,
-    /// The types that comparison assumes: `type` or, without it, the types that the other keywords apply to.
-    intended_types: Types,
+    /// With an `unevaluated` keyword, the other parts of the same [`Node::Siblings`].
+    siblings: Vec<NodeId>,
     bounds: Vec<Bound>,
-    multiple_of: Option<f64>,
+    multiple_of: Option<Decimal>,
     pattern: Option<Arc<Pattern>>,
+    format: Option<&'static StringFormat>,
     prefix_items: Vec<NodeId>,
     items: Option<NodeId>,
     unevaluated_items: Option<NodeId>,
     unique_items: bool,
     contains: Option<NodeId>,
-    min_contains: Option<f64>,
-    max_contains: Option<f64>,
+    min_contains: Option<Decimal>,
+    max_contains: Option<Decimal>,
     properties: BTreeMap<String, NodeId>,
     pattern_properties: Vec<(Arc<Pattern>, NodeId)>,
     additional_properties: Option<NodeId>,
@@ -105,50 +129,18 @@ struct TypeConstraints {
 struct Bound {
     keyword: &'static str,
     types: Types,
-    limit: f64,
+    limit: Decimal,
     is_upper: bool,
     is_exclusive: bool,
 }
 
 impl Bound {
-    fn admits(&self, measure: f64) -> bool {
-        if measure == self.limit {
+    fn admits(&self, measure: &Decimal) -> bool {
+        if *measure == self.limit {
             !self.is_exclusive
         } else {
-            (measure < self.limit) == self.is_upper
+            (*measure < self.limit) == self.is_upper
         }
-    }
-}
-
-/// Whether `number` is a multiple of `factor`, tolerating the rounding of decimal fractions: 0.3 is a multiple of 0.1.
-fn is_multiple(number: f64, factor: f64) -> bool {
-    let quotient = number / factor;
-    number % factor == 0.0
-        || (factor.fract() != 0.0
-            && (quotient - quotient.round()).abs() <= quotient.abs() * 2.0 * f64::EPSILON)
-}
-
-/// Returns a canonical text that is the same for equal values, such as 1 and 1.0.
-fn canonical(value: &Value) -> String {
-    match value {
-        Value::Number(number) if number.is_f64() => match number.as_f64() {
-            // Only whole numbers below 1e20 can equal a 64-bit integer. Larger ones keep their exponent: 1e308 would have 309
-            // digits.
-            Some(whole) if whole.fract() == 0.0 && whole.abs() < 1e20 => (whole + 0.0).to_string(),
-            _ => number.to_string(),
-        },
-        Value::Array(items) => {
-            items
-                .iter()
-                .fold("[".to_owned(), |text, item| text + &canonical(item) + ",")
-                + "]"
-        }
-        Value::Object(map) => {
-            map.iter().fold("{".to_owned(), |text, (key, item)| {
-                text + &format!("{key:?}{}", canonical(item))
-            }) + "}"
-        }
-        _ => value.to_string(),
     }
 }
 
@@ -164,18 +156,53 @@ pub fn minify(text: &str) -> String {
     text.chars().filter(is_significant).collect()
 }
 
-pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>) -> Outcome {
-    validate::validate(schema, value, budget)?;
-    serde_json::to_writer(out, value).map_err(mismatch)
+/// Sorts keys, and writes numbers in a normal form without rounding them.
+pub fn normalize(text: &str) -> Result<String, Error> {
+    let mut numbers = Numbers::default();
+    let document = numbers.parse(text).map_err(invalid)?;
+    Ok(numbers.normalized(&document))
 }
 
-/// Parses JSON data. Like Confluent's deserializer, it does not validate against the schema.
+/// Validates JSON text and appends it to `out`.
+pub fn encode(schema: &Schema, text: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+    let mut numbers = Numbers::default();
+    let budget = Budget::for_input(text.len());
+    let value = budget.finish(
+        str::from_utf8(text)
+            .map_err(mismatch)
+            .and_then(|text| numbers.parse(text).map_err(mismatch)),
+    )?;
+    // This limits the depth.
+    Budget::for_value(&value)?;
+    budget.finish(validate::validate(schema, &value, &numbers, &budget))?;
+    if numbers.has_duplicate_keys {
+        // Drop the members that were not validated, because a consumer might prefer them.
+        out.extend(numbers.print(&value).as_bytes());
+    } else {
+        out.extend(text);
+    }
+    Ok(())
+}
+
+/// Parses JSON data, which rounds numbers to 64 bits. Like Confluent's deserializer, it does not validate against the schema.
 pub fn decode(body: &[u8], budget: &Budget) -> Outcome<Value> {
+    charge_parsing(body, budget)?;
+    serde_json::from_slice(body).map_err(mismatch)
+}
+
+/// Like [`decode`], but returns the data's own text.
+pub fn decode_text(body: &[u8], budget: &Budget) -> Outcome<String> {
+    charge_parsing(body, budget)?;
+    let text = str::from_utf8(body).map_err(mismatch)?;
+    Numbers::default().parse(text).map_err(mismatch)?;
+    Ok(text.to_owned())
+}
+
+fn charge_parsing(text: &[u8], budget: &Budget) -> Outcome {
     let cost = |byte: &u8| match byte {
         b'{' => OBJECT_COST,
         b'[' | b',' => 2 * STEP_COST,
         _ => 1,
     };
-    budget.spend(body.iter().map(cost).sum())?;
-    serde_json::from_slice(body).map_err(mismatch)
+    budget.spend(text.iter().map(cost).sum())
 }

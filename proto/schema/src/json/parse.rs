@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::resolve::Resolver;
+use super::dynamic::{DynamicScopes, ScopeId};
+use super::resolve::{Draft, Resolver};
 use super::{
-    ALL_TYPES, ANY_NODE, ARRAY, Bound, NUMBER, Node, NodeId, OBJECT, Pattern, STRING, Schema, TYPE_NAMES,
-    TypeConstraints, Types, canonical,
+    ALL_TYPES, ANY_NODE, ARRAY, Bound, Decimal, NUMBER, Node, NodeId, Numbers, OBJECT, Pattern, STRING,
+    Schema, TYPE_NAMES, TypeConstraints, Types, format,
 };
 use crate::budget::{OBJECT_COST, STEP_COST};
-use crate::{Dependency, Error, invalid, parse_json};
+use crate::{Dependency, Error, invalid};
 
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// The keywords for each type's lower and upper bound.
@@ -22,50 +23,89 @@ const BOUNDS: [(Types, [&str; 2]); 4] = [
     (ARRAY, ["minItems", "maxItems"]),
     (OBJECT, ["minProperties", "maxProperties"]),
 ];
+/// The keywords of [`TypeConstraints`] besides `type`, `format` and the bounds.
+#[rustfmt::skip]
+const TYPE_KEYWORDS: [&str; 16] = [
+    "multipleOf", "pattern", "items", "prefixItems", "unevaluatedItems", "uniqueItems", "contains", "properties",
+    "patternProperties", "additionalProperties", "unevaluatedProperties", "propertyNames", "required", "dependencies",
+    "dependentRequired", "dependentSchemas",
+];
 
-#[derive(Default)]
 struct Parser<'a> {
+    schema: Schema,
+    numbers: &'a Numbers<'a>,
     resolver: Resolver<'a>,
-    nodes: Vec<Node>,
-    ids: HashMap<*const Value, NodeId>,
-    pending: Vec<(NodeId, &'a Value)>,
+    dynamic_scopes: DynamicScopes<'a>,
+    /// The dynamic scope of the node that is being compiled.
+    scope: ScopeId,
+    ids: HashMap<(*const Value, ScopeId), NodeId>,
+    pending: Vec<(NodeId, &'a Value, ScopeId)>,
     patterns: HashMap<&'a str, Arc<Pattern>>,
-    has_unevaluated: bool,
-    memory_bytes: usize,
+    /// Patterns get the memory that is left, so that they never make parsing fail.
+    pattern_bytes: usize,
+    /// Only a root before draft 2019-09 checks formats, including those of its dependencies.
+    reads_formats: bool,
 }
 
 pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<Schema, Error> {
-    let document = parse_json(text)?;
-    let documents = dependencies.iter().map(|dependency| parse_json(&dependency.text));
-    let documents: Vec<_> = documents.collect::<Result<_, _>>()?;
-    let mut parser = Parser {
-        nodes: vec![Node::Any],
-        ..Parser::default()
-    };
+    let mut numbers = Numbers::default();
+    let document = numbers.parse(text).map_err(invalid)?;
+    let documents = dependencies
+        .iter()
+        .map(|dependency| numbers.parse(&dependency.text));
+    let documents: Vec<_> = documents.collect::<Result<_, _>>().map_err(invalid)?;
+    let mut resolver = Resolver::default();
     for (dependency, document) in dependencies.iter().zip(&documents) {
-        parser.resolver.add(&dependency.name, document)?;
+        resolver.add(&dependency.name, document)?;
     }
-    parser.resolver.add("", &document)?;
-    let root = parser.reserve_node(&document);
-    while let Some((id, value)) = parser.pending.pop() {
-        parser.charge_memory(OBJECT_COST)?;
-        parser.nodes[id] = parser.compile_node(value)?;
+    resolver.add("", &document)?;
+    let mut parser = Parser {
+        schema: Schema {
+            nodes: vec![Node::Any],
+            title: document["title"].as_str().map(str::to_owned),
+            ..Schema::default()
+        },
+        numbers: &numbers,
+        reads_formats: resolver.draft(&document) != Draft::Modern,
+        resolver,
+        dynamic_scopes: DynamicScopes::new(),
+        scope: 0,
+        ids: HashMap::new(),
+        pending: Vec::new(),
+        patterns: HashMap::new(),
+        pattern_bytes: 0,
+    };
+    parser.schema.root = parser.reserve_node(&document);
+    while let Some((id, value, outer)) = parser.pending.pop() {
+        let (scope, anchors) = parser.dynamic_scopes.enter(outer, value, &parser.resolver);
+        parser.scope = scope;
+        parser.charge_memory(OBJECT_COST + anchors * 2 * STEP_COST)?;
+        if outer != 0 {
+            // It may be one of many copies, so the size of the document does not bound its own keywords.
+            parser.charge_memory(own_bytes(value, &numbers, 3))?;
+        }
+        parser.schema.nodes[id] = parser.compile_node(value)?;
     }
-    let unsupported = parser.patterns.values().find(|pattern| !pattern.is_supported());
-    Ok(Schema {
-        unsupported_pattern: unsupported.map(|pattern| pattern.text.clone()),
-        nodes: parser.nodes,
-        root,
-        has_unevaluated: parser.has_unevaluated,
-        title: document["title"].as_str().map(str::to_owned),
-        memory_bytes: parser.memory_bytes,
-    })
+    parser.schema.memory_bytes += parser.pattern_bytes;
+    Ok(parser.schema)
+}
+
+/// The size of the keys, strings and numbers in the first `levels` of a value.
+fn own_bytes(value: &Value, numbers: &Numbers<'_>, levels: usize) -> usize {
+    let inner = |value| STEP_COST + own_bytes(value, numbers, levels - 1);
+    match value {
+        Value::Array(items) if levels > 0 => items.iter().map(inner).sum(),
+        Value::Object(object) if levels > 0 => {
+            object.iter().map(|(key, member)| key.len() + inner(member)).sum()
+        }
+        _ => value.as_str().or(numbers.literal(value)).map_or(0, str::len),
+    }
 }
 
 impl<'a> Parser<'a> {
     fn charge_memory(&mut self, bytes: usize) -> Result<(), Error> {
-        self.memory_bytes += bytes;
-        if self.memory_bytes > MAX_MEMORY_BYTES {
+        self.schema.memory_bytes += bytes;
+        if self.schema.memory_bytes > MAX_MEMORY_BYTES {
             Err(Error::TooComplex)
         } else {
             Ok(())
@@ -73,17 +113,20 @@ impl<'a> Parser<'a> {
     }
 
     fn add(&mut self, node: Node) -> NodeId {
-        self.nodes.push(node);
-        self.nodes.len() - 1
+        self.schema.nodes.push(node);
+        self.schema.nodes.len() - 1
     }
 
     /// Reserves the node of a subschema, which is compiled later.
     fn reserve_node(&mut self, schema: &'a Value) -> NodeId {
-        *self.ids.entry(ptr::from_ref(schema)).or_insert_with(|| {
-            self.pending.push((self.nodes.len(), schema));
-            self.nodes.push(Node::Any);
-            self.nodes.len() - 1
-        })
+        *self
+            .ids
+            .entry((ptr::from_ref(schema), self.scope))
+            .or_insert_with(|| {
+                self.pending.push((self.schema.nodes.len(), schema, self.scope));
+                self.schema.nodes.push(Node::Any);
+                self.schema.nodes.len() - 1
+            })
     }
 
     fn child(&mut self, schema: &'a Value, keyword: &str) -> Option<NodeId> {
@@ -105,8 +148,12 @@ impl<'a> Parser<'a> {
         let mut parts = Vec::new();
         for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
             if let Some(reference) = read_keyword(schema, keyword, Value::as_str)? {
-                let target = Node::All(vec![self.reserve_node(self.resolver.resolve(schema, reference)?)]);
-                if !self.resolver.is_modern(schema) {
+                let mut target = self.resolver.resolve(schema, reference)?;
+                if keyword != "$ref" {
+                    target = self.dynamic_scopes.target(self.scope, reference, target);
+                }
+                let target = Node::All(vec![self.reserve_node(target)]);
+                if self.resolver.draft(schema) != Draft::Modern {
                     return Ok(target);
                 }
                 parts.push(target);
@@ -126,34 +173,39 @@ impl<'a> Parser<'a> {
             .into_iter()
             .chain(schema.get("const").map(std::slice::from_ref))
         {
+            let numbers = self.numbers;
             let texts = values
                 .iter()
-                .map(canonical)
+                .map(|value| numbers.canonical(value))
                 .map(|text| self.charge_memory(2 * STEP_COST + text.len()).map(|()| text));
             parts.push(Node::Values(texts.collect::<Result<_, _>>()?));
         }
-        parts.extend(
-            self.compile_type_constraints(schema)?
-                .map(|typed| Node::TypeConstraints(Box::new(typed))),
-        );
-        Ok(match parts.len() {
-            0 | 1 => parts.pop().unwrap_or(Node::Any),
-            _ => Node::Siblings(parts.into_iter().map(|part| self.add(part)).collect()),
-        })
+        let typed = self.compile_type_constraints(schema)?;
+        let Some(mut typed) = typed.map(Box::new) else {
+            return Ok(match parts.len() {
+                0 | 1 => parts.pop().unwrap_or(Node::Any),
+                _ => Node::Siblings(parts.into_iter().map(|part| self.add(part)).collect()),
+            });
+        };
+        if parts.is_empty() {
+            return Ok(Node::TypeConstraints(typed));
+        }
+        let mut parts: Vec<_> = parts.into_iter().map(|part| self.add(part)).collect();
+        if typed.unevaluated_items.or(typed.unevaluated_properties).is_some() {
+            typed.siblings = parts.clone();
+        }
+        parts.push(self.add(Node::TypeConstraints(typed)));
+        Ok(Node::Siblings(parts))
     }
 
     fn compile_type_constraints(&mut self, schema: &'a Value) -> Result<Option<TypeConstraints>, Error> {
         let declared = read_keyword(schema, "type", types)?;
-        let bounds = bounds(schema)?;
-        let keywords = schema
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(keyword, _)| applies_to(keyword));
-        let implied = keywords
-            .chain(bounds.iter().map(|bound| bound.types))
-            .fold(0, |all, types| all | types);
-        if declared.is_none() && implied == 0 {
+        let number = |value: &Value| self.numbers.get(value);
+        let bounds = bounds(schema, number)?;
+        let format = schema["format"].as_str().filter(|_| self.reads_formats);
+        let format = format.and_then(|name| format::find(name, self.resolver.draft(schema)));
+        let has_keywords = TYPE_KEYWORDS.iter().any(|keyword| schema.get(keyword).is_some());
+        if declared.is_none() && bounds.is_empty() && format.is_none() && !has_keywords {
             return Ok(None);
         }
         let (prefix, rest) = if schema["items"].is_array() {
@@ -163,27 +215,27 @@ impl<'a> Parser<'a> {
         };
         let mut typed = TypeConstraints {
             types: declared.unwrap_or(ALL_TYPES),
-            intended_types: declared.unwrap_or(implied),
             bounds,
             multiple_of: read_keyword(schema, "multipleOf", |value| {
-                value.as_f64().filter(|factor| *factor > 0.0)
+                number(value).filter(Decimal::is_positive)
             })?,
+            min_contains: read_keyword(schema, "minContains", number)?,
+            max_contains: read_keyword(schema, "maxContains", number)?,
             pattern: read_keyword(schema, "pattern", Value::as_str)?
-                .map(|text| self.compile_pattern(text))
-                .transpose()?,
+                .map(|text| self.compile_pattern(schema, text)),
+            format,
             prefix_items: self.children(schema, prefix)?.unwrap_or_default(),
             items: self.child(schema, rest),
             unevaluated_items: self.child(schema, "unevaluatedItems"),
             unique_items: read_keyword(schema, "uniqueItems", Value::as_bool)?.unwrap_or_default(),
             contains: self.child(schema, "contains"),
-            min_contains: read_keyword(schema, "minContains", Value::as_f64)?,
-            max_contains: read_keyword(schema, "maxContains", Value::as_f64)?,
             additional_properties: self.child(schema, "additionalProperties"),
             unevaluated_properties: self.child(schema, "unevaluatedProperties"),
             property_names: self.child(schema, "propertyNames"),
             ..TypeConstraints::default()
         };
-        self.has_unevaluated |= typed.unevaluated_items.or(typed.unevaluated_properties).is_some();
+        self.schema.has_unevaluated |= typed.unevaluated_items.or(typed.unevaluated_properties).is_some();
+        self.schema.has_formats |= format.is_some();
         if typed.types & OBJECT != 0 {
             self.compile_properties(schema, &mut typed)?;
         }
@@ -206,7 +258,7 @@ impl<'a> Parser<'a> {
         for (pattern, property) in members("patternProperties")? {
             typed
                 .pattern_properties
-                .push((self.compile_pattern(pattern)?, self.reserve_node(property)));
+                .push((self.compile_pattern(schema, pattern), self.reserve_node(property)));
         }
         for (name, dependent) in members("dependencies")?
             .chain(members("dependentRequired")?)
@@ -226,14 +278,20 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    fn compile_pattern(&mut self, text: &'a str) -> Result<Arc<Pattern>, Error> {
-        if let Some(pattern) = self.patterns.get(text) {
-            return Ok(Arc::clone(pattern));
+    fn compile_pattern(&mut self, schema: &Value, text: &'a str) -> Arc<Pattern> {
+        let pattern = self.patterns.entry(text).or_insert_with(|| {
+            let room = MAX_MEMORY_BYTES.saturating_sub(self.schema.memory_bytes + self.pattern_bytes);
+            let pattern = Pattern::new(text, room);
+            self.pattern_bytes += pattern.memory_bytes;
+            Arc::new(pattern)
+        });
+        if !self.schema.owns_broken_pattern
+            && let Some(defect) = pattern.defect()
+        {
+            self.schema.broken_pattern = Some(defect);
+            self.schema.owns_broken_pattern = self.resolver.is_in_last_document(schema);
         }
-        let pattern = Arc::new(Pattern::new(text));
-        self.charge_memory(2 * pattern.size + 256 * text.len())?;
-        self.patterns.insert(text, Arc::clone(&pattern));
-        Ok(pattern)
+        Arc::clone(pattern)
     }
 }
 
@@ -242,7 +300,13 @@ fn read_keyword<'a, T>(
     keyword: &str,
     read: impl FnOnce(&'a Value) -> Option<T>,
 ) -> Result<Option<T>, Error> {
-    let read = |value| read(value).ok_or_else(|| invalid(format!("invalid value for {keyword:?}: {value}")));
+    let read = |value: &'a Value| {
+        read(value).ok_or_else(|| match value {
+            // A number is only an index into `Numbers`, so it cannot be shown.
+            _ if has_numbers(value) => invalid(format!("invalid value for {keyword:?}")),
+            _ => invalid(format!("invalid value for {keyword:?}: {value}")),
+        })
+    };
     schema.get(keyword).map(read).transpose()
 }
 
@@ -259,22 +323,19 @@ fn types(value: &Value) -> Option<Types> {
     })
 }
 
-fn applies_to(keyword: &str) -> Types {
-    match keyword {
-        "multipleOf" => NUMBER,
-        "pattern" => STRING,
-        "items" | "prefixItems" | "unevaluatedItems" | "uniqueItems" | "contains" => ARRAY,
-        "properties" | "patternProperties" | "additionalProperties" | "unevaluatedProperties" => OBJECT,
-        "propertyNames" | "required" | "dependencies" | "dependentRequired" | "dependentSchemas" => OBJECT,
-        _ => 0,
+fn has_numbers(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_numbers),
+        Value::Object(object) => object.values().any(has_numbers),
+        _ => value.is_number(),
     }
 }
 
-fn bounds(schema: &Value) -> Result<Vec<Bound>, Error> {
+fn bounds(schema: &Value, number: impl Fn(&Value) -> Option<Decimal>) -> Result<Vec<Bound>, Error> {
     let mut bounds = Vec::new();
     for (exclusive, is_upper) in [("exclusiveMinimum", false), ("exclusiveMaximum", true)] {
         let mut add = |keyword, types, is_exclusive| {
-            read_keyword(schema, keyword, Value::as_f64).map(|limit| {
+            read_keyword(schema, keyword, &number).map(|limit| {
                 bounds.extend(limit.map(|limit| Bound {
                     keyword,
                     types,

@@ -8,12 +8,26 @@ use serde_json::Value;
 
 use crate::{Error, MAX_NAME_BYTES, invalid};
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Draft {
+    Four,
+    Six,
+    #[default]
+    Seven,
+    /// 2019-09 or later, in which the sibling keywords of `$ref` apply.
+    Modern,
+}
+
+/// The name and schema of each `$dynamicAnchor`. A `$recursiveAnchor` has the empty name.
+pub type DynamicAnchors<'a> = Vec<(&'a str, &'a Value)>;
+
 /// The base URL and dialect that a subschema inherits from its enclosing schemas.
 #[derive(Clone, Default)]
 struct Scope {
     base: Rc<str>,
-    /// Draft 2019-09 or later, in which the sibling keywords of `$ref` apply.
-    is_modern: bool,
+    draft: Draft,
+    /// The position of the document among those added.
+    document: usize,
 }
 
 #[derive(Default)]
@@ -21,17 +35,22 @@ pub struct Resolver<'a> {
     /// Documents and `$id`s by URL, and anchors by URL with fragment.
     targets: HashMap<String, &'a Value>,
     scopes: HashMap<*const Value, Scope>,
+    /// By base URL.
+    dynamic_anchors: HashMap<Rc<str>, DynamicAnchors<'a>>,
+    documents: usize,
 }
 
 impl<'a> Resolver<'a> {
     pub fn add(&mut self, name: &str, document: &'a Value) -> Result<(), Error> {
         let base = resolve_url("", name.trim_end_matches('#'));
         self.targets.insert(base.clone(), document);
+        self.documents += 1;
         self.index(
             document,
             Scope {
                 base: base.into(),
-                is_modern: false,
+                draft: Draft::default(),
+                document: self.documents,
             },
         )
     }
@@ -44,7 +63,14 @@ impl<'a> Resolver<'a> {
         };
         let text = |key: &str| object.get(key).and_then(Value::as_str);
         if let Some(dialect) = text("$schema") {
-            scope.is_modern = dialect.contains("/draft/");
+            let drafts = [
+                ("/draft/", Draft::Modern),
+                ("/draft-04/", Draft::Four),
+                ("//json-schema.org/schema", Draft::Four),
+                ("/draft-06/", Draft::Six),
+            ];
+            let known = drafts.into_iter().find(|(part, _)| dialect.contains(part));
+            scope.draft = known.map(|(_, draft)| draft).unwrap_or_default();
         }
         let id = text("$id").or(text("id")).unwrap_or_default();
         let (url, fragment) = id.split_once('#').unwrap_or((id, ""));
@@ -65,6 +91,13 @@ impl<'a> Resolver<'a> {
                 self.targets.insert(format!("{}#{anchor}", scope.base), value);
             }
         }
+        let recursive = (value["$recursiveAnchor"] == true).then_some("");
+        for name in text("$dynamicAnchor").into_iter().chain(recursive) {
+            self.dynamic_anchors
+                .entry(Rc::clone(&scope.base))
+                .or_default()
+                .push((name, value));
+        }
         for (key, member) in object {
             match (&**key, member) {
                 ("const" | "default" | "enum" | "examples", _) => {}
@@ -84,17 +117,26 @@ impl<'a> Resolver<'a> {
         Ok(())
     }
 
-    pub fn is_modern(&self, schema: &Value) -> bool {
-        self.scopes
-            .get(&ptr::from_ref(schema))
-            .is_some_and(|scope| scope.is_modern)
+    fn scope(&self, schema: &Value) -> Option<&Scope> {
+        self.scopes.get(&ptr::from_ref(schema))
+    }
+
+    pub fn draft(&self, schema: &Value) -> Draft {
+        self.scope(schema).map(|scope| scope.draft).unwrap_or_default()
+    }
+
+    pub fn is_in_last_document(&self, schema: &Value) -> bool {
+        self.scope(schema)
+            .is_none_or(|scope| scope.document == self.documents)
+    }
+
+    /// The base URL and the dynamic anchors of the resource that contains `schema`, if it has any.
+    pub fn dynamic_anchors(&self, schema: &Value) -> Option<(&Rc<str>, &DynamicAnchors<'a>)> {
+        self.dynamic_anchors.get_key_value(&self.scope(schema)?.base)
     }
 
     pub fn resolve(&self, from: &Value, reference: &str) -> Result<&'a Value, Error> {
-        let base = self
-            .scopes
-            .get(&ptr::from_ref(from))
-            .map_or("", |scope| &scope.base);
+        let base = self.scope(from).map_or("", |scope| &scope.base);
         let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         // Also try without the base, because a dependency may be registered under the relative URL.
         let target = [base, ""].into_iter().find_map(|base| {
@@ -102,7 +144,7 @@ impl<'a> Resolver<'a> {
             if fragment.is_empty() || fragment.starts_with('/') {
                 return document.pointer(&mainstem_text::url::percent_decode_stored(fragment));
             }
-            let base = &self.scopes.get(&ptr::from_ref(document))?.base;
+            let base = &self.scope(document)?.base;
             self.targets.get(&format!("{base}#{fragment}")).copied()
         });
         let meta_schema = url

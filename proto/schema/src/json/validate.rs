@@ -1,12 +1,12 @@
-//! Validating a value. `format` and the content keywords are annotations.
+//! Validating a value. The content keywords are annotations.
 
 use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Map, Value};
 
 use super::{
-    ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, Node, NodeId, OBJECT, STRING, Schema, TYPE_NAMES,
-    TypeConstraints, canonical, is_multiple,
+    ARRAY, BOOLEAN, Decimal, FRACTION, INTEGER, NULL, Node, NodeId, Numbers, OBJECT, STRING, Schema,
+    TYPE_NAMES, TypeConstraints, Types,
 };
 use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
@@ -15,15 +15,52 @@ type Evaluated = BTreeSet<usize>;
 
 struct Validator<'a> {
     schema: &'a Schema,
+    numbers: &'a Numbers<'a>,
     budget: &'a Budget,
 }
 
-pub fn validate(schema: &Schema, value: &Value, budget: &Budget) -> Outcome {
-    match &schema.unsupported_pattern {
-        Some(pattern) => Err(mismatch(format_args!(
-            "unsupported regular expression {pattern:.200}"
-        ))),
-        None => Validator { schema, budget }.check(schema.root, value).map(drop),
+pub fn validate(schema: &Schema, value: &Value, numbers: &Numbers<'_>, budget: &Budget) -> Outcome {
+    match &schema.broken_pattern {
+        Some(defect) => Err(mismatch(defect)),
+        None => validate_node(schema, schema.root, value, numbers, budget),
+    }
+}
+
+pub fn validate_node(
+    schema: &Schema,
+    id: NodeId,
+    value: &Value,
+    numbers: &Numbers<'_>,
+    budget: &Budget,
+) -> Outcome {
+    let validator = Validator {
+        schema,
+        numbers,
+        budget,
+    };
+    // An `unevaluated` keyword has no meaning without its siblings.
+    let siblings = match &schema.nodes[id] {
+        Node::TypeConstraints(typed) => &typed.siblings[..],
+        _ => &[],
+    };
+    let mut seen = Evaluated::new();
+    budget.descend(|| {
+        siblings
+            .iter()
+            .chain([&id])
+            .try_for_each(|id| validator.check_node(*id, value, &mut seen))
+    })
+}
+
+pub fn type_of(value: &Value, numbers: &Numbers<'_>) -> Types {
+    match value {
+        Value::Null => NULL,
+        Value::Bool(_) => BOOLEAN,
+        Value::Number(_) if numbers.get(value).is_some_and(|number| number.is_integer()) => INTEGER,
+        Value::Number(_) => FRACTION,
+        Value::String(_) => STRING,
+        Value::Array(_) => ARRAY,
+        Value::Object(_) => OBJECT,
     }
 }
 
@@ -92,8 +129,10 @@ impl Validator<'_> {
     }
 
     fn canonical(&self, value: &Value) -> Outcome<String> {
-        let text = canonical(value);
-        self.budget.spend(STEP_COST + 8 * text.len()).map(|()| text)
+        let text = self.numbers.canonical(value);
+        self.budget
+            .spend(STEP_COST + 8 * text.len() + self.numbers.literal_bytes(value))
+            .map(|()| text)
     }
 
     fn check_type_constraints(
@@ -102,18 +141,9 @@ impl Validator<'_> {
         value: &Value,
         seen: &mut Evaluated,
     ) -> Outcome {
-        self.budget.spend(value.as_str().map_or(0, str::len))?;
-        let (actual, measure) = match value {
-            Value::Null => (NULL, 0.0),
-            Value::Bool(_) => (BOOLEAN, 0.0),
-            Value::Number(number) => {
-                let number = number.as_f64().unwrap_or_default();
-                (if number.fract() == 0.0 { INTEGER } else { FRACTION }, number)
-            }
-            Value::String(text) => (STRING, text.chars().count() as f64),
-            Value::Array(items) => (ARRAY, items.len() as f64),
-            Value::Object(object) => (OBJECT, object.len() as f64),
-        };
+        let scalar = value.as_str().or(self.numbers.literal(value));
+        self.budget.spend(scalar.map_or(0, str::len))?;
+        let actual = type_of(value, self.numbers);
         if typed.types & actual == 0 {
             let expected = TYPE_NAMES
                 .iter()
@@ -121,21 +151,25 @@ impl Validator<'_> {
             let expected: Vec<_> = expected.map(|(name, _)| *name).collect();
             return Err(mismatch(format_args!("expected {}", expected.join(" or "))));
         }
+        let measure = || match value {
+            Value::String(text) => text.chars().count().into(),
+            Value::Array(items) => items.len().into(),
+            Value::Object(object) => object.len().into(),
+            _ => self.numbers.get(value).unwrap_or_default(),
+        };
         for bound in typed.bounds.iter().filter(|bound| bound.types & actual != 0) {
+            self.budget.spend(STEP_COST + bound.limit.digit_count())?;
             ensure(
-                bound.admits(measure),
+                bound.admits(&measure()),
                 format_args!("{} is {}", bound.keyword, bound.limit),
             )?;
         }
-        match (value, typed.multiple_of, &typed.pattern) {
-            (Value::Number(_), Some(factor), _) => ensure(
-                is_multiple(measure, factor),
+        match (value, &typed.multiple_of) {
+            (Value::Number(_), Some(factor)) => ensure(
+                measure().is_multiple_of(factor, self.budget)?,
                 format_args!("expected a multiple of {factor}"),
             ),
-            (Value::String(text), _, Some(pattern)) => ensure(
-                pattern.matches(text, self.budget)?,
-                format_args!("expected a match of {:.200}", pattern.text),
-            ),
+            (Value::String(text), _) => self.check_string(typed, text),
             (Value::Array(items), ..) => self.check_array(typed, items, seen),
             (Value::Object(object), ..) => {
                 self.budget.spend(
@@ -157,6 +191,23 @@ impl Validator<'_> {
         }
     }
 
+    fn check_string(&self, typed: &TypeConstraints, text: &str) -> Outcome {
+        if let Some(format) = typed.format.filter(|_| self.schema.checks_formats) {
+            self.budget
+                .spend(STEP_COST + text.len() * if format.name == "regex" { 256 } else { 8 })?;
+            ensure(
+                (format.accepts)(text),
+                format_args!("expected the format {}", format.name),
+            )?;
+        }
+        typed.pattern.as_ref().map_or(Ok(()), |pattern| {
+            ensure(
+                pattern.matches(text, self.budget)?,
+                format_args!("expected a match of {:.200}", pattern.text),
+            )
+        })
+    }
+
     fn check_member(&self, id: NodeId, index: usize, value: &Value, seen: &mut Evaluated) -> Outcome {
         self.check(id, value)?;
         seen.extend(self.schema.has_unevaluated.then_some(index));
@@ -165,7 +216,7 @@ impl Validator<'_> {
 
     fn check_array(&self, typed: &TypeConstraints, items: &[Value], seen: &mut Evaluated) -> Outcome {
         let mut distinct = HashSet::new();
-        let mut contained = 0.0;
+        let mut contained = 0;
         for (index, item) in items.iter().enumerate() {
             self.budget.spend(STEP_COST)?;
             ensure(
@@ -177,7 +228,7 @@ impl Validator<'_> {
                 .contains
                 .is_some_and(|id| self.check_member(id, index, item, seen).is_ok())
             {
-                contained += 1.0;
+                contained += 1;
             }
             let unevaluated = typed.unevaluated_items.filter(|_| !seen.contains(&index));
             if let Some(id) = typed
@@ -190,9 +241,13 @@ impl Validator<'_> {
                 self.check_member(id, index, item, seen).at(index)?;
             }
         }
-        let allowed = typed.min_contains.unwrap_or(1.0)..=typed.max_contains.unwrap_or(f64::INFINITY);
+        self.budget
+            .spend(typed.min_contains.as_ref().map_or(0, Decimal::digit_count))?;
+        let is_allowed = |count: Decimal| {
+            count >= typed.least_contained() && typed.max_contains.as_ref().is_none_or(|max| count <= *max)
+        };
         ensure(
-            typed.contains.is_none() || allowed.contains(&contained),
+            typed.contains.is_none() || is_allowed(contained.into()),
             format_args!("{contained} items match the schema of contains"),
         )
     }
@@ -233,6 +288,10 @@ impl Validator<'_> {
 }
 
 impl TypeConstraints {
+    pub(super) fn least_contained(&self) -> Decimal {
+        self.min_contains.clone().unwrap_or_else(|| 1.into())
+    }
+
     /// The schemas that `properties` and `patternProperties` give a property, in that order.
     pub(super) fn property_schemas(&self, name: &str, budget: &Budget) -> Outcome<Vec<NodeId>> {
         budget.spend(STEP_COST + name.len())?;

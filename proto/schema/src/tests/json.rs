@@ -1,7 +1,6 @@
-use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use super::{SAMPLES, assert_compatibility, dependency, on_large_stack, seeded_config};
+use super::{SAMPLES, assert_compatibility, dependency, on_large_stack};
 use crate::{Error, Format, Policy, Schema};
 
 fn parse(schema: &Value) -> Schema {
@@ -86,65 +85,28 @@ fn reference_chains_are_bounded() {
 }
 
 #[test]
+fn deep_comparisons_fit_the_stack() {
+    on_large_stack(|| {
+        let chain = |length: usize, leaf: &str| {
+            let link = |at: usize| {
+                let next = json!({"$ref": format!("#/$defs/{}", (at + 1) % length)});
+                let object = json!({"type": "object", "properties": {at.to_string(): next}});
+                (at.to_string(), json!({"oneOf": [object, {"type": leaf}]}))
+            };
+            parse(&json!({"$ref": "#/$defs/0", "$defs": Map::from_iter((0..length).map(link))}))
+        };
+        let verdict =
+            |length| chain(length, "number").incompatibility(&chain(length, "integer"), Policy::Strict);
+        assert_eq!([verdict(300), verdict(1000)], [Ok(None), Err(Error::TooComplex)]);
+    });
+}
+
+#[test]
 fn exponents_are_not_expanded() {
     for number in [1e308_f64, 1e-300] {
         let numbers = Value::from(vec![number; 1000]);
         let schema = parse(&json!({"const": numbers}));
         assert!(schema.memory_bytes() < 50_000);
         schema.encode(7, &numbers).unwrap();
-    }
-}
-
-#[test]
-fn unsupported_patterns_parse_but_accept_no_data() {
-    for pattern in ["(?=a)a", "(?i)a", "((a{99}){99}){99}"] {
-        let error = parse(&json!({"pattern": pattern}))
-            .encode(7, &json!("a"))
-            .unwrap_err();
-        assert!(
-            error.to_string().contains("unsupported regular expression"),
-            "{error}"
-        );
-    }
-}
-
-fn schema() -> impl Strategy<Value = Value> {
-    let leaf = prop::sample::select(vec![
-        json!(true),
-        json!(false),
-        json!({"enum": [0, "a"]}),
-        json!({"const": 0}),
-        json!({"type": "integer"}),
-        json!({"type": ["number", "string"]}),
-        json!({"type": "number", "maximum": 1}),
-        json!({"type": "number", "exclusiveMaximum": 1}),
-    ]);
-    leaf.prop_recursive(2, 8, 2, |inner| {
-        (inner.clone(), inner, 0..6).prop_map(|(a, b, kind)| match kind {
-            0 => json!({"anyOf": [a, b]}),
-            1 => json!({"allOf": [a, b]}),
-            2 => json!({"not": a}),
-            3 => json!({"type": "array", "items": [a], "additionalItems": b}),
-            4 => json!({"type": "object", "properties": {"a": a}, "additionalProperties": b}),
-            _ => json!({"type": "object", "properties": {"b": a}, "required": ["b"]}),
-        })
-    })
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..seeded_config() })]
-
-    #[test]
-    fn a_compatible_reader_accepts_what_the_writer_does(reader in schema(), writer in schema()) {
-        let reader = parse(&reader);
-        let writer = parse(&writer);
-        assert_compatibility(&reader, &reader, "");
-        if reader.incompatibility(&writer, Policy::Strict) == Ok(None) {
-            for leaf in [json!(null), json!(0), json!(0.5), json!(1), json!(2), json!("a")] {
-                for value in [json!([leaf]), json!([0, leaf]), json!({"a": leaf}), json!({"b": leaf}), leaf] {
-                    prop_assert!(writer.encode(7, &value).is_err() || reader.encode(7, &value).is_ok(), "{}", value);
-                }
-            }
-        }
     }
 }

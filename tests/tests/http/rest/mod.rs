@@ -2,6 +2,7 @@
 
 mod consumers;
 mod errors;
+mod json_schema;
 mod v3;
 
 use anyhow::{Context, Result, ensure};

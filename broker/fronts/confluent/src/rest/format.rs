@@ -221,9 +221,7 @@ impl Encoder {
         };
         Ok(match (&self.schema, self.format) {
             (Some(schema), _) => {
-                let encoded = schema
-                    .parsed
-                    .encode(schema.schema_id, &serde_json::from_slice(&json)?);
+                let encoded = schema.parsed.encode_text(schema.schema_id, &minify(json));
                 encoded
                     .map_err(|error| Code::BAD_REQUEST.with_message(error))?
                     .into()

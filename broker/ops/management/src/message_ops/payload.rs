@@ -201,11 +201,10 @@ impl Renderer {
             Format::Protobuf => DataFormat::Protobuf,
             Format::Json => DataFormat::Json,
         };
-        // The readable form of JSON is its original text, in which no number is rounded.
-        let json = if self.decoding == Decoding::Readable || format == DataFormat::Json {
+        let json = if self.decoding == Decoding::Readable {
             schema.decode_readable(&framed)?
         } else {
-            schema.decode(&framed)?.to_string()
+            schema.decode_text(&framed)?
         };
         self.decoded_bytes += json.len();
         Ok(Some(Data {

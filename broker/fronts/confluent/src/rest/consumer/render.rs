@@ -7,7 +7,7 @@ use base64::Engine as _;
 use mainstem_schema_registry::{Schema, compute, schema_id};
 use mainstem_topics::records::{Cursor, PartitionRecords, Record};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 
 use super::stored::Partition;
 use crate::rest::error::{Code, Error, Result};
@@ -166,9 +166,9 @@ impl Decoder {
                     .and_then(|id| self.schemas.get(&id).cloned());
                 let schema = schema
                     .ok_or_else(|| Code::SERIALIZATION.with_message("the record has no schema ID"))??;
-                to_raw_value(
-                    &schema
-                        .decode(bytes)
+                RawValue::from_string(
+                    schema
+                        .decode_text(bytes)
                         .map_err(|error| Code::SERIALIZATION.with_message(error))?,
                 )?
             }

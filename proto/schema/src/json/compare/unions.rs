@@ -1,0 +1,149 @@
+//! Comparing with a reader's `anyOf` or `oneOf`.
+
+use super::{Comparison, Written};
+use crate::budget::{Outcome, STEP_COST, ensure};
+use crate::json::NodeId;
+
+const NARROWED: &str = "SUM_TYPE_NARROWED: no alternative of the reader accepts the writer's values";
+const OVERLAP: &str =
+    "COMBINED_TYPE_CHANGED: a value of the writer may match several alternatives of the reader's oneOf";
+
+#[derive(Clone, Copy)]
+struct Union {
+    id: NodeId,
+    is_exclusive: bool,
+    /// Branches that look different count as disjoint. Never so for the branches of the writer's `anyOf`, which may well overlap.
+    is_lenient: bool,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn read_union(
+        &self,
+        id: NodeId,
+        branches: &[NodeId],
+        is_exclusive: bool,
+        written: &Written<'a>,
+    ) -> Outcome {
+        let union = Union {
+            id,
+            is_exclusive,
+            is_lenient: !self.is_exact,
+        };
+        self.read_branches(union, branches, written)
+    }
+
+    /// `branches` are those of the union that the written values might match.
+    fn read_branches(&self, mut union: Union, branches: &[NodeId], written: &Written<'a>) -> Outcome {
+        union.is_lenient &= written.unions().all(|(_, is_exclusive)| is_exclusive);
+        self.budget.descend(|| {
+            let mut failure = None;
+            for (old, was_exclusive) in written.unions() {
+                match self.read_old_union(union, branches, old, was_exclusive, written) {
+                    Ok(()) => return Ok(()),
+                    Err(inner) => failure = Some(inner),
+                }
+            }
+            self.read_with_one_branch(union, branches, written)
+                .or_else(|whole| {
+                    let read_type = |one| self.read_with_one_branch(union, branches, &one);
+                    let is_readable = self.accepts_each_value(union.id, written)
+                        || (written.types.count_ones() != 1
+                            && written.by_type().try_for_each(read_type).is_ok());
+                    if is_readable {
+                        Ok(())
+                    } else {
+                        Err(failure.unwrap_or(whole))
+                    }
+                })
+        })
+    }
+
+    /// Compares the branches `old` of the writer's union. The values of one branch of a `oneOf` match no other, and so no branch of
+    /// the reader that another one covers.
+    fn read_old_union(
+        &self,
+        union: Union,
+        branches: &[NodeId],
+        old: &[NodeId],
+        was_exclusive: bool,
+        written: &Written<'a>,
+    ) -> Outcome {
+        if !(union.is_exclusive && was_exclusive) {
+            return self.read_each_branch(union, branches, &vec![None; branches.len()], old, written);
+        }
+        self.budget.spend(branches.len() * old.len())?;
+        let unchanged = Vec::from_iter(
+            branches
+                .iter()
+                .map(|id| old.iter().position(|old| self.is_same(*id, *old))),
+        );
+        self.read_each_branch(union, branches, &unchanged, old, written)
+            .or_else(|failure| {
+                // Finding the covers of changed branches takes longer. One may hold for a single type.
+                let mut types = written.by_type();
+                let outcome = types.try_for_each(|one| {
+                    let search = |at: usize| {
+                        starting_at(at, old.len())
+                            .find(|index| self.is_covered(branches[at], old[*index], one.types))
+                    };
+                    let covers =
+                        Vec::from_iter((0..branches.len()).map(|at| unchanged[at].or_else(|| search(at))));
+                    self.read_each_branch(union, branches, &covers, old, &one)
+                });
+                outcome.map_err(|_| failure)
+            })
+    }
+
+    /// `covers` has, for each of `branches`, the index of one in `old` that accepts all of its values.
+    fn read_each_branch(
+        &self,
+        union: Union,
+        branches: &[NodeId],
+        covers: &[Option<usize>],
+        old: &[NodeId],
+        written: &Written<'a>,
+    ) -> Outcome {
+        old.iter().enumerate().try_for_each(|(index, id)| {
+            self.budget.spend(STEP_COST + branches.len())?;
+            let possible = starting_at(index, branches.len())
+                .filter(|at| covers[*at].is_none_or(|cover| cover == index));
+            let possible = Vec::from_iter(possible.map(|at| branches[at]));
+            self.read_branches(union, &possible, &written.branch(*id, self.budget)?)
+        })
+    }
+
+    fn read_with_one_branch(&self, union: Union, branches: &[NodeId], written: &Written<'a>) -> Outcome {
+        if written.types == 0 {
+            return Ok(());
+        }
+        self.budget.spend(branches.len() * written.parts.len())?;
+        let is_unchanged = |id: &NodeId| written.parts.iter().any(|part| self.is_same(*id, *part));
+        let chosen = match branches.iter().position(is_unchanged) {
+            Some(at) => at,
+            None => {
+                let attempts = branches
+                    .iter()
+                    .enumerate()
+                    .map(|(at, id)| self.can_read(*id, written).map(|()| at));
+                self.budget.first_success(attempts, NARROWED)?
+            }
+        };
+        let is_apart = |(at, id): (usize, &NodeId)| {
+            at == chosen
+                || if union.is_lenient {
+                    self.looks_different(*id, written)
+                } else {
+                    self.is_disjoint(*id, written)
+                }
+        };
+        ensure(
+            !union.is_exclusive || branches.iter().enumerate().all(is_apart),
+            OVERLAP,
+        )
+    }
+}
+
+/// All indexes below `length`, from `first` on. A branch's counterpart is usually at the same position.
+fn starting_at(first: usize, length: usize) -> impl Iterator<Item = usize> {
+    (0..length).map(move |step| (first + step) % length)
+}

@@ -1,0 +1,104 @@
+//! What is known about the writer's values at one place.
+
+use std::collections::BTreeSet;
+
+use crate::budget::{Budget, Outcome, STEP_COST};
+use crate::json::{ALL_TYPES, Node, NodeId, Schema, TypeConstraints, Types};
+
+/// The values of `types` that match all of `parts`. Leaving out a part only adds values, so it is always safe.
+#[derive(Clone)]
+pub struct Written<'a> {
+    schema: &'a Schema,
+    pub parts: BTreeSet<NodeId>,
+    pub types: Types,
+}
+
+impl<'a> Written<'a> {
+    pub fn new(schema: &'a Schema, ids: &[NodeId], budget: &Budget) -> Outcome<Self> {
+        let any = Self {
+            schema,
+            parts: BTreeSet::new(),
+            types: ALL_TYPES,
+        };
+        any.and(ids, budget)
+    }
+
+    /// The values that also match `ids`, and so everything in their `allOf` and `$ref`.
+    pub fn and(mut self, ids: &[NodeId], budget: &Budget) -> Outcome<Self> {
+        let mut pending = ids.to_vec();
+        while let Some(id) = pending.pop() {
+            budget.spend(STEP_COST)?;
+            if self.parts.insert(id) {
+                match &self.schema.nodes[id] {
+                    Node::Never => self.types = 0,
+                    Node::All(parts) | Node::Siblings(parts) => pending.extend(parts),
+                    Node::TypeConstraints(typed) => self.types &= typed.types,
+                    _ => {}
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    /// The values that match one branch of a union. It forgets the other unions, whose combinations would be too many.
+    pub fn branch(&self, id: NodeId, budget: &Budget) -> Outcome<Self> {
+        budget.spend(self.cost())?;
+        let mut rest = self.clone();
+        rest.parts
+            .retain(|part| !matches!(self.schema.nodes[*part], Node::AnyOf(_) | Node::OneOf(_)));
+        rest.and(&[id], budget)
+    }
+
+    pub fn of_types(&self, types: Types) -> Self {
+        Self {
+            types: self.types & types,
+            ..self.clone()
+        }
+    }
+
+    /// The values of each type.
+    pub fn by_type(&self) -> impl Iterator<Item = Self> {
+        (0..Types::BITS)
+            .map(|bit| 1 << bit)
+            .filter(|one| self.types & one != 0)
+            .map(|one| self.of_types(one))
+    }
+
+    /// The cost of looking at each part.
+    pub fn cost(&self) -> usize {
+        8 * self.parts.len()
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = &'a Node> {
+        self.parts.iter().map(|id| &self.schema.nodes[*id])
+    }
+
+    pub fn typed(&self) -> impl Iterator<Item = &'a TypeConstraints> {
+        self.nodes().filter_map(|node| match node {
+            Node::TypeConstraints(typed) => Some(&**typed),
+            _ => None,
+        })
+    }
+
+    /// The branches of each `anyOf` and `oneOf`, and whether it is a `oneOf`.
+    pub fn unions(&self) -> impl Iterator<Item = (&'a [NodeId], bool)> {
+        self.nodes().filter_map(|node| match node {
+            Node::AnyOf(branches) => Some((&branches[..], false)),
+            Node::OneOf(branches) => Some((&branches[..], true)),
+            _ => None,
+        })
+    }
+
+    /// The shortest `enum` or `const`.
+    pub fn values(&self) -> Option<&'a BTreeSet<String>> {
+        let lists = self.nodes().filter_map(|node| match node {
+            Node::Values(values) => Some(values),
+            _ => None,
+        });
+        lists.min_by_key(|values| values.len())
+    }
+
+    pub fn requires(&self, name: &str) -> bool {
+        self.typed().any(|typed| typed.required.contains(name))
+    }
+}
